@@ -360,7 +360,7 @@ rules:
     verbs: [get, patch, delete]
   - apiGroups: [""]
     resources: [pods]
-    verbs: [watch, create]
+    verbs: [get, watch, create]
   # They keep a node from being drained while volumes need it.
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
