@@ -16,6 +16,11 @@ const STRUCTURE: &str = "checkpoint table";
 const VERSION: u16 = 1;
 /// Bytes of an encoded [`LeafPlace`].
 const LEAF_BYTES: usize = 36;
+/// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
+/// a flag they would refuse.
+const VOUCHES: (u32, u32) = (u32::MAX, 0);
+/// Frames that were under way at most when a table was begun that does not vouch.
+const EARLIER_WINDOW_FRAMES: u64 = 2;
 
 /// The whole table.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -30,6 +35,8 @@ pub struct Table {
     pub free: Vec<(u32, u32)>,
     /// The sequence of the first frame that was composed later: moves that older ones record are contained.
     pub next_sequence: u64,
+    /// All older frames were durable before the anchor was written. Earlier releases did not wait for them.
+    pub vouches: bool,
 }
 
 /// A replica.
@@ -139,6 +146,12 @@ pub struct PagePlace {
 }
 
 impl Table {
+    /// All frames up to this sequence were durable before an anchor named the table.
+    pub const fn durable_upto(&self) -> u64 {
+        let under_way: u64 = if self.vouches { 0 } else { EARLIER_WINDOW_FRAMES };
+        self.next_sequence.saturating_sub(1 + under_way)
+    }
+
     /// Encodes the table.
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(64 + LEAF_BYTES * self.leaves.len() + 512 * self.groups.len());
@@ -152,8 +165,8 @@ impl Table {
             buffer.put_u64_le(group.0);
             buffer.put_u64_le(replica.0);
         }
-        put_count(&mut buffer, self.free.len());
-        for (first, count) in &self.free {
+        put_count(&mut buffer, self.free.len() + usize::from(self.vouches));
+        for (first, count) in self.free.iter().chain(self.vouches.then_some(&VOUCHES)) {
             buffer.put_u32_le(*first);
             buffer.put_u32_le(*count);
         }
@@ -183,9 +196,10 @@ impl Table {
         let dropped = take_list(&mut reader, "count of dropped groups", 16, |reader| {
             Ok((GroupId(reader.u64("group")?), ReplicaId(reader.u64("replica")?)))
         })?;
-        let free = take_list(&mut reader, "count of free ranges", 8, |reader| {
+        let mut free = take_list(&mut reader, "count of free ranges", 8, |reader| {
             Ok((reader.u32("segment")?, reader.u32("segments")?))
         })?;
+        let vouches: bool = free.pop_if(|last| *last == VOUCHES).is_some();
         let leaves = take_list(&mut reader, "leaf count", LEAF_BYTES, take_leaf)?;
         reader.end()?;
         Ok(Self {
@@ -194,6 +208,7 @@ impl Table {
             leaves,
             free,
             next_sequence,
+            vouches,
         })
     }
 }

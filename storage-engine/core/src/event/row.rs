@@ -43,6 +43,7 @@ rows! {
     LostByFrame, "lost-by-frame": "`n` is missing or bad, and a valid frame vouches for it: lost.".
     LostByHeader, "lost-by-header": "`n` is missing or bad, and the header of a segment vouches for it: lost.".
     LostSegmentHeader, "lost-segment-header": "A segment's header is lost, and frames of the segment vouch for `n`: lost.".
+    LostByCheckpoint, "lost-by-checkpoint": "`n` is missing or bad, and only the checkpoint vouches for it: lost.".
     Unreadable, "unreadable":
         "`n`, or a place that might hold it or vouch for it, cannot be read, and nothing that can vouches for it: refused.".
     UnreadableVouched, "unreadable-vouched": "The same, and something vouches for `n`: refused.".

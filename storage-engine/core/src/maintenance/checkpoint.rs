@@ -17,6 +17,10 @@
 //! before is whole, and the log from its beginning on. Only then are Raft logs cut, and segments given up that had nothing alive
 //! at T: what died later may be named by the pages at T.
 //!
+//! # It vouches for the log up to T
+//! Recovery looks for the frames of a segment whose header is lost in the segments that the checkpoint calls free. One that the log had begun by T is
+//! not among them. So the anchor waits until every frame that was composed by T is durable, and a log that ends before has lost data.
+//!
 //! # How often
 //! Where writes are spread over the volumes, a checkpoint writes nearly all pages again, however little of the log is behind it.
 //! So each is put off until it frees more segments than writers still have: at least half of what collection keeps free, and
@@ -249,6 +253,7 @@ impl Checkpoints {
         let is_before = |offset: u64| log.ordinal(offset).is_none_or(|found| found < ordinal);
         let mut table = Table {
             next_sequence: log.next_sequence(),
+            vouches: true,
             dropped: replicas
                 .dropped
                 .iter()
@@ -349,8 +354,10 @@ impl Checkpoints {
                 let piece = body.slice(*at..end);
                 return self.write_table(shared, &piece, end);
             }
-            under.stage = Stage::Anchor;
-            self.write_anchor(shared);
+            if shared.log.is_durable(under.table.durable_upto()) {
+                under.stage = Stage::Anchor;
+                self.write_anchor(shared);
+            }
         }
     }
 

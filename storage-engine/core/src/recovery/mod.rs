@@ -134,6 +134,9 @@ impl Recovering {
         if let Some(problem) = replay.problem {
             return Err(format!("the log of disk {} contradicts itself: {problem}", config.disk));
         }
+        if let Some(shortfall) = replay.shortfall() {
+            return Err(lost(config.disk, &shortfall));
+        }
         let incarnation = tail.incarnation;
         let dropped = replay.dropped().clone();
         let (recovered, mut footprint) = replay.finish();
@@ -202,6 +205,7 @@ impl Reading {
             let ranges = loaded.table.free.iter();
             let free = ranges.flat_map(|(first, count)| *first..first.saturating_add(*count));
             start.begins = Some(place.begins);
+            start.durable_upto = loaded.table.durable_upto();
             start.free = Some(free.filter(|segment| *segment < geometry.segment_count).collect());
             let dropped = loaded.table.dropped.iter().copied().collect();
             let (begins, next_sequence) = (place.begins.sequence, loaded.table.next_sequence);
@@ -336,11 +340,9 @@ fn usable(config: &CoreConfig, outcome: LogOutcome) -> Result<UsableLog, String>
             segment,
             sequence,
             evidence,
-        } => Err(format!(
-            "disk {0} has lost data that it had acknowledged: frame {sequence} in segment {segment}: {evidence}. Its \
-                 replicas never vote again; let their peers rebuild them on another disk: `cairn disk replace {0} NEW`. \
-                 The same device will do, formatted anew",
-            config.disk
+        } => Err(lost(
+            config.disk,
+            &format!("frame {sequence} in segment {segment}: {evidence}"),
         )),
         LogOutcome::Unreadable {
             offset,
@@ -357,6 +359,14 @@ fn usable(config: &CoreConfig, outcome: LogOutcome) -> Result<UsableLog, String>
             config.disk
         )),
     }
+}
+
+/// What to do about a disk that has lost `what`.
+fn lost(disk: DiskId, what: &str) -> String {
+    format!(
+        "disk {disk} has lost data that it had acknowledged: {what}. Its replicas never vote again; let their peers rebuild them \
+         on another disk: `cairn disk replace {disk} NEW`. The same device will do, formatted anew"
+    )
 }
 
 /// What to do about a place of the log that cannot be read.

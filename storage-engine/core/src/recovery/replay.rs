@@ -212,6 +212,15 @@ impl Replay {
         !self.groups.contains_key(&group) && (self.upcoming.contains_key(&group) || self.past.contains(&group))
     }
 
+    /// What the checkpoint proves to have been durable and the log, read to its end, does not have. The checkpoint of an earlier release does
+    /// not vouch for its last frames, but nothing is applied before it is durable.
+    pub(crate) fn shortfall(&self) -> Option<String> {
+        self.groups.iter().find_map(|(group, found)| {
+            let (commit, last): (u64, u64) = (found.log.hard_state().commit, found.log.last());
+            (commit > last).then(|| format!("group {group} had applied entry {commit}, and its log ends at {last}"))
+        })
+    }
+
     /// The groups, and what they hold.
     pub(crate) fn finish(mut self) -> (BTreeMap<GroupId, Recovered>, MapFootprint) {
         // Leaves that were asked for ahead may still be on their way when the log has ended: of entries that were never applied.
@@ -710,6 +719,23 @@ mod tests {
         assert_eq!(replay.problem, None);
         let found = replay.finish().0.remove(&GROUP).unwrap();
         assert_eq!(found.log.last(), BASE + 4);
+    }
+
+    #[test]
+    fn a_log_that_ends_before_what_the_checkpoint_has_applied_falls_short() {
+        let (mut groups, footprint) = created(1).finish();
+        let found: &mut Recovered = groups.get_mut(&GROUP).unwrap();
+        (found.applied, found.checkpointed) = (BASE + 2, BASE + 2);
+        found.begins = Some(crate::group::BASE_ENTRY);
+        found.log.set_hard_state(HardState {
+            commit: BASE + 2,
+            ..HardState::default()
+        });
+        let mut replay: Replay = Replay::new(Seeded::default(), footprint).behind(2, 4, groups, BTreeMap::new());
+        entry(&mut replay, BASE + 1, 6, None);
+        assert!(replay.shortfall().is_some());
+        entry(&mut replay, BASE + 2, 6, None);
+        assert_eq!((replay.shortfall(), replay.problem), (None, None));
     }
 
     #[test]

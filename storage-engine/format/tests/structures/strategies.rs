@@ -397,6 +397,7 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
             leaves,
             free,
             next_sequence,
+            vouches: next_sequence % 2 == 0,
         })
 }
 

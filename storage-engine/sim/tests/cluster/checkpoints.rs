@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{Command, CommandReply, GroupSpec};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
 use cairn_core::log::recovery::Row;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 use cairn_sim::cluster::{Cluster, SECOND, Setup, read_bytes};
@@ -183,6 +183,58 @@ fn an_older_checkpoint_is_used_whole_or_not_at_all() {
     let last = newest(&cluster);
     cluster.nodes[0].disk.rot(ANCHOR_OFFSETS[last] + 100);
     assert_whole(&mut cluster, &spec, 3);
+}
+
+/// Starts the node and writes until the first frame of a segment is on its way, for `takes` nanoseconds. Gives the segment's offset.
+fn begin_segment(cluster: &mut Cluster, spec: &GroupSpec, takes: u64) -> (DeviceId, u64) {
+    assert_whole(cluster, spec, 1);
+    let device: DeviceId = cluster.open(0, spec);
+    let geometry = cluster.nodes[0].config.geometry;
+    let begun = |cluster: &Cluster| -> Option<u64> {
+        let mut offsets = (0..geometry.segment_count).map(|segment| geometry.segment_offset(segment));
+        offsets.find(|offset| cluster.nodes[0].disk.is_writing(*offset))
+    };
+    cluster.nodes[0].write_latency = Some((takes, takes));
+    while begun(cluster).is_none() {
+        let data: Bytes = vec![1; 1 << 20].into();
+        cluster.submit(0, device, BlockOp::Write { offset: 0, data });
+        cluster.run_until(Duration::from_secs(1), |cluster| begun(cluster).is_some());
+    }
+    cluster.nodes[0].write_latency = None;
+    (device, begun(cluster).unwrap())
+}
+
+/// The checkpoint does not call the segment free, so that nobody looks for frames there. It may have applied what is in it, or nothing of it.
+#[test]
+fn a_checkpoint_vouches_for_a_segment_that_was_begun_before_it() {
+    for pause in [Duration::ZERO, Duration::from_secs(1)] {
+        let (mut cluster, spec) = stopped_after(0);
+        let (device, header) = begin_segment(&mut cluster, &spec, SECOND / 20);
+        cluster.run(pause);
+        assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+        let data: Bytes = vec![9; BLOCK_BYTES as usize].into();
+        assert_eq!(
+            cluster.call(0, device, BlockOp::Write { offset: 0, data }),
+            Ok(BlockReply::Done)
+        );
+        cluster.run(Duration::from_secs(1));
+        cluster.crash(0);
+        cluster.nodes[0].disk.rot(header);
+        let reason: String = refusal(&mut cluster);
+        assert!(reason.contains("has lost data"), "{reason}");
+        assert!(met(&cluster, Row::LostByCheckpoint), "{reason}");
+    }
+}
+
+#[test]
+fn a_checkpoint_vouches_for_no_frame_that_is_under_way() {
+    let (mut cluster, spec) = stopped_after(0);
+    begin_segment(&mut cluster, &spec, SECOND / 20);
+    assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+    cluster.run(Duration::from_millis(25));
+    cluster.nodes[0].disk.hold_back();
+    cluster.crash(0);
+    assert_whole(&mut cluster, &spec, 1);
 }
 
 /// One node with a meta group, whose commands somebody applies.

@@ -321,6 +321,12 @@ impl Evidence {
     }
 
     fn conclude(mut self: Box<Self>, context: &Context<'_>, sink: &mut impl RecoverySink) -> ScanStep {
+        let vouched: u64 = context.durable_upto;
+        if self.trail.at.sequence <= vouched && !mutated!(context.seeded, DamageTakenForTorn) {
+            let evidence: String = format!("the last checkpoint says that all frames up to {vouched} were durable");
+            let outcome: LogOutcome = self.lost(Row::LostByCheckpoint, &evidence);
+            return ScanStep::end(outcome, self.trail.rows);
+        }
         if let Some(Unreadable { offset, words }) = self.trail.unreadable.take()
             && !mutated!(context.seeded, UnreadableTakenForEnd)
         {

@@ -26,6 +26,7 @@
 //! | anything, and it or a place that is searched cannot be read | anything | refused: what cannot be read may be there, so try again |
 //! | anything | a valid frame that vouches for `n` | the disk lost acknowledged data: stop |
 //! | anything | a segment header that vouches for `n` | the disk lost acknowledged data: stop |
+//! | anything | a checkpoint that vouches for `n` | the disk lost acknowledged data: stop |
 //! | whole, but of a version or kind this build does not know | - | refused by name: never taken for torn |
 //! | beyond the end of the device | - | the disk is shorter than its superblock says: stop |
 //!
@@ -177,6 +178,8 @@ pub struct LogStart {
     pub begins: Option<LogBeginning>,
     /// The segments that were free at that checkpoint; `None` for all.
     pub free: Option<BTreeSet<u32>>,
+    /// That checkpoint vouches for all frames up to this sequence; 0 for none.
+    pub durable_upto: u64,
 }
 
 /// Takes the records in the order in which they were pushed.
@@ -303,6 +306,8 @@ struct Context<'a> {
     disk: DiskId,
     geometry: &'a Geometry,
     headers: &'a Headers,
+    /// [`LogStart::durable_upto`].
+    durable_upto: u64,
     seeded: Seeded,
 }
 
@@ -443,6 +448,7 @@ impl Recovery {
                 disk: self.disk,
                 geometry: &self.geometry,
                 headers: &self.headers,
+                durable_upto: self.start.durable_upto,
                 seeded: self.seeded,
             };
             let step = match self.phase.take()? {
