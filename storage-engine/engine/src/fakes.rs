@@ -102,6 +102,13 @@ impl State {
         Ok(CommandReply::Done)
     }
 
+    fn swap_member(&mut self, id: DiskId, group: GroupId, promote: ReplicaId, remove: ReplicaId) -> CommandResult {
+        if !self.specs[&group].1.is_voter(promote) {
+            self.change_members(id, group, MemberChange::Promote(promote))?;
+        }
+        self.change_members(id, group, MemberChange::Remove(remove))
+    }
+
     fn tell_leader(&self) {
         let leader = self.meta_leader();
         for disk in self
@@ -173,7 +180,10 @@ impl State {
                 Ok(CommandReply::Done)
             }
             Command::ChangeMembers { group, change } => self.change_members(id, group, change),
-            Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => Ok(CommandReply::Done),
+            Command::SwapMember { group, promote, remove } => self.swap_member(id, group, promote, remove),
+            Command::AvoidLeading(_) | Command::UpdateMembers { .. } | Command::UpdateVolume { .. } => {
+                Ok(CommandReply::Done)
+            }
             Command::Resize { group, size_blocks } => {
                 let leader = self.leader(group);
                 if leader.is_none_or(|leader| leader.disk != id) {

@@ -266,6 +266,8 @@ pub(crate) struct Shared {
     pub(crate) queued_since: Option<Timestamp>,
     /// Leaderships are being handed over: no campaigning.
     pub(crate) draining: bool,
+    /// Others are to lead wherever they can.
+    pub(crate) avoids_leading: bool,
     pub(crate) io: IoNumbers,
     pub(crate) repairs: Repairs,
     pub(crate) catch_up: Pace,
@@ -316,6 +318,7 @@ impl Shared {
             discarded: footprint.discarded,
             queued_since: None,
             draining: false,
+            avoids_leading: false,
             io,
             repairs: Repairs::new(now),
             catch_up: Pace::default(),

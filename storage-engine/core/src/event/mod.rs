@@ -117,6 +117,17 @@ pub enum Command {
         /// The step.
         change: MemberChange,
     },
+    /// Promote a learner and remove another member, on the group's leader: the removal is proposed in the turn that applies the promotion.
+    /// Replies when the removal is applied there; made already is done. A leader that is to leave hands over and refuses. After an error the
+    /// promotion may have been made: ask again, or go on with [`MemberChange::Remove`].
+    SwapMember {
+        /// The group.
+        group: GroupId,
+        /// The learner.
+        promote: ReplicaId,
+        /// The member that leaves.
+        remove: ReplicaId,
+    },
     /// Make a volume at least this large, on its group's leader. Replies when that is applied there; done already is done.
     Resize {
         /// The volume.
@@ -202,6 +213,9 @@ pub enum Command {
     Open,
     /// Hand every leadership to another member, and refuse new ones; replies when none is left.
     HandOver,
+    /// Whether to leave leading to other disks wherever one can take over. The disk serves and votes as before, and leads where nobody else
+    /// does. Replies at once, and holds until the core ends.
+    AvoidLeading(bool),
     /// The state of every local group.
     Inspect,
     /// Read all that the disk holds for damage.

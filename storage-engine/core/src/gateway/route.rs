@@ -297,7 +297,8 @@ impl Gateway {
             .route
             .preferred_at
             .is_none_or(|at| self.attachment.epoch().is_some() && shared.now.since(at) >= PREFER_PAUSE);
-        if !(shared.config.limits.move_leadership && is_elsewhere && is_due && self.serves_volume()) {
+        let wants_to_lead: bool = shared.config.limits.move_leadership && !shared.avoids_leading;
+        if !(wants_to_lead && is_elsewhere && is_due && self.serves_volume()) {
             return;
         }
         self.route.preferred_at = Some(shared.now);

@@ -161,6 +161,7 @@ impl Group {
         self.account(shared);
         self.note_floor();
         self.node.advance_apply_to(applied);
+        self.continue_swap(shared);
         if !self.is_external() {
             self.node
                 .mut_store()
@@ -219,6 +220,7 @@ impl Group {
             self.holder_at = Some(proposal.origin.unasked());
         }
         let result = match outcome {
+            ApplyOutcome::Done if self.note_promotion(proposal.origin) => return,
             ApplyOutcome::Done => GatewayResult::Done,
             ApplyOutcome::Attached(epoch) => GatewayResult::Attached { epoch },
             ApplyOutcome::Fenced(epoch) => GatewayResult::Failed(BlockError::Fenced { current: epoch.get() }),
@@ -299,6 +301,7 @@ impl Group {
     /// and send again; what commits all the same is either fenced or was first.
     pub(super) fn abandon_proposals(&mut self, shared: &mut Shared) {
         self.proposal_bytes = 0;
+        self.swap = None;
         for (_, proposal) in std::mem::take(&mut self.proposals) {
             match proposal.origin {
                 Origin::Command(id) => shared.end_command(id, Err(crate::event::CommandError::Uncertain)),

@@ -237,7 +237,7 @@ impl Group {
         }
     }
 
-    fn check_caught_up(&self, shared: &Shared, replica: ReplicaId) -> Result<(), String> {
+    pub(super) fn check_caught_up(&self, shared: &Shared, replica: ReplicaId) -> Result<(), String> {
         if !self.is_live(shared, replica) {
             return Err(format!("replica {replica} does not answer: it cannot be promoted"));
         }
@@ -257,7 +257,7 @@ impl Group {
     }
 
     /// Whether a member has answered within an election time-out.
-    fn is_live(&self, shared: &Shared, replica: ReplicaId) -> bool {
+    pub(super) fn is_live(&self, shared: &Shared, replica: ReplicaId) -> bool {
         let timeout = shared.config.timing.election_timeout();
         replica == self.replica
             || self
@@ -273,7 +273,7 @@ impl Group {
     }
 
     /// A leader does not remove itself: its followers could not tell that from its death, and would wait for as long.
-    fn hand_over(&mut self, shared: &mut Shared) -> String {
+    pub(super) fn hand_over(&mut self, shared: &mut Shared) -> String {
         let own = self.replica;
         match self.successor(shared) {
             Some(successor) if self.transfer(shared, successor) => {

@@ -22,6 +22,8 @@ mod request;
 mod room;
 mod snapshot;
 mod storage;
+mod succession;
+mod swap;
 mod table;
 mod uncommitted;
 
@@ -121,6 +123,9 @@ pub(crate) struct Group {
     pending_revision: Option<members::PendingRevision>,
     /// Where messages came from whose senders became members in a part of the log that is not applied here.
     strangers: BTreeMap<ReplicaId, DiskId>,
+    /// The removal that follows a promotion which is under way.
+    swap: Option<swap::Swap>,
+    succession: succession::Succession,
     node: RawNode<GroupLog>,
     map: BlockMap,
     /// The state that is kept for replicas that are behind the log.
@@ -287,6 +292,8 @@ impl Group {
             durable_revision: found.membership.revision,
             pending_revision: None,
             strangers: BTreeMap::new(),
+            swap: None,
+            succession: succession::Succession::default(),
             node,
             map: found.map,
             mark: None,
@@ -382,6 +389,7 @@ impl Group {
         self.expire_reads(shared);
         self.tick_receiver(shared);
         self.tick_leading(shared);
+        self.tick_succession(shared);
         self.tick_lack(shared);
         self.tick_uncommitted(shared);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
@@ -508,6 +516,7 @@ impl Group {
         if !matches!(wire.kind, RaftKind::AppendResponse | RaftKind::HeartbeatResponse) {
             return;
         }
+        self.succession.heard(wire);
         let room = Room {
             free_blocks: wire.free_blocks,
             room_blocks: wire.room_blocks,
@@ -719,6 +728,7 @@ impl Group {
             self.holder_at = None;
             self.measured_to = self.node.store().last();
             self.rooms.clear();
+            self.succession = succession::Succession::default();
         }
         if !known.is_local && self.known.is_local {
             self.abandon_reads(shared);
@@ -769,6 +779,7 @@ impl Group {
             RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
                 let room = shared.share(self.is_external());
                 (wire.free_blocks, wire.room_blocks) = (room.free_blocks, room.room_blocks);
+                succession::tell(shared, &mut wire);
                 if self.heard.term == wire.term.get() {
                     wire.stamp_ns = self.heard.stamp_ns;
                 }
@@ -794,28 +805,6 @@ impl Group {
             self.unreachable(to);
         }
         sent
-    }
-
-    /// Hands leadership to `to`; true if the attempt was started.
-    pub(crate) fn transfer(&mut self, shared: &mut Shared, to: ReplicaId) -> bool {
-        let leads = self.leads_with_all_applied() && !self.is_transferring() && to != self.replica;
-        let reachable = self.membership.is_voter(to) && self.address(to).is_some_and(|disk| shared.links.is_up(disk));
-        let close = self.node.raft.prs().get(to.get()).is_some_and(|progress| {
-            progress.recent_active && progress.matched + MESSAGES_IN_FLIGHT_MAX as u64 >= self.node.store().last()
-        });
-        if !(leads && reachable && close) {
-            return false;
-        }
-        self.lease.revoke(shared.seeded);
-        self.node.transfer_leader(to.get());
-        true
-    }
-
-    /// The best voter to lead next: the one whose log is furthest.
-    pub(crate) fn successor(&self, shared: &Shared) -> Option<ReplicaId> {
-        self.other_voters()
-            .filter(|voter| self.address(*voter).is_some_and(|disk| shared.links.is_up(disk)))
-            .max_by_key(|voter| self.matched(*voter))
     }
 
     /// The state of the replica, for people.

@@ -48,6 +48,11 @@ impl Running {
             Command::ChangeMembers { group, change } => {
                 self.for_group(id, group, |group, shared| group.change_members(shared, id, &change));
             }
+            Command::SwapMember { group, promote, remove } => {
+                self.for_group(id, group, |group, shared| {
+                    group.swap_member(shared, id, promote, remove)
+                });
+            }
             Command::Resize { group, size_blocks } => {
                 self.for_group(id, group, |group, shared| group.resize(shared, id, size_blocks));
             }
@@ -91,14 +96,14 @@ impl Running {
             }),
             Command::Detach { spec, force } => self.hand(id, spec, Handing::detach(force)),
             Command::Attach { spec, handing } => self.hand(id, spec, handing),
-            Command::Open => self.shared.end_command(id, Ok(CommandReply::Done)),
-            Command::HandOver => {
-                self.shared.draining = true;
-                self.hand_over = Some(id);
-                self.continue_hand_over();
-            }
+            Command::HandOver => self.begin_hand_over(id),
             Command::Inspect => self.inspect(id),
-            Command::Checkpoint | Command::Space | Command::Scrub(_) | Command::ScrubStatus => {
+            Command::Open
+            | Command::AvoidLeading(_)
+            | Command::Checkpoint
+            | Command::Space
+            | Command::Scrub(_)
+            | Command::ScrubStatus => {
                 self.disk_command(id, &command);
             }
             Command::Digest(group) => self.digest(id, group),
@@ -137,6 +142,11 @@ impl Running {
     /// What is asked of the disk, and of no group.
     fn disk_command(&mut self, id: CommandId, command: &Command) {
         let reply = match command {
+            Command::Open => CommandReply::Done,
+            Command::AvoidLeading(avoids) => {
+                self.shared.avoids_leading = *avoids;
+                CommandReply::Done
+            }
             Command::Space => CommandReply::Space(self.shared.space_status()),
             Command::ScrubStatus => CommandReply::Scrub(self.scrub.status(&self.shared)),
             Command::Scrub(request) => {
@@ -305,6 +315,12 @@ impl Running {
         self.checkpoints.abandon(&mut self.shared, &mut self.groups);
         self.created.remove(&number);
         Some(group)
+    }
+
+    fn begin_hand_over(&mut self, id: CommandId) {
+        self.shared.draining = true;
+        self.hand_over = Some(id);
+        self.continue_hand_over();
     }
 
     /// Hands over what is still led here; replies when nothing is.

@@ -34,6 +34,8 @@ enum Step {
     CatchUp,
     Remove,
     Promote,
+    /// Both of these, the other way round.
+    Swap,
     /// The removed replica is dropped as soon as a majority knows that it is none any more.
     Retire,
 }
@@ -235,13 +237,12 @@ impl ScenarioRun<'_> {
                 });
                 match has_caught_up {
                     false => Step::CatchUp,
-                    true if promotes_first => Step::Promote,
+                    true if promotes_first => Step::Swap,
                     true => Step::Remove,
                 }
             }
-            Step::Promote if promotes_first => Step::Remove,
-            Step::Remove if !promotes_first => Step::Promote,
-            Step::Promote | Step::Remove => {
+            Step::Remove => Step::Promote,
+            Step::Promote | Step::Swap => {
                 self.replaced(volume, change);
                 Step::Retire
             }
@@ -305,6 +306,10 @@ impl ScenarioRun<'_> {
             Step::Add => to_leader(self, change_by(MemberChange::AddLearner(change.new))),
             Step::CatchUp => to_leader(self, Command::Inspect),
             Step::Remove => to_leader(self, change_by(MemberChange::Remove(change.old.replica))),
+            Step::Swap => {
+                let (promote, remove): (ReplicaId, ReplicaId) = (change.new.replica, change.old.replica);
+                to_leader(self, Command::SwapMember { group, promote, remove })
+            }
             Step::Promote => to_leader(self, change_by(MemberChange::Promote(change.new.replica))),
             Step::Retire => {
                 let members = self.members(volume);

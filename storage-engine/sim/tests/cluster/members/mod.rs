@@ -2,6 +2,8 @@
 
 mod faults;
 mod rules;
+mod succession;
+mod swap;
 
 use std::time::Duration;
 

@@ -1,0 +1,57 @@
+//! Disks that avoid leading.
+
+use std::time::Duration;
+
+use cairn_api::block::{BlockOp, BlockReply};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
+use cairn_sim::cluster::{Cluster, Setup};
+
+use super::VOLUME;
+
+fn avoid(cluster: &mut Cluster, node: usize, avoids: bool) {
+    assert_eq!(
+        cluster.command(node, Command::AvoidLeading(avoids)),
+        Ok(CommandReply::Done)
+    );
+    cluster.run(Duration::from_millis(400));
+}
+
+/// Node 0 writes for eight seconds, without a stall. Gives who leads then, and in which term.
+fn write(cluster: &mut Cluster, device: DeviceId) -> (usize, u64) {
+    for _ in 0..80 {
+        let op = BlockOp::Write {
+            offset: 0,
+            data: vec![1; 4096].into(),
+        };
+        assert_eq!(
+            cluster.call_within(0, device, op, Duration::from_millis(300)),
+            Some(Ok(BlockReply::Done))
+        );
+        cluster.run(Duration::from_millis(100));
+    }
+    (cluster.leader(VOLUME).unwrap(), cluster.status(0, VOLUME).term.get())
+}
+
+#[test]
+fn who_avoids_leading_leads_only_where_nobody_else_would() {
+    let mut cluster: Cluster = Cluster::new(Setup::new(970));
+    let spec: GroupSpec = cluster.spec(VOLUME, 16, 3);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    let (leader, term) = write(&mut cluster, device);
+    assert_eq!(leader, 0);
+    avoid(&mut cluster, 2, true);
+    avoid(&mut cluster, 0, true);
+    assert_eq!(write(&mut cluster, device), (1, term + 1), "in one step, and for good");
+    avoid(&mut cluster, 1, true);
+    assert_eq!(write(&mut cluster, device), (1, term + 1), "all avoid it");
+    cluster.crash(1);
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(
+        write(&mut cluster, device),
+        write(&mut cluster, device),
+        "one is elected, and stays"
+    );
+    avoid(&mut cluster, 0, false);
+    assert_eq!(write(&mut cluster, device).0, 0);
+}
