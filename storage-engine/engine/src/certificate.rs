@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use cairn_tls::{Authority, DAYS, Identity, JoinToken, Paths, Role, pem};
 
 use crate::config::{ClusterTls, Config};
-use crate::engine::Engine;
+use crate::state::Engine;
 
 /// How often a running engine looks whether its certificate is to be renewed, which it is when a third of its time is left.
 /// A clock that was put right should not be waited for.

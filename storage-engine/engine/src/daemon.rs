@@ -17,18 +17,19 @@ use tokio_stream::wrappers::UnixListenerStream;
 
 use crate::access::Gate;
 use crate::audit::AuditLog;
-use crate::cluster::{init, openings, reconcile};
 use crate::config::Config;
 use crate::control::ControlService;
-use crate::disks::{DiskBackend, DiskEvent, DiskSet, DiskView, ask, gateway, memory};
-use crate::engine::channels::MESSAGE_BYTES_MAX;
-use crate::engine::{Addresses, Engine};
+use crate::disks::{DiskBackend, DiskSet, DiskView, ask, gateway, memory};
 use crate::identity::{self, IdentityError};
+use crate::listen::metrics;
 use crate::listen::nbd_tls::NbdTls;
 use crate::listen::{control, data, nbd};
 use crate::meta::group::Meta;
 use crate::meta::store::{Store, StoreError};
-use crate::metrics::http;
+use crate::state::DiskEvent;
+use crate::state::channels::MESSAGE_BYTES_MAX;
+use crate::state::{Addresses, Engine};
+use crate::upkeep::{init, openings, reconcile};
 use crate::{certificate, limits};
 
 /// How long leaderships may take to move away before the engine stops all the same.
@@ -370,7 +371,7 @@ fn spawn(
         tasks.spawn(nbd::serve_unix(Arc::clone(engine), listener));
     }
     if let Some(listener) = listeners.metrics {
-        let routes = http::router(engine);
+        let routes = metrics::router(engine);
         let fatal = fatal.clone();
         tasks.spawn(async move {
             if let Err(error) = axum::serve(listener, routes).await {

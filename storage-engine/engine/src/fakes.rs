@@ -18,10 +18,10 @@ use cairn_reactor::{LinkTls, Opening};
 use rustls::ServerConnection;
 
 use crate::config::DiskConfig;
-use crate::devices::Places;
 use crate::disks::{
     CommandCallback, CommandResult, DiskBackend, DiskError, DiskLabel, DiskObserver, DiskStats, DiskThread,
 };
+use crate::sysfs::Places;
 
 const SIZE_BYTES: u64 = 8 << 30;
 

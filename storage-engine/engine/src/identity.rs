@@ -4,13 +4,13 @@
 //! other. Where they disagree nothing is guessed.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use cairn_api::ids::{ClusterId, DiskId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::disks::DiskLabel;
+use crate::files::replace_file;
 
 const FILE: &str = "node.toml";
 /// The file that a running engine has locked.
@@ -150,17 +150,6 @@ pub fn save(data_dir: &Path, identity: &Identity) -> Result<(), IdentityError> {
     let text = toml::to_string(&file).map_err(std::io::Error::other);
     text.and_then(|text| replace_file(&path, &text))
         .map_err(|source| IdentityError::File { path, source })
-}
-
-/// Writes a file durably: a new one takes the old one's place.
-pub(crate) fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let mut handle = fs::File::create(&new)?;
-    handle.write_all(text.as_bytes())?;
-    handle.sync_all()?;
-    fs::rename(&new, path)?;
-    fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Settles who this engine is from what the data directory and the disks say, and names the disks that are not its own.

@@ -1,5 +1,19 @@
 //! The daemon: one per node. It reads the configuration, opens the disks and drives a core on each, takes part in the meta
 //! group that holds the catalogue, answers the control API, accepts peers and NBD clients, and reports its health.
+//!
+//! From the ground up; each module knows only those above it in this table.
+//!
+//! | modules | what they are |
+//! |---|---|
+//! | `files`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
+//! | [`disks`] | a thread with a core for each disk |
+//! | [`meta`], [`identity`], [`devices`] | the catalogue's group and store; who this engine is; what could become a disk |
+//! | [`state`] | what all tasks share |
+//! | [`peers`] | asking other engines, and answering them |
+//! | `access` | who may ask for what |
+//! | [`upkeep`] | what the engine does by itself |
+//! | [`control`] | what it does on request |
+//! | [`listen`], [`daemon`] | its sockets, and the wiring |
 #![forbid(unsafe_code)]
 
 mod access;
@@ -7,13 +21,12 @@ pub mod args;
 pub mod audit;
 pub mod certificate;
 pub mod check;
-pub mod cluster;
 pub mod config;
 pub mod control;
 pub mod daemon;
 pub mod devices;
 pub mod disks;
-pub mod engine;
+mod files;
 pub mod identity;
 pub mod keys;
 mod limits;
@@ -21,6 +34,12 @@ pub mod listen;
 pub mod logs;
 pub mod meta;
 pub mod metrics;
+pub mod peers;
+pub mod state;
+pub mod sysfs;
+pub mod upkeep;
 
 #[cfg(test)]
 mod fakes;
+#[cfg(test)]
+mod tests;

@@ -78,9 +78,23 @@ const OPERATOR_ROWS: Rows = &[
     &["main"],
 ];
 
-/// What all tasks of the daemon share, and who works on it.
-const SHARED_STATE: &str = "storage-engine/engine/src/engine";
-const ABOVE_SHARED_STATE: [&str; 5] = ["access", "cluster", "control", "daemon", "listen"];
+const ENGINE: &str = "storage-engine/engine/src";
+const ENGINE_ROWS: Rows = &[
+    &["audit", "files", "metrics", "sysfs"],
+    &["keys"],
+    &["config"],
+    &["args", "disks", "limits", "logs"],
+    &["fakes", "identity", "meta"],
+    &["devices"],
+    &["state"],
+    &["certificate", "peers"],
+    &["access"],
+    &["upkeep"],
+    &["control"],
+    &["listen"],
+    &["check", "daemon"],
+    &["lib", "main"],
+];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let sources = tree.sources.iter().filter(|source| !source.is_for_tests());
@@ -98,10 +112,8 @@ fn one(source: &Source) -> Vec<Finding> {
         in_order(source, CATALOGUE, CATALOGUE_ROWS)
     } else if source.is_below(OPERATOR) {
         in_order(source, OPERATOR, OPERATOR_ROWS)
-    } else if source.path.starts_with(SHARED_STATE) {
-        refuse(source, "crate::", "engine", |theirs| {
-            ABOVE_SHARED_STATE.contains(&theirs)
-        })
+    } else if source.is_below(ENGINE) {
+        in_order(source, ENGINE, ENGINE_ROWS)
     } else {
         Vec::new()
     }
@@ -178,8 +190,8 @@ mod tests {
 
     #[test]
     fn what_a_programs_tasks_share_knows_none_of_them() {
-        let state = format!("{SHARED_STATE}/openings.rs");
-        assert_eq!(findings_in(&state, "use crate::control::route;"), 1);
+        let state = format!("{ENGINE}/state/openings.rs");
+        assert_eq!(findings_in(&state, "use crate::peers::route;"), 1);
         assert_eq!(findings_in(&state, "use crate::disks::DiskSet;"), 0);
         let context = format!("{OPERATOR}/context.rs");
         assert_eq!(findings_in(&context, "use crate::engines;"), 1);

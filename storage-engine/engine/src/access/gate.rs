@@ -17,7 +17,7 @@ use super::Caller;
 use super::calls::{Nature, nature};
 use super::quota::{self, Quotas};
 use crate::audit::{AuditLog, Entry};
-use crate::control::route;
+use crate::peers::route;
 
 /// What stands before a message: whether it is compressed, and its length.
 const FRAME_BYTES: usize = 5;

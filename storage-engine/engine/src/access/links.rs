@@ -8,7 +8,7 @@ use cairn_tls::Credentials;
 use rustls::ClientConnection;
 
 use crate::config::Listener;
-use crate::engine::Engine;
+use crate::state::Engine;
 
 /// How links to the disks of one node are made safe.
 struct NodeLinks {

@@ -13,7 +13,7 @@ use super::file::{FileConfig, FileCredentials, FileDisk, FileNbd};
 use super::network::{check_ports, unprotected};
 use super::value::{invalid, size};
 use super::{ClusterTls, Config, ConfigError, ControlConfig, DataConfig, DiskConfig, LogConfig, NbdConfig, TlsConfig};
-use crate::disks::Thresholds;
+use crate::config::Thresholds;
 
 /// Disks of one engine. Each has a thread and its own registered memory; more belong in a second engine.
 pub const DISKS_MAX: usize = 64;

@@ -1,6 +1,5 @@
 //! `[encryption]`: where the keys of encrypted volumes are wrapped.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_catalogue::ServiceKind;
@@ -8,7 +7,7 @@ use cairn_catalogue::ServiceKind;
 use super::ConfigError;
 use super::file::{FileEncryption, FileVault};
 use super::value::invalid;
-use crate::keys::{Endpoint, VaultConfig, is_key_name};
+use crate::keys::{EncryptionConfig, Endpoint, VaultConfig, is_key_name};
 
 const KEY_NAME: &str = "main";
 const MOUNT: &str = "transit";
@@ -16,19 +15,6 @@ const TIMEOUT_MS: u64 = 3000;
 /// What one request may take: an NBD client that waits for a volume to open gives up after half a minute, and there are
 /// three attempts.
 const TIMEOUT_MS_MAX: u64 = 8000;
-
-/// The key services of an engine.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct EncryptionConfig {
-    /// The master key of volumes that name none.
-    pub key_name: String,
-    /// Which service wraps; the others only unwrap what they have wrapped.
-    pub service: ServiceKind,
-    /// Master keys in a file.
-    pub file: Option<PathBuf>,
-    /// The Transit engine of Vault.
-    pub vault: Option<VaultConfig>,
-}
 
 pub(super) fn check(file: FileEncryption) -> Result<EncryptionConfig, ConfigError> {
     let key_name = file.key_name.unwrap_or_else(|| KEY_NAME.to_owned());

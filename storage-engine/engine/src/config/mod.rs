@@ -19,11 +19,10 @@ use cairn_api::units::ByteSize;
 use cairn_tls::PlainFrom;
 
 use crate::audit::AuditConfig;
-use crate::disks::Thresholds;
+use crate::keys::EncryptionConfig;
 
 pub(crate) use check::usual_disk;
 pub use check::{DISKS_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NBD_CONNECTIONS_MAX};
-pub use encryption::EncryptionConfig;
 pub use file::{
     Allowed, FileAudit, FileConfig, FileControl, FileCredentials, FileData, FileDisk, FileEncryption, FileKeys,
     FileLog, FileMetrics, FileNbd, FileTls, FileVault,
@@ -316,4 +315,13 @@ impl Config {
         }
         Ok(config)
     }
+}
+
+/// Above which part of its capacity a disk is filling up, and nearly full, in percent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Thresholds {
+    /// Filling up: somebody should make room, or add a disk.
+    pub warning: u8,
+    /// Nearly full: writes will be refused soon.
+    pub alarm: u8,
 }

@@ -13,9 +13,9 @@ use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, CommandError, CommandReply, Handing};
 use tonic::Status;
 
-use super::{lookup, route};
 use crate::disks::{AskError, ask};
-use crate::engine::Engine;
+use crate::peers::{lookup, route};
+use crate::state::Engine;
 
 /// How long it may take.
 const PATIENCE: Duration = Duration::from_secs(10);

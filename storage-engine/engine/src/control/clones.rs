@@ -1,21 +1,21 @@
-//! Clones of volumes and snapshots: what is made when one is asked for, and reporting that they are whole.
+//! Clones of volumes and snapshots: what is made when one is asked for.
 
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_api::limits::VolumeLimits;
 use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
-use cairn_catalogue::{Catalogue, Command, SnapshotPhase, Source, VolumeRecord};
-use tonic::{Request, Response, Status};
+use cairn_catalogue::{Catalogue, SnapshotPhase, Source, VolumeRecord};
+use tonic::Status;
 
 use super::encryption::DataKey;
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing};
-use super::route::refuse;
-use super::{convert, lookup, pools, snapshots};
-use crate::engine::Engine;
+use super::snapshots;
+use crate::peers::route::refuse;
+use crate::peers::{convert, lookup, pools};
+use crate::state::Engine;
 
 /// What is asked for, with what the source says where the request does not.
 struct AskedClone {
@@ -46,7 +46,7 @@ impl AskedClone {
         let source = Source {
             group: volume.group,
             snapshot: snapshot.map(|snapshot| snapshot.id),
-            created_unix_s: snapshots::now_unix_s(),
+            created_unix_s: convert::now_unix_s(),
         };
         let replicas = match request.replicas {
             0 => volume.replicas.len(),
@@ -127,21 +127,4 @@ pub(super) fn is_there(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
     let Some(origin) = &volume.origin else { return true };
     let snapshot = catalogue.snapshots.get(&(origin.group, origin.snapshot));
     snapshot.is_none_or(|snapshot| snapshot.phase != SnapshotPhase::Creating)
-}
-
-/// Tells the meta leader that a replica of a clone is whole, wherever the leader is.
-pub async fn report(
-    engine: &Arc<Engine>,
-    request: Request<api::ReportWholeRequest>,
-) -> Result<Response<api::ReportWholeReply>, Status> {
-    on_leader!(
-        engine,
-        request,
-        report_whole,
-        |engine, request: api::ReportWholeRequest| async move {
-            let (group, replica) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
-            engine.meta.execute(&Command::ReportWhole { group, replica }).await?;
-            Ok(api::ReportWholeReply {})
-        }
-    )
 }

@@ -7,8 +7,8 @@ use cairn_api::control as api;
 use cairn_catalogue::{Catalogue, NodeRecord};
 use tonic::Status;
 
-use super::{convert, node, route, survey};
-use crate::engine::Engine;
+use crate::peers::{convert, node, route, survey};
+use crate::state::Engine;
 
 /// How long a name may take to be resolved.
 const NAME_PATIENCE: Duration = Duration::from_secs(1);

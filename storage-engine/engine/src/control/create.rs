@@ -13,12 +13,13 @@ use cairn_catalogue::{Catalogue, Outcome, PlannedEncryption, Refusal, ReplicaRec
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::clones;
 use super::encryption::{self, DataKey};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing};
-use super::route::refuse;
-use super::{clones, convert, pools, survey};
-use crate::engine::Engine;
 use crate::meta::group::MetaError;
+use crate::peers::route::refuse;
+use crate::peers::{convert, pools, survey};
+use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -13,11 +13,11 @@ use cairn_catalogue::names::{POOL_RULE, is_pool_name, pool_or_default};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::node;
 use crate::config::usual_disk;
-use crate::devices::Device;
+use crate::devices::{Device, Own};
 use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, memory};
-use crate::engine::Engine;
+use crate::peers::node;
+use crate::state::Engine;
 
 /// How long the reply waits for an empty disk to serve. It is added whether it does by then or not.
 const START_PATIENCE: Duration = Duration::from_secs(10);
@@ -32,7 +32,16 @@ pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Statu
 }
 
 async fn look(engine: &Engine) -> Result<Vec<Device>, Status> {
-    let devices = engine.scout.devices(engine).await;
+    let own = Own {
+        identity: engine.identity(),
+        disks: engine
+            .disks
+            .views()
+            .iter()
+            .filter_map(|view| Some((view.id()?, view.config.pool.clone())))
+            .collect(),
+    };
+    let devices = engine.scout.look(engine.disks.backend(), &own).await;
     devices.map_err(|error| Status::internal(format!("the devices of this machine cannot be listed: {error}")))
 }
 

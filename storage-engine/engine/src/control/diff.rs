@@ -20,9 +20,9 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{lookup, route, survey};
 use crate::disks::ask;
-use crate::engine::Engine;
+use crate::peers::{lookup, route, survey};
+use crate::state::Engine;
 
 /// How long a core may take for one part.
 const PART_PATIENCE: Duration = Duration::from_secs(5);

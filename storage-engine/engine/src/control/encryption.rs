@@ -11,9 +11,9 @@ use cairn_catalogue::{Catalogue, Command, ServiceKind, VolumeRecord, WrappedKey}
 use cairn_crypto::Owner;
 use tonic::Status;
 
-use super::{convert, lookup, route};
-use crate::engine::Engine;
 use crate::keys::{KeyError, Rewrapped, is_key_name};
+use crate::peers::{convert, lookup, route};
+use crate::state::Engine;
 
 /// How long other engines may take to ask their key services.
 const OTHERS_PATIENCE: Duration = Duration::from_secs(3);

@@ -1,44 +1,20 @@
 //! The gRPC service of `api/proto/control.proto`. Any engine answers any request; what the catalogue must decide goes to the
 //! meta group's leader ([`route`]).
 
-/// Serves a call on the meta leader, wherever that is: by what is written here, or by the call of that name there.
-macro_rules! on_leader {
-    ($engine:expr, $request:expr, $call:ident, |$on:ident, $asked:ident $(: $type:ty)?| $serve:expr) => {{
-        let local =
-            |engine: &std::sync::Arc<crate::engine::Engine>, $asked $(: $type)?| -> crate::control::route::Call<'static, _> {
-                let $on = std::sync::Arc::clone(engine);
-                Box::pin(async move { $serve.await })
-            };
-        let remote = |mut client: crate::control::route::Client, request| -> crate::control::route::Call<'static, _> {
-            Box::pin(async move { client.$call(request).await })
-        };
-        crate::control::route::on_leader($engine, $request, local, remote).await
-    }};
-}
-
 pub(crate) mod attach;
 pub mod clones;
 mod cluster;
-pub mod convert;
 mod create;
 mod devices;
 mod diff;
 pub mod encryption;
-mod hold;
-mod lookup;
 mod new_volume;
-mod node;
-pub(crate) mod pools;
 mod removal;
 mod replacements;
 mod replicas;
-pub mod route;
-pub(crate) mod rules;
 mod scrub;
 mod settings;
 pub mod snapshots;
-pub mod survey;
-pub(crate) mod together;
 mod tokens;
 mod volumes;
 
@@ -46,13 +22,12 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::control::control_server::Control;
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
-use cairn_catalogue::{Command, MoveStep};
 use tonic::{Request, Response, Status};
 
 use crate::access;
-use crate::cluster::{init, join, openings};
-use crate::engine::Engine;
+use crate::peers::{node, on_leader, pools, report, route, survey};
+use crate::state::Engine;
+use crate::upkeep::{hold, init, join, openings, together};
 
 /// The service.
 #[derive(Clone)]
@@ -232,11 +207,11 @@ impl Control for ControlService {
     }
 
     async fn report_snapshot(&self, request: Request<api::ReportSnapshotRequest>) -> Reply<api::ReportSnapshotReply> {
-        snapshots::report(&self.engine, request).await
+        report::report_snapshot(&self.engine, request).await
     }
 
     async fn report_whole(&self, request: Request<api::ReportWholeRequest>) -> Reply<api::ReportWholeReply> {
-        clones::report(&self.engine, request).await
+        report::report_whole(&self.engine, request).await
     }
 
     async fn replace_disk(&self, request: Request<api::ReplaceDiskRequest>) -> Reply<api::Replacement> {
@@ -266,7 +241,7 @@ impl Control for ControlService {
     }
 
     async fn advance_swap(&self, request: Request<api::AdvanceSwapRequest>) -> Reply<api::AdvanceSwapReply> {
-        advance_swap(&self.engine, request).await
+        report::advance_swap(&self.engine, request).await
     }
 
     async fn list_local_replicas(
@@ -279,80 +254,10 @@ impl Control for ControlService {
     }
 
     async fn report_replica(&self, request: Request<api::ReportReplicaRequest>) -> Reply<api::ReportReplicaReply> {
-        report_replica(&self.engine, request).await
+        report::report_replica(&self.engine, request).await
     }
 
     async fn register_node(&self, request: Request<api::RegisterNodeRequest>) -> Reply<api::RegisterNodeReply> {
-        register_node(&self.engine, request).await
+        report::register_node(&self.engine, request).await
     }
-}
-
-/// Tells the meta leader of a replica, wherever the leader is.
-pub async fn report_replica(
-    engine: &Arc<Engine>,
-    request: Request<api::ReportReplicaRequest>,
-) -> Reply<api::ReportReplicaReply> {
-    on_leader!(
-        engine,
-        request,
-        report_replica,
-        |engine, request: api::ReportReplicaRequest| async move {
-            let (group, replica) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
-            engine
-                .meta
-                .execute(&Command::ReportReplica {
-                    group,
-                    replica,
-                    dropped: request.dropped,
-                })
-                .await?;
-            Ok(api::ReportReplicaReply {})
-        }
-    )
-}
-
-/// Tells the meta leader how far a replica is that takes another's place, wherever the leader is.
-pub async fn advance_swap(
-    engine: &Arc<Engine>,
-    request: Request<api::AdvanceSwapRequest>,
-) -> Reply<api::AdvanceSwapReply> {
-    on_leader!(
-        engine,
-        request,
-        advance_swap,
-        |engine, request: api::AdvanceSwapRequest| async move {
-            let step = MoveStep::from_name(&request.step)
-                .ok_or_else(|| Status::invalid_argument(format!("step is '{}', which is none", request.step)))?;
-            let command = Command::AdvanceMove {
-                group: GroupId(request.volume_id),
-                joining: ReplicaId(request.replica_id),
-                step,
-                revision: LogIndex(request.revision),
-            };
-            engine.meta.execute(&command).await?;
-            Ok(api::AdvanceSwapReply {})
-        }
-    )
-}
-
-/// Tells the meta leader of a node, wherever the leader is.
-pub async fn register_node(
-    engine: &Arc<Engine>,
-    request: Request<api::RegisterNodeRequest>,
-) -> Reply<api::RegisterNodeReply> {
-    on_leader!(
-        engine,
-        request,
-        register_node,
-        |engine, request: api::RegisterNodeRequest| async move {
-            let spec = request
-                .spec
-                .ok_or_else(|| Status::invalid_argument("spec is missing"))?;
-            engine
-                .meta
-                .execute(&Command::RegisterNode(convert::node_record(&spec)?))
-                .await?;
-            Ok(api::RegisterNodeReply {})
-        }
-    )
 }

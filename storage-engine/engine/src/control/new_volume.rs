@@ -9,7 +9,7 @@ use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source};
 use tonic::Status;
 
 use super::encryption::DataKey;
-use super::route::refuse;
+use crate::peers::route::refuse;
 
 /// What a volume must have to be the one that is asked for.
 #[derive(Clone, Copy)]

@@ -8,8 +8,8 @@ use cairn_api::control as api;
 use cairn_catalogue::{Catalogue, Command, NodeRecord};
 use tonic::Status;
 
-use super::{convert, route, rules};
-use crate::engine::Engine;
+use crate::peers::{convert, route, rules};
+use crate::state::Engine;
 
 /// On the meta leader: gives up all disks of the node.
 pub(super) async fn remove(

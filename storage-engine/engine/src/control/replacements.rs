@@ -12,10 +12,10 @@ use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::{Catalogue, Command, ReplicaMove, VolumeRecord, decide};
 use tonic::Status;
 
-use super::survey::{self, Survey};
-use super::{convert, node, route};
-use crate::engine::Engine;
 use crate::meta::group::MetaError;
+use crate::peers::survey::{self, Survey};
+use crate::peers::{convert, node, route};
+use crate::state::Engine;
 
 /// Volumes that a refusal names.
 const NAMED_MAX: usize = 3;

@@ -9,9 +9,10 @@ use cairn_catalogue::placement::Wish;
 use cairn_catalogue::{Catalogue, Command, VolumeRecord};
 use tonic::Status;
 
-use super::route::refuse;
-use super::{lookup, pools, rules, settings, survey};
-use crate::engine::Engine;
+use super::settings;
+use crate::peers::route::refuse;
+use crate::peers::{lookup, pools, rules, survey};
+use crate::state::Engine;
 
 /// On the meta leader: plans it. The engines carry it out, and I/O goes on.
 pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) -> Result<api::Volume, Status> {

@@ -8,9 +8,9 @@ use cairn_api::ids::DiskId;
 use cairn_core::event::{Command, CommandReply, ScrubReport, ScrubRequest, ScrubStatus};
 use tonic::{Request, Response, Status};
 
-use super::{convert, route};
 use crate::disks::{AskError, DiskThread, ask};
-use crate::engine::Engine;
+use crate::peers::{convert, route};
+use crate::state::Engine;
 
 /// How long a disk's thread may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);

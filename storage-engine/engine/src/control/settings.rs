@@ -7,8 +7,8 @@ use cairn_api::ids::GroupId;
 use cairn_catalogue::{Command, LimitChange};
 use tonic::Status;
 
-use super::{lookup, survey};
-use crate::engine::Engine;
+use crate::peers::{lookup, survey};
+use crate::state::Engine;
 
 /// On the meta leader: raises the size in the catalogue. The engine whose replica leads the volume's group does the rest.
 pub(super) async fn resize(engine: &Arc<Engine>, request: api::ResizeVolumeRequest) -> Result<api::Volume, Status> {

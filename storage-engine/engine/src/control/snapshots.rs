@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_catalogue::limits::check_snapshot_name;
 use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotCommand, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use super::survey::{self, Survey};
-use super::{lookup, route};
-use crate::engine::Engine;
 use crate::meta::group::MetaError;
+use crate::peers::convert::{self, Space, now_unix_s};
+use crate::peers::survey::{self, Survey};
+use crate::peers::{lookup, route};
+use crate::state::Engine;
 
 /// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -29,12 +29,6 @@ pub(super) fn find<'a>(
     catalogue
         .snapshot_by_name(volume.group, name)
         .ok_or_else(|| Status::not_found(format!("there is no snapshot '{name}' of volume '{}'", volume.name)))
-}
-
-/// Seconds since 1970, by this engine's clock: only shown, nothing is decided by it.
-pub(super) fn now_unix_s() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.unwrap_or_default().as_secs()
 }
 
 /// On the meta leader: commits, and waits until the volume's leader has made it.
@@ -58,7 +52,7 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
             .get(&(volume.group, id))
             .ok_or_else(|| Status::not_found("the snapshot was deleted meanwhile"))?;
         if snapshot.phase != SnapshotPhase::Creating || Instant::now() >= deadline {
-            return Ok(describe(&view, &volume, snapshot, &BTreeMap::new()));
+            return Ok(convert::snapshot(&view, &volume, snapshot, &BTreeMap::new()));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -89,7 +83,7 @@ pub(super) async fn list(
             let snapshots = catalogue.snapshots_of(volume.group).filter(|snapshot| !snapshot.hidden);
             snapshots
                 .filter(|snapshot| is_named(&snapshot.name))
-                .map(|snapshot| describe(&catalogue, volume, snapshot, &space))
+                .map(|snapshot| convert::snapshot(&catalogue, volume, snapshot, &space))
                 .collect::<Vec<_>>()
         })
         .collect())
@@ -102,7 +96,7 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest)
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
     let snapshot = find(&catalogue, volume, &request.name)?;
     let survey = survey::survey_with_snapshots(engine, &catalogue, Some(volume)).await;
-    Ok(describe(
+    Ok(convert::snapshot(
         &catalogue,
         volume,
         snapshot,
@@ -134,29 +128,6 @@ pub(super) async fn delete(engine: &Arc<Engine>, request: api::DeleteSnapshotReq
     Ok(())
 }
 
-/// Tells the meta leader that a snapshot was made or deleted, wherever the leader is.
-pub async fn report(
-    engine: &Arc<Engine>,
-    request: Request<api::ReportSnapshotRequest>,
-) -> Result<Response<api::ReportSnapshotReply>, Status> {
-    on_leader!(
-        engine,
-        request,
-        report_snapshot,
-        |engine, request: api::ReportSnapshotRequest| async move {
-            let command = SnapshotCommand::Report {
-                group: GroupId(request.volume_id),
-                snapshot: SnapshotId(request.snapshot_id),
-                made: (!request.deleted).then_some((LogIndex(request.index), request.size_bytes)),
-            };
-            engine.meta.execute(&Command::Snapshot(command)).await?;
-            Ok(api::ReportSnapshotReply {})
-        }
-    )
-}
-
-pub(super) type Space = BTreeMap<u64, api::SnapshotSpace>;
-
 /// What the leader says that each snapshot takes. The last one of a deleted volume keeps all that the volume has, and frees it when it goes.
 fn space_of(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -> Space {
     let Some((_, leader)) = survey::leader_of(volume, survey) else {
@@ -179,36 +150,4 @@ fn space_of(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -> Sp
         spaces.insert(snapshot_id, all);
     }
     spaces
-}
-
-pub(super) fn describe(
-    catalogue: &Catalogue,
-    volume: &VolumeRecord,
-    snapshot: &SnapshotRecord,
-    space: &Space,
-) -> api::Snapshot {
-    let state = match snapshot.phase {
-        SnapshotPhase::Creating => api::SnapshotState::Creating,
-        SnapshotPhase::Ready => api::SnapshotState::Ready,
-        SnapshotPhase::Deleting => api::SnapshotState::Deleting,
-    };
-    let space = space.get(&snapshot.id.get());
-    api::Snapshot {
-        volume: volume.name.clone(),
-        name: snapshot.name.clone(),
-        volume_id: volume.group.get(),
-        snapshot_id: snapshot.id.get(),
-        state: state.into(),
-        created_unix_s: snapshot.created_unix_s,
-        size_bytes: snapshot.size_bytes,
-        index: snapshot.index.get(),
-        kept_bytes: space.map(|space| space.kept_bytes),
-        exclusive_bytes: space.map(|space| space.exclusive_bytes),
-        together_id: snapshot.together.map_or(0, |together| together.first.get()),
-        nodes: volume
-            .replicas
-            .iter()
-            .map(|replica| catalogue.node_name(replica.node))
-            .collect(),
-    }
 }

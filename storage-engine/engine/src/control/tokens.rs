@@ -6,7 +6,7 @@ use cairn_api::control as api;
 use cairn_tls::Identity;
 use tonic::Status;
 
-use crate::engine::Engine;
+use crate::state::Engine;
 
 /// For how long a token counts unless that is said, and at most.
 const VALID_S: u32 = 3600;

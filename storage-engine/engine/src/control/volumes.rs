@@ -9,8 +9,9 @@ use cairn_core::event::Handing;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{attach, lookup, route, rules, survey};
-use crate::engine::Engine;
+use super::attach;
+use crate::peers::{lookup, route, rules, survey};
+use crate::state::Engine;
 
 /// How long a deletion waits for the replicas to be dropped; the rest happens behind the scenes.
 const DELETE_PATIENCE: Duration = Duration::from_secs(5);

@@ -15,8 +15,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use super::Places;
-use super::kernel::{KernelDevice, text};
+use crate::sysfs::Places;
+use crate::sysfs::{KernelDevice, text};
 
 /// How long a device has to have been there, blank. A pod's volume is used or formatted sooner, also where a node attaches many.
 const SETTLED: Duration = Duration::from_secs(300);

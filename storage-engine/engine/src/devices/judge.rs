@@ -8,14 +8,14 @@ use cairn_api::ids::DiskId;
 use cairn_api::units::ByteSize;
 use cairn_format::superblock::DEVICE_BYTES_MIN;
 
-use super::Places;
-use super::kernel::{KernelDevice, names, text};
 use crate::disks::{DiskBackend, DiskLabel};
 use crate::identity::Identity;
+use crate::sysfs::Places;
+use crate::sysfs::{KernelDevice, names, text};
 
 /// What this engine has, for telling its own disks from others.
 #[derive(Clone, Debug)]
-pub(super) struct Own {
+pub(crate) struct Own {
     pub identity: Identity,
     /// Its disks, each with its pool.
     pub disks: Vec<(DiskId, String)>,

@@ -1,4 +1,4 @@
-//! The block devices of this machine: which there are ([`kernel`]), what else they are called ([`links`]), and whether each may
+//! The block devices of this machine: which there are ([`crate::sysfs`]), what else they are called ([`links`]), and whether each may
 //! become a disk, or why not ([`judge`]).
 //!
 //! Never is a device called usable that somebody uses or that holds anything. What is doubtful is not usable, and the reason says
@@ -7,7 +7,6 @@
 
 mod doubt;
 mod judge;
-mod kernel;
 mod links;
 mod scout;
 #[cfg(test)]
@@ -17,41 +16,8 @@ use std::path::PathBuf;
 
 use crate::disks::DiskLabel;
 
+pub(crate) use judge::Own;
 pub use scout::Scout;
-
-/// Where the kernel tells of devices; elsewhere in tests.
-#[derive(Clone, Debug)]
-pub struct Places {
-    /// `/sys`
-    pub sys: PathBuf,
-    /// `/dev`
-    pub dev: PathBuf,
-    /// `/proc`
-    pub proc: PathBuf,
-}
-
-impl Places {
-    /// The node of the device that the kernel calls `name`. It writes a slash in a name as an exclamation mark.
-    fn node(&self, name: &str) -> PathBuf {
-        self.dev.join(name.replace('!', "/"))
-    }
-}
-
-impl Default for Places {
-    fn default() -> Self {
-        Self {
-            sys: "/sys".into(),
-            dev: "/dev".into(),
-            proc: "/proc".into(),
-        }
-    }
-}
-
-/// The nodes of all devices that could hold a disk.
-pub fn nodes(places: &Places) -> Vec<PathBuf> {
-    let known = kernel::list(places).unwrap_or_default();
-    known.iter().map(|known| places.node(&known.name)).collect()
-}
 
 /// A whole disk or a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]

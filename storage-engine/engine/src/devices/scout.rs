@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::Device;
 use super::doubt::Sights;
 use super::judge::{DeviceCheck, Own, judge};
-use super::kernel;
 use super::links::{Links, lasting};
-use super::{Device, Places};
 use crate::disks::DiskBackend;
-use crate::engine::Engine;
+use crate::sysfs;
+use crate::sysfs::Places;
 
 /// How long a device may take to show its first blocks. One that is broken may take minutes.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -44,28 +44,15 @@ impl Scout {
         }
     }
 
-    /// All devices of this machine as `engine` sees them.
-    pub async fn devices(&self, engine: &Engine) -> std::io::Result<Vec<Device>> {
-        let own = Own {
-            identity: engine.identity(),
-            disks: engine
-                .disks
-                .views()
-                .iter()
-                .filter_map(|view| Some((view.id()?, view.config.pool.clone())))
-                .collect(),
-        };
-        self.look(engine.disks.backend(), &own).await
-    }
-
-    pub(super) async fn look(&self, backend: Arc<dyn DiskBackend>, own: &Own) -> std::io::Result<Vec<Device>> {
+    /// All devices of this machine, as an engine sees them that has `own`.
+    pub(crate) async fn look(&self, backend: Arc<dyn DiskBackend>, own: &Own) -> std::io::Result<Vec<Device>> {
         let mut sights = self.sights.lock().await;
         let deadline = Instant::now() + PATIENCE;
-        let mut known = kernel::list(&self.places)?;
+        let mut known = sysfs::list(&self.places)?;
         sights.retain(&known.iter().map(|known| known.name.clone()).collect::<Vec<_>>());
         let loops = {
             let (places, backend) = (self.places.clone(), Arc::clone(&backend));
-            let look = move || kernel::below_loops(&places, |node| backend.below_loop(node));
+            let look = move || sysfs::below_loops(&places, |node| backend.below_loop(node));
             answer(self.start(LOOPS, look), deadline).await
         };
         for device in &mut known {

@@ -10,10 +10,11 @@ use std::time::Duration;
 use cairn_api::ids::{ClusterId, NodeId};
 
 use super::judge::Own;
-use super::{Device, Places, Scout};
+use super::{Device, Scout};
 use crate::disks::DiskBackend;
 use crate::disks::real::Reactors;
 use crate::identity::Identity;
+use crate::sysfs::Places;
 
 const SIZE_BYTES: u64 = 64 << 20;
 

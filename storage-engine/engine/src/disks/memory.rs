@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DiskBackend, DiskSet};
 use crate::config::{DISKS_MAX, usual_disk};
-use crate::{devices, identity};
+use crate::{files, sysfs};
 
 const FILE: &str = "disks.toml";
 /// The version of `disks.toml`; a file of a later version is refused.
@@ -63,7 +63,7 @@ pub fn remember(data_dir: &Path, added: Added) -> std::io::Result<()> {
     }
     disk.push(added);
     let text = toml::to_string(&DisksFile { version: VERSION, disk }).map_err(Error::other)?;
-    identity::replace_file(&data_dir.join(FILE), &text)
+    files::replace_file(&data_dir.join(FILE), &text)
 }
 
 /// Opens the disks that were added, wherever they are now. One that is not there does not stop the others.
@@ -98,7 +98,7 @@ fn find(backend: &dyn DiskBackend, added: &Added) -> Option<PathBuf> {
     if is_it(&added.path) {
         return Some(added.path.clone());
     }
-    devices::nodes(&backend.places()).into_iter().find(|path| is_it(path))
+    sysfs::nodes(&backend.places()).into_iter().find(|path| is_it(path))
 }
 
 #[cfg(test)]

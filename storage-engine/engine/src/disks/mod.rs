@@ -5,7 +5,6 @@
 
 pub mod gateway;
 pub mod memory;
-mod observer;
 pub mod real;
 mod set;
 mod space;
@@ -21,12 +20,11 @@ use cairn_core::event::{Command, CommandError, CommandReply, Report};
 use cairn_reactor::{LinkTls, Opening};
 use rustls::ServerConnection;
 
-pub use observer::{DiskEvent, DiskReporter};
 pub use set::{DiskSet, DiskState, DiskView};
-pub use space::{Fullness, Thresholds};
+pub use space::Fullness;
 
 use crate::config::DiskConfig;
-use crate::devices::Places;
+use crate::sysfs::Places;
 
 /// What a disk's superblock says of it.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -7,17 +7,10 @@ use cairn_api::ids::DiskId;
 use cairn_api::units::ByteSize;
 use cairn_core::event::SpaceStatus;
 
+use crate::config::Thresholds;
+
 /// A disk is as full as before until it is so much below a threshold, in thousandths, so that nobody is told twice a second.
 const BACK_PERMILLE: u16 = 10;
-
-/// Above which part of its capacity a disk is filling up, and nearly full, in percent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Thresholds {
-    /// Filling up: somebody should make room, or add a disk.
-    pub warning: u8,
-    /// Nearly full: writes will be refused soon.
-    pub alarm: u8,
-}
 
 /// How full a disk is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

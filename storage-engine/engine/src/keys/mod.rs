@@ -8,6 +8,7 @@
 //! is expanded into the cipher that goes to the gateway; and when a rewrapping is compared. Each time it is zeroed
 //! afterwards. What a key service sends is zeroed as soon as it is decoded; buffers of the HTTP library below are not.
 
+mod config;
 mod file;
 mod http;
 mod name;
@@ -17,6 +18,7 @@ mod service;
 mod token;
 mod vault;
 
+pub use config::EncryptionConfig;
 pub use file::KeyFile;
 pub(crate) use http::Endpoint;
 pub(crate) use name::is_key_name;

@@ -11,7 +11,7 @@ use cairn_crypto::{DataKey, Envelope, Owner, VolumeCipher, WeakKey};
 use super::random::fill_random;
 use super::service::{KeyError, KeyService};
 use super::{KeyFile, Vault};
-use crate::config::EncryptionConfig;
+use crate::keys::EncryptionConfig;
 
 impl From<WeakKey> for KeyError {
     fn from(weak: WeakKey) -> Self {

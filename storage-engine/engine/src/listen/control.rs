@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::RateLimit;
 use super::greetings::Greetings;
 use crate::config::Listener;
-use crate::engine::Engine;
+use crate::state::Engine;
 
 /// How long somebody may take to say who he is.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);

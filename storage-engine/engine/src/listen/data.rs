@@ -16,7 +16,7 @@ use super::RateLimit;
 use super::greetings::Greetings;
 use crate::config::Listener;
 use crate::disks::DiskThread;
-use crate::engine::Engine;
+use crate::state::Engine;
 
 /// How long a dialler may take for its greeting.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,6 +4,7 @@
 pub mod control;
 pub mod data;
 mod greetings;
+pub mod metrics;
 pub mod nbd;
 pub mod nbd_tls;
 mod rate;

@@ -24,8 +24,9 @@ use tonic::{Code, Status};
 use super::RateLimit;
 use super::nbd_tls::NbdTls;
 use crate::control::attach::{self, Opener};
-use crate::control::{encryption, route};
-use crate::engine::Engine;
+use crate::control::encryption;
+use crate::peers::route;
+use crate::state::Engine;
 
 /// How long a negotiation may take in all, without the time that answers take: a client that only looks around ends it by itself.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Upper bounds in nanoseconds, in steps of 1, 2 and 5 from 1 us to 10 s: fine enough to tell 250 us from 500, few enough to scrape.
-pub(super) const BOUNDS_NS: [u64; 22] = [
+pub(crate) const BOUNDS_NS: [u64; 22] = [
     1_000,
     2_000,
     5_000,
@@ -55,7 +55,7 @@ impl StageHistogram {
         clippy::cast_precision_loss,
         reason = "a sum of nanoseconds is exact to 2^53, which is 104 days"
     )]
-    pub(super) fn snapshot(&self) -> (f64, u64, Vec<(f64, u64)>) {
+    pub(crate) fn snapshot(&self) -> (f64, u64, Vec<(f64, u64)>) {
         let mut buckets: Vec<(f64, u64)> = BOUNDS_NS
             .iter()
             .zip(&self.buckets)

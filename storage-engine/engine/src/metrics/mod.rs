@@ -1,8 +1,6 @@
 //! What the engine measures, for Prometheus. The hot path touches atomics only; everything else is gathered at a scrape.
 
-mod collect;
 mod histogram;
-pub mod http;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +10,6 @@ use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::{CheckpointReport, CollectionReport, Damage, Stage};
 use cairn_core::map::HeadSpace;
 
-pub use collect::EngineCollector;
 pub use histogram::StageHistogram;
 
 /// Counters and histograms that are fed from the disks' threads.
@@ -22,21 +19,21 @@ pub struct Metrics {
     disk: StageHistogram,
     replication: StageHistogram,
     commit: StageHistogram,
-    frontend_write: StageHistogram,
-    frontend_read: StageHistogram,
-    leader_changes: AtomicU64,
-    blocks_damaged: AtomicU64,
-    blocks_repaired: AtomicU64,
-    blocks_unrepairable: AtomicU64,
-    blocks_scrubbed: AtomicU64,
-    catch_up_bytes: AtomicU64,
-    filled_blocks: AtomicU64,
-    scrubs: AtomicU64,
-    blocks_moved: AtomicU64,
-    blocks_ordered: AtomicU64,
-    segments_emptied: AtomicU64,
-    checkpoints: AtomicU64,
-    checkpoint_bytes: AtomicU64,
+    pub(crate) frontend_write: StageHistogram,
+    pub(crate) frontend_read: StageHistogram,
+    pub(crate) leader_changes: AtomicU64,
+    pub(crate) blocks_damaged: AtomicU64,
+    pub(crate) blocks_repaired: AtomicU64,
+    pub(crate) blocks_unrepairable: AtomicU64,
+    pub(crate) blocks_scrubbed: AtomicU64,
+    pub(crate) catch_up_bytes: AtomicU64,
+    pub(crate) filled_blocks: AtomicU64,
+    pub(crate) scrubs: AtomicU64,
+    pub(crate) blocks_moved: AtomicU64,
+    pub(crate) blocks_ordered: AtomicU64,
+    pub(crate) segments_emptied: AtomicU64,
+    pub(crate) checkpoints: AtomicU64,
+    pub(crate) checkpoint_bytes: AtomicU64,
     led: Mutex<BTreeSet<(DiskId, GroupId)>>,
     /// Of each limited volume, the requests that have waited here and the nanoseconds in all.
     throttled: Mutex<BTreeMap<GroupId, (u64, u64)>>,
@@ -67,7 +64,7 @@ impl Metrics {
         *self.volumes.lock().unwrap_or_else(PoisonError::into_inner) = volumes;
     }
 
-    fn volumes(&self) -> BTreeMap<GroupId, VolumeSpace> {
+    pub(crate) fn volumes(&self) -> BTreeMap<GroupId, VolumeSpace> {
         self.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -88,7 +85,7 @@ impl Metrics {
     }
 
     /// Each histogram with the stage and the operation it is of.
-    fn histograms(&self) -> [(&'static str, &'static str, &StageHistogram); 6] {
+    pub(crate) fn histograms(&self) -> [(&'static str, &'static str, &StageHistogram); 6] {
         [
             ("frontend", "write", &self.frontend_write),
             ("frontend", "read", &self.frontend_read),
@@ -147,7 +144,7 @@ impl Metrics {
     }
 
     /// Of each limited volume, the requests that have waited here and for how many nanoseconds in all.
-    fn throttled_by_volume(&self) -> BTreeMap<GroupId, (u64, u64)> {
+    pub(crate) fn throttled_by_volume(&self) -> BTreeMap<GroupId, (u64, u64)> {
         self.throttled.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -170,7 +167,7 @@ impl Metrics {
             .retain(|(of, _)| *of != disk);
     }
 
-    fn groups_led(&self) -> usize {
+    pub(crate) fn groups_led(&self) -> usize {
         self.led.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 }

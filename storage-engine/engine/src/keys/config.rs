@@ -1,0 +1,20 @@
+//! Which key services an engine has.
+
+use std::path::PathBuf;
+
+use cairn_catalogue::ServiceKind;
+
+use super::VaultConfig;
+
+/// The key services of an engine.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EncryptionConfig {
+    /// The master key of volumes that name none.
+    pub key_name: String,
+    /// Which service wraps; the others only unwrap what they have wrapped.
+    pub service: ServiceKind,
+    /// Master keys in a file.
+    pub file: Option<PathBuf>,
+    /// The Transit engine of Vault.
+    pub vault: Option<VaultConfig>,
+}

@@ -1,0 +1,79 @@
+//! `/metrics`, `/healthz` and `/readyz` over HTTP.
+
+mod collect;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_core::event::{GroupStatus, Role};
+use prometheus_client::encoding::text::encode;
+use prometheus_client::registry::Registry;
+
+use self::collect::EngineCollector;
+use crate::metrics::VolumeSpace;
+use crate::peers::survey::local_groups;
+use crate::state::Engine;
+
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+#[derive(Clone)]
+struct Shared {
+    engine: Arc<Engine>,
+    registry: Arc<Registry>,
+}
+
+/// The routes of `engine`.
+pub fn router(engine: &Arc<Engine>) -> Router {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(EngineCollector::new(Arc::downgrade(engine))));
+    let shared = Shared {
+        engine: Arc::clone(engine),
+        registry: Arc::new(registry),
+    };
+    Router::new()
+        .route("/metrics", get(metrics))
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .with_state(shared)
+}
+
+async fn metrics(State(shared): State<Shared>) -> Response {
+    ask_volumes(&shared.engine).await;
+    let mut text = String::new();
+    match encode(&mut text, &shared.registry) {
+        Ok(()) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+    }
+}
+
+/// Has the disks say what the volumes take that are led here: so each volume is told by one engine only.
+async fn ask_volumes(engine: &Engine) {
+    let groups = local_groups(engine).await.into_iter();
+    let led = groups.filter(|(_, status)| status.role == Role::Leader && status.spec.group != GroupId::META);
+    let space = |(_, status): (DiskId, GroupStatus)| {
+        let space = VolumeSpace {
+            size_blocks: status.size_blocks,
+            space: status.space,
+            replicas_away: status.silent.len()
+                + status
+                    .behind
+                    .iter()
+                    .filter(|late| !status.silent.contains(late))
+                    .count(),
+        };
+        (status.spec.group, space)
+    };
+    engine.metrics.volumes_told(led.map(space).collect());
+}
+
+async fn ready(State(shared): State<Shared>) -> Response {
+    match shared.engine.readiness() {
+        Ok(()) => "ready\n".into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+    }
+}

@@ -1,0 +1,27 @@
+//! Asking other engines and answering them: the way to the meta leader ([`route`]), what is told to it ([`report`]), and what engines say of
+//! themselves ([`node`]), their disks ([`pools`]) and their replicas ([`survey`]).
+
+/// Serves a call on the meta leader, wherever that is: by what is written here, or by the call of that name there.
+macro_rules! on_leader {
+    ($engine:expr, $request:expr, $call:ident, |$on:ident, $asked:ident $(: $type:ty)?| $serve:expr) => {{
+        let local =
+            |engine: &std::sync::Arc<crate::state::Engine>, $asked $(: $type)?| -> crate::peers::route::Call<'static, _> {
+                let $on = std::sync::Arc::clone(engine);
+                Box::pin(async move { $serve.await })
+            };
+        let remote = |mut client: crate::peers::route::Client, request| -> crate::peers::route::Call<'static, _> {
+            Box::pin(async move { client.$call(request).await })
+        };
+        crate::peers::route::on_leader($engine, $request, local, remote).await
+    }};
+}
+pub(crate) use on_leader;
+
+pub mod convert;
+pub(crate) mod lookup;
+pub(crate) mod node;
+pub(crate) mod pools;
+pub(crate) mod report;
+pub mod route;
+pub(crate) mod rules;
+pub mod survey;

@@ -1,0 +1,254 @@
+//! Pools: what each has, and where a new volume goes in one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_catalogue::names::DEFAULT_POOL;
+use cairn_catalogue::placement::{self, NoPlace, NodeReport, Wish};
+use cairn_catalogue::{Catalogue, DiskRecord};
+use tonic::Status;
+
+use super::{convert, node, route};
+use crate::state::Engine;
+
+/// Replicas of the volumes that a pool is asked about, if nothing is said.
+const REPLICAS_DEFAULT: usize = 3;
+/// What is wrong with a node whose engine cannot be asked.
+const SILENT: &str = "does not answer";
+
+/// Refuses a pool that has no disk, and names those that have.
+fn check(catalogue: &Catalogue, pool: &str) -> Result<(), Status> {
+    let pools = catalogue.pools();
+    // Without any disk there is more to say than that.
+    if pools.is_empty() || pools.contains(pool) {
+        return Ok(());
+    }
+    let names = Vec::from_iter(pools).join(", ");
+    Err(Status::not_found(format!(
+        "there is no disk in pool '{pool}'; the pools are: {names}"
+    )))
+}
+
+/// Refuses a volume that is there, or the source of a clone, if it is in another pool than the one that is asked for by name.
+pub(crate) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &str) -> Result<(), Status> {
+    let Some(volume) = catalogue.volumes.get(&group).filter(|_| !asked.is_empty()) else {
+        return Ok(());
+    };
+    let pool = catalogue.pool_of(volume);
+    if pool == asked {
+        return Ok(());
+    }
+    Err(Status::already_exists(format!(
+        "volume '{}' is in pool '{pool}', not in '{asked}'; so are clones of it",
+        volume.name
+    )))
+}
+
+/// Where more replicas of a volume go.
+pub(crate) async fn place(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    wish: Wish<'_>,
+) -> Result<Vec<(NodeId, DiskId)>, Status> {
+    let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
+    check(catalogue, pool)?;
+    let reports = reports(&ask_everyone(engine, catalogue).await);
+    placement::place(catalogue, &reports, &Wish { pool, ..wish })
+        .map_err(|error| Status::failed_precondition(error.to_string()))
+}
+
+/// Where the replicas of a new volume go; refused if one has to be near and cannot. Where too few engines answer, a minority of the replicas goes to
+/// nodes that do not: those are made when their engines are back.
+pub(crate) async fn place_new(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    wish: Wish<'_>,
+    must_be_near: bool,
+) -> Result<Vec<(NodeId, DiskId)>, Status> {
+    let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
+    check(catalogue, pool)?;
+    let told = ask_everyone(engine, catalogue).await;
+    let places = place_with_silent(catalogue, reports(&told), &Wish { pool, ..wish })
+        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+    if must_be_near && !places.iter().any(|(node, _)| wish.near.contains(node)) {
+        let names: Vec<String> = wish.near.iter().map(|node| catalogue.node_name(*node)).collect();
+        return Err(Status::failed_precondition(format!(
+            "no replica can be on {}: it needs a healthy disk with free space in pool '{pool}' (`cairn disk list`)",
+            names.join(" or ")
+        )));
+    }
+    Ok(places)
+}
+
+/// As [`placement::place`], with nodes that do not answer in the place of those that lack, as long as they are a minority. The reason of a refusal is that
+/// of the nodes that answer.
+fn place_with_silent(
+    catalogue: &Catalogue,
+    mut reports: Vec<NodeReport>,
+    wish: &Wish<'_>,
+) -> Result<Vec<(NodeId, DiskId)>, NoPlace> {
+    let refusal = match placement::place(catalogue, &reports, wish) {
+        Err(refusal) if refusal.found * 2 > wish.replicas => refusal,
+        result => return result,
+    };
+    for place in 0..reports.len() {
+        let report = &mut reports[place];
+        let is_silent = report.disks.as_ref().is_err_and(|problem| problem == SILENT);
+        if !is_silent || wish.near.contains(&report.node) {
+            continue;
+        }
+        let node = catalogue.nodes.get(&report.node);
+        let disks = node.iter().flat_map(|node| &node.disks);
+        // Nobody knows how much room there is: as little as can be.
+        report.disks = Ok(disks.map(|disk| (disk.id, 1)).collect());
+        if let Ok(places) = placement::place(catalogue, &reports, wish) {
+            return Ok(places);
+        }
+    }
+    Err(refusal)
+}
+
+/// What each pool has, and how large a volume it could take now.
+pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) -> Result<api::ListPoolsReply, Status> {
+    route::require_cluster(engine)?;
+    let replicas = match request.replicas {
+        0 => REPLICAS_DEFAULT,
+        count => usize::try_from(count).unwrap_or(usize::MAX),
+    };
+    let catalogue = route::catalogue_soon(engine).await?;
+    let near = Some(&request.near).filter(|near| !near.is_empty());
+    let near = convert::nodes_named(&catalogue, near)?;
+    let told = ask_everyone(engine, &catalogue).await;
+    let reports = reports(&told);
+    let live: BTreeMap<DiskId, &api::Disk> = told
+        .iter()
+        .filter_map(|(_, disks)| disks.as_ref().ok())
+        .flatten()
+        .filter_map(|disk| Some((disk.disk_id.parse().ok()?, disk)))
+        .collect();
+    let pool = |name: &str| {
+        let of_node = |node: &cairn_catalogue::NodeRecord| {
+            let id = node.id;
+            let disks = node.disks.iter().map(move |disk| (id, disk.clone()));
+            disks.collect::<Vec<_>>()
+        };
+        let is_own = |(_, disk): &(NodeId, DiskRecord)| {
+            disk.takes_replicas() && disk.pool == name && !catalogue.is_given_up(disk.id)
+        };
+        let disks: Vec<(NodeId, DiskRecord)> = catalogue.nodes.values().flat_map(of_node).filter(is_own).collect();
+        let healthy = disks
+            .iter()
+            .filter_map(|(node, disk)| Some((*node, *live.get(&disk.id)?)));
+        let nodes: BTreeSet<NodeId> = healthy.clone().map(|(node, _)| node).collect();
+        let with_room = healthy.clone().filter(|(_, disk)| disk.free_bytes > 0);
+        let with_room: BTreeSet<NodeId> = with_room.map(|(node, _)| node).collect();
+        let promised = disks.iter().flat_map(|(_, disk)| catalogue.replicas_on(disk.id));
+        let sum = |of: fn(&api::Disk) -> u64| healthy.clone().map(|(_, disk)| of(disk)).sum();
+        api::Pool {
+            name: name.to_owned(),
+            disks: u32::try_from(disks.len()).unwrap_or(u32::MAX),
+            nodes: u32::try_from(nodes.len()).unwrap_or(u32::MAX),
+            capacity_bytes: sum(|disk| disk.capacity_bytes),
+            used_bytes: sum(|disk| disk.used_bytes),
+            promised_bytes: promised.map(|(volume, _)| volume.size_bytes).sum(),
+            nodes_with_room: u32::try_from(with_room.len()).unwrap_or(u32::MAX),
+            largest_volume_bytes: placement::largest(
+                &catalogue,
+                &reports,
+                &Wish {
+                    near: &near,
+                    ..Wish::new(replicas, name)
+                },
+            ),
+        }
+    };
+    let pools = catalogue.pools().into_iter().map(pool).collect();
+    Ok(api::ListPoolsReply { pools })
+}
+
+/// The healthy disks of each node with the room that they have, as engines tell of them now.
+pub(crate) async fn node_reports(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<NodeReport> {
+    reports(&ask_everyone(engine, catalogue).await)
+}
+
+/// The healthy disks of each node as its engine tells of them, or why it does not, in the catalogue's order.
+type DisksByNode = Vec<(NodeId, Result<Vec<api::Disk>, String>)>;
+
+async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> DisksByNode {
+    let asked: Vec<_> = catalogue
+        .nodes
+        .values()
+        .map(|node| {
+            let engine = Arc::clone(engine);
+            let (id, address) = (node.id, node.control_address.clone());
+            let answer = tokio::spawn(async move {
+                if id == engine.node() {
+                    Ok(node::info(&engine).await)
+                } else {
+                    route::probe(engine, address).await
+                }
+            });
+            (id, answer)
+        })
+        .collect();
+    let mut told = Vec::with_capacity(asked.len());
+    for (node, answer) in asked {
+        let disks = match answer.await {
+            Ok(Ok(info)) if info.node_id != node.to_string() => Err("does not answer, another engine does".to_owned()),
+            Ok(Ok(info)) if info.state == i32::from(api::NodeState::Draining) => Err("is stopping".to_owned()),
+            Ok(Ok(info)) => {
+                let disks = info.disks.into_iter();
+                Ok(disks.filter(|disk| disk.state.starts_with("ok")).collect())
+            }
+            Ok(Err(_)) | Err(_) => Err(SILENT.to_owned()),
+        };
+        told.push((node, disks));
+    }
+    told
+}
+
+fn reports(told: &DisksByNode) -> Vec<NodeReport> {
+    let free = |disk: &api::Disk| Some((disk.disk_id.parse().ok()?, disk.free_bytes));
+    let report = |(node, disks): &(NodeId, Result<Vec<api::Disk>, String>)| NodeReport {
+        node: *node,
+        disks: disks
+            .as_ref()
+            .map(|disks| disks.iter().filter_map(free).collect())
+            .map_err(String::clone),
+    };
+    told.iter().map(report).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_catalogue::samples::{disk, node, sample};
+
+    #[test]
+    fn a_minority_of_a_new_volume_s_replicas_may_wait_for_nodes_that_do_not_answer() {
+        let catalogue = sample(5);
+        let reports = |silent: &[u8]| -> Vec<NodeReport> {
+            let report = |number: u8| NodeReport {
+                node: node(number),
+                disks: match silent.contains(&number) {
+                    true => Err(SILENT.to_owned()),
+                    false => Ok(vec![(disk(number), 1 << 30)]),
+                },
+            };
+            (1..=5).map(report).collect()
+        };
+        let place = |replicas: usize, silent: &[u8]| {
+            let placed = place_with_silent(&catalogue, reports(silent), &Wish::new(replicas, DEFAULT_POOL));
+            placed.map(|places| places.into_iter().map(|(node, _)| node).collect::<BTreeSet<_>>())
+        };
+        let nodes = |numbers: &[u8]| Ok(numbers.iter().map(|number| node(*number)).collect::<BTreeSet<_>>());
+        assert_eq!(place(3, &[2, 4]), nodes(&[1, 3, 5]), "nobody has to wait");
+        assert_eq!(place(5, &[2, 4]), nodes(&[1, 2, 3, 4, 5]));
+        assert_eq!(place(3, &[1, 2, 4]), nodes(&[1, 3, 5]), "no more than lack");
+        let refused = place(3, &[1, 2, 3, 4]).unwrap_err().to_string();
+        assert!(refused.contains("there is 1") && refused.contains(SILENT), "{refused}");
+        assert!(place(1, &[1, 2, 3, 4, 5]).is_err());
+    }
+}

@@ -1,0 +1,139 @@
+//! What an engine tells the meta leader of itself, its replicas and their snapshots.
+
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
+use cairn_catalogue::{Command, MoveStep, SnapshotCommand};
+use tonic::{Request, Response, Status};
+
+use super::convert;
+use crate::state::Engine;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Tells the meta leader that a replica is made, or dropped.
+pub(crate) async fn replica(
+    engine: &Arc<Engine>,
+    group: GroupId,
+    replica: ReplicaId,
+    dropped: bool,
+) -> Result<(), String> {
+    let request = api::ReportReplicaRequest {
+        volume_id: group.get(),
+        replica_id: replica.get(),
+        dropped,
+    };
+    match report_replica(engine, Request::new(request)).await {
+        Ok(_) => Ok(()),
+        Err(status) => Err(format!("not reported: {}", status.message())),
+    }
+}
+
+/// Tells the meta leader of a replica, wherever the leader is.
+pub(crate) async fn report_replica(
+    engine: &Arc<Engine>,
+    request: Request<api::ReportReplicaRequest>,
+) -> Reply<api::ReportReplicaReply> {
+    on_leader!(
+        engine,
+        request,
+        report_replica,
+        |engine, request: api::ReportReplicaRequest| async move {
+            let (group, replica) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
+            engine
+                .meta
+                .execute(&Command::ReportReplica {
+                    group,
+                    replica,
+                    dropped: request.dropped,
+                })
+                .await?;
+            Ok(api::ReportReplicaReply {})
+        }
+    )
+}
+
+/// Tells the meta leader how far a replica is that takes another's place, wherever the leader is.
+pub(crate) async fn advance_swap(
+    engine: &Arc<Engine>,
+    request: Request<api::AdvanceSwapRequest>,
+) -> Reply<api::AdvanceSwapReply> {
+    on_leader!(
+        engine,
+        request,
+        advance_swap,
+        |engine, request: api::AdvanceSwapRequest| async move {
+            let step = MoveStep::from_name(&request.step)
+                .ok_or_else(|| Status::invalid_argument(format!("step is '{}', which is none", request.step)))?;
+            let command = Command::AdvanceMove {
+                group: GroupId(request.volume_id),
+                joining: ReplicaId(request.replica_id),
+                step,
+                revision: LogIndex(request.revision),
+            };
+            engine.meta.execute(&command).await?;
+            Ok(api::AdvanceSwapReply {})
+        }
+    )
+}
+
+/// Tells the meta leader of a node, wherever the leader is.
+pub(crate) async fn register_node(
+    engine: &Arc<Engine>,
+    request: Request<api::RegisterNodeRequest>,
+) -> Reply<api::RegisterNodeReply> {
+    on_leader!(
+        engine,
+        request,
+        register_node,
+        |engine, request: api::RegisterNodeRequest| async move {
+            let spec = request
+                .spec
+                .ok_or_else(|| Status::invalid_argument("spec is missing"))?;
+            engine
+                .meta
+                .execute(&Command::RegisterNode(convert::node_record(&spec)?))
+                .await?;
+            Ok(api::RegisterNodeReply {})
+        }
+    )
+}
+
+/// Tells the meta leader that a snapshot was made or deleted, wherever the leader is.
+pub(crate) async fn report_snapshot(
+    engine: &Arc<Engine>,
+    request: Request<api::ReportSnapshotRequest>,
+) -> Result<Response<api::ReportSnapshotReply>, Status> {
+    on_leader!(
+        engine,
+        request,
+        report_snapshot,
+        |engine, request: api::ReportSnapshotRequest| async move {
+            let command = SnapshotCommand::Report {
+                group: GroupId(request.volume_id),
+                snapshot: SnapshotId(request.snapshot_id),
+                made: (!request.deleted).then_some((LogIndex(request.index), request.size_bytes)),
+            };
+            engine.meta.execute(&Command::Snapshot(command)).await?;
+            Ok(api::ReportSnapshotReply {})
+        }
+    )
+}
+
+/// Tells the meta leader that a replica of a clone is whole, wherever the leader is.
+pub(crate) async fn report_whole(
+    engine: &Arc<Engine>,
+    request: Request<api::ReportWholeRequest>,
+) -> Result<Response<api::ReportWholeReply>, Status> {
+    on_leader!(
+        engine,
+        request,
+        report_whole,
+        |engine, request: api::ReportWholeRequest| async move {
+            let (group, replica) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
+            engine.meta.execute(&Command::ReportWhole { group, replica }).await?;
+            Ok(api::ReportWholeReply {})
+        }
+    )
+}

@@ -1,0 +1,53 @@
+//! Attempts to make snapshots of several volumes at one instant that go on here ([`crate::upkeep::together`]).
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The attempts of this process.
+#[derive(Default)]
+pub(crate) struct SnapshotAttempts {
+    /// One at a time: they would only be in each other's way.
+    turn: tokio::sync::Mutex<()>,
+    tokens: Mutex<BTreeSet<u64>>,
+}
+
+impl SnapshotAttempts {
+    fn tokens(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until nobody else makes snapshots, and keeps others from it.
+    pub(crate) async fn take_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.turn.lock().await
+    }
+
+    /// Begins an attempt, with a token of its own.
+    pub(crate) fn begin(&self) -> SnapshotAttempt<'_> {
+        let token = uuid::Uuid::new_v4().as_u64_pair().0;
+        self.tokens().insert(token);
+        SnapshotAttempt { of: self, token }
+    }
+
+    /// Whether an attempt with this token goes on here.
+    pub(crate) fn is_of_here(&self, token: u64) -> bool {
+        self.tokens().contains(&token)
+    }
+}
+
+/// An attempt: it goes on for as long as this is there.
+pub(crate) struct SnapshotAttempt<'a> {
+    of: &'a SnapshotAttempts,
+    token: u64,
+}
+
+impl SnapshotAttempt<'_> {
+    pub(crate) const fn token(&self) -> u64 {
+        self.token
+    }
+}
+
+impl Drop for SnapshotAttempt<'_> {
+    fn drop(&mut self) {
+        self.of.tokens().remove(&self.token);
+    }
+}

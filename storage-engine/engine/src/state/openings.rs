@@ -1,0 +1,207 @@
+//! Who has which disk open, as far as this engine has heard, and whether another process may have it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use cairn_api::control::{OpenStage, OpenVerdict};
+use cairn_api::ids::DiskId;
+use serde::{Deserialize, Serialize};
+
+use crate::files::replace_file;
+
+/// In the data directory.
+const FILE: &str = "openings.toml";
+
+/// An opening that this engine knows of.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Opening {
+    pub(crate) incarnation: u64,
+    /// The process that asked for it; 0 if that was before this engine was started.
+    pub(crate) process: u64,
+    pub(crate) address: String,
+    pub(crate) stage: OpenStage,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct KeptOpenings {
+    /// The last opening of each disk that wrote to it.
+    #[serde(default)]
+    written: BTreeMap<DiskId, u64>,
+}
+
+/// What is known here of who has which disk open.
+pub struct Openings {
+    /// Names this process, in this life.
+    pub process: u64,
+    path: PathBuf,
+    known: Mutex<BTreeMap<DiskId, Opening>>,
+    /// The last openings that wrote something.
+    written: Mutex<BTreeMap<DiskId, u64>>,
+    /// Whether the file lacks some of them.
+    is_unwritten: AtomicBool,
+}
+
+impl Openings {
+    /// With what was kept in the data directory. What cannot be read is forgotten, with a warning: it only guards against accidents.
+    pub fn load(data_dir: &Path) -> Self {
+        let path = data_dir.join(FILE);
+        let file = match std::fs::read_to_string(&path) {
+            Ok(text) => toml::from_str::<KeptOpenings>(&text).map_err(|error| error.to_string()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(KeptOpenings::default()),
+            Err(error) => Err(error.to_string()),
+        };
+        let file = file.unwrap_or_else(|problem| {
+            tracing::warn!(path = %path.display(), problem, "forgetting which disks were opened how often");
+            KeptOpenings::default()
+        });
+        Self {
+            process: uuid::Uuid::new_v4().as_u64_pair().0.max(1),
+            path,
+            known: Mutex::default(),
+            written: Mutex::new(file.written),
+            is_unwritten: AtomicBool::new(false),
+        }
+    }
+
+    /// The last that was heard of.
+    pub(crate) fn known(&self, disk: DiskId) -> Option<Opening> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.get(&disk).cloned()
+    }
+
+    /// Notes `new`, unless something else than `seen` was noted meanwhile.
+    pub(crate) fn note(&self, disk: DiskId, seen: Option<&Opening>, new: Opening) -> bool {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_unchanged = known.get(&disk) == seen;
+        if is_unchanged {
+            known.insert(disk, new);
+        }
+        is_unchanged
+    }
+
+    /// The number of the last opening that wrote something; 0 for none.
+    pub(crate) fn last_written(&self, disk: DiskId) -> u64 {
+        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        written.get(&disk).copied().unwrap_or(0)
+    }
+
+    /// The opening has written something: whoever opens the disk next must have seen that.
+    pub(crate) fn keep(&self, disk: DiskId, incarnation: u64) {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = written.entry(disk).or_default();
+        if incarnation <= *last {
+            return;
+        }
+        *last = incarnation;
+        self.write(&written);
+    }
+
+    /// Writes again what could not be written: the data directory may have had no room.
+    pub(crate) fn write_again(&self) {
+        if self.is_unwritten.load(Ordering::Relaxed) {
+            self.write(&self.written.lock().unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
+    /// An engine goes on whatever comes of this: what is kept guards against disks that are put back to an older copy after all engines were
+    /// restarted, and until then every engine knows it.
+    fn write(&self, written: &BTreeMap<DiskId, u64>) {
+        let file = KeptOpenings {
+            written: written.clone(),
+        };
+        let kept = toml::to_string(&file)
+            .map_err(std::io::Error::other)
+            .and_then(|text| replace_file(&self.path, &text));
+        let was_unwritten = self.is_unwritten.swap(kept.is_err(), Ordering::Relaxed);
+        if let Err(error) = kept.as_ref()
+            && !was_unwritten
+        {
+            tracing::warn!(path = %self.path.display(), %error, "cannot keep how often disks were opened: this is tried again");
+        }
+    }
+}
+
+/// What is asked, of whom it is asked, and in what state that is: the whole decision.
+pub(crate) fn judge(asked: &Opening, known: Option<&Opening>, is_known_alive: bool, last_written: u64) -> OpenVerdict {
+    let other = known.filter(|known| known.process != asked.process && is_known_alive);
+    match other {
+        Some(other) if other.stage != OpenStage::Ask => return OpenVerdict::Elsewhere,
+        // Of two that have only asked, the lower number goes first.
+        Some(other) if asked.stage == OpenStage::Claim || other.process < asked.process => return OpenVerdict::Wait,
+        _ => {}
+    }
+    let is_repeated = known.is_some_and(|known| known.process == asked.process);
+    if !is_repeated && asked.incarnation <= last_written {
+        return OpenVerdict::Forgotten;
+    }
+    // A claim follows a question. If it was overtaken since, it begins anew.
+    if asked.stage == OpenStage::Claim && !is_repeated {
+        return OpenVerdict::Wait;
+    }
+    OpenVerdict::Granted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn opening(process: u64, incarnation: u64, stage: OpenStage) -> Opening {
+        Opening {
+            incarnation,
+            process,
+            address: String::new(),
+            stage,
+        }
+    }
+
+    #[test]
+    fn who_may_open_a_disk() {
+        use OpenStage::{Ask, Claim, Written};
+        use OpenVerdict::{Elsewhere, Forgotten, Granted, Wait};
+        let cases = [
+            // Nobody knows it, or whoever had it is dead.
+            (opening(5, 1, Ask), None, false, 0, Granted),
+            (opening(5, 4, Ask), Some(opening(3, 3, Written)), false, 3, Granted),
+            // A crash before anything was durable: the same number again.
+            (opening(5, 3, Ask), Some(opening(3, 3, Claim)), false, 2, Granted),
+            // A copy beside its original, however often it was started.
+            (opening(5, 9, Ask), Some(opening(3, 3, Written)), true, 3, Elsewhere),
+            (opening(2, 3, Ask), Some(opening(3, 3, Claim)), true, 2, Elsewhere),
+            // Two at once.
+            (opening(5, 3, Ask), Some(opening(3, 3, Ask)), true, 2, Wait),
+            (opening(2, 3, Ask), Some(opening(3, 3, Ask)), true, 2, Granted),
+            (opening(3, 3, Claim), Some(opening(2, 3, Ask)), true, 2, Wait),
+            (opening(3, 3, Claim), Some(opening(3, 3, Ask)), false, 2, Granted),
+            (opening(3, 3, Claim), None, false, 2, Wait),
+            // An older copy, with and without anybody who has seen the later one.
+            (opening(5, 3, Ask), Some(opening(3, 3, Written)), false, 3, Forgotten),
+            (opening(5, 2, Ask), None, false, 3, Forgotten),
+        ];
+        for (asked, known, is_alive, written, expected) in cases {
+            let found = judge(&asked, known.as_ref(), is_alive, written);
+            assert_eq!(found, expected, "{asked:?}, known {known:?}, alive {is_alive}");
+        }
+    }
+
+    #[test]
+    fn what_was_written_outlives_the_engine() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DiskId::random();
+        let openings = Openings::load(directory.path());
+        openings.keep(disk, 7);
+        openings.keep(disk, 6);
+        assert_eq!(Openings::load(directory.path()).last_written(disk), 7);
+        // A directory in the file's place takes nothing, as a full filesystem does not.
+        let new = directory.path().join(format!("{FILE}.new"));
+        std::fs::create_dir(&new).unwrap();
+        openings.keep(disk, 8);
+        assert_eq!(Openings::load(directory.path()).last_written(disk), 7);
+        std::fs::remove_dir(&new).unwrap();
+        openings.write_again();
+        assert_eq!(Openings::load(directory.path()).last_written(disk), 8);
+        std::fs::write(directory.path().join(FILE), "\u{0}garbage").unwrap();
+        assert_eq!(Openings::load(directory.path()).last_written(disk), 0);
+    }
+}

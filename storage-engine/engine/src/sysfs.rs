@@ -1,0 +1,208 @@
+//! What the kernel says of its block devices, in `/sys/block`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Devices that are never disks: memory, what is read with a laser or a floppy's head, flash without a controller, and network
+/// block devices, which are volumes of ours.
+const NEVER: [&str; 7] = ["ram", "zram", "nbd", "sr", "fd", "mtdblock", "ublkb"];
+/// What the path of the file behind a loop device has in it if that is another device, which the kubelet gives to a pod.
+const VOLUMES: [&str; 3] = ["csi.cairn.storage", "/kubernetes.io/", "/volumeDevices/"];
+/// How the name of that file begins if it is a volume of ours. The driver mounts it where nobody else sees it.
+const VOLUME_FILE: &str = "cairn-";
+/// Devices that stand for something elsewhere, or that a driver makes for each volume.
+const MADE: [&str; 3] = ["rbd", "drbd", "zd"];
+/// `/sys` counts in sectors of this size, whatever the device's own are.
+const SECTOR_BYTES: u64 = 512;
+/// Devices may stand on devices that stand on devices; no sane stack is deeper.
+const STACK_MAX: usize = 8;
+
+/// Where the kernel tells of devices; elsewhere in tests.
+#[derive(Clone, Debug)]
+pub struct Places {
+    /// `/sys`
+    pub sys: PathBuf,
+    /// `/dev`
+    pub dev: PathBuf,
+    /// `/proc`
+    pub proc: PathBuf,
+}
+
+impl Places {
+    /// The node of the device that the kernel calls `name`. It writes a slash in a name as an exclamation mark.
+    pub(crate) fn node(&self, name: &str) -> PathBuf {
+        self.dev.join(name.replace('!', "/"))
+    }
+}
+
+impl Default for Places {
+    fn default() -> Self {
+        Self {
+            sys: "/sys".into(),
+            dev: "/dev".into(),
+            proc: "/proc".into(),
+        }
+    }
+}
+
+/// The nodes of all devices that could hold a disk.
+pub fn nodes(places: &Places) -> Vec<PathBuf> {
+    let known = list(places).unwrap_or_default();
+    known.iter().map(|known| places.node(&known.name)).collect()
+}
+
+/// A device as the kernel tells of it.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct KernelDevice {
+    /// Its name.
+    pub name: String,
+    /// Its folder below `/sys`.
+    pub folder: PathBuf,
+    /// `major:minor`
+    pub number: String,
+    pub size_bytes: u64,
+    pub read_only: bool,
+    pub rotational: bool,
+    pub model: String,
+    pub serial: String,
+    /// The file behind a loop device.
+    pub backing: Option<String>,
+    /// Names of its partitions.
+    pub partitions: Vec<String>,
+    /// The loop device that stands on it: pods get devices so.
+    pub loop_on_it: Option<String>,
+    /// Which of the devices that stand there is this: another one of the same name has another number. Since Linux 5.15.
+    pub sequence: String,
+    /// Why it is not what a machine has as its own disk, but is made or attached for somebody.
+    pub made_for: Option<String>,
+}
+
+/// The text of a small file, without what surrounds it; empty if there is none.
+pub(crate) fn text(path: &Path) -> String {
+    let text = fs::read(path).unwrap_or_default();
+    String::from_utf8_lossy(&text)
+        .trim_matches(|c: char| c.is_whitespace() || c == '\0')
+        .to_owned()
+}
+
+/// The names in a folder, in order; none if it cannot be read.
+pub(crate) fn names(folder: &Path) -> Vec<String> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut names: Vec<String> = entries
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect();
+    names.sort();
+    names
+}
+
+/// All devices that could be disks, each followed by its partitions.
+pub(crate) fn list(places: &Places) -> std::io::Result<Vec<KernelDevice>> {
+    let block = places.sys.join("block");
+    fs::read_dir(&block)?;
+    let mut found = Vec::new();
+    for name in names(&block) {
+        let folder = block.join(&name);
+        let is_never = NEVER.iter().any(|prefix| has_number(&name, prefix));
+        if is_never || text(&folder.join("hidden")) == "1" || is_volume(places, &name, 0) {
+            continue;
+        }
+        let mut whole = known(&name, &folder, None);
+        if whole.size_bytes == 0 || (has_number(&name, "loop") && whole.backing.is_none()) {
+            continue;
+        }
+        let partitions: Vec<KernelDevice> = names(&folder)
+            .iter()
+            .filter(|part| folder.join(part).join("partition").exists())
+            .map(|part| known(part, &folder.join(part), Some(&whole)))
+            .collect();
+        whole.partitions = partitions.iter().map(|part| part.name.clone()).collect();
+        found.push(whole);
+        found.extend(partitions);
+    }
+    Ok(found)
+}
+
+/// Whether `name` is `prefix` and a number.
+fn has_number(name: &str, prefix: &str) -> bool {
+    let rest = name.strip_prefix(prefix);
+    rest.is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Whether the device is a volume, or stands on one.
+fn is_volume(places: &Places, name: &str, depth: usize) -> bool {
+    let folder = places.sys.join("block").join(name);
+    let backing = text(&folder.join("loop/backing_file"));
+    // However empty such a device is, it is in use.
+    let is_volume_file = VOLUMES.iter().any(|part| backing.contains(part))
+        || backing.starts_with("/dev/")
+        || backing
+            .rsplit('/')
+            .next()
+            .is_some_and(|file| file.starts_with(VOLUME_FILE));
+    if has_number(name, "nbd") || has_number(name, "ublkb") || is_volume_file {
+        return true;
+    }
+    let below = names(&folder.join("slaves"));
+    depth < STACK_MAX && below.iter().any(|lower| is_volume(places, lower, depth + 1))
+}
+
+/// The devices that loop devices stand on, by their numbers, each with the loop device's name. `below` asks one of them.
+pub(crate) fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<String>) -> BTreeMap<String, String> {
+    let block = places.sys.join("block");
+    let loops = names(&block).into_iter().filter(|name| has_number(name, "loop"));
+    loops
+        .filter(|name| block.join(name).join("loop/backing_file").exists())
+        .filter_map(|name| Some((below(&places.node(&name))?, name)))
+        .collect()
+}
+
+/// What speaks against a machine's own disk: its name, its kind, or the network between.
+fn made_for(name: &str, folder: &Path) -> Option<String> {
+    if MADE.iter().any(|prefix| has_number(name, prefix)) {
+        return Some("is made by another storage system".to_owned());
+    }
+    let kind = text(&folder.join("dm/uuid"));
+    // Several paths to one disk are the disk.
+    if folder.join("dm").exists() && !kind.starts_with("mpath-") {
+        return Some("is a logical volume".to_owned());
+    }
+    let place = folder.canonicalize().unwrap_or_default();
+    let mut parts = place.components().map(|part| part.as_os_str().to_string_lossy());
+    if parts.any(|part| has_number(&part, "session")) {
+        return Some("is attached over iSCSI".to_owned());
+    }
+    let controllers = names(&folder.join("device")).into_iter();
+    let mut transports = controllers
+        .filter(|name| has_number(name, "nvme"))
+        .map(|name| text(&folder.join("device").join(name).join("transport")))
+        .chain([text(&folder.join("device/transport"))]);
+    let network = transports.find(|transport| ["tcp", "rdma", "fc"].contains(&transport.as_str()));
+    network.map(|transport| format!("is attached over a network (NVMe, {transport})"))
+}
+
+fn known(name: &str, folder: &Path, whole: Option<&KernelDevice>) -> KernelDevice {
+    let of = |file: &str| text(&folder.join(file));
+    let first = |files: &[&str]| files.iter().map(|file| of(file)).find(|text| !text.is_empty());
+    let sectors: u64 = of("size").parse().unwrap_or(0);
+    let backing = Some(of("loop/backing_file")).filter(|file| !file.is_empty());
+    let model = first(&["device/model", "dm/name"]).or_else(|| backing.clone());
+    KernelDevice {
+        name: name.to_owned(),
+        folder: folder.to_owned(),
+        number: of("dev"),
+        size_bytes: sectors.saturating_mul(SECTOR_BYTES),
+        read_only: of("ro") == "1" || whole.is_some_and(|whole| whole.read_only),
+        rotational: whole.map_or_else(|| of("queue/rotational") == "1", |whole| whole.rotational),
+        model: whole.map_or_else(|| model.unwrap_or_default(), |whole| whole.model.clone()),
+        serial: whole.map_or_else(
+            || first(&["device/serial", "serial"]).unwrap_or_default(),
+            |whole| whole.serial.clone(),
+        ),
+        backing,
+        partitions: Vec::new(),
+        loop_on_it: None,
+        sequence: whole.map_or_else(|| of("diskseq"), |whole| whole.sequence.clone()),
+        made_for: whole.map_or_else(|| made_for(name, folder), |whole| whole.made_for.clone()),
+    }
+}

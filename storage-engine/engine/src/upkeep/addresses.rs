@@ -1,0 +1,155 @@
+//! Tells every disk's thread where the other disks' cores listen.
+//!
+//! Addresses come from the catalogue. If so many nodes have moved that the meta group has no leader, nobody can tell the catalogue:
+//! then engines ask each other, and what they hear counts until the catalogue says something new of that node. To trust it any earlier,
+//! when a leader is there but has not written anything yet, would send everybody back to the old addresses, and the leader would be
+//! lost again.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use cairn_api::ids::{DiskId, NodeId};
+use cairn_catalogue::Catalogue;
+
+use super::resolve::{self, Resolver};
+use crate::access::links_to;
+use crate::peers::route;
+use crate::state::Engine;
+
+/// An address that a node named when it was asked.
+#[derive(Debug)]
+struct Heard {
+    address: String,
+    /// What the catalogue said then: once it says something else, that is newer.
+    instead_of: String,
+}
+
+/// Where a disk's core is reached.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Peer {
+    address: String,
+    /// The node that has it.
+    node: String,
+}
+
+/// What the disks' threads were told last.
+#[derive(Default)]
+pub(super) struct PeerBook {
+    /// For each local disk, the address of each peer as it was told.
+    told: BTreeMap<(DiskId, DiskId), (SocketAddr, String)>,
+    heard: BTreeMap<NodeId, Heard>,
+    resolver: Resolver,
+}
+
+impl PeerBook {
+    /// Every disk of the cluster with the address of its node's data listener.
+    fn peers(&mut self, catalogue: &Catalogue) -> BTreeMap<DiskId, Peer> {
+        let nodes = &catalogue.nodes;
+        self.heard.retain(|node, heard| {
+            nodes
+                .get(node)
+                .is_some_and(|record| record.data_address == heard.instead_of)
+        });
+        let mut peers = BTreeMap::new();
+        for node in nodes.values() {
+            let heard = self.heard.get(&node.id).map(|heard| &heard.address);
+            let peer = Peer {
+                address: heard.unwrap_or(&node.data_address).clone(),
+                node: node.name.clone(),
+            };
+            peers.extend(node.disks.iter().map(|disk| (disk.id, peer.clone())));
+        }
+        peers
+    }
+
+    /// Tells each serving disk what it does not know yet.
+    pub(super) async fn publish(&mut self, engine: &Engine) {
+        let peers = self.peers(&engine.meta.view());
+        let addresses = peers.values().map(|peer| peer.address.as_str());
+        self.resolver.refresh(addresses).await;
+        for (local, thread) in engine.disks.serving() {
+            for (disk, peer) in &peers {
+                let Some(address) = self.resolver.get(&peer.address) else {
+                    continue;
+                };
+                let told = (address, peer.node.clone());
+                let is_news = *disk != local && self.told.get(&(local, *disk)) != Some(&told);
+                if is_news && thread.set_peer(*disk, address, links_to(engine, &peer.node, address)) {
+                    tracing::debug!(%local, peer = %disk, %address, "a peer's address");
+                    self.told.insert((local, *disk), told);
+                }
+            }
+        }
+    }
+
+    /// While the meta group has no leader: asks the engines that are known, and the seeds, where they listen now, and
+    /// notes what differs from the catalogue.
+    pub(super) async fn listen_around(&mut self, engine: &Arc<Engine>) {
+        let view = engine.meta.view();
+        let own = engine.addresses.control.clone();
+        let known = view.nodes.values().map(|node| node.control_address.clone());
+        let mut addresses: Vec<String> = known.filter(|address| *address != own).collect();
+        // One name may stand for all engines: each of its addresses is asked.
+        let seeds: Vec<_> = engine
+            .hints()
+            .into_iter()
+            .map(|seed| tokio::spawn(async move { resolve::all(&seed).await }))
+            .collect();
+        for seed in seeds {
+            addresses.extend(seed.await.unwrap_or_default().iter().map(ToString::to_string));
+        }
+        addresses.sort();
+        addresses.dedup();
+        let probes: Vec<_> = addresses
+            .into_iter()
+            .map(|address| tokio::spawn(route::probe(Arc::clone(engine), address)))
+            .collect();
+        let cluster = engine.cluster().map(|cluster| cluster.to_string()).unwrap_or_default();
+        for probe in probes {
+            let Ok(Ok(info)) = probe.await else { continue };
+            let node = info.node_id.parse().ok().and_then(|node: NodeId| view.nodes.get(&node));
+            let Some(node) = node.filter(|_| info.cluster_id == cluster) else {
+                continue;
+            };
+            if info.data_address != node.data_address {
+                let heard = Heard {
+                    address: info.data_address,
+                    instead_of: node.data_address.clone(),
+                };
+                self.heard.insert(node.id, heard);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_catalogue::samples::{disk, node, sample};
+
+    #[test]
+    fn what_was_heard_counts_until_the_catalogue_says_something_new() {
+        let mut catalogue = sample(3);
+        let mut book = PeerBook::default();
+        let old = catalogue.nodes[&node(2)].data_address.clone();
+        let heard = Heard {
+            address: "10.0.0.2:7401".to_owned(),
+            instead_of: old.clone(),
+        };
+        book.heard.insert(node(2), heard);
+        assert_eq!(book.peers(&catalogue)[&disk(2)].address, "10.0.0.2:7401");
+        assert_eq!(
+            book.peers(&catalogue)[&disk(1)].address,
+            catalogue.nodes[&node(1)].data_address
+        );
+        catalogue.nodes.get_mut(&node(2)).unwrap().data_address = "10.0.0.7:7401".to_owned();
+        assert_eq!(book.peers(&catalogue)[&disk(2)].address, "10.0.0.7:7401");
+        catalogue.nodes.get_mut(&node(2)).unwrap().data_address = old.clone();
+        assert_eq!(
+            book.peers(&catalogue)[&disk(2)].address,
+            old,
+            "what is old stays forgotten"
+        );
+    }
+}

@@ -1,0 +1,214 @@
+//! One disk, one process: before an engine opens a disk for writing it asks every other engine whether it may.
+//!
+//! A machine that was copied, or a disk that was put back to an older copy, carries the name of a replica that others count on. Two
+//! processes that answer as one replica make majorities that have nobody in common; a replica that has forgotten what it confirmed
+//! makes majorities that know nothing of what was acknowledged. So nothing is written to a disk, and nobody is answered for it, until
+//! the engines that can be reached agree.
+//!
+//! # How they agree
+//! A disk counts its openings (its incarnation), in what it writes. A process **asks** for the next one, then **claims** it, and when the
+//! first frame of the opening is durable it **tells** that it has.
+//! - Who is asked lets one process go on at a time. Two that ask at once may each have got the word of some: then the one of the lower
+//!   number goes first, and the other asks again after a while. Who has claimed the disk is not overtaken any more.
+//! - A disk that another process has claimed is refused, as long as that process answers and says that it has the disk.
+//! - An opening that was told of must be followed by a later one. If it is not, the disk was put back. Only what is durable is told of,
+//!   so a crash at any moment leaves nothing behind that the next start would be refused for; and nothing is written before everybody
+//!   agrees, so a disk that is refused stays as old as it was.
+//!
+//! What was told is kept in the data directory, so that it outlives a restart of all engines.
+//!
+//! # What is not found
+//! Engines that cannot be reached are not waited for: one node must be able to start while others are away. So a copy that
+//! runs in a part of the network of its own is found when the parts meet again, not before.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control::{self as api, OpenStage, OpenVerdict};
+use cairn_api::ids::DiskId;
+use cairn_core::event::Command as CoreCommand;
+
+use crate::disks::{DiskState, DiskThread, ask};
+use crate::peers::route;
+use crate::state::Engine;
+use crate::state::openings::{Opening, judge};
+
+/// How long another engine may take to answer, and to be asked in its turn by those that answer.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+/// How long the disk's thread may take to begin.
+const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+/// The pauses between attempts while somebody else asks for the same disk, in milliseconds.
+const PAUSE_MS: std::ops::Range<u64> = 50..400;
+/// Answers another engine.
+pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Result<api::OpenDiskReply, tonic::Status> {
+    let disk: DiskId = request
+        .disk_id
+        .parse()
+        .map_err(|_| tonic::Status::invalid_argument("disk_id is no id"))?;
+    let asked = Opening {
+        incarnation: request.incarnation,
+        process: request.process,
+        address: request.control_address.clone(),
+        stage: request.stage(),
+    };
+    let openings = &engine.openings;
+    let known = openings.known(disk);
+    if asked.stage == OpenStage::Written {
+        openings.keep(disk, asked.incarnation);
+        openings.note(disk, known.as_ref(), asked);
+        return Ok(api::OpenDiskReply {
+            verdict: OpenVerdict::Granted.into(),
+            ..api::OpenDiskReply::default()
+        });
+    }
+    let is_other = known.as_ref().is_some_and(|known| known.process != asked.process);
+    let is_alive = match &known {
+        Some(known) if is_other => has_disk(engine, known, disk).await,
+        _ => false,
+    };
+    let mut verdict = judge(&asked, known.as_ref(), is_alive, openings.last_written(disk));
+    if verdict == OpenVerdict::Granted && !openings.note(disk, known.as_ref(), asked) {
+        verdict = OpenVerdict::Wait;
+    }
+    Ok(api::OpenDiskReply {
+        verdict: verdict.into(),
+        holder_address: known
+            .filter(|_| is_alive)
+            .map(|known| known.address)
+            .unwrap_or_default(),
+        incarnation: openings.last_written(disk),
+    })
+}
+
+/// Whether the process that asked for a disk lives, and has it still.
+async fn has_disk(engine: &Arc<Engine>, opening: &Opening, disk: DiskId) -> bool {
+    if opening.process == engine.openings.process {
+        return engine.disks.threads().iter().any(|(own, _)| *own == disk);
+    }
+    if opening.process == 0 {
+        return false;
+    }
+    let Ok(info) = route::probe(Arc::clone(engine), opening.address.clone()).await else {
+        return false;
+    };
+    let id = disk.to_string();
+    let has_it = |disk: &api::Disk| disk.disk_id == id && !disk.state.starts_with("failed");
+    info.process == opening.process && info.disks.iter().any(has_it)
+}
+
+/// Asks everybody whether the disk may be opened, and opens it. An error says why it may not be, and what to do.
+pub async fn open(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) -> Result<(), String> {
+    let own = |stage: OpenStage| Opening {
+        incarnation,
+        process: engine.openings.process,
+        address: engine.addresses.control.clone(),
+        stage,
+    };
+    loop {
+        let mut verdict = OpenVerdict::Granted;
+        for stage in [OpenStage::Ask, OpenStage::Claim] {
+            verdict = ask_everybody(engine, disk, &own(stage)).await?;
+            if verdict != OpenVerdict::Granted {
+                break;
+            }
+        }
+        if verdict == OpenVerdict::Granted {
+            break;
+        }
+        if engine.is_draining() {
+            return Err("the engine is stopping".to_owned());
+        }
+        let random = uuid::Uuid::new_v4().as_u64_pair().0;
+        let pause = PAUSE_MS.start + random % (PAUSE_MS.end - PAUSE_MS.start);
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+    }
+    let openings = &engine.openings;
+    openings.note(disk, openings.known(disk).as_ref(), own(OpenStage::Claim));
+    let thread = thread_of(engine, disk).await.ok_or("the disk's thread has ended")?;
+    match ask(&thread, CoreCommand::Open, COMMAND_PATIENCE).await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(format!("the disk was not opened: {error}")),
+    }
+}
+
+/// The disk's thread. It may have asked before the engine has noted that it runs.
+async fn thread_of(engine: &Engine, disk: DiskId) -> Option<Arc<dyn DiskThread>> {
+    loop {
+        let views = engine.disks.views();
+        let view = views.iter().find(|view| view.id() == Some(disk))?;
+        if view.thread.is_some() || view.state != DiskState::Recovering {
+            return view.thread.clone();
+        }
+        tokio::time::sleep(Duration::from_millis(PAUSE_MS.start)).await;
+    }
+}
+
+/// The opening has written its first frame.
+pub async fn opened(engine: &Arc<Engine>, disk: DiskId, incarnation: u64) {
+    engine.openings.keep(disk, incarnation);
+    let own = Opening {
+        incarnation,
+        process: engine.openings.process,
+        address: engine.addresses.control.clone(),
+        stage: OpenStage::Written,
+    };
+    // Who does not hear of it will let an older copy in, no more.
+    let _ = ask_everybody(engine, disk, &own).await;
+}
+
+/// The least that anybody allows; an error is final. Engines that do not answer, or know no such question, say nothing.
+async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) -> Result<OpenVerdict, String> {
+    let request = api::OpenDiskRequest {
+        disk_id: disk.to_string(),
+        incarnation: opening.incarnation,
+        process: opening.process,
+        control_address: opening.address.clone(),
+        stage: opening.stage.into(),
+    };
+    // The catalogue may name another address for this very node: then somebody else may answer there under its name.
+    let view = engine.meta.view();
+    let known = view.nodes.values().map(|node| node.control_address.clone());
+    let mut addresses: Vec<String> = known.chain(engine.hints()).collect();
+    addresses.retain(|address| *address != engine.addresses.control);
+    addresses.sort();
+    addresses.dedup();
+    let asked: Vec<_> = addresses
+        .into_iter()
+        .filter_map(|address| Some((engine.channels.client(&address).ok()?, request.clone())))
+        .map(|(mut client, request)| {
+            tokio::spawn(async move { tokio::time::timeout(ANSWER_PATIENCE, client.open_disk(request)).await })
+        })
+        .collect();
+    let mut is_to_wait = false;
+    for answer in asked {
+        let Ok(Ok(Ok(reply))) = answer.await else { continue };
+        let reply = reply.into_inner();
+        match reply.verdict() {
+            OpenVerdict::Granted | OpenVerdict::Unspecified => {}
+            OpenVerdict::Wait => is_to_wait = true,
+            OpenVerdict::Elsewhere => return Err(elsewhere(disk, &reply.holder_address)),
+            OpenVerdict::Forgotten => return Err(forgotten(disk, opening.incarnation, reply.incarnation)),
+        }
+    }
+    Ok(if is_to_wait {
+        OpenVerdict::Wait
+    } else {
+        OpenVerdict::Granted
+    })
+}
+
+fn elsewhere(disk: DiskId, address: &str) -> String {
+    format!(
+        "disk {disk} is open in another engine, at {address}: this machine, or the disk, is a copy of that one. Stop the one that is not meant \
+         to run. To let this machine join as one of its own, remove its data_dir, and format the disk (`cairn disk format --force`)"
+    )
+}
+
+fn forgotten(disk: DiskId, incarnation: u64, known: u64) -> String {
+    format!(
+        "disk {disk} was opened {known} times before, and knows of {} only: it was put back to an older copy, and has lost what it had \
+         acknowledged since. Let another disk take its place (`cairn disk replace`); the same device will do once it was formatted \
+         (`cairn disk format --force`)",
+        incarnation.saturating_sub(1)
+    )
+}
