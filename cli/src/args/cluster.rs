@@ -17,8 +17,8 @@ pub enum ClusterCommand {
     Init(InitArgs),
     /// Add engines to a cluster that runs
     ///
-    /// Each must run and belong to no cluster yet. It starts empty: volumes that are created later use its disks, and `cairn disk replace`
-    /// moves replicas to them.
+    /// Each must run and belong to no cluster yet. It starts empty: volumes that are created later use its disks, and the balance
+    /// moves replicas to them after a while (`balance_after_s` of the engines).
     #[command(after_help = "Examples:
   cairn cluster add 10.0.0.4 --engine 10.0.0.1,10.0.0.2        --engine names engines of the cluster")]
     Add(AddArgs),

@@ -5,6 +5,7 @@ mod cluster;
 mod dev;
 mod disk;
 mod key;
+mod node;
 mod snapshot;
 mod values;
 mod volume;
@@ -19,14 +20,15 @@ pub use disk::{
     AddDiskArgs, ClearArgs, DevicesArgs, DiskCommand, FormatArgs, ListArgs, PoolsArgs, ReplaceArgs, ScrubArgs,
 };
 pub use key::{KeyCommand, RewrapArgs};
+pub use node::{DrainArgs, NodeCommand, WhatIfArgs};
 pub use snapshot::{
     Compared, SnapshotArgs, SnapshotCommand, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs,
     SnapshotListArgs, volume_and_snapshot,
 };
 pub use values::{parse_engine, parse_size, parse_timeout, parse_validity};
 pub use volume::{
-    AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, NameArgs, ReplicasArgs,
-    ResizeArgs, VolumeCommand,
+    AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, MoveArgs, NameArgs,
+    ReplicasArgs, ResizeArgs, Spread, VolumeCommand,
 };
 
 use std::path::PathBuf;
@@ -151,6 +153,22 @@ pub enum Command {
   cairn cluster status"
     )]
     Cluster(ClusterCommand),
+    /// List nodes, drain them for maintenance, and retire them
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  cairn node list
+  cairn node drain node-b
+  cairn node return node-b"
+    )]
+    Node(NodeCommand),
+    /// Show which volumes would stop, be degraded or find no room without some nodes; changes nothing
+    ///
+    /// It judges by the rule that grants drains, and counts nodes that are drained or silent already as away.
+    #[command(after_help = "Examples:
+  cairn what-if --without node-b
+  cairn what-if --without node-b,zone=west")]
+    WhatIf(WhatIfArgs),
     /// Create, list, show, export, detach and delete volumes
     #[command(
         subcommand,

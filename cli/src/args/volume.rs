@@ -2,7 +2,7 @@
 
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::ByteSize;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::{RewrapArgs, parse_size};
 
@@ -36,7 +36,23 @@ pub enum VolumeCommand {
     #[command(after_help = "Examples:
   cairn volume list
   cairn volume list -o json | jq -r '.volumes[] | select(.health != \"healthy\") | .name'")]
-    List,
+    List {
+        /// Only those that no claim of Kubernetes wants any more, with size and age; `cairn volume delete` removes one
+        #[arg(long)]
+        orphaned: bool,
+    },
+    /// Say why a volume's replicas are where they are, what the cluster does about it, and what writes wait for
+    #[command(after_help = "Examples:
+  cairn volume explain data")]
+    Explain(NameArgs),
+    /// Move a volume to another pool, or one of its replicas to another node, while it is in use, and wait until it is there
+    ///
+    /// Replicas move one at a time, with their snapshots, and each new one is complete before the old one goes.
+    #[command(after_help = "Examples:
+  cairn volume move archive --pool cold --timeout 60m
+  cairn volume move data --from node-b --to node-d
+  cairn volume move data --cancel")]
+    Move(MoveArgs),
     /// Show one volume and its replicas
     #[command(after_help = "Examples:
   cairn volume show data
@@ -127,6 +143,9 @@ pub struct CreateArgs {
     /// One of them goes on this node; of several that are named, on the first that has room
     #[arg(long, value_name = "NODE")]
     pub near: Vec<String>,
+    /// How they are spread over zones, or over racks where there is one zone
+    #[arg(long, value_enum, default_value = "best")]
+    pub spread: Spread,
     /// What it may be asked for.
     #[command(flatten)]
     pub limits: LimitFlags,
@@ -137,6 +156,38 @@ pub struct CreateArgs {
     #[arg(long, value_name = "NAME", requires = "encrypted")]
     pub key_name: Option<String>,
     /// Return as soon as the cluster has accepted the volume
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+/// How replicas are spread.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Spread {
+    /// As well as possible now, and better once that is possible.
+    Best,
+    /// So that the volume serves without any one of them, or not at all.
+    Strict,
+}
+
+/// Arguments of `cairn volume move`.
+#[derive(Args, Debug, Clone)]
+#[command(group(ArgGroup::new("where").required(true).args(["pool", "from", "cancel"])))]
+pub struct MoveArgs {
+    /// The volume
+    pub name: String,
+    /// The pool that all its replicas go to
+    #[arg(long)]
+    pub pool: Option<String>,
+    /// The node whose replica goes
+    #[arg(long, value_name = "NODE")]
+    pub from: Option<String>,
+    /// The node that it goes to [default: the best one]
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["pool", "cancel"])]
+    pub to: Option<String>,
+    /// Call off the move of a replica that is under way
+    #[arg(long)]
+    pub cancel: bool,
+    /// Return as soon as the cluster has accepted it
     #[arg(long)]
     pub no_wait: bool,
 }

@@ -9,6 +9,8 @@ mod disk;
 pub(crate) mod init;
 mod key;
 mod manual;
+mod moves;
+mod node;
 mod replace;
 mod replicas;
 mod scrub;
@@ -17,8 +19,8 @@ pub(crate) mod volume;
 mod wait;
 
 use crate::args::{
-    AuthorityCommand, Cli, ClusterCommand, Command, ContextCommand, DiskCommand, KeyCommand, SnapshotCommand,
-    VolumeCommand,
+    AuthorityCommand, Cli, ClusterCommand, Command, ContextCommand, DiskCommand, KeyCommand, NodeCommand,
+    SnapshotCommand, VolumeCommand,
 };
 use crate::context::Context;
 use crate::dev;
@@ -36,7 +38,9 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
     match &cli.command {
         Command::Volume(VolumeCommand::Create(args)) => volume::create(&context()?, args).await,
         Command::Volume(VolumeCommand::Clone(args)) => volume::clone(&context()?, args).await,
-        Command::Volume(VolumeCommand::List) => volume::list(&context()?).await,
+        Command::Volume(VolumeCommand::List { orphaned }) => volume::list(&context()?, *orphaned).await,
+        Command::Volume(VolumeCommand::Explain(args)) => moves::explain(&context()?, &args.name).await,
+        Command::Volume(VolumeCommand::Move(args)) => moves::request(&context()?, args).await,
         Command::Volume(VolumeCommand::Show(args)) => volume::show(&context()?, &args.name).await,
         Command::Volume(VolumeCommand::Resize(args)) => volume::resize(&context()?, args).await,
         Command::Volume(VolumeCommand::Limit(args)) => volume::limit(&context()?, args).await,
@@ -56,6 +60,10 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Cluster(ClusterCommand::Add(args)) => add::add(&context()?, args).await,
         Command::Cluster(ClusterCommand::Remove(args)) => cluster::remove(&context()?, args).await,
         Command::Cluster(ClusterCommand::Status) => cluster::status(&context()?).await,
+        Command::Node(NodeCommand::List) => node::list(&context()?).await,
+        Command::Node(NodeCommand::Drain(args)) => node::drain(&context()?, args).await,
+        Command::Node(NodeCommand::Return { node }) => node::end_drain(&context()?, node).await,
+        Command::WhatIf(args) => node::what_if(&context()?, args).await,
         Command::Disk(DiskCommand::List(args)) => disk::list(&context()?, args).await,
         Command::Disk(DiskCommand::Devices(args)) => device::list(&context()?, args).await,
         Command::Disk(DiskCommand::Add(args)) => device::add(&context()?, args).await,

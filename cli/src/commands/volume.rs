@@ -9,11 +9,13 @@ use crate::context::{Context, list_volumes_remedy};
 use cairn_api::units::ByteSize;
 
 use crate::args::{
-    CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, ResizeArgs, volume_and_snapshot,
+    CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, ResizeArgs, Spread, volume_and_snapshot,
 };
 use crate::error::{CliError, Kind};
 use crate::progress::Waiting;
-use crate::views::{ClusterView, DeletedView, DetachedView, ExportListView, NodeNames, VolumeListView, VolumeView};
+use crate::views::{
+    ClusterView, DeletedView, DetachedView, ExportListView, NodeNames, OrphanListView, VolumeListView, VolumeView,
+};
 
 /// `cairn volume create`.
 pub(super) async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
@@ -29,7 +31,12 @@ pub(super) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
         pool: args.pool.clone().unwrap_or_default(),
         near: args.near.clone(),
         near_only: !args.near.is_empty(),
+        strict_spread: args.spread == Spread::Strict,
     };
+    if request.strict_spread {
+        // An engine of an earlier release would pass over the wish; this question it refuses.
+        super::node::health(context, "cannot spread a volume strictly").await?;
+    }
     let created = request_volume(context, &request).await?;
     let volume = if args.no_wait {
         created
@@ -244,7 +251,7 @@ pub(super) async fn all(context: &Context) -> Result<Vec<control::Volume>, CliEr
 }
 
 /// `cairn volume list`.
-pub(super) async fn list(context: &Context) -> Result<(), CliError> {
+pub(super) async fn list(context: &Context, only_orphans: bool) -> Result<(), CliError> {
     let volumes = all(context).await?;
     // Node names only appear in the JSON's replicas, so people need not wait for them.
     let names = if context.output.is_json() {
@@ -252,7 +259,12 @@ pub(super) async fn list(context: &Context) -> Result<(), CliError> {
     } else {
         NodeNames::new()
     };
-    context.output.show(&VolumeListView::new(&volumes, &names))
+    let list = VolumeListView::new(&volumes, &names);
+    if only_orphans {
+        let now_unix_s: u64 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        return context.output.show(&OrphanListView::new(list.volumes, now_unix_s));
+    }
+    context.output.show(&list)
 }
 
 /// `cairn volume show`.

@@ -7,8 +7,11 @@ mod device;
 mod diff;
 mod disk;
 mod done;
+mod explanation;
 mod export;
 mod key;
+mod node;
+mod orphan;
 mod replacement;
 mod scrub;
 mod snapshot;
@@ -22,8 +25,11 @@ pub use diff::{ChangedExtentView, SnapshotDiffView};
 pub(crate) use disk::is_gateway;
 pub use disk::{ClearedView, DiskListView, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView};
 pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, RemovedView};
+pub use explanation::{ExplanationView, FindingView, WhatIfView};
 pub use export::{ExportListView, ExportView};
 pub use key::{EncryptionView, KeyServiceView, KeyStatusView, MasterKeyView, RewrappedListView, RewrappedView};
+pub use node::{DrainView, HealthView, NodeHealthView, ReturnedView};
+pub use orphan::{OrphanListView, OrphanView};
 pub use replacement::{ReplacementItemView, ReplacementView};
 pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
 pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
@@ -47,4 +53,22 @@ const NOTHING: &str = "-";
 
 fn or_nothing(text: Option<&str>) -> String {
     text.unwrap_or(NOTHING).to_owned()
+}
+
+fn size(bytes: Option<u64>) -> String {
+    or_nothing(
+        bytes
+            .map(|bytes| cairn_api::units::ByteSize(bytes).to_string())
+            .as_deref(),
+    )
+}
+
+/// Seconds in the largest unit of which they are at least two.
+fn span(seconds: u64) -> String {
+    let units: [(u64, &str); 3] = [(86_400, "d"), (3600, "h"), (60, "m")];
+    let (length, unit) = units
+        .into_iter()
+        .find(|(length, _)| seconds >= 2 * length)
+        .unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / length)
 }

@@ -5,7 +5,7 @@ use cairn_api::units::ByteSize;
 use serde::Serialize;
 
 use super::table::{Column, layout, properties};
-use super::{View, or_nothing};
+use super::{View, size};
 
 /// A snapshot of a volume.
 #[derive(Serialize, Clone, PartialEq, Debug)]
@@ -57,10 +57,6 @@ impl SnapshotView {
             together_id: (snapshot.together_id != 0).then_some(snapshot.together_id),
         }
     }
-}
-
-fn size(bytes: Option<u64>) -> String {
-    or_nothing(bytes.map(|bytes| ByteSize(bytes).to_string()).as_deref())
 }
 
 /// A time in seconds since 1970 as `2026-01-31 23:59:59Z`.

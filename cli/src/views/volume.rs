@@ -53,6 +53,12 @@ pub struct VolumeView {
     pub joining: Vec<ReplicaView>,
     /// The pool of disks that its replicas are on; absent if the engine does not know pools.
     pub pool: Option<String>,
+    /// Not all its replicas are in that pool yet.
+    pub changing_pool: bool,
+    /// `strict` or `best`.
+    pub spread: &'static str,
+    /// What programs have noted on it.
+    pub labels: BTreeMap<String, String>,
     /// How it is encrypted, if it is.
     pub encryption: Option<EncryptionView>,
     /// What it was made of, if it is a clone.
@@ -226,6 +232,9 @@ impl VolumeView {
                 .map(|replica| ReplicaView::new(replica, leader, names))
                 .collect(),
             pool: non_empty(&volume.pool),
+            changing_pool: !volume.moving_to_pool.is_empty(),
+            spread: if volume.strict_spread { "strict" } else { "best" },
+            labels: volume.labels.clone().into_iter().collect(),
             encryption: volume.encryption.as_ref().map(EncryptionView::new),
             origin: volume
                 .origin
@@ -356,7 +365,8 @@ impl View for VolumeView {
             pairs.push(("Clone of", format!("{}, {}", origin.name, origin.progress())));
         }
         if let Some(pool) = &self.pool {
-            pairs.push(("Pool", pool.clone()));
+            let moving: &str = if self.changing_pool { " (moving there)" } else { "" };
+            pairs.push(("Pool", format!("{pool}{moving}")));
         }
         if let Some(encryption) = &self.encryption {
             pairs.push(("Encryption", encryption.cipher.clone()));

@@ -43,6 +43,7 @@ pub(crate) fn spec(name: &str) -> NodeSpec {
         nbd_address: node.nbd_address,
         disks: node.disks,
         meta_member: true,
+        ..NodeSpec::default()
     }
 }
 

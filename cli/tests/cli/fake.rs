@@ -160,6 +160,46 @@ impl Control for Service {
         Ok(Response::new(state.replacement.get_or_insert(begun).clone()))
     }
 
+    async fn get_health(&self, _: Request<GetHealthRequest>) -> Answer<Health> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn drain_node(&self, _: Request<DrainNodeRequest>) -> Answer<Drain> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn return_node(&self, _: Request<ReturnNodeRequest>) -> Answer<ReturnNodeReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn locate_node(&self, _: Request<LocateNodeRequest>) -> Answer<LocateNodeReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn move_volume(&self, _: Request<MoveVolumeRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn update_volume(&self, _: Request<UpdateVolumeRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn explain_volume(&self, _: Request<ExplainVolumeRequest>) -> Answer<Explanation> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn what_if(&self, _: Request<WhatIfRequest>) -> Answer<WhatIfReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn report_silence(&self, _: Request<ReportSilenceRequest>) -> Answer<ReportSilenceReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn ping(&self, _: Request<PingRequest>) -> Answer<PingReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn remove_node(&self, request: Request<RemoveNodeRequest>) -> Answer<RemoveNodeReply> {
         let state = self.enter()?;
         let asked = request.into_inner().node;

@@ -6,6 +6,7 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, SnapshotId};
 use cairn_core::event::Member;
 
+use crate::group::Group;
 use crate::member_changes::{MemberChanges, Replacement, ReplicaMove};
 use crate::names::DEFAULT_POOL;
 use crate::records::{Cluster, DiskRecord, NodeRecord, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
@@ -110,6 +111,37 @@ impl Catalogue {
         }
     }
 
+    /// A volume's group, unless it is being deleted, or the meta group.
+    pub fn group(&self, id: GroupId) -> Option<Group<'_>> {
+        let volume = self.volumes.get(&id).filter(|volume| !volume.deleting);
+        let members: Vec<Member> = match volume {
+            Some(volume) => volume.members(),
+            None => self.cluster.as_ref().filter(|_| id == GroupId::META)?.members.clone(),
+        };
+        Some(Group {
+            id,
+            members,
+            changes: self.member_changes(id)?,
+            volume,
+        })
+    }
+
+    /// The meta group, then the groups of volumes from the oldest on.
+    pub fn groups(&self) -> impl Iterator<Item = Group<'_>> {
+        let ids = std::iter::once(&GroupId::META).chain(self.volumes.keys());
+        ids.filter_map(|id| self.group(*id))
+    }
+
+    /// The nodes that are not gone.
+    pub fn present_nodes(&self) -> impl Iterator<Item = &NodeRecord> {
+        self.nodes.values().filter(|node| !self.is_gone(node))
+    }
+
+    /// Whether the node has a permit to be away.
+    pub fn is_permitted(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.drain.is_permitted)
+    }
+
     /// Every group's member_changes.
     fn all_member_changes(&self) -> impl Iterator<Item = (GroupId, &MemberChanges)> {
         let meta = self
@@ -168,8 +200,11 @@ impl Catalogue {
         taking.map(|disk| disk.pool.as_str()).collect()
     }
 
-    /// The volume's pool: that of the disks that its replicas are on.
-    pub fn pool_of(&self, volume: &VolumeRecord) -> &str {
+    /// The volume's pool: the one that it moves to, else that of the disks that its replicas are on.
+    pub fn pool_of<'a>(&'a self, volume: &'a VolumeRecord) -> &'a str {
+        if let Some(pool) = &volume.policy.pool {
+            return pool;
+        }
         let mut disks = volume.replicas.iter().filter_map(|replica| self.disk(replica.disk));
         disks.next().map_or(DEFAULT_POOL, |disk| disk.pool.as_str())
     }
@@ -187,13 +222,10 @@ impl Catalogue {
 
     /// The groups that have something on the disk: a member, or one that is to be.
     pub fn groups_on(&self, disk: DiskId) -> impl Iterator<Item = GroupId> + '_ {
-        let meta = self.cluster.iter().filter_map(move |cluster| {
-            let is_there = cluster.member_changes.has_on(&cluster.members, disk);
-            is_there.then_some(GroupId::META)
-        });
-        let volumes = self.volumes.values().filter(|volume| !volume.deleting);
-        let volumes = volumes.filter(move |volume| volume.member_changes.has_on(&volume.members(), disk));
-        meta.chain(volumes.map(|volume| volume.group))
+        let there = self
+            .groups()
+            .filter(move |group| group.changes.has_on(&group.members, disk));
+        there.map(|group| group.id)
     }
 
     /// Whether the group was a volume that is deleted. Numbers are never given twice, so that what an old catalogue says of this stays true.

@@ -5,6 +5,7 @@ use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
 
 use crate::member_changes::MoveStep;
+use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{NodeRecord, WrappedKey};
 
 /// A command of the catalogue.
@@ -97,6 +98,8 @@ pub enum Command {
     },
     /// Something of snapshots.
     Snapshot(SnapshotCommand),
+    /// Something of nodes that are away, and of where replicas belong.
+    Maintenance(MaintenanceCommand),
     /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
     ReplaceDisk {
         /// The disk that is given up.
@@ -227,4 +230,66 @@ pub struct Made {
     pub index: LogIndex,
     /// The volume's size then.
     pub size_bytes: u64,
+}
+
+/// What the planner goes by. Every engine must know these commands before the first one is proposed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MaintenanceCommand {
+    /// Calls a move off: the replica that was to leave stays, and the newcomer goes.
+    CancelMove {
+        /// The group.
+        group: GroupId,
+        /// The newcomer.
+        joining: ReplicaId,
+    },
+    /// Somebody wants a node to be away, or does not any more.
+    SetDrain {
+        /// The node.
+        node: NodeId,
+        /// Who; everybody if empty, to end their requests.
+        holder: String,
+        /// What he wants.
+        request: Option<DrainRequest>,
+    },
+    /// A node may be away.
+    GrantPermit {
+        /// The node.
+        node: NodeId,
+        /// Those that had a permit when that was judged: refused if another one has got one since.
+        beside: Vec<NodeId>,
+    },
+    /// Says where a node stands.
+    LocateNode {
+        /// The node.
+        node: NodeId,
+        /// Its zone and rack.
+        domain: Domain,
+    },
+    /// Changes a volume's policy.
+    SetPolicy {
+        /// The volume.
+        group: GroupId,
+        /// What is different from then on.
+        change: PolicyChange,
+    },
+    /// All replicas of a volume are in a pool. Does nothing if the volume was sent to another one meanwhile.
+    EndPoolMove {
+        /// The volume.
+        group: GroupId,
+        /// The pool.
+        pool: String,
+    },
+    /// Gives the meta group more members, or fewer.
+    SetMetaMembers {
+        /// A node and a disk of it, for each that comes.
+        coming: Vec<(NodeId, DiskId)>,
+        /// Those that go.
+        going: Vec<ReplicaId>,
+    },
+}
+
+impl From<MaintenanceCommand> for Command {
+    fn from(command: MaintenanceCommand) -> Self {
+        Self::Maintenance(command)
+    }
 }

@@ -6,11 +6,11 @@
 
 use crate::catalogue::Catalogue;
 use crate::change::Decision;
-use crate::command::{Command, SnapshotCommand};
+use crate::command::{Command, MaintenanceCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
-    clones, deletion, encryption, group_snapshots, lost_disks, nodes, replacement, replicas, settings, snapshots,
-    volumes,
+    clones, deletion, drains, encryption, group_snapshots, lost_disks, moves, nodes, policy, replacement, replicas,
+    settings, snapshots, volumes,
 };
 
 /// Decides on `command` in the state `catalogue`.
@@ -54,10 +54,11 @@ pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
             keep_snapshots,
         } => deletion::delete(catalogue, *group, *snapshots, *keep_snapshots),
         Command::Snapshot(command) => decide_on_snapshots(catalogue, command),
+        Command::Maintenance(command) => decide_on_maintenance(catalogue, command),
         Command::ReplaceDisk { old, new } => replacement::replace(catalogue, *old, *new),
         Command::GiveUpDisk(disk) => lost_disks::give_up(catalogue, *disk),
         Command::KeepDisk(disk) => lost_disks::keep(catalogue, *disk),
-        Command::MoveReplica { group, replica, place } => lost_disks::relocate(catalogue, *group, *replica, *place),
+        Command::MoveReplica { group, replica, place } => moves::relocate(catalogue, *group, *replica, *place),
         Command::AdvanceMove {
             group,
             joining,
@@ -85,5 +86,18 @@ fn decide_on_snapshots(catalogue: &Catalogue, command: &SnapshotCommand) -> Deci
         } => group_snapshots::create(catalogue, groups, name, *created_unix_s, *token),
         SnapshotCommand::CompleteTogether { token, made } => group_snapshots::complete(catalogue, *token, made),
         SnapshotCommand::AbortTogether { token, groups } => group_snapshots::abort(catalogue, groups, *token),
+    }
+}
+
+/// What a command of maintenance does.
+fn decide_on_maintenance(catalogue: &Catalogue, command: &MaintenanceCommand) -> Decision {
+    match command {
+        MaintenanceCommand::CancelMove { group, joining } => moves::cancel(catalogue, *group, *joining),
+        MaintenanceCommand::SetDrain { node, holder, request } => drains::set(catalogue, *node, holder, *request),
+        MaintenanceCommand::GrantPermit { node, beside } => drains::grant(catalogue, *node, beside),
+        MaintenanceCommand::LocateNode { node, domain } => nodes::locate(catalogue, *node, domain),
+        MaintenanceCommand::SetPolicy { group, change } => policy::set(catalogue, *group, change),
+        MaintenanceCommand::EndPoolMove { group, pool } => policy::end_pool_move(catalogue, *group, pool),
+        MaintenanceCommand::SetMetaMembers { coming, going } => replicas::set_meta(catalogue, coming, going),
     }
 }

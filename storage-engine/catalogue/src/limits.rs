@@ -73,3 +73,6 @@ pub fn check_snapshot_name(name: &str) -> Result<(), Refusal> {
     let rule = format!("a snapshot's name is 1 to {VOLUME_NAME_BYTES_MAX} of a-z, 0-9, '-', '.' and '_'");
     Err(invalid("snapshot name", name, rule))
 }
+
+/// Members that the meta group is brought to: fewer bear no loss, and more only make each decision slower.
+pub const META_MEMBERS: std::ops::RangeInclusive<usize> = 3..=5;

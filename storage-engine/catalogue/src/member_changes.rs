@@ -92,7 +92,7 @@ pub struct MemberChanges {
     pub removed: Vec<Member>,
     /// The index, in the group's own log, of the last change of members that is known here.
     pub revision: LogIndex,
-    /// Members that are to go although nobody takes their place.
+    /// Members that are to go although nobody takes their place, and newcomers whose move was called off.
     pub departing: Vec<Member>,
 }
 
@@ -194,6 +194,15 @@ impl MemberChanges {
         });
     }
 
+    /// Calls a move off: its newcomer departs.
+    pub fn cancel(&mut self, joining: ReplicaId) {
+        let cancelled = self
+            .moves
+            .extract_if(.., |replica_move| replica_move.joining.replica == joining);
+        self.departing
+            .extend(cancelled.map(|replica_move| replica_move.joining));
+    }
+
     /// The move by which `joining` comes.
     pub fn move_of(&self, joining: ReplicaId) -> Option<&ReplicaMove> {
         self.moves
@@ -227,9 +236,10 @@ impl MemberChanges {
     }
 
     /// The group is being deleted: nobody takes anybody's place any more, and whoever was to come is dropped.
-    pub fn abandon(&mut self) -> Vec<ReplicaMove> {
+    pub fn abandon(&mut self, present: &[Member]) -> Vec<ReplicaMove> {
         let moves = std::mem::take(&mut self.moves);
-        self.departing.clear();
+        self.removed
+            .extend(self.departing.drain(..).filter(|member| !present.contains(member)));
         self.removed
             .extend(moves.iter().map(|replica_move| replica_move.joining));
         moves

@@ -13,7 +13,19 @@ pub const NODE_RULE: &str =
 pub const POOL_RULE: &str =
     "a pool's name is 1 to 253 of a-z, 0-9, '-' and '.', with at most 63 between two dots, as Kubernetes has them";
 
-fn is_label(label: &str) -> bool {
+/// What [`is_domain_name`] wants, for people.
+pub const DOMAIN_RULE: &str =
+    "a zone or a rack is called by at most 63 of A-Z, a-z, 0-9, '-', '_' and '.', as labels of Kubernetes are";
+
+/// Whether `name` can be that of a zone or a rack; the empty one stands for none.
+pub fn is_domain_name(name: &str) -> bool {
+    name.len() <= LABEL_BYTES_MAX
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+pub(crate) fn is_label(label: &str) -> bool {
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_inner)
 }

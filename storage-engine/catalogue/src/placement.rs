@@ -1,21 +1,14 @@
-//! Where the replicas of a new volume go: distinct nodes, the disk with the most uncommitted space of each, fewest replicas
-//! where that is equal. Only the meta leader places; the choice is recorded in the command.
+//! Where the replicas of a new volume go: on distinct nodes, each on the disk that is best beside those before it (`layout`). Only the meta
+//! leader places; the choice is recorded in the command.
 
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 
 use crate::catalogue::Catalogue;
+use crate::layout::{self, Candidate, Layout};
 use crate::limits::VOLUME_BYTES_MAX;
 use crate::names::DEFAULT_POOL;
-
-/// What the leader learnt of a node just now.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NodeReport {
-    /// The node.
-    pub node: NodeId,
-    /// Its usable disks with the bytes their logs can still take, or why there are none.
-    pub disks: Result<Vec<(DiskId, u64)>, String>,
-}
+use crate::observation::NodeReport;
 
 /// Why there is no place.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -36,24 +29,6 @@ pub struct NoPlace {
     pub details: String,
 }
 
-/// A disk that could take a replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Candidate {
-    node: NodeId,
-    disk: DiskId,
-    /// Bytes that are neither used nor promised to a volume; negative on an over-promised disk, which is still usable
-    /// since volumes are thin.
-    room_bytes: i128,
-    replicas: usize,
-}
-
-impl Candidate {
-    /// Smaller is better; the ids make it a total order, so that equal reports give equal places.
-    fn rank(&self) -> (i128, usize, NodeId, DiskId) {
-        (-self.room_bytes, self.replicas, self.node, self.disk)
-    }
-}
-
 /// What places are wanted for.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish<'a> {
@@ -65,8 +40,10 @@ pub struct Wish<'a> {
     pub near: &'a [NodeId],
     /// So much must not be promised to others yet where it is to be for that.
     pub size_bytes: u64,
-    /// Nodes that have a replica already.
-    pub without: &'a [NodeId],
+    /// Disks that have a replica already.
+    pub beside: &'a [DiskId],
+    /// No zone may have so many that the volume would stop without it.
+    pub is_strict: bool,
 }
 
 impl<'a> Wish<'a> {
@@ -77,109 +54,107 @@ impl<'a> Wish<'a> {
             pool,
             near: &[],
             size_bytes: 0,
-            without: &[],
+            beside: &[],
+            is_strict: false,
         }
     }
 }
 
 /// Chooses places. One that is near comes first.
 pub fn place(catalogue: &Catalogue, reports: &[NodeReport], wish: &Wish<'_>) -> Result<Vec<(NodeId, DiskId)>, NoPlace> {
-    let best = choose(catalogue, reports, wish)?;
-    Ok(best.iter().map(|candidate| (candidate.node, candidate.disk)).collect())
+    let layout = Layout::new(catalogue, reports);
+    let best = choose(&layout, wish);
+    if best.len() < wish.replicas {
+        return Err(NoPlace {
+            replicas: wish.replicas,
+            pool: wish.pool.to_owned(),
+            found: best.len(),
+            details: details(&layout, reports, wish),
+        });
+    }
+    Ok(best.iter().map(|candidate| candidate.place()).collect())
 }
 
 /// The largest volume in bytes that has room as it is wished, without anything being promised twice; 0 if there are too few nodes, or
 /// none that is near.
 pub fn largest(catalogue: &Catalogue, reports: &[NodeReport], wish: &Wish<'_>) -> u64 {
-    let best = choose(catalogue, reports, wish).unwrap_or_default();
-    if !wish.near.is_empty() && !best.iter().any(|candidate| wish.near.contains(&candidate.node)) {
+    let layout = Layout::new(catalogue, reports);
+    let best = choose(&layout, wish);
+    let is_near = wish.near.is_empty() || best.iter().any(|candidate| wish.near.contains(&candidate.node.id));
+    if best.len() < wish.replicas || !is_near {
         return 0;
     }
-    let least = best.iter().map(|candidate| candidate.room_bytes).min().unwrap_or(0);
+    let least = best.iter().map(|candidate| candidate.room_bytes()).min().unwrap_or(0);
     let bytes = u64::try_from(least.max(0)).unwrap_or(u64::MAX).min(VOLUME_BYTES_MAX);
     bytes - bytes % BLOCK_BYTES
 }
 
-fn choose(catalogue: &Catalogue, reports: &[NodeReport], wish: &Wish<'_>) -> Result<Vec<Candidate>, NoPlace> {
-    let (replicas, pool) = (wish.replicas, wish.pool);
-    let mut best: Vec<Candidate> = Vec::new();
-    let mut details: Vec<String> = Vec::new();
-    let is_in_pool = |disk: DiskId| {
-        catalogue
-            .disk(disk)
-            .is_some_and(|disk| disk.takes_replicas() && disk.pool == pool)
-    };
-    for report in reports.iter().filter(|report| !wish.without.contains(&report.node)) {
-        let name = catalogue.node_name(report.node);
-        let record = catalogue.nodes.get(&report.node);
-        if record.is_some_and(|node| !node.disks.iter().any(|disk| is_in_pool(disk.id))) {
-            continue;
-        }
-        match &report.disks {
-            Err(problem) => details.push(format!("{name} ({problem})")),
-            Ok(disks) => {
-                let disks = disks.iter().filter(|(disk, _)| is_in_pool(*disk));
-                let candidates = disks
-                    .clone()
-                    .filter(|(disk, free_bytes)| *free_bytes > 0 && !catalogue.is_given_up(*disk))
-                    .map(|(disk, free_bytes)| candidate(catalogue, report.node, *disk, *free_bytes));
-                match candidates.min_by_key(Candidate::rank) {
-                    Some(candidate) => {
-                        let free = disks.map(|(_, free_bytes)| *free_bytes).sum();
-                        details.push(format!("{name} ({} free)", ByteSize(free)));
-                        best.push(candidate);
-                    }
-                    None => details.push(format!("{name} (no healthy disk with free space)")),
-                }
-            }
-        }
-    }
-    if best.len() < replicas {
-        let details = if details.is_empty() {
-            "no node has such a disk".to_owned()
-        } else {
-            details.join(", ")
+/// As many of the places as there are.
+pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &Wish<'_>) -> Vec<&'l Candidate<'a>> {
+    let mut taken: Vec<&Candidate<'a>> = layout.get(wish.beside);
+    let before: usize = taken.len();
+    let all: usize = before + wish.replicas;
+    let mut is_near = false;
+    while taken.len() < all {
+        let away: usize = taken.iter().filter(|own| own.node.drain.is_permitted).count();
+        let mut candidates = layout.candidates(&taken);
+        candidates.retain(|own| own.disk.pool == wish.pool && (!wish.is_strict || layout.is_spread(own, &taken, all)));
+        candidates.retain(|own| !own.node.drain.is_permitted || (away + 1) * 2 < all);
+        let on = |node: &NodeId| {
+            let there: Vec<&Candidate<'a>> = candidates.iter().copied().filter(|own| own.node.id == *node).collect();
+            layout::best(&there, &taken)
+                .filter(|own| wish.size_bytes == 0 || own.room_bytes() >= i128::from(wish.size_bytes))
         };
-        return Err(NoPlace {
-            replicas,
-            pool: pool.to_owned(),
-            found: best.len(),
-            details,
+        let near = wish.near.iter().filter(|_| taken.len() == before).find_map(on);
+        is_near |= near.is_some();
+        let Some(next) = near.or_else(|| layout::best(&candidates, &taken)) else {
+            break;
+        };
+        taken.push(next);
+    }
+    let mut chosen = taken.split_off(before);
+    if !is_near {
+        // The first one leads. Of a silent node only one free byte is assumed.
+        chosen.sort_by_key(|own| {
+            (
+                own.node.drain.is_requested() || own.free_bytes < BLOCK_BYTES,
+                own.firsts,
+            )
         });
     }
-    best.sort_by_key(Candidate::rank);
-    let has_room = |candidate: &Candidate| candidate.room_bytes >= i128::from(wish.size_bytes) || wish.size_bytes == 0;
-    let near = wish.near.iter().find_map(|node| {
-        let is_there = |candidate: &Candidate| candidate.node == *node && has_room(candidate);
-        best.iter().position(is_there)
-    });
-    if let Some(position) = near {
-        best[..=position].rotate_right(1);
-    }
-    best.truncate(replicas);
-    Ok(best)
+    chosen
 }
 
-fn candidate(catalogue: &Catalogue, node: NodeId, disk: DiskId, free_bytes: u64) -> Candidate {
-    let size_bytes = catalogue
-        .nodes
-        .get(&node)
-        .and_then(|record| record.disks.iter().find(|own| own.id == disk))
-        .map_or(free_bytes, |record| record.size_bytes);
-    let present = catalogue.replicas_on(disk).map(|(volume, _)| volume);
-    let coming = catalogue
-        .moves()
-        .filter(|(_, replica_move)| replica_move.joining.disk == disk);
-    let coming = coming.filter_map(|(group, _)| catalogue.volumes.get(&group));
-    let (replicas, promised_bytes) = present.chain(coming).fold((0, 0_i128), |(count, bytes), volume| {
-        (count + 1, bytes + i128::from(volume.size_bytes))
-    });
-    let room_bytes = i128::from(free_bytes).min(i128::from(size_bytes) - promised_bytes);
-    Candidate {
-        node,
-        disk,
-        room_bytes,
-        replicas,
+/// Each node of the pool with what is wrong with it, or its room.
+fn details(layout: &Layout<'_>, reports: &[NodeReport], wish: &Wish<'_>) -> String {
+    let beside = layout.get(wish.beside);
+    let describe = |report: &NodeReport| {
+        let disks = layout.disks.values().filter(|own| own.node.id == report.node);
+        let disks: Vec<&Candidate<'_>> = disks
+            .filter(|own| own.disk.takes_replicas() && own.disk.pool == wish.pool)
+            .collect();
+        let node = disks.first()?.node;
+        let state: String = match (&report.disks, disks.iter().map(|own| own.free_bytes).sum()) {
+            (Err(problem), _) => problem.clone(),
+            (Ok(_), 0) => "no healthy disk with free space".to_owned(),
+            _ if node.drain.is_permitted => "is drained".to_owned(),
+            _ if wish.is_strict => format!("zone '{}', rack '{}'", node.zone(), node.rack()),
+            (Ok(_), free) => format!("{} free", ByteSize(free)),
+        };
+        Some(format!("{} ({state})", node.name))
+    };
+    let others = reports
+        .iter()
+        .filter(|report| beside.iter().all(|own| own.node.id != report.node));
+    let nodes: String = others.filter_map(describe).collect::<Vec<String>>().join(", ");
+    if nodes.is_empty() {
+        "no node has such a disk".to_owned()
+    } else if wish.is_strict {
+        format!(
+            "{nodes}; a strict spread needs three zones, or three racks where there is one zone: add one, or ask for the spread 'best'"
+        )
+    } else {
+        nodes
     }
 }
 
@@ -251,11 +226,11 @@ mod tests {
     fn one_replica_goes_where_it_is_wished_if_there_is_room() {
         let catalogue = sample(4);
         let reports = reports(&[(1, GIB), (2, 4 * GIB), (3, 3 * GIB), (4, 2 * GIB)]);
-        let places = |near: &[NodeId], size_bytes, without: &[NodeId]| {
+        let places = |near: &[NodeId], size_bytes, beside: &[DiskId]| {
             let wish = Wish {
                 near,
                 size_bytes,
-                without,
+                beside,
                 ..Wish::new(2, DEFAULT_POOL)
             };
             let places = place(&catalogue, &reports, &wish).unwrap();
@@ -271,7 +246,7 @@ mod tests {
             [node(4), node(2)],
             "the next one"
         );
-        assert_eq!(places(&[], 0, &[node(2)]), (vec![node(3), node(4)], 2 * GIB));
+        assert_eq!(places(&[], 0, &[disk(2)]), (vec![node(3), node(4)], 2 * GIB));
         assert_eq!(
             places(&[node(9)], 0, &[]),
             (vec![node(2), node(3)], 0),

@@ -8,6 +8,7 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{self, Base, GroupSpec, Member};
 
 use crate::member_changes::MemberChanges;
+use crate::policy::{Domain, Drain, VolumePolicy};
 
 /// The cluster's own record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +44,51 @@ pub struct NodeRecord {
     pub nbd_address: String,
     /// Its disks.
     pub disks: Vec<DiskRecord>,
+    /// The version of the catalogue's rules that it knows. No command's verdict may depend on it: engines of earlier versions do not keep it.
+    pub rules: u32,
+    /// Where it stands by its engine's configuration; likewise.
+    pub configured: Domain,
+    /// Where it stands by somebody else's word.
+    pub located: Domain,
+    /// Who wants it to be away.
+    pub drain: Drain,
+}
+
+impl Default for NodeRecord {
+    fn default() -> Self {
+        Self {
+            id: NodeId::NIL,
+            name: String::new(),
+            control_address: String::new(),
+            data_address: String::new(),
+            nbd_address: String::new(),
+            disks: Vec::new(),
+            rules: 0,
+            configured: Domain::default(),
+            located: Domain::default(),
+            drain: Drain::default(),
+        }
+    }
+}
+
+impl NodeRecord {
+    /// Its zone; empty for none.
+    pub fn zone(&self) -> &str {
+        if self.configured.zone.is_empty() {
+            &self.located.zone
+        } else {
+            &self.configured.zone
+        }
+    }
+
+    /// Its rack; empty for none.
+    pub fn rack(&self) -> &str {
+        if self.configured.rack.is_empty() {
+            &self.located.rack
+        } else {
+            &self.configured.rack
+        }
+    }
 }
 
 /// A disk.
@@ -99,6 +145,8 @@ pub struct VolumeRecord {
     /// Deleted, but for clones that still read from it, or snapshots that were to stay: it goes when nothing needs it any more. Its name is
     /// free unless somebody can see snapshots of it.
     pub hidden: bool,
+    /// Where it belongs.
+    pub policy: VolumePolicy,
 }
 
 /// Where a volume is in its life.
@@ -143,7 +191,8 @@ impl VolumeRecord {
         let more = moves
             .filter(|replica_move| !replica_move.leaving.iter().any(is_own))
             .count();
-        (self.replicas.len() + more).saturating_sub(self.member_changes.departing.len())
+        let fewer = self.member_changes.departing.iter().filter(|member| is_own(member));
+        self.replicas.len() + more - fewer.count()
     }
 
     /// Its replicas as members of the group, and after them those that take another's place.

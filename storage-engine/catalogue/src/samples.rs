@@ -12,10 +12,11 @@ use proptest::prelude::*;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Outcome, Refusal, carry_out};
-use crate::command::{Command, LimitChange, Made, PlannedEncryption, SnapshotCommand, Source};
+use crate::command::{Command, LimitChange, Made, MaintenanceCommand, PlannedEncryption, SnapshotCommand, Source};
 use crate::decide::decide;
 use crate::member_changes::MoveStep;
 use crate::names::DEFAULT_POOL;
+use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{DiskRecord, NodeRecord, ServiceKind, WrappedKey};
 
 /// The id of the node of this number.
@@ -42,6 +43,7 @@ pub fn record(number: u8) -> NodeRecord {
             size_bytes: 8 << 30,
             pool: DEFAULT_POOL.to_owned(),
         }],
+        ..NodeRecord::default()
     }
 }
 
@@ -186,6 +188,54 @@ fn losses() -> impl Strategy<Value = Command> {
     prop_oneof![2 => lost, 3 => relocate]
 }
 
+/// Drains, policies, and moves that are called off.
+fn maintenance() -> impl Strategy<Value = Command> {
+    let word = prop::sample::select(vec!["", "a", "b"]).prop_map(str::to_owned);
+    let parts = (0..7, 1_u8..6, 1_u64..5, 1_u64..16, word, any::<bool>());
+    parts.prop_map(|(kind, number, group, replica, word, flag)| {
+        let (node, group, replica) = (node(number), GroupId(group), ReplicaId(replica));
+        Command::from(match kind {
+            0 => MaintenanceCommand::CancelMove {
+                group,
+                joining: replica,
+            },
+            1 => MaintenanceCommand::SetDrain {
+                node,
+                holder: word,
+                request: flag.then_some(DrainRequest {
+                    retires: number > 3,
+                    valid_s: 60,
+                }),
+            },
+            2 => MaintenanceCommand::GrantPermit {
+                node,
+                beside: vec![self::node(1)],
+            },
+            3 => MaintenanceCommand::LocateNode {
+                node,
+                domain: Domain {
+                    zone: word,
+                    rack: "r".to_owned(),
+                },
+            },
+            4 => MaintenanceCommand::SetPolicy {
+                group,
+                change: PolicyChange {
+                    pool: Some(word.clone()),
+                    is_strict: Some(flag),
+                    home: flag.then_some(node),
+                    labels: [("key".to_owned(), word)].into(),
+                },
+            },
+            5 => MaintenanceCommand::EndPoolMove { group, pool: word },
+            _ => MaintenanceCommand::SetMetaMembers {
+                coming: Vec::from_iter(flag.then_some((node, disk(number)))),
+                going: Vec::from_iter((!flag).then_some(replica)),
+            },
+        })
+    })
+}
+
 /// Any commands, most of which make sense after [`found`].
 pub fn commands() -> impl Strategy<Value = Vec<Command>> {
     let name = prop::sample::select(vec!["a", "b", "c", "Bad"]);
@@ -247,7 +297,7 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
     let register = (1_u8..6).prop_map(|number| Command::RegisterNode(record(number)));
     let any_command = prop_oneof![
         4 => create, 2 => rewrap, 4 => report, 2 => delete, 2 => replica_move, 5 => advance, 2 => register, 1 => Just(found(3)),
-        8 => settings(), 5 => snapshot_commands(), 2 => whole, 5 => losses(),
+        8 => settings(), 5 => snapshot_commands(), 2 => whole, 5 => losses(), 5 => maintenance(),
     ];
     prop::collection::vec(any_command, 1..40)
 }

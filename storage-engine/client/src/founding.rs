@@ -364,6 +364,9 @@ fn specs(answers: &[Answer]) -> Vec<NodeSpec> {
                 .map(identity_of)
                 .collect(),
             meta_member: members.iter().any(|member| member.node_id == node.node_id),
+            zone: node.zone.clone(),
+            rack: node.rack.clone(),
+            rules: node.rules,
         })
         .collect()
 }

@@ -31,14 +31,16 @@ const CORE_ROWS: Rows = &[
 
 const CATALOGUE: &str = "storage-engine/catalogue/src";
 const CATALOGUE_ROWS: Rows = &[
-    &["member_changes", "names"],
+    &["member_changes", "mutation", "names", "policy"],
     &["records"],
-    &["catalogue"],
-    &["change", "command"],
-    &["codec", "limits"],
+    &["group"],
+    &["catalogue", "steps"],
+    &["change", "command", "duties", "vote"],
+    &["codec", "limits", "observation"],
+    &["layout", "quorum"],
     &["commands", "placement"],
-    &["decide", "repair"],
-    &["samples"],
+    &["decide"],
+    &["planner", "samples"],
     &["lib"],
 ];
 
@@ -46,11 +48,11 @@ const CATALOGUE_ROWS: Rows = &[
 const COMMANDS: &str = "storage-engine/catalogue/src/commands";
 const COMMANDS_ROWS: Rows = &[
     &["encryption", "nodes", "settings"],
-    &["deletion"],
+    &["deletion", "drains", "policy"],
     &["snapshots"],
     &["clones", "group_snapshots"],
     &["volumes"],
-    &["replicas"],
+    &["moves", "replicas"],
     &["replacement"],
     &["lost_disks"],
     &["mod"],

@@ -6,7 +6,8 @@ use prost::Message;
 use super::records::{node_from_wire, node_to_wire};
 use super::{
     CodecError, cluster_id, collect, disk_id, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
-    member_from_wire, members_to_wire, node_id, snapshots, some_if_any, step, wire,
+    maintenance, member_from_wire, members_to_wire, place_from_wire, place_to_wire, set_to_wire, snapshots,
+    some_if_any, step, wire,
 };
 use crate::command::{Command, LimitChange, PlannedEncryption, Source};
 use crate::member_changes::MoveStep;
@@ -72,6 +73,7 @@ fn command_to_wire(command: Command) -> wire::command::Kind {
             keep_snapshots,
         } => Kind::DeleteVolume(delete_to_wire(group, snapshots, keep_snapshots)),
         Command::Snapshot(command) => snapshots::command_to_wire(command),
+        Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
         Command::ReplaceDisk { old, new } => Kind::ReplaceDisk(replace_to_wire(old, new)),
         Command::GiveUpDisk(disk) => Kind::GiveUpDisk(disk_to_wire(disk)),
         Command::KeepDisk(disk) => Kind::KeepDisk(disk_to_wire(disk)),
@@ -145,20 +147,13 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
             old: disk_id(&replace.old)?,
             new: disk_id(&replace.new)?,
         },
+        Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
         Kind::GiveUpDisk(named) => Command::GiveUpDisk(disk_id(&named.disk)?),
         Kind::KeepDisk(named) => Command::KeepDisk(disk_id(&named.disk)?),
         Kind::MoveReplica(moved) => relocation_from_wire(moved)?,
         Kind::AdvanceSwap(advance) => advance_from_wire(&advance)?,
     };
     Ok((message.request, command))
-}
-
-fn set_to_wire(group: GroupId, coming: Vec<(NodeId, DiskId)>, going: Vec<ReplicaId>) -> wire::SetReplicas {
-    wire::SetReplicas {
-        group: group.get(),
-        coming: coming.into_iter().map(place_to_wire).collect(),
-        going: going.into_iter().map(ReplicaId::get).collect(),
-    }
 }
 
 fn set_from_wire(set: wire::SetReplicas) -> Result<Command, CodecError> {
@@ -175,17 +170,6 @@ fn delete_to_wire(group: GroupId, snapshots: bool, keep_snapshots: bool) -> wire
         snapshots,
         keep_snapshots,
     }
-}
-
-fn place_to_wire((node, disk): (NodeId, DiskId)) -> wire::Place {
-    wire::Place {
-        node: node.to_bytes().to_vec(),
-        disk: disk.to_bytes().to_vec(),
-    }
-}
-
-fn place_from_wire(place: &wire::Place) -> Result<(NodeId, DiskId), CodecError> {
-    Ok((node_id(&place.node)?, disk_id(&place.disk)?))
 }
 
 fn relocation_to_wire(group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> wire::MoveReplica {

@@ -4,10 +4,11 @@
 //! [`crate::decide()`] to say.
 
 mod commands;
+mod maintenance;
 mod records;
 mod snapshots;
 
-use cairn_api::ids::{ClusterId, DiskId, NodeId, ReplicaId};
+use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
 
@@ -141,4 +142,23 @@ fn key_from_wire(key: wire::WrappedKey) -> Result<WrappedKey, CodecError> {
         version: key.version,
         bytes: key.bytes,
     })
+}
+
+fn set_to_wire(group: GroupId, coming: Vec<(NodeId, DiskId)>, going: Vec<ReplicaId>) -> wire::SetReplicas {
+    wire::SetReplicas {
+        group: group.get(),
+        coming: coming.into_iter().map(place_to_wire).collect(),
+        going: going.into_iter().map(ReplicaId::get).collect(),
+    }
+}
+
+fn place_to_wire((node, disk): (NodeId, DiskId)) -> wire::Place {
+    wire::Place {
+        node: node.to_bytes().to_vec(),
+        disk: disk.to_bytes().to_vec(),
+    }
+}
+
+fn place_from_wire(place: &wire::Place) -> Result<(NodeId, DiskId), CodecError> {
+    Ok((node_id(&place.node)?, disk_id(&place.disk)?))
 }

@@ -3,6 +3,7 @@
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use prost::Message;
 
+use super::maintenance::{domain_from_wire, domain_to_wire, policy_from_wire, policy_to_wire};
 use super::{
     CodecError, cluster_id, collect, disk_id, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
     member_from_wire, member_to_wire, members_from_wire, members_to_wire, node_id, snapshots, step, wire,
@@ -10,6 +11,7 @@ use super::{
 use crate::catalogue::Catalogue;
 use crate::member_changes::{MemberChanges, Replacement, ReplicaMove};
 use crate::names::{DEFAULT_POOL, pool_or_default};
+use crate::policy::Drain;
 use crate::records::{CloneOrigin, Cluster, DiskRecord, NodeRecord, ReplicaRecord, VolumeRecord};
 
 fn origin_to_wire(origin: CloneOrigin) -> wire::Origin {
@@ -95,12 +97,18 @@ fn replacement_from_wire(replacement: &wire::Replacement) -> Result<Replacement,
 }
 
 pub(super) fn node_to_wire(node: NodeRecord) -> wire::Node {
+    let requests = node.drain.requests.into_iter();
     wire::Node {
         node: node.id.to_bytes().to_vec(),
         name: node.name,
         control_address: node.control_address,
         data_address: node.data_address,
         nbd_address: node.nbd_address,
+        rules: node.rules,
+        configured: domain_to_wire(node.configured),
+        located: domain_to_wire(node.located),
+        drains: requests.map(|(holder, request)| (holder, request.into())).collect(),
+        permitted: node.drain.is_permitted,
         disks: node
             .disks
             .into_iter()
@@ -119,12 +127,20 @@ pub(super) fn node_to_wire(node: NodeRecord) -> wire::Node {
 }
 
 pub(super) fn node_from_wire(node: wire::Node) -> Result<NodeRecord, CodecError> {
+    let requests = node.drains.into_iter();
     Ok(NodeRecord {
         id: node_id(&node.node)?,
         name: node.name,
         control_address: node.control_address,
         data_address: node.data_address,
         nbd_address: node.nbd_address,
+        rules: node.rules,
+        configured: domain_from_wire(node.configured),
+        located: domain_from_wire(node.located),
+        drain: Drain {
+            requests: requests.map(|(holder, request)| (holder, request.into())).collect(),
+            is_permitted: node.permitted,
+        },
         disks: collect(node.disks, |disk| {
             Ok(DiskRecord {
                 id: disk_id(&disk.disk)?,
@@ -162,6 +178,7 @@ fn volume_to_wire(volume: VolumeRecord) -> wire::Volume {
         },
         encryption: volume.encryption.map(key_to_wire),
         origin: volume.origin.map(origin_to_wire),
+        policy: policy_to_wire(volume.policy),
         hidden: volume.hidden,
     }
 }
@@ -189,6 +206,7 @@ fn volume_from_wire(volume: wire::Volume) -> Result<VolumeRecord, CodecError> {
         deleting: volume.deleting,
         encryption: volume.encryption.map(key_from_wire).transpose()?,
         origin: volume.origin.map(origin_from_wire),
+        policy: policy_from_wire(volume.policy)?,
         hidden: volume.hidden,
     })
 }

@@ -103,7 +103,8 @@ fn drop_for_good(catalogue: &Catalogue, group: GroupId) -> Decision {
         ..volume.clone()
     };
     encryption::erase(&mut volume);
-    let moves = volume.member_changes.abandon();
+    let members = volume.members();
+    let moves = volume.member_changes.abandon(&members);
     for replica in &mut volume.replicas {
         // Nobody waits for a disk that is given up.
         replica.dropped |= catalogue.is_given_up(replica.disk);

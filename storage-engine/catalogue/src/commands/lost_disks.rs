@@ -2,7 +2,7 @@
 //!
 //! [`crate::commands::replacement`] gives a disk up for one other disk, in one step. When a machine is gone there is no other disk that
 //! could take all it had: one that holds a replica of a volume cannot take a second one. So the disk is given up by itself ([`give_up`]), and each
-//! group leaves it by a move of its own ([`relocate`]) to a disk that the meta leader chooses for it, when there is one. In the
+//! group leaves it by a move of its own ([`crate::commands::moves`]) to a disk that the meta leader chooses for it, when there is one. In the
 //! catalogue such a disk is a [`Replacement`] without a new disk.
 //!
 //! How many groups are left on it is counted from the catalogue, never step by step: volumes are deleted and lose replicas meanwhile.
@@ -13,16 +13,13 @@
 //! serves as before. What was removed meanwhile is on the lists of its group and is dropped by them, and what belongs to a volume that was
 //! deleted is dropped because the catalogue does not know it (the engine's `upkeep::reconcile`).
 
-use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
-use cairn_core::event::Member;
+use cairn_api::ids::{DiskId, NodeId};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal, invalid};
-use crate::commands::settings::living;
-use crate::commands::volumes::planned_replicas;
-use crate::commands::{clones, deletion, replacement};
-use crate::member_changes::{MemberChanges, Replacement};
-use crate::records::{NodeRecord, ReplicaRecord, VolumeRecord};
+use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::commands::{deletion, replacement};
+use crate::member_changes::Replacement;
+use crate::records::NodeRecord;
 
 /// Decides on [`crate::Command::GiveUpDisk`].
 pub(crate) fn give_up(catalogue: &Catalogue, disk: DiskId) -> Decision {
@@ -90,78 +87,4 @@ pub(crate) fn keep(catalogue: &Catalogue, disk: DiskId) -> Decision {
 pub(crate) fn namesake<'a>(catalogue: &'a Catalogue, node: &NodeRecord) -> Option<&'a NodeRecord> {
     let mut others = catalogue.nodes.values().filter(|other| other.id != node.id);
     others.find(|other| other.name == node.name && !catalogue.is_gone(other))
-}
-
-/// Decides on [`crate::Command::MoveReplica`].
-pub(crate) fn relocate(catalogue: &Catalogue, group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> Decision {
-    let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
-    };
-    let mut cluster = cluster.clone();
-    let joining = planned_replicas(catalogue, &mut cluster, &[place])?
-        .first()
-        .map(ReplicaRecord::member)
-        .ok_or_else(|| invalid("place", place.1, "a replica needs a disk"))?;
-    if group == GroupId::META {
-        let members = cluster.members.clone();
-        if plan(
-            &mut cluster.member_changes,
-            &members,
-            replica,
-            joining,
-            "the meta group",
-        )? {
-            return Ok((Outcome::Done, vec![Change::Cluster(cluster)]));
-        }
-        return Ok((Outcome::Done, Vec::new()));
-    }
-    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
-    clones::refuse_to_move(catalogue, &volume)?;
-    let (members, name) = (volume.members(), format!("volume '{}'", volume.name));
-    if plan(&mut volume.member_changes, &members, replica, joining, &name)? {
-        return Ok((Outcome::Done, vec![Change::Cluster(cluster), Change::Volume(volume)]));
-    }
-    Ok((Outcome::Done, Vec::new()))
-}
-
-/// Plans one move; whether there is anything to move.
-fn plan(
-    changes: &mut MemberChanges,
-    members: &[Member],
-    replica: ReplicaId,
-    joining: Member,
-    group: &str,
-) -> Result<bool, Refusal> {
-    let coming = changes.moves.iter().map(|replica_move| replica_move.joining);
-    let Some(old) = members
-        .iter()
-        .copied()
-        .chain(coming)
-        .find(|member| member.replica == replica)
-    else {
-        return Err(Refusal::NotFound(format!("{group} has no replica {replica}")));
-    };
-    if changes.is_leaving(replica) {
-        return Ok(false);
-    }
-    // One at a time: with two that come and two that go, more votes would hang on those that are not there.
-    let is_other = |other: &Member| other.replica != replica;
-    let others = changes.moves.iter().map(|replica_move| &replica_move.joining);
-    if others.chain(&changes.departing).any(is_other) {
-        return Err(Refusal::Precondition(format!(
-            "another replica of {group} is coming or going: ask again when that is done"
-        )));
-    }
-    if let Some(member) = changes
-        .staying(members, old.disk)
-        .iter()
-        .find(|member| member.node == joining.node)
-    {
-        return Err(Refusal::Precondition(format!(
-            "node {} holds replica {} of {group} already, and replicas never share one",
-            member.node, member.replica
-        )));
-    }
-    changes.plan(members, old.disk, joining);
-    Ok(true)
 }

@@ -1,13 +1,14 @@
 //! The founding of a cluster, and its nodes with their disks.
 
-use cairn_api::ids::{ClusterId, GroupId, SnapshotId};
+use cairn_api::ids::{ClusterId, GroupId, NodeId, SnapshotId};
 use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::limits::{DISKS_PER_NODE_MAX, NODES_MAX};
 use crate::member_changes::MemberChanges;
-use crate::names::{NODE_RULE, is_node_name};
+use crate::names::{DOMAIN_RULE, NODE_RULE, is_domain_name, is_node_name};
+use crate::policy::Domain;
 use crate::records::{Cluster, NodeRecord};
 
 pub(crate) fn found(
@@ -102,6 +103,7 @@ pub(crate) fn register(catalogue: &Catalogue, node: &NodeRecord) -> Decision {
     check_node(catalogue, node)?;
     let mut node = node.clone();
     if let Some(known) = catalogue.nodes.get(&node.id) {
+        (node.located, node.drain) = (known.located.clone(), known.drain.clone());
         // A disk that did not open this time is still this node's, with whatever replicas it has.
         for disk in known.disks.iter().filter(|disk| !catalogue.is_removed(disk.id)) {
             if !node.disks.iter().any(|other| other.id == disk.id) {
@@ -121,4 +123,34 @@ pub(crate) fn register(catalogue: &Catalogue, node: &NodeRecord) -> Decision {
     }
     node.disks.sort_by_key(|disk| disk.id);
     Ok((Outcome::Done, vec![Change::Node(node)]))
+}
+
+/// Decides on [`crate::MaintenanceCommand::LocateNode`].
+pub(crate) fn locate(catalogue: &Catalogue, node: NodeId, domain: &Domain) -> Decision {
+    for (what, name) in [("zone", &domain.zone), ("rack", &domain.rack)] {
+        if !is_domain_name(name) {
+            return Err(invalid(what, name, DOMAIN_RULE));
+        }
+    }
+    update(catalogue, node, |node| {
+        node.located = domain.clone();
+        Ok(())
+    })
+}
+
+/// Changes a node's record, if that makes a difference.
+pub(crate) fn update(
+    catalogue: &Catalogue,
+    id: NodeId,
+    change: impl FnOnce(&mut NodeRecord) -> Result<(), Refusal>,
+) -> Decision {
+    let Some(known) = catalogue.nodes.get(&id) else {
+        return Err(Refusal::NotFound(format!("the cluster has no node {id}")));
+    };
+    let mut node: NodeRecord = known.clone();
+    change(&mut node)?;
+    Ok((
+        Outcome::Done,
+        Vec::from_iter((node != *known).then_some(Change::Node(node))),
+    ))
 }

@@ -144,6 +144,11 @@ impl ReplacementPlan<'_> {
         if !self.cluster.member_changes.is_on(&members, self.old) {
             return Ok(());
         }
+        if !self.cluster.member_changes.departing.is_empty() {
+            return Err(Refusal::Precondition(
+                "a member of the meta group is going: ask again in a moment".to_owned(),
+            ));
+        }
         let staying = self.cluster.member_changes.staying(&members, self.old);
         if let Some(member) = staying.iter().find(|member| member.node == self.new.0) {
             return Err(Refusal::Precondition(format!(
@@ -240,6 +245,10 @@ pub(crate) fn advance(
             return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
         };
         let mut cluster = cluster.clone();
+        if step == MoveStep::Settled && cluster.member_changes.depart(joining, revision) {
+            cluster.members.retain(|member| member.replica != joining);
+            return Ok((Outcome::Done, vec![Change::Cluster(cluster)]));
+        }
         let is_member = cluster.members.iter().any(|member| member.replica == joining);
         let done = move_on(&mut cluster.member_changes, group, joining, is_member, step, revision)?;
         if let Moved::Settled(replica_move) = &done {

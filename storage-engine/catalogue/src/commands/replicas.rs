@@ -10,8 +10,8 @@ use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::commands::settings::living;
 use crate::commands::volumes::planned_replicas;
-use crate::commands::{clones, deletion};
-use crate::limits::check_replicas;
+use crate::commands::{clones, deletion, drains};
+use crate::limits::{META_MEMBERS, check_replicas};
 use crate::records::{VolumePhase, VolumeRecord};
 
 /// Decides on [`crate::Command::SetReplicas`].
@@ -44,6 +44,7 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, Disk
     {
         return Err(invalid("coming", node, "two replicas of a volume never share a node"));
     }
+    drains::check_places(catalogue, coming)?;
     let mut cluster = cluster.clone();
     let mut volume = volume.clone();
     for new_replica in planned_replicas(catalogue, &mut cluster, coming)? {
@@ -75,6 +76,39 @@ pub(crate) fn depart(
     }
     volume.replicas.retain(|record| record.id != replica);
     Some(Ok((Outcome::Done, deletion::with_fewer_replicas(catalogue, volume))))
+}
+
+/// Decides on [`crate::MaintenanceCommand::SetMetaMembers`].
+pub(crate) fn set_meta(catalogue: &Catalogue, coming: &[(NodeId, DiskId)], going: &[ReplicaId]) -> Decision {
+    let Some(mut cluster) = catalogue
+        .cluster
+        .clone()
+        .filter(|cluster| !cluster.member_changes.is_under_way())
+    else {
+        return Err(Refusal::Precondition(
+            "members of the meta group are coming or going already".to_owned(),
+        ));
+    };
+    let members = cluster.members.clone();
+    let count: usize = (members.len() + coming.len()).saturating_sub(going.len());
+    if !META_MEMBERS.contains(&count) || coming.is_empty() == going.is_empty() {
+        return Err(invalid(
+            "members",
+            count,
+            "members come or go, until the meta group has 3 to 5",
+        ));
+    }
+    if let Some((node, _)) = coming.iter().find(|(node, _)| catalogue.is_meta_member(*node)) {
+        return Err(invalid("coming", node, "two members never share a node"));
+    }
+    drains::check_places(catalogue, coming)?;
+    for new_replica in planned_replicas(catalogue, &mut cluster, coming)? {
+        cluster.member_changes.add(&members, new_replica.member());
+    }
+    for member in members.iter().filter(|member| going.contains(&member.replica)) {
+        cluster.member_changes.dismiss(&members, *member);
+    }
+    Ok((Outcome::Done, vec![Change::Cluster(cluster)]))
 }
 
 #[cfg(test)]

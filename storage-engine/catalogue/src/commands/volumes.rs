@@ -8,9 +8,10 @@ use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::command::{PlannedEncryption, Source};
 use crate::commands::encryption::WantedEncryption;
-use crate::commands::{clones, deletion, encryption};
+use crate::commands::{clones, deletion, drains, encryption};
 use crate::limits::{VOLUMES_MAX, check_limits, check_volume};
 use crate::member_changes::MemberChanges;
+use crate::policy::VolumePolicy;
 use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
 
 /// Whether a volume of that name stands already: its number if it is the same, a refusal if it differs.
@@ -133,6 +134,7 @@ pub(crate) fn create(
             "the cluster has {VOLUMES_MAX} volumes, the most there can be"
         )));
     }
+    drains::check_places(catalogue, places)?;
     let mut cluster = cluster.clone();
     let (origin, snapshot) = source
         .map(|source| clones::begin(catalogue, &mut cluster, source, size_bytes, places, planned))
@@ -155,6 +157,7 @@ pub(crate) fn create(
         encryption: planned.map(|planned| planned.key.clone()),
         origin,
         hidden: false,
+        policy: VolumePolicy::default(),
     };
     changes.extend([Change::Cluster(cluster), Change::Volume(volume)]);
     Ok((Outcome::Volume(group), changes))

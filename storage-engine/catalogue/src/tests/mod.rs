@@ -5,6 +5,7 @@ mod encryption;
 mod group_snapshots;
 pub(crate) mod replacement;
 mod snapshots;
+mod steps;
 
 use cairn_api::ids::{ClusterId, GroupId, ReplicaId};
 use cairn_api::limits::VolumeLimits;

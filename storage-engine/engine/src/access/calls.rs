@@ -17,7 +17,7 @@ use Nature::{Changes, Internal, Reads};
 use Role::{CsiController, CsiNode, Operator};
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 38] = [
+pub(crate) const CALLS: [(&str, Nature); 48] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -29,8 +29,11 @@ pub(crate) const CALLS: [(&str, Nature); 38] = [
     ("DeleteVolume", Changes(&[CsiController])),
     ("DetachVolume", Changes(&[Operator, CsiController, CsiNode])),
     ("DiffSnapshots", Reads),
+    ("DrainNode", Changes(&[Operator])),
+    ("ExplainVolume", Reads),
     ("GetCatalogue", Reads),
     ("GetCluster", Reads),
+    ("GetHealth", Reads),
     ("GetKeyStatus", Reads),
     ("GetNode", Reads),
     ("GetReplacement", Reads),
@@ -39,23 +42,30 @@ pub(crate) const CALLS: [(&str, Nature); 38] = [
     ("HoldVolume", Internal),
     ("InitCluster", Changes(&[Operator])),
     ("JoinCluster", Changes(&[Operator])),
-    ("LimitVolume", Changes(&[CsiController])),
+    ("LimitVolume", Changes(&[Operator, CsiController])),
     ("ListDevices", Reads),
     ("ListLocalReplicas", Internal),
     ("ListPools", Reads),
     ("ListSnapshots", Reads),
     ("ListVolumes", Reads),
+    ("LocateNode", Changes(&[Operator])),
+    ("MoveVolume", Changes(&[Operator, CsiController])),
     ("OpenDisk", Internal),
+    ("Ping", Internal),
     ("RegisterNode", Internal),
     ("RemoveNode", Changes(&[Operator])),
     ("ReplaceDisk", Changes(&[Operator])),
     ("ReportReplica", Internal),
+    ("ReportSilence", Internal),
     ("ReportSnapshot", Internal),
     ("ReportWhole", Internal),
     ("ResizeVolume", Changes(&[CsiController])),
+    ("ReturnNode", Changes(&[Operator])),
     ("RewrapVolume", Changes(&[])),
     ("ScrubDisk", Changes(&[])),
-    ("SetReplicas", Changes(&[CsiController])),
+    ("SetReplicas", Changes(&[Operator, CsiController])),
+    ("UpdateVolume", Changes(&[Operator, CsiController])),
+    ("WhatIf", Reads),
 ];
 
 /// What the call does. One that is not known here is for administrators.

@@ -46,10 +46,6 @@ const RATE_MAX: u64 = 4 << 30;
 const FULL_WAIT: Duration = Duration::from_secs(2);
 /// The longest that they may be made to wait.
 const FULL_WAIT_S_MAX: u64 = 3600;
-/// How long a disk may be missing before its replicas are made anew, if nothing is set: longer than a machine takes to restart.
-const LOST_AFTER: Duration = Duration::from_secs(600);
-/// A week. Who wants longer wants it never.
-const LOST_AFTER_S_MAX: u64 = 604_800;
 const LEVEL: &str = "info";
 const CONNECTIONS: usize = 1024;
 
@@ -112,7 +108,8 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
         encryption: file.encryption.map(super::encryption::check).transpose()?,
         unprotected: unprotected(file.allow_insecure_network)?,
         full_wait: full_wait(file.full_wait_s)?,
-        lost_after: lost_after(file.lost_after_s)?,
+        planner: super::planner::settings(file.lost_after_s, file.balance_after_s)?,
+        domain: super::planner::domain(file.zone, file.rack)?,
     };
     check_ports(&config)?;
     Ok(config)
@@ -327,18 +324,6 @@ fn full_wait(seconds: Option<u64>) -> Result<Duration, ConfigError> {
         Some(seconds) => {
             let rule = format!("it must be 0 to {FULL_WAIT_S_MAX} seconds");
             Err(invalid("full_wait_s", seconds, rule))
-        }
-    }
-}
-
-fn lost_after(seconds: Option<u64>) -> Result<Option<Duration>, ConfigError> {
-    match seconds {
-        None => Ok(Some(LOST_AFTER)),
-        Some(0) => Ok(None),
-        Some(seconds) if seconds <= LOST_AFTER_S_MAX => Ok(Some(Duration::from_secs(seconds))),
-        Some(seconds) => {
-            let rule = format!("it must be 0 (never) to {LOST_AFTER_S_MAX} seconds");
-            Err(invalid("lost_after_s", seconds, rule))
         }
     }
 }

@@ -50,6 +50,12 @@ pub struct FileConfig {
     pub full_wait_s: Option<u64>,
     /// Seconds after which a missing disk is lost; 600 if absent, 0 for never.
     pub lost_after_s: Option<u64>,
+    /// Seconds for which the same disks must have served before they are balanced; 1800 if absent, 0 for never.
+    pub balance_after_s: Option<u64>,
+    /// The zone that the node is in.
+    pub zone: Option<String>,
+    /// The rack that it is in.
+    pub rack: Option<String>,
 }
 
 /// `[[disk]]`, or `[disk]` for the only one.

@@ -9,6 +9,7 @@ mod check;
 mod encryption;
 mod file;
 mod network;
+mod planner;
 mod value;
 
 use std::net::SocketAddr;
@@ -16,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_api::units::ByteSize;
+use cairn_catalogue::Domain;
+use cairn_catalogue::planner::Settings;
 use cairn_tls::PlainFrom;
 
 use crate::audit::AuditConfig;
@@ -63,8 +66,10 @@ pub struct Config {
     pub unprotected: Vec<Listener>,
     /// How long writes that need new blocks wait on a full disk before they are refused.
     pub full_wait: Duration,
-    /// How long a disk is missing before its replicas are made anew elsewhere; none if that is for somebody to say.
-    pub lost_after: Option<Duration>,
+    /// How patient it is with missing disks and with the balance, while it leads the meta group.
+    pub planner: Settings,
+    /// Its zone and rack, as far as they are said here.
+    pub domain: Domain,
 }
 
 /// TLS of the control API, and of calls to other engines.

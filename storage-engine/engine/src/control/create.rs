@@ -9,16 +9,16 @@ use cairn_api::ids::GroupId;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
 use cairn_catalogue::placement::Wish;
-use cairn_catalogue::{Catalogue, Outcome, PlannedEncryption, Refusal, ReplicaRecord, VolumePhase};
+use cairn_catalogue::{Catalogue, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, VolumePhase};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::clones;
 use super::encryption::{self, DataKey};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing};
+use super::{clones, moves};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
-use crate::peers::{convert, pools, survey};
+use crate::peers::{convert, pools, rules, survey};
 use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
@@ -34,6 +34,9 @@ const RACES_MAX: u32 = 16;
 
 /// On the meta leader: makes the volume that is asked for, unless it is there.
 pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
+    if request.strict_spread {
+        rules::catalogue_with_permits(engine).await?;
+    }
     let plan = if !request.source_volume.is_empty() {
         clones::plan(engine, &request).await?
     } else if request.source_snapshot.is_empty() {
@@ -46,6 +49,17 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
         Creation::Exists(group) => group,
         Creation::New(volume) => commit(engine, &volume).await?,
     };
+    if request.strict_spread {
+        moves::set_policy(
+            engine,
+            group,
+            PolicyChange {
+                is_strict: Some(true),
+                ..PolicyChange::default()
+            },
+        )
+        .await?;
+    }
     engine.wake.notify_one();
     until_it_serves(engine, group).await
 }
@@ -70,6 +84,7 @@ async fn plan(engine: &Arc<Engine>, request: &api::CreateVolumeRequest) -> Resul
     let near = convert::nodes_named(&catalogue, &request.near)?;
     let wish = Wish {
         near: &near,
+        is_strict: request.strict_spread,
         // Thin volumes fit anywhere, but whoever only prefers a node does not want to crowd it.
         size_bytes: if request.near_only { 0 } else { request.size_bytes },
         ..Wish::new(replicas, &request.pool)

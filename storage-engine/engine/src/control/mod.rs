@@ -7,7 +7,10 @@ mod cluster;
 mod create;
 mod devices;
 mod diff;
+mod drains;
 pub mod encryption;
+mod health;
+mod moves;
 mod new_volume;
 mod removal;
 mod replacements;
@@ -224,6 +227,64 @@ impl Control for ControlService {
         on_leader!(&self.engine, request, remove_node, |engine, request| {
             removal::remove(&engine, &request)
         })
+    }
+
+    async fn get_health(&self, request: Request<api::GetHealthRequest>) -> Reply<api::Health> {
+        on_leader!(&self.engine, request, get_health, |engine, _request| {
+            health::get(&engine)
+        })
+    }
+
+    async fn drain_node(&self, request: Request<api::DrainNodeRequest>) -> Reply<api::Drain> {
+        on_leader!(&self.engine, request, drain_node, |engine, request| {
+            drains::drain(&engine, request)
+        })
+    }
+
+    async fn return_node(&self, request: Request<api::ReturnNodeRequest>) -> Reply<api::ReturnNodeReply> {
+        on_leader!(&self.engine, request, return_node, |engine, request| {
+            drains::end(&engine, request)
+        })
+    }
+
+    async fn locate_node(&self, request: Request<api::LocateNodeRequest>) -> Reply<api::LocateNodeReply> {
+        on_leader!(&self.engine, request, locate_node, |engine, request| {
+            drains::locate(&engine, request)
+        })
+    }
+
+    async fn move_volume(&self, request: Request<api::MoveVolumeRequest>) -> Reply<api::Volume> {
+        on_leader!(&self.engine, request, move_volume, |engine, request| {
+            moves::request(&engine, request)
+        })
+    }
+
+    async fn update_volume(&self, request: Request<api::UpdateVolumeRequest>) -> Reply<api::Volume> {
+        on_leader!(&self.engine, request, update_volume, |engine, request| {
+            moves::update(&engine, request)
+        })
+    }
+
+    async fn explain_volume(&self, request: Request<api::ExplainVolumeRequest>) -> Reply<api::Explanation> {
+        on_leader!(&self.engine, request, explain_volume, |engine, request| {
+            health::explain(&engine, request)
+        })
+    }
+
+    async fn what_if(&self, request: Request<api::WhatIfRequest>) -> Reply<api::WhatIfReply> {
+        on_leader!(&self.engine, request, what_if, |engine, request| {
+            health::what_if(&engine, request)
+        })
+    }
+
+    async fn report_silence(&self, request: Request<api::ReportSilenceRequest>) -> Reply<api::ReportSilenceReply> {
+        report::report_silence(&self.engine, request).await
+    }
+
+    async fn ping(&self, _request: Request<api::PingRequest>) -> Reply<api::PingReply> {
+        Ok(Response::new(api::PingReply {
+            node_id: self.engine.node().to_string(),
+        }))
     }
 
     async fn get_replacement(&self, request: Request<api::GetReplacementRequest>) -> Reply<api::Replacement> {

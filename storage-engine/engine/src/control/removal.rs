@@ -1,14 +1,14 @@
-//! Nodes that are gone for good: somebody says so, and what they had is made anew elsewhere ([`cairn_catalogue::repair`]).
+//! Nodes that are gone for good: somebody says so, and what they had is made anew elsewhere ([`cairn_catalogue::planner`]).
 //!
 //! Whoever says it may be wrong, so that nothing is taken from a node that answers, and one that comes back after all goes on.
 
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_catalogue::{Catalogue, Command, NodeRecord};
+use cairn_catalogue::Command;
 use tonic::Status;
 
-use crate::peers::{convert, route, rules};
+use crate::peers::{convert, lookup, node, route, rules};
 use crate::state::Engine;
 
 /// On the meta leader: gives up all disks of the node.
@@ -17,10 +17,10 @@ pub(super) async fn remove(
     request: &api::RemoveNodeRequest,
 ) -> Result<api::RemoveNodeReply, Status> {
     let catalogue = engine.meta.barrier().await?;
-    let node = find(&catalogue, &request.node)?.clone();
+    let node = lookup::node(&catalogue, &request.node)?.clone();
     let is_itself = |info: &api::NodeInfo| info.node_id == node.id.to_string();
     let answer = match node.id == engine.node() {
-        true => Some(super::node::info(engine).await),
+        true => Some(node::info(engine).await),
         false => route::probe(Arc::clone(engine), node.control_address.clone())
             .await
             .ok(),
@@ -52,15 +52,5 @@ pub(super) async fn remove(
         disks: disks
             .map(|replacement| convert::replacement(&view, replacement))
             .collect(),
-    })
-}
-
-/// The node of that name or id.
-fn find<'a>(catalogue: &'a Catalogue, asked: &str) -> Result<&'a NodeRecord, Status> {
-    let by_id = catalogue.nodes.values().find(|node| node.id.to_string() == asked);
-    let found = by_id.or_else(|| catalogue.node_by_name(asked));
-    found.ok_or_else(|| {
-        let names: Vec<&str> = catalogue.nodes.values().map(|node| node.name.as_str()).collect();
-        Status::not_found(format!("there is no node '{asked}'; there are {}", names.join(", ")))
     })
 }

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, node, route};
+use crate::peers::{convert, node, route, rules};
 use crate::state::Engine;
 
 /// Volumes that a refusal names.
@@ -119,6 +119,14 @@ async fn check(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId, new: Di
              (`cairn disk list`)"
         ))
     })?;
+    let holds_meta = catalogue.groups_on(old).next() == Some(GroupId::META);
+    let has_new = |node: &&cairn_catalogue::NodeRecord| node.disks.iter().any(|disk| disk.id == new);
+    if let Some(node) = rules::outdated(engine, catalogue).find(has_new).filter(|_| holds_meta) {
+        return Err(Status::failed_precondition(format!(
+            "engine '{}' is of an earlier release, and may not be able to read the catalogue's log: upgrade it first",
+            node.name
+        )));
+    }
     let source = ask_disk(engine, catalogue, old).await;
     let survey = survey::survey(engine, catalogue, None).await;
     let concerned = catalogue.volumes.values().filter(|volume| !volume.deleting);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::ids::{NodeId, ReplicaId};
+use cairn_api::ids::{DiskId, ReplicaId};
 use cairn_catalogue::limits::check_replicas;
 use cairn_catalogue::placement::Wish;
 use cairn_catalogue::{Catalogue, Command, VolumeRecord};
@@ -25,9 +25,10 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
         rules::check(engine, rules::COUNTS).await?;
         let (mut coming, mut going) = (Vec::new(), Vec::new());
         if planned < wanted {
-            let nodes: Vec<NodeId> = volume.replicas.iter().map(|replica| replica.node).collect();
+            let disks: Vec<DiskId> = volume.replicas.iter().map(|replica| replica.disk).collect();
             let wish = Wish {
-                without: &nodes,
+                beside: &disks,
+                is_strict: volume.policy.is_strict,
                 ..Wish::new(wanted - planned, catalogue.pool_of(&volume))
             };
             coming = pools::place(engine, &catalogue, wish).await?;
@@ -51,7 +52,7 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     settings::present(engine, volume.group).await
 }
 
-/// The replicas that can be missed best: first those that do not answer, last the one that serves whoever uses the volume.
+/// The replicas that can be missed best: first those that do not answer or are drained, last the one that serves whoever uses the volume.
 async fn least_useful(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
@@ -66,6 +67,7 @@ async fn least_useful(
         let is_near = !user.is_empty() && catalogue.node_name(replica.node) == user;
         (
             survey.is_alive(replica.id),
+            !catalogue.is_permitted(replica.node),
             is_near,
             leader == Some(replica.id),
             replica.id,

@@ -7,15 +7,19 @@ use cairn_api::control as api;
 use cairn_api::ids::{NodeId, ReplicaId};
 use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
 use cairn_catalogue::names::pool_or_default;
+use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
 use cairn_catalogue::{
-    Catalogue, DiskRecord, MoveStep, NodeRecord, Replacement, SnapshotPhase, SnapshotRecord, VolumePhase, VolumeRecord,
-    WrappedKey, codec,
+    Catalogue, DiskRecord, Domain, MoveStep, NodeRecord, Replacement, SnapshotPhase, SnapshotRecord, VolumePhase,
+    VolumeRecord, WrappedKey, codec,
 };
 use cairn_core::event::{GroupStatus, Member, Role};
 use cairn_core::map::SnapshotSpace;
 use tonic::Status;
 
 use crate::config::address;
+
+/// The role of a replica that was made once and is gone from its disk.
+pub const ROLE_DAMAGED: &str = "damaged";
 
 /// An id in its text form, refused by the name of its field.
 pub fn parse_id<T: std::str::FromStr>(field: &str, text: &str) -> Result<T, Status> {
@@ -48,6 +52,9 @@ pub fn node_spec(node: &NodeRecord, meta_member: bool) -> api::NodeSpec {
             })
             .collect(),
         meta_member,
+        zone: node.configured.zone.clone(),
+        rack: node.configured.rack.clone(),
+        rules: node.rules,
     }
 }
 
@@ -84,6 +91,12 @@ pub fn node_record(spec: &api::NodeSpec) -> Result<NodeRecord, Status> {
                 })
             })
             .collect::<Result<_, Status>>()?,
+        rules: spec.rules,
+        configured: Domain {
+            zone: spec.zone.clone(),
+            rack: spec.rack.clone(),
+        },
+        ..NodeRecord::default()
     })
 }
 
@@ -148,6 +161,9 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             filled_bytes: if origin.is_whole() { origin.size_bytes } else { 0 },
         }),
         pool: catalogue.pool_of(volume).to_owned(),
+        moving_to_pool: volume.policy.pool.clone().unwrap_or_default(),
+        strict_spread: volume.policy.is_strict,
+        labels: volume.policy.labels.clone().into_iter().collect(),
     }
 }
 
@@ -312,7 +328,28 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
             staged_blocks: catch_up.staged_blocks,
         }),
         lacking_bytes: bytes(status.lacking_blocks),
+        lagging_replica_ids: ReplicaReport::of(status)
+            .lagging
+            .into_iter()
+            .map(ReplicaId::get)
+            .collect(),
         behind_replica_ids: status.behind.iter().map(|replica| replica.get()).collect(),
+    }
+}
+
+/// What the planner needs of a replica's state.
+pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
+    ReplicaReport {
+        role: match status.role.as_str() {
+            "leader" => ReplicaRole::Leader(status.term),
+            "follower" | "candidate" => ReplicaRole::Voter,
+            "removed" | ROLE_DAMAGED => ReplicaRole::Void,
+            _ => ReplicaRole::Learner,
+        },
+        stored_bytes: status.allocated_bytes + status.snapshot_bytes,
+        lacks_room: status.lacking_bytes > 0,
+        is_attached: !status.holder.is_empty(),
+        lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),
     }
 }
 

@@ -1,6 +1,6 @@
-//! Volumes by the names that requests give.
+//! Volumes and nodes by the names that requests give.
 
-use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_catalogue::{Catalogue, Group, NodeRecord, VolumeRecord};
 use tonic::Status;
 
 /// The volume of this name.
@@ -13,6 +13,22 @@ pub(crate) fn volume_or_kept<'a>(catalogue: &'a Catalogue, name: &str) -> Result
     catalogue.volume_or_kept(name).ok_or_else(|| unknown(name))
 }
 
+/// The group of the volume of this name.
+pub(crate) fn group<'a>(catalogue: &'a Catalogue, name: &str) -> Result<Group<'a>, Status> {
+    let group = catalogue.group(volume(catalogue, name)?.group);
+    group.ok_or_else(|| Status::failed_precondition(format!("volume '{name}' is being deleted")))
+}
+
 fn unknown(name: &str) -> Status {
     Status::not_found(format!("there is no volume '{name}'"))
+}
+
+/// The node of that name or id.
+pub(crate) fn node<'a>(catalogue: &'a Catalogue, asked: &str) -> Result<&'a NodeRecord, Status> {
+    let by_id = catalogue.nodes.values().find(|node| node.id.to_string() == asked);
+    let found = by_id.or_else(|| catalogue.node_by_name(asked));
+    found.ok_or_else(|| {
+        let names: Vec<&str> = catalogue.nodes.values().map(|node| node.name.as_str()).collect();
+        Status::not_found(format!("there is no node '{asked}'; there are {}", names.join(", ")))
+    })
 }

@@ -20,6 +20,7 @@ pub(crate) use on_leader;
 pub mod convert;
 pub(crate) mod lookup;
 pub(crate) mod node;
+pub(crate) mod observe;
 pub(crate) mod pools;
 pub(crate) mod report;
 pub mod route;

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::names::DEFAULT_POOL;
-use cairn_catalogue::placement::{self, NoPlace, NodeReport, Wish};
+use cairn_catalogue::observation::NodeReport;
+use cairn_catalogue::placement::{self, NoPlace, Wish};
 use cairn_catalogue::{Catalogue, DiskRecord};
 use tonic::Status;
 
-use super::{convert, node, route};
+use super::observe::{SILENT, ask_everyone, healthy_disks, reports};
+use super::{convert, route};
 use crate::state::Engine;
 
 /// Replicas of the volumes that a pool is asked about, if nothing is said.
 const REPLICAS_DEFAULT: usize = 3;
-/// What is wrong with a node whose engine cannot be asked.
-const SILENT: &str = "does not answer";
 
 /// Refuses a pool that has no disk, and names those that have.
 fn check(catalogue: &Catalogue, pool: &str) -> Result<(), Status> {
@@ -124,9 +124,8 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
     let reports = reports(&told);
     let live: BTreeMap<DiskId, &api::Disk> = told
         .iter()
-        .filter_map(|(_, disks)| disks.as_ref().ok())
-        .flatten()
-        .filter_map(|disk| Some((disk.disk_id.parse().ok()?, disk)))
+        .filter_map(|(_, info)| info.as_ref().ok())
+        .flat_map(healthy_disks)
         .collect();
     let pool = |name: &str| {
         let of_node = |node: &cairn_catalogue::NodeRecord| {
@@ -166,59 +165,6 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
     };
     let pools = catalogue.pools().into_iter().map(pool).collect();
     Ok(api::ListPoolsReply { pools })
-}
-
-/// The healthy disks of each node with the room that they have, as engines tell of them now.
-pub(crate) async fn node_reports(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<NodeReport> {
-    reports(&ask_everyone(engine, catalogue).await)
-}
-
-/// The healthy disks of each node as its engine tells of them, or why it does not, in the catalogue's order.
-type DisksByNode = Vec<(NodeId, Result<Vec<api::Disk>, String>)>;
-
-async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> DisksByNode {
-    let asked: Vec<_> = catalogue
-        .nodes
-        .values()
-        .map(|node| {
-            let engine = Arc::clone(engine);
-            let (id, address) = (node.id, node.control_address.clone());
-            let answer = tokio::spawn(async move {
-                if id == engine.node() {
-                    Ok(node::info(&engine).await)
-                } else {
-                    route::probe(engine, address).await
-                }
-            });
-            (id, answer)
-        })
-        .collect();
-    let mut told = Vec::with_capacity(asked.len());
-    for (node, answer) in asked {
-        let disks = match answer.await {
-            Ok(Ok(info)) if info.node_id != node.to_string() => Err("does not answer, another engine does".to_owned()),
-            Ok(Ok(info)) if info.state == i32::from(api::NodeState::Draining) => Err("is stopping".to_owned()),
-            Ok(Ok(info)) => {
-                let disks = info.disks.into_iter();
-                Ok(disks.filter(|disk| disk.state.starts_with("ok")).collect())
-            }
-            Ok(Err(_)) | Err(_) => Err(SILENT.to_owned()),
-        };
-        told.push((node, disks));
-    }
-    told
-}
-
-fn reports(told: &DisksByNode) -> Vec<NodeReport> {
-    let free = |disk: &api::Disk| Some((disk.disk_id.parse().ok()?, disk.free_bytes));
-    let report = |(node, disks): &(NodeId, Result<Vec<api::Disk>, String>)| NodeReport {
-        node: *node,
-        disks: disks
-            .as_ref()
-            .map(|disks| disks.iter().filter_map(free).collect())
-            .map_err(String::clone),
-    };
-    told.iter().map(report).collect()
 }
 
 #[cfg(test)]

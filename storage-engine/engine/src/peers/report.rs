@@ -1,9 +1,11 @@
 //! What an engine tells the meta leader of itself, its replicas and their snapshots.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
+use cairn_catalogue::vote::Silences;
 use cairn_catalogue::{Command, MoveStep, SnapshotCommand};
 use tonic::{Request, Response, Status};
 
@@ -25,6 +27,26 @@ pub(crate) async fn replica(
         dropped,
     };
     match report_replica(engine, Request::new(request)).await {
+        Ok(_) => Ok(()),
+        Err(status) => Err(format!("not reported: {}", status.message())),
+    }
+}
+
+/// Tells the meta leader how far a replica is that comes, or that one which goes is gone.
+pub(crate) async fn step(
+    engine: &Arc<Engine>,
+    group: GroupId,
+    replica: ReplicaId,
+    step: MoveStep,
+    revision: LogIndex,
+) -> Result<(), String> {
+    let request = api::AdvanceSwapRequest {
+        volume_id: group.get(),
+        replica_id: replica.get(),
+        step: step.name().to_owned(),
+        revision: revision.get(),
+    };
+    match advance_swap(engine, Request::new(request)).await {
         Ok(_) => Ok(()),
         Err(status) => Err(format!("not reported: {}", status.message())),
     }
@@ -136,4 +158,28 @@ pub(crate) async fn report_whole(
             Ok(api::ReportWholeReply {})
         }
     )
+}
+
+/// Tells the meta leader which of the nodes that an engine watches are silent, wherever the leader is.
+pub(crate) async fn report_silence(
+    engine: &Arc<Engine>,
+    request: Request<api::ReportSilenceRequest>,
+) -> Reply<api::ReportSilenceReply> {
+    on_leader!(engine, request, report_silence, |engine, request| async move {
+        take_silences(&engine, &request)
+    })
+}
+
+fn take_silences(engine: &Engine, request: &api::ReportSilenceRequest) -> Result<api::ReportSilenceReply, Status> {
+    let mut silences = Silences::new();
+    for (node, silent_ms) in &request.silent_ms {
+        silences.insert(
+            convert::parse_id("a key of silent_ms", node)?,
+            Duration::from_millis(*silent_ms),
+        );
+    }
+    engine
+        .planning
+        .take_report(convert::parse_id("node_id", &request.node_id)?, silences);
+    Ok(api::ReportSilenceReply {})
 }

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use cairn_api::ids::NodeId;
+use cairn_api::ids::{GroupId, NodeId};
+use cairn_catalogue::{Catalogue, NodeRecord};
 use tonic::Status;
 
 use super::route;
@@ -15,8 +16,8 @@ pub(crate) const NODES: u32 = 1;
 pub(crate) const COUNTS: u32 = 2;
 /// For disks that are given up because they are gone, and whose replicas go to several others.
 pub(crate) const MOVES: u32 = 3;
-/// What this engine tells others.
-pub(crate) const NEWEST: u32 = MOVES;
+/// For drains, zones, the policies of volumes, moves that are called off, and a log that is cut.
+pub(crate) const PERMITS: u32 = 4;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///
@@ -37,8 +38,9 @@ pub(crate) async fn check_without(engine: &Arc<Engine>, rules: u32, without: Nod
         .values()
         .filter(|node| node.id != engine.node() && node.id != without);
     let others = others.filter(|node| !view.is_gone(node));
-    for node in others.filter(|node| view.is_meta_member(node.id)) {
-        if engine.rules.has(&node.id.to_string(), rules) {
+    let meta = view.group(GroupId::META);
+    for node in others.filter(|node| meta.as_ref().is_some_and(|meta| meta.is_on(node.id))) {
+        if engine.rules.has(node, rules) {
             continue;
         }
         let info = route::probe(Arc::clone(engine), node.control_address.clone()).await?;
@@ -50,4 +52,26 @@ pub(crate) async fn check_without(engine: &Arc<Engine>, rules: u32, without: Nod
         }
     }
     Ok(())
+}
+
+/// The engines that are not known to know [`PERMITS`]. Those rules ask something of every engine, not only of the meta group's members.
+pub(crate) fn outdated<'a>(engine: &'a Engine, catalogue: &'a Catalogue) -> impl Iterator<Item = &'a NodeRecord> {
+    catalogue
+        .present_nodes()
+        .filter(|node| node.id != engine.node() && !engine.rules.has(node, PERMITS))
+}
+
+/// On the meta leader: the current catalogue, if every engine knows [`PERMITS`].
+///
+/// # Errors
+/// `UNIMPLEMENTED`, as the engine that is to be upgraded would answer itself.
+pub(crate) async fn catalogue_with_permits(engine: &Engine) -> Result<Arc<Catalogue>, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    if let Some(node) = outdated(engine, &catalogue).next() {
+        return Err(Status::unimplemented(format!(
+            "engine '{0}' is of an earlier release, which does not know this yet: upgrade it, or say `cairn cluster remove {0}` if it is gone",
+            node.name
+        )));
+    }
+    Ok(catalogue)
 }

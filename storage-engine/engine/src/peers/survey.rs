@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
+use cairn_catalogue::observation::BEHIND_MAX;
 use cairn_catalogue::{Catalogue, ReplicaRecord, VolumePhase, VolumeRecord};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tonic::{Response, Status};
 
-use super::convert;
+use super::convert::{self, ROLE_DAMAGED};
 use crate::disks::ask;
 use crate::state::Engine;
 
 /// How long an engine may take to tell of its replicas.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The role of a replica that was made once and is gone from its disk.
-pub const ROLE_DAMAGED: &str = "damaged";
 
 /// What the engines say.
 #[derive(Clone, Debug, Default)]
@@ -190,6 +189,27 @@ pub async fn survey_group(
     ask_engines(engine, catalogue, question, |node| nodes.contains(&node)).await
 }
 
+/// Asks these nodes for all their replicas, that of the meta group included.
+pub async fn survey_nodes(engine: &Arc<Engine>, catalogue: &Catalogue, nodes: &BTreeSet<NodeId>) -> Survey {
+    let meta = catalogue.group(GroupId::META);
+    let members: BTreeSet<NodeId> = meta
+        .iter()
+        .flat_map(|group| group.all())
+        .map(|member| member.node)
+        .collect();
+    let members: BTreeSet<NodeId> = &members & nodes;
+    let question = ReplicaQuestion {
+        volume_id: 0,
+        with_snapshots: false,
+    };
+    let (mut all, meta) = tokio::join!(
+        ask_engines(engine, catalogue, question, |node| nodes.contains(&node)),
+        survey_group(engine, catalogue, GroupId::META, &members)
+    );
+    all.replicas.extend(meta.replicas);
+    all
+}
+
 /// What engines are asked.
 #[derive(Clone, Copy)]
 struct ReplicaQuestion {
@@ -325,10 +345,6 @@ fn holder_name(catalogue: &Catalogue, survey: &Survey, holder: &str) -> String {
         (Ok(holder), None) => catalogue.holder_name(holder),
     }
 }
-
-/// How far a replica's log may end behind what is committed for it to count as whole: what is on its way to a follower that
-/// keeps up. One that is further behind is being caught up, and until then a majority cannot rely on it.
-const BEHIND_MAX: u64 = 512;
 
 fn keeps_up(status: Option<&api::ReplicaStatus>, leader_committed: u64) -> bool {
     status.is_some_and(|status| status.last + BEHIND_MAX >= leader_committed && status.lacking_bytes == 0)

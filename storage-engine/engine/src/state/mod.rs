@@ -5,6 +5,7 @@ pub mod channels;
 pub(crate) mod clients;
 mod observer;
 pub mod openings;
+mod planning;
 pub(crate) mod rules;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use channels::Channels;
 use clients::KnownClients;
 pub use observer::{DiskEvent, DiskReporter};
 use openings::Openings;
+use planning::Planning;
 use rules::KnownRules;
 
 /// Engines remembered for having asked this one: one that knows the leader is enough.
@@ -81,6 +83,8 @@ pub struct Engine {
     pub channels: Channels,
     /// Which rules of the catalogue other engines know.
     pub(crate) rules: KnownRules,
+    /// What it remembers while it leads the meta group.
+    pub(crate) planning: Planning,
     /// Clients that have named themselves here.
     pub(crate) clients: KnownClients,
     /// Who has which disk open.
@@ -131,6 +135,7 @@ impl Engine {
             scout: Scout::new(disks.backend().places()),
             adding: tokio::sync::Mutex::new(()),
             rules: KnownRules::default(),
+            planning: Planning::new(config.planner),
             clients: KnownClients::default(),
             channels: Channels::new(Connector::new(
                 credentials.clone(),
@@ -282,6 +287,9 @@ impl Engine {
                     })
                 })
                 .collect(),
+            rules: rules::NEWEST,
+            configured: self.config.domain.clone(),
+            ..NodeRecord::default()
         }
     }
 

@@ -207,6 +207,9 @@ impl Bench {
                 nbd_address: info.nbd_address,
                 disks: info.disks,
                 meta_member: false,
+                zone: info.zone,
+                rack: info.rack,
+                rules: info.rules,
             });
         }
         let cluster_id = self.cluster.to_string();

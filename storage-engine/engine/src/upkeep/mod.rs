@@ -1,6 +1,7 @@
 //! This engine's part in the cluster: how it becomes a member ([`init`], [`join`]), how it keeps in line with the catalogue
 //! ([`reconcile`], [`addresses`]), how volumes grow ([`expand`]), how
-//! gateways hear of that ([`tell`]), and how replicas are replaced ([`replacement`]).
+//! gateways hear of that ([`tell`]), and how replicas move: engines watch each other ([`silence`]), the meta leader plans ([`planner`]), disks
+//! make and drop ([`replicas`]), and the leader of each group changes its members ([`members`]).
 
 mod addresses;
 mod clones;
@@ -8,10 +9,14 @@ mod expand;
 pub(crate) mod hold;
 pub mod init;
 pub mod join;
+mod leaderships;
+mod members;
 pub mod openings;
+mod planner;
 pub mod reconcile;
-mod replacement;
+mod replicas;
 mod resolve;
+mod silence;
 mod snapshots;
 mod tell;
 pub(crate) mod together;

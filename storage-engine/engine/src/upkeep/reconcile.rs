@@ -1,33 +1,23 @@
-//! Brings this engine in line with the catalogue: makes the replicas that belong here, drops those of deleted volumes, and
-//! tells the meta leader. What the replacement of disks asks of it is in [`super::replacement`].
-//!
-//! A replica is made only on the word of the current leader. A copy of the catalogue may be old, and a replica that was made,
-//! lost with its disk's contents and made again from an old word would vote with an empty log.
+//! Brings this engine in line with the catalogue: fetches it, registers the node, and has its disks make and drop replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
-use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, ReplicaRecord, VolumePhase, VolumeRecord};
-use cairn_core::event::Command as CoreCommand;
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
+use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase};
 use tonic::{Request, Status};
 
 use super::addresses::PeerBook;
-use super::replacement::leader;
-use super::replacement::local::{self, Present};
-use super::replacement::successors::SuccessorPlanner;
-use super::{clones, expand, init, snapshots, tell, watch};
-use crate::disks::ask;
+use super::replicas::LocalReplicas;
+use super::{clones, expand, init, leaderships, members, planner, silence, snapshots, tell, watch};
 use crate::peers::{convert, report, route, rules, survey};
 use crate::state::Engine;
 
 /// How often to look although nothing was heard: what failed is tried again, and an engine outside the meta group asks for
 /// news.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a core may take for a control command.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
 /// How long another engine may take to send its catalogue.
 const FETCH_PATIENCE: Duration = Duration::from_secs(2);
 /// Passes without a meta leader before other engines are asked where they listen.
@@ -38,19 +28,13 @@ const RECONCILED_PASSES: u32 = 15;
 /// Passes between two greetings of the meta leader to every engine.
 const GREETING_PASSES: u32 = 5;
 
-/// How long the first replica of a volume waits for others.
-const OTHERS_PATIENCE: Duration = Duration::from_millis(500);
-
 /// The background task's memory.
 #[derive(Default)]
 struct Task {
     book: PeerBook,
     leaderless: u32,
     last_problem: String,
-    damaged: BTreeSet<ReplicaId>,
-    dropped: BTreeSet<ReplicaId>,
-    /// First replicas of new volumes that wait for the others, since when.
-    waiting: BTreeMap<ReplicaId, Instant>,
+    local: LocalReplicas,
     /// The revision at which everything was in line, and the passes since.
     reconciled: Option<(LogIndex, u32)>,
     disks: Vec<DiskId>,
@@ -65,8 +49,10 @@ struct Task {
 pub async fn run(engine: Arc<Engine>) {
     tokio::join!(
         bring_in_line(&engine),
-        watch::run::<leader::MoveDriver>(Arc::clone(&engine)),
-        watch::run::<SuccessorPlanner>(Arc::clone(&engine)),
+        watch::run::<members::MoveDriver>(Arc::clone(&engine)),
+        silence::run(&engine),
+        watch::run::<planner::PlanDriver>(Arc::clone(&engine)),
+        watch::run::<leaderships::Leaderships>(Arc::clone(&engine)),
         watch::run::<expand::ExpansionDriver>(Arc::clone(&engine)),
         watch::run::<snapshots::SnapshotDriver>(Arc::clone(&engine)),
         watch::run::<clones::CloneDriver>(Arc::clone(&engine)),
@@ -229,70 +215,19 @@ impl Task {
             return;
         }
         let mut is_reconciled = !view.volumes.values().any(|volume| volume.phase() != VolumePhase::Ready);
-        is_reconciled &= !local::is_needed(&view, &disks);
         self.note_removed(&view, &disks);
         let told = survey::groups_by_disk(engine).await;
         is_reconciled &= disks.iter().all(|disk| told.contains_key(disk));
-        let present: Present = told
-            .iter()
-            .flat_map(|(disk, groups)| groups.iter().map(|status| (*disk, status.spec.group, status.replica)))
-            .collect();
         self.close_deleted(engine, &view);
-        for disk in disks.into_iter().filter(|disk| told.contains_key(disk)) {
-            for problem in local::make_and_drop(engine, &view, disk, &present).await {
-                self.problem(&problem);
-            }
-            for (volume, replica) in view.replicas_on(disk) {
-                let is_present = present.contains(&(disk, volume.group, replica.id));
-                if let Err(problem) = self.replica(engine, disk, volume, replica, is_present).await {
-                    is_reconciled = false;
-                    self.problem(&format!(
-                        "replica {} of volume '{}': {problem}",
-                        replica.id, volume.name
-                    ));
+        for (disk, groups) in &told {
+            for result in self.local.make_and_drop(engine, &view, *disk, groups).await {
+                is_reconciled = false;
+                if let Err(problem) = result {
+                    self.problem(&problem);
                 }
             }
         }
         self.reconciled = is_reconciled.then_some((view.applied, 0));
-    }
-
-    /// Brings one replica in line.
-    async fn replica(
-        &mut self,
-        engine: &Arc<Engine>,
-        disk: DiskId,
-        volume: &VolumeRecord,
-        replica: &ReplicaRecord,
-        is_present: bool,
-    ) -> Result<(), String> {
-        match (volume.phase(), replica.created, is_present) {
-            // An engine outside the meta group does not see in its catalogue that its report was heard.
-            (VolumePhase::Deleting, _, false) if replica.dropped || self.dropped.contains(&replica.id) => Ok(()),
-            (VolumePhase::Deleting, _, _) => self.drop_replica(engine, disk, volume, replica).await,
-            (_, false, true) => report::replica(engine, volume.group, replica.id, false).await,
-            (_, false, false) if self.waits_for_others(volume, replica) => Ok(()),
-            (_, false, false) => make_replica(engine, disk, volume.group, replica.id).await,
-            (_, true, true) => Ok(()),
-            (_, true, false) => {
-                self.note_damage(disk, volume, replica);
-                Ok(())
-            }
-        }
-    }
-
-    /// Whether a replica is better made a little later. The first one of a volume asks at once to lead it, and again only after a while: if
-    /// others are there already, they let it, and the volume can be used at once.
-    fn waits_for_others(&mut self, volume: &VolumeRecord, replica: &ReplicaRecord) -> bool {
-        let is_first = volume.replicas.first().is_some_and(|first| first.id == replica.id);
-        let made = volume.replicas.iter().filter(|other| other.created).count();
-        // With this one they are a majority.
-        let is_enough = made + 1 > volume.replicas.len() / 2;
-        if !is_first || is_enough {
-            self.waiting.remove(&replica.id);
-            return false;
-        }
-        let since = *self.waiting.entry(replica.id).or_insert_with(Instant::now);
-        since.elapsed() < OTHERS_PATIENCE
     }
 
     /// A disk that was replaced has nothing to do here.
@@ -318,33 +253,6 @@ impl Task {
             for (_, thread) in engine.disks.serving() {
                 thread.close_streams_of(volume.group);
             }
-        }
-    }
-
-    async fn drop_replica(
-        &mut self,
-        engine: &Arc<Engine>,
-        disk: DiskId,
-        volume: &VolumeRecord,
-        replica: &ReplicaRecord,
-    ) -> Result<(), String> {
-        let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
-        ask(&thread, CoreCommand::DropGroup(volume.group), COMMAND_PATIENCE)
-            .await
-            .map_err(|error| format!("not dropped: {error}"))?;
-        tracing::info!(volume = volume.name, group = %volume.group, replica = %replica.id, %disk, "dropped a replica");
-        report::replica(engine, volume.group, replica.id, true).await?;
-        self.dropped.insert(replica.id);
-        Ok(())
-    }
-
-    fn note_damage(&mut self, disk: DiskId, volume: &VolumeRecord, replica: &ReplicaRecord) {
-        if self.damaged.insert(replica.id) {
-            tracing::error!(
-                volume = volume.name, group = %volume.group, replica = %replica.id, %disk,
-                "the replica was made here once and is not on its disk any more; it is not made again, since it would \
-                 vote with an empty log"
-            );
         }
     }
 }
@@ -404,29 +312,4 @@ fn covers(view: &Catalogue, known: &NodeRecord, own: &NodeRecord) -> bool {
     ) == (&own.name, &own.control_address, &own.data_address, &own.nbd_address)
         && own.disks.iter().all(is_known)
         && known.disks.iter().all(|disk| is_own(disk) || !view.is_removed(disk.id))
-}
-
-async fn make_replica(engine: &Arc<Engine>, disk: DiskId, group: GroupId, id: ReplicaId) -> Result<(), String> {
-    let current = route::current_catalogue(engine)
-        .await
-        .map_err(|status| status.message().to_owned())?;
-    let Some(volume) = current.volumes.get(&group).filter(|volume| !volume.deleting) else {
-        return Ok(());
-    };
-    let Some(replica) = volume.replicas.iter().find(|replica| replica.id == id) else {
-        return Ok(());
-    };
-    if replica.created || replica.disk != disk {
-        return Ok(());
-    }
-    let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
-    let create = CoreCommand::CreateGroup {
-        spec: volume.spec(),
-        replica: id,
-    };
-    ask(&thread, create, COMMAND_PATIENCE)
-        .await
-        .map_err(|error| format!("not made: {error}"))?;
-    tracing::info!(volume = volume.name, %group, replica = %id, %disk, "made a replica");
-    report::replica(engine, group, id, false).await
 }

@@ -1,0 +1,80 @@
+//! `cairn volume move` and `cairn volume explain`.
+
+use cairn_api::control;
+
+use super::wait;
+use crate::args::MoveArgs;
+use crate::context::{Context, list_volumes_remedy};
+use crate::error::CliError;
+use crate::views::{ExplanationView, VolumeView};
+
+/// `cairn volume move`.
+pub(super) async fn request(context: &Context, args: &MoveArgs) -> Result<(), CliError> {
+    let name: &str = &args.name;
+    let request = control::MoveVolumeRequest {
+        name: name.to_owned(),
+        pool: args.pool.clone().unwrap_or_default(),
+        from_node: args.from.clone().unwrap_or_default(),
+        to_node: args.to.clone().unwrap_or_default(),
+        cancel: args.cancel,
+    };
+    let doing = format!("cannot move volume '{name}'");
+    let accepted = context
+        .engines
+        .call(&doing, async |client| client.move_volume(request.clone()).await)
+        .await?;
+    let mut volume: control::Volume = accepted.into_inner();
+    if !args.no_wait {
+        let awaited: Option<u64> = volume
+            .joining
+            .first()
+            .filter(|_| args.from.is_some())
+            .map(|new| new.replica_id);
+        let remedy = format!("it goes on by itself; `cairn volume explain {name}` says what it waits for");
+        volume = wait::until(
+            context,
+            volume,
+            missing,
+            &format!("volume '{name}' has not arrived"),
+            &remedy,
+        )
+        .await?;
+        if awaited.is_some_and(|id| volume.replicas.iter().all(|replica| replica.replica_id != id)) {
+            return Err(CliError::failed(
+                format!("the move of volume '{name}' was called off"),
+                "`cairn disk list` shows whether the new disk is missing or full",
+            ));
+        }
+    }
+    context
+        .output
+        .show(&VolumeView::new(&volume, &context.node_names().await))
+}
+
+fn missing(volume: &control::Volume) -> Option<String> {
+    match volume.joining.first() {
+        Some(new) => Some(format!("a new replica on {} is being filled", new.node)),
+        None if !volume.departing_replica_ids.is_empty() => Some("a replica is going".to_owned()),
+        None if !volume.moving_to_pool.is_empty() => {
+            Some(format!("not all replicas are in pool '{}'", volume.moving_to_pool))
+        }
+        None => None,
+    }
+}
+
+/// `cairn volume explain`.
+pub(super) async fn explain(context: &Context, name: &str) -> Result<(), CliError> {
+    let request = control::ExplainVolumeRequest { name: name.to_owned() };
+    let doing = format!("cannot explain volume '{name}'");
+    let reply = context
+        .engines
+        .call(&doing, async |client| client.explain_volume(request.clone()).await)
+        .await;
+    let control::Explanation { replicas, plan, writes } = reply.map_err(list_volumes_remedy)?.into_inner();
+    context.output.show(&ExplanationView {
+        volume: request.name,
+        replicas,
+        plan,
+        writes,
+    })
+}

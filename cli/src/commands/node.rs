@@ -1,0 +1,104 @@
+//! `cairn node …` and `cairn what-if`.
+
+use std::time::Duration;
+
+use cairn_api::control;
+use tonic::Response;
+
+use crate::args::{DrainArgs, WhatIfArgs};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::progress::Waiting;
+use crate::views::{DrainView, HealthView, ReturnedView, WhatIfView};
+
+/// Under this name people hold permits.
+const HOLDER: &str = "cli";
+/// The pause between two requests for a permit: each asks every engine.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// What the meta leader knows of nodes and moves.
+pub(super) async fn health(context: &Context, doing: &str) -> Result<control::Health, CliError> {
+    let request = control::GetHealthRequest {};
+    context
+        .engines
+        .call(doing, async |client| {
+            client.get_health(request).await.map(Response::into_inner)
+        })
+        .await
+}
+
+/// `cairn node list`.
+pub(super) async fn list(context: &Context) -> Result<(), CliError> {
+    context
+        .output
+        .show(&HealthView::new(health(context, "cannot list nodes").await?))
+}
+
+/// `cairn node drain`.
+pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
+    let node: &str = &args.node;
+    let request = control::DrainNodeRequest {
+        node: node.to_owned(),
+        holder: HOLDER.to_owned(),
+        retire: args.retire,
+        valid_s: u32::try_from(args.valid.as_secs()).unwrap_or(u32::MAX),
+    };
+    let doing = format!("cannot drain node '{node}'");
+    let ask = || {
+        context.engines.call(&doing, async |client| {
+            client.drain_node(request.clone()).await.map(Response::into_inner)
+        })
+    };
+    let mut drain: control::Drain = ask().await?;
+    let waiting = Waiting::start();
+    while !drain.granted && !args.no_wait {
+        waiting.say(drain.reason.clone());
+        if context.engines.is_over() {
+            let remedy =
+                format!("the drain goes on, and the same command goes on waiting; `cairn node return {node}` ends it");
+            return Err(context
+                .engines
+                .too_late(&format!("node '{node}' may not stop"), &drain.reason, &remedy));
+        }
+        tokio::time::sleep(PAUSE).await;
+        match ask().await {
+            Err(_) if context.engines.is_over() => {}
+            answer => drain = answer?,
+        }
+    }
+    drop(waiting);
+    context.output.show(&DrainView::new(&request, &drain))
+}
+
+/// `cairn node return`.
+pub(super) async fn end_drain(context: &Context, node: &str) -> Result<(), CliError> {
+    let request = control::ReturnNodeRequest {
+        node: node.to_owned(),
+        holder: HOLDER.to_owned(),
+    };
+    let doing = format!("cannot return node '{node}'");
+    context
+        .engines
+        .call(&doing, async |client| client.return_node(request.clone()).await)
+        .await?;
+    let nodes = health(context, &doing).await?.nodes.into_iter();
+    let own = nodes.filter(|own| own.node_id == node || own.name == node && !own.gone);
+    context.output.show(&ReturnedView {
+        node: request.node,
+        holders: own.flat_map(|own| own.holders).collect(),
+    })
+}
+
+/// `cairn what-if`.
+pub(super) async fn what_if(context: &Context, args: &WhatIfArgs) -> Result<(), CliError> {
+    let request = control::WhatIfRequest {
+        without: args.without.clone(),
+    };
+    let reply = context
+        .engines
+        .call("cannot tell what would be", async |client| {
+            client.what_if(request.clone()).await
+        })
+        .await?;
+    context.output.show(&WhatIfView::new(reply.into_inner()))
+}

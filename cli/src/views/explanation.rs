@@ -1,0 +1,110 @@
+//! The planner's sentences about volumes.
+
+use cairn_api::control;
+use serde::Serialize;
+
+use super::table::properties;
+use super::{View, non_empty};
+
+/// Sentences of one kind that a table shows; JSON has all.
+const SHOWN_MAX: usize = 20;
+
+/// A sentence about a volume.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct FindingView {
+    /// The volume; absent for the meta group.
+    pub volume: Option<String>,
+    /// The sentence.
+    pub text: String,
+}
+
+impl FindingView {
+    pub(super) fn all(findings: Vec<control::Finding>) -> Vec<Self> {
+        findings
+            .into_iter()
+            .map(|finding| Self {
+                volume: non_empty(&finding.volume),
+                text: finding.text,
+            })
+            .collect()
+    }
+
+    /// A paragraph to be appended; nothing if there are none.
+    pub(super) fn paragraph(heading: &str, findings: &[Self]) -> String {
+        let mut lines: Vec<String> = findings
+            .iter()
+            .take(SHOWN_MAX)
+            .map(|finding| finding.text.clone())
+            .collect();
+        if findings.len() > SHOWN_MAX {
+            lines.push(format!("and {} more (-o json)", findings.len() - SHOWN_MAX));
+        }
+        if lines.is_empty() {
+            String::new()
+        } else {
+            format!("\n\n{heading}:\n  {}", lines.join("\n  "))
+        }
+    }
+}
+
+/// Why a volume is as it is.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct ExplanationView {
+    /// Its name.
+    pub volume: String,
+    /// For each replica: where it is, how it is, and the best other place.
+    pub replicas: Vec<String>,
+    /// What the cluster does about it, or why it cannot.
+    pub plan: String,
+    /// What writes wait for.
+    pub writes: String,
+}
+
+impl View for ExplanationView {
+    fn table(&self) -> String {
+        let mut pairs: Vec<(&str, String)> = vec![
+            ("Volume", self.volume.clone()),
+            ("Plan", self.plan.clone()),
+            ("Writes", self.writes.clone()),
+        ];
+        pairs.extend(self.replicas.iter().map(|text| ("Replica", text.clone())));
+        properties(&pairs)
+    }
+}
+
+/// What would be without some nodes.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct WhatIfView {
+    /// Those nodes.
+    pub without: Vec<String>,
+    /// What would have no majority.
+    pub stopped: Vec<FindingView>,
+    /// What would serve with fewer replicas.
+    pub degraded: Vec<FindingView>,
+    /// Of that, what would find no place for new ones.
+    pub unrestorable: Vec<FindingView>,
+}
+
+impl WhatIfView {
+    /// From the API's answer.
+    pub fn new(reply: control::WhatIfReply) -> Self {
+        Self {
+            without: reply.nodes,
+            stopped: FindingView::all(reply.stopped),
+            degraded: FindingView::all(reply.degraded),
+            unrestorable: FindingView::all(reply.unrestorable),
+        }
+    }
+}
+
+impl View for WhatIfView {
+    fn table(&self) -> String {
+        let (stopped, degraded, unrestorable) = (self.stopped.len(), self.degraded.len(), self.unrestorable.len());
+        format!(
+            "Without {}: {stopped} stopped, {degraded} degraded, {unrestorable} of those not restorable.",
+            self.without.join(", ")
+        ) + &FindingView::paragraph("Stopped", &self.stopped)
+            + &FindingView::paragraph("Not restorable", &self.unrestorable)
+            + &FindingView::paragraph("Degraded", &self.degraded)
+    }
+}

@@ -1,0 +1,180 @@
+//! Nodes as the planner sees them, and their drains.
+
+use cairn_api::control;
+use serde::Serialize;
+
+use super::table::{Column, layout};
+use super::{FindingView, View, non_empty, or_nothing, span};
+
+/// All nodes, and what the cluster does by itself.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct HealthView {
+    /// By name.
+    pub nodes: Vec<NodeHealthView>,
+    /// Why nothing is replaced although nodes are silent.
+    pub outage: Option<String>,
+    /// What cannot be helped now.
+    pub waiting: Vec<FindingView>,
+    /// Replicas that are coming or going.
+    pub moves: u32,
+    /// Moves that the present meta leader has begun for the balance.
+    pub balance_moves: u64,
+    /// Nothing moves, and the balance has found nothing to move.
+    pub at_rest: bool,
+}
+
+/// A node.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct NodeHealthView {
+    /// Its name.
+    pub name: String,
+    /// Its id.
+    pub node_id: String,
+    /// Its zone.
+    pub zone: Option<String>,
+    /// Its rack.
+    pub rack: Option<String>,
+    /// `serving`, `silent`, `lost`, `draining`, `drained`, `retiring` or `retired`.
+    pub state: &'static str,
+    /// For how long most of its watchers have missed it.
+    pub silent_ms: u64,
+    /// Replicas that it holds or is about to, that of the meta group included.
+    pub replicas: u32,
+    /// Who drains it.
+    pub holders: Vec<String>,
+}
+
+impl HealthView {
+    /// From the API's answer.
+    pub fn new(health: control::Health) -> Self {
+        let mut nodes: Vec<NodeHealthView> = health.nodes.into_iter().map(NodeHealthView::new).collect();
+        nodes.sort_by(|one, other| one.name.cmp(&other.name));
+        Self {
+            nodes,
+            outage: non_empty(&health.outage),
+            waiting: FindingView::all(health.waiting),
+            moves: health.moves,
+            balance_moves: health.balance_moves,
+            at_rest: health.at_rest,
+        }
+    }
+}
+
+impl NodeHealthView {
+    fn new(node: control::NodeHealth) -> Self {
+        let states = [
+            (node.gone, "lost"),
+            (node.retiring && node.replicas == 0, "retired"),
+            (node.retiring, "retiring"),
+            (node.permitted, "drained"),
+            (!node.holders.is_empty(), "draining"),
+            (node.silent_ms > 0, "silent"),
+        ];
+        Self {
+            state: states.iter().find(|(is, _)| *is).map_or("serving", |(_, state)| state),
+            name: node.name,
+            node_id: node.node_id,
+            zone: non_empty(&node.zone),
+            rack: non_empty(&node.rack),
+            silent_ms: node.silent_ms,
+            replicas: node.replicas,
+            holders: node.holders,
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
+        let silent: Option<String> = (self.silent_ms > 0).then(|| span(self.silent_ms / 1000));
+        vec![
+            self.name.clone(),
+            or_nothing(self.zone.as_deref()),
+            or_nothing(self.rack.as_deref()),
+            self.state.to_owned(),
+            self.replicas.to_string(),
+            or_nothing(silent.as_deref()),
+            or_nothing(non_empty(&self.holders.join(",")).as_deref()),
+        ]
+    }
+}
+
+impl View for HealthView {
+    fn table(&self) -> String {
+        let columns = [
+            Column::Words("NAME"),
+            Column::Words("ZONE"),
+            Column::Words("RACK"),
+            Column::Words("STATE"),
+            Column::Number("REPLICAS"),
+            Column::Number("SILENT"),
+            Column::Words("DRAINED BY"),
+        ];
+        let rest: &str = if self.at_rest { "; the balance is at rest" } else { "" };
+        let outage: String = self
+            .outage
+            .as_ref()
+            .map(|text| format!("\n\nOutage: {text}"))
+            .unwrap_or_default();
+        let nodes: String = layout(&columns, self.nodes.iter().map(NodeHealthView::row).collect());
+        format!("{nodes}\n\nReplicas moving: {}{rest}{outage}", self.moves)
+            + &FindingView::paragraph("Waiting", &self.waiting)
+    }
+}
+
+/// How far a drain is.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct DrainView {
+    /// The node.
+    pub node: String,
+    /// It may stop now.
+    pub granted: bool,
+    /// Why not.
+    pub reason: Option<String>,
+    /// Replicas that it still holds.
+    pub replicas: u32,
+    /// For how long it may be away; absent if it retires.
+    pub valid_s: Option<u32>,
+}
+
+impl DrainView {
+    /// From the API's answer.
+    pub fn new(asked: &control::DrainNodeRequest, drain: &control::Drain) -> Self {
+        Self {
+            node: asked.node.clone(),
+            granted: drain.granted,
+            reason: non_empty(&drain.reason),
+            replicas: drain.replicas,
+            valid_s: (!asked.retire).then_some(asked.valid_s),
+        }
+    }
+}
+
+impl View for DrainView {
+    fn table(&self) -> String {
+        let node: &str = &self.node;
+        match (&self.reason, self.valid_s) {
+            (Some(reason), _) => format!("Node {node} may not stop yet: {reason}"),
+            (None, Some(valid_s)) => format!(
+                "Node {node} may be away for {}. When it is back: cairn node return {node}",
+                span(valid_s.into())
+            ),
+            (None, None) => format!("Node {node} holds nothing any more. Stop its engine, and the cluster forgets it."),
+        }
+    }
+}
+
+/// A node whose drain has ended.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct ReturnedView {
+    /// The node.
+    pub node: String,
+    /// Who else drains it still.
+    pub holders: Vec<String>,
+}
+
+impl View for ReturnedView {
+    fn table(&self) -> String {
+        match &self.holders[..] {
+            [] => format!("Node {} is in service.", self.node),
+            holders => format!("Node {} is still drained for: {}.", self.node, holders.join(", ")),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Volumes that no claim of Kubernetes wants any more, by the labels that the operator gives them.
+
+use cairn_api::units::ByteSize;
+use serde::Serialize;
+
+use super::table::{Column, layout};
+use super::{View, VolumeView, or_nothing, size, span};
+
+/// Since when nobody wants it, in seconds since 1970.
+const ORPHANED: &str = "cairn.storage/orphaned";
+/// The claim that it was made for.
+const CLAIM: &str = "cairn.storage/claim";
+
+/// All of them.
+#[derive(Serialize, Clone, PartialEq, Debug)]
+pub struct OrphanListView {
+    /// The oldest first.
+    pub volumes: Vec<OrphanView>,
+}
+
+/// One of them.
+#[derive(Serialize, Clone, PartialEq, Debug)]
+pub struct OrphanView {
+    /// As in every list of volumes.
+    #[serde(flatten)]
+    pub volume: VolumeView,
+    /// For how long nobody has wanted it.
+    pub orphaned_s: u64,
+}
+
+impl OrphanListView {
+    /// The orphans among these volumes.
+    pub fn new(volumes: Vec<VolumeView>, now_unix_s: u64) -> Self {
+        let orphan = |volume: VolumeView| {
+            let orphaned_s: u64 = now_unix_s.saturating_sub(volume.labels.get(ORPHANED)?.parse().ok()?);
+            Some(OrphanView { volume, orphaned_s })
+        };
+        let mut volumes: Vec<OrphanView> = volumes.into_iter().filter_map(orphan).collect();
+        volumes.sort_by_key(|orphan| std::cmp::Reverse(orphan.orphaned_s));
+        Self { volumes }
+    }
+}
+
+impl View for OrphanListView {
+    fn table(&self) -> String {
+        if self.volumes.is_empty() {
+            return "No volume is orphaned.".to_owned();
+        }
+        let row = |OrphanView { volume, orphaned_s }: &OrphanView| {
+            let stored: Option<u64> = volume
+                .allocated_bytes
+                .map(|bytes| bytes + volume.snapshot_bytes.unwrap_or(0));
+            vec![
+                volume.name.clone(),
+                ByteSize(volume.size_bytes).to_string(),
+                size(stored),
+                span(*orphaned_s),
+                or_nothing(volume.labels.get(CLAIM).map(String::as_str)),
+            ]
+        };
+        let columns = [
+            Column::Words("NAME"),
+            Column::Number("SIZE"),
+            Column::Number("STORED"),
+            Column::Number("ORPHANED FOR"),
+            Column::Words("LAST CLAIM"),
+        ];
+        layout(&columns, self.volumes.iter().map(row).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::views::NodeNames;
+    use cairn_api::control;
+
+    #[test]
+    fn only_orphans_are_listed_and_the_oldest_first() {
+        let volumes = [
+            ("wanted", CLAIM, "db/data"),
+            ("young", ORPHANED, "990"),
+            ("old", ORPHANED, "100"),
+            ("ahead", ORPHANED, "2000"),
+        ]
+        .map(|(name, key, value)| {
+            let volume = control::Volume {
+                name: name.to_owned(),
+                labels: [(key.to_owned(), value.to_owned())].into(),
+                ..control::Volume::default()
+            };
+            VolumeView::new(&volume, &NodeNames::new())
+        });
+        let list = OrphanListView::new(volumes.into(), 1000);
+        let found: Vec<(&str, u64)> = list
+            .volumes
+            .iter()
+            .map(|own| (own.volume.name.as_str(), own.orphaned_s))
+            .collect();
+        assert_eq!(found, [("old", 900), ("young", 10), ("ahead", 0)]);
+    }
+}

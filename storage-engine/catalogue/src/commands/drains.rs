@@ -1,0 +1,78 @@
+//! Requests that a node may be away, and its permit. Whether it may is judged by the meta leader ([`crate::planner`]).
+
+use cairn_api::ids::NodeId;
+
+use crate::catalogue::Catalogue;
+use crate::change::{Decision, Refusal, invalid};
+use crate::commands::nodes;
+use crate::names::is_label;
+use crate::policy::DrainRequest;
+
+/// A permit keeps a node from being replaced, and others from being drained: one that is forgotten must end.
+const VALID_S_MAX: u32 = 24 * 3600;
+/// Holders are kinds of callers, not calls.
+const HOLDERS_MAX: usize = 8;
+
+/// Decides on [`crate::MaintenanceCommand::SetDrain`].
+pub(crate) fn set(catalogue: &Catalogue, node: NodeId, holder: &str, request: Option<DrainRequest>) -> Decision {
+    nodes::update(catalogue, node, |node| {
+        let Some(request) = request else {
+            node.drain
+                .requests
+                .retain(|known, _| !holder.is_empty() && known != holder);
+            node.drain.is_permitted &= node.drain.is_requested();
+            return Ok(());
+        };
+        if !is_label(holder) {
+            return Err(invalid("holder", holder, "write 1 to 63 of a-z, 0-9 and '-'"));
+        }
+        if !(1..=VALID_S_MAX).contains(&request.valid_s) {
+            let rule = format!("a permit lasts 1 to {VALID_S_MAX} seconds; retire a node that is away for longer");
+            return Err(invalid("valid_s", request.valid_s, rule));
+        }
+        node.drain.requests.insert(holder.to_owned(), request);
+        if node.drain.requests.len() > HOLDERS_MAX {
+            let rule = format!(
+                "{HOLDERS_MAX} others drain node '{}' already: ask under one of their names",
+                node.name
+            );
+            return Err(invalid("holder", holder, rule));
+        }
+        Ok(())
+    })
+}
+
+/// Decides on [`crate::MaintenanceCommand::GrantPermit`].
+pub(crate) fn grant(catalogue: &Catalogue, id: NodeId, beside: &[NodeId]) -> Decision {
+    let mut permitted = catalogue.nodes.values().filter(|other| other.drain.is_permitted);
+    if let Some(other) = permitted.find(|other| other.id != id && !beside.contains(&other.id)) {
+        return Err(Refusal::Precondition(format!(
+            "node '{}' has just got a permit: ask again",
+            other.name
+        )));
+    }
+    nodes::update(catalogue, id, |node| {
+        if !node.drain.is_requested() {
+            return Err(Refusal::Precondition(format!(
+                "node '{}' was returned meanwhile",
+                node.name
+            )));
+        }
+        node.drain.is_permitted = true;
+        Ok(())
+    })
+}
+
+/// Refuses new replicas unless most of them are on nodes without a permit. Places are chosen before they are committed, and a permit may
+/// have come in between.
+pub(crate) fn check_places<T>(catalogue: &Catalogue, places: &[(NodeId, T)]) -> Result<(), Refusal> {
+    let away = places.iter().filter(|(node, _)| catalogue.is_permitted(*node));
+    let away: Vec<String> = away.map(|(node, _)| catalogue.node_name(*node)).collect();
+    if !away.is_empty() && away.len() * 2 >= places.len() {
+        return Err(Refusal::Precondition(format!(
+            "{} may stop at any moment, being drained: ask again after `cairn node return`",
+            away.join(" and ")
+        )));
+    }
+    Ok(())
+}

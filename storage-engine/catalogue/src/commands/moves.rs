@@ -1,0 +1,115 @@
+//! One replica moves to another disk: the one way for losses, drains, the balance and people.
+
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
+use cairn_core::event::Member;
+
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::commands::settings::living;
+use crate::commands::volumes::planned_replicas;
+use crate::commands::{clones, drains};
+use crate::member_changes::MemberChanges;
+use crate::records::{ReplicaRecord, VolumeRecord};
+
+/// Decides on [`crate::Command::MoveReplica`].
+pub(crate) fn relocate(catalogue: &Catalogue, group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> Decision {
+    let Some(cluster) = &catalogue.cluster else {
+        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+    };
+    drains::check_places(catalogue, &[place])?;
+    let mut cluster = cluster.clone();
+    let joining = planned_replicas(catalogue, &mut cluster, &[place])?
+        .first()
+        .map(ReplicaRecord::member)
+        .ok_or_else(|| invalid("place", place.1, "a replica needs a disk"))?;
+    if group == GroupId::META {
+        let members = cluster.members.clone();
+        if plan(
+            &mut cluster.member_changes,
+            &members,
+            replica,
+            joining,
+            "the meta group",
+        )? {
+            return Ok((Outcome::Done, vec![Change::Cluster(cluster)]));
+        }
+        return Ok((Outcome::Done, Vec::new()));
+    }
+    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    clones::refuse_to_move(catalogue, &volume)?;
+    let (members, name) = (volume.members(), format!("volume '{}'", volume.name));
+    if plan(&mut volume.member_changes, &members, replica, joining, &name)? {
+        return Ok((Outcome::Done, vec![Change::Cluster(cluster), Change::Volume(volume)]));
+    }
+    Ok((Outcome::Done, Vec::new()))
+}
+
+/// Plans one move; whether there is anything to move.
+fn plan(
+    changes: &mut MemberChanges,
+    members: &[Member],
+    replica: ReplicaId,
+    joining: Member,
+    group: &str,
+) -> Result<bool, Refusal> {
+    let coming = changes.moves.iter().map(|replica_move| replica_move.joining);
+    let Some(old) = members
+        .iter()
+        .copied()
+        .chain(coming)
+        .find(|member| member.replica == replica)
+    else {
+        return Err(Refusal::NotFound(format!("{group} has no replica {replica}")));
+    };
+    if changes.is_leaving(replica) {
+        return Ok(false);
+    }
+    // One at a time: with two that come and two that go, more votes would hang on those that are not there.
+    // A newcomer that fails gets a successor at any time: others may be waiting for it.
+    if changes.is_under_way() && changes.move_of(replica).is_none() {
+        return Err(Refusal::Precondition(format!(
+            "another replica of {group} is coming or going: ask again when that is done"
+        )));
+    }
+    if let Some(member) = changes
+        .staying(members, old.disk)
+        .iter()
+        .find(|member| member.node == joining.node)
+    {
+        return Err(Refusal::Precondition(format!(
+            "node {} holds replica {} of {group} already, and replicas never share one",
+            member.node, member.replica
+        )));
+    }
+    changes.plan(members, old.disk, joining);
+    Ok(true)
+}
+
+/// Decides on [`crate::MaintenanceCommand::CancelMove`].
+pub(crate) fn cancel(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> Decision {
+    let name: String = catalogue.group_name(id);
+    let missing = || Refusal::NotFound(format!("replica {joining} of {name} is not coming any more"));
+    let group = catalogue.group(id).ok_or_else(missing)?;
+    let replica_move = group.changes.move_of(joining).ok_or_else(missing)?;
+    // The replacement of a disk by one other has counted its moves, and plans none anew.
+    let is_replaced = |member: &Member| {
+        catalogue
+            .replacements
+            .get(&member.disk)
+            .is_some_and(|known| !known.is_spread())
+    };
+    if !group.can_cancel(replica_move) || replica_move.leaving.iter().any(is_replaced) {
+        return Err(Refusal::Precondition(format!(
+            "the coming of replica {joining} of {name} cannot be called off any more: let it end, and change the volume then"
+        )));
+    }
+    let change: Change = if let Some(mut volume) = group.volume.cloned() {
+        volume.member_changes.cancel(joining);
+        Change::Volume(volume)
+    } else {
+        let mut cluster = catalogue.cluster.clone().ok_or_else(missing)?;
+        cluster.member_changes.cancel(joining);
+        Change::Cluster(cluster)
+    };
+    Ok((Outcome::Done, vec![change]))
+}

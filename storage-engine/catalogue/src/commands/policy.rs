@@ -1,0 +1,53 @@
+//! Where a volume belongs, and its labels.
+
+use cairn_api::ids::GroupId;
+
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, invalid};
+use crate::commands::settings::living;
+use crate::names::{POOL_RULE, is_pool_name};
+use crate::policy::PolicyChange;
+use crate::records::VolumeRecord;
+
+/// Every engine keeps all labels of all volumes in memory.
+const LABELS_MAX: usize = 16;
+const KEY_BYTES_MAX: usize = 63;
+const VALUE_BYTES_MAX: usize = 255;
+
+/// Decides on [`crate::MaintenanceCommand::SetPolicy`].
+pub(crate) fn set(catalogue: &Catalogue, group: GroupId, change: &PolicyChange) -> Decision {
+    let known: &VolumeRecord = living(catalogue, group)?;
+    let mut volume: VolumeRecord = known.clone();
+    let policy = &mut volume.policy;
+    if let Some(pool) = &change.pool {
+        if !is_pool_name(pool) {
+            return Err(invalid("pool", pool, POOL_RULE));
+        }
+        policy.pool = Some(pool.clone());
+    }
+    if let Some(home) = change.home {
+        policy.home = (!home.is_nil()).then_some(home);
+    }
+    policy.is_strict = change.is_strict.unwrap_or(policy.is_strict);
+    for (key, value) in &change.labels {
+        if !(1..=KEY_BYTES_MAX).contains(&key.len()) || value.len() > VALUE_BYTES_MAX {
+            let rule = format!("a key has 1 to {KEY_BYTES_MAX} bytes, a value at most {VALUE_BYTES_MAX}");
+            return Err(invalid("label", format!("{key:.KEY_BYTES_MAX$}"), rule));
+        }
+        policy.labels.insert(key.clone(), value.clone());
+    }
+    policy.labels.retain(|_, value| !value.is_empty());
+    if policy.labels.len() > LABELS_MAX {
+        let rule = format!("a volume has at most {LABELS_MAX}: remove some by giving them an empty value");
+        return Err(invalid("the number of labels", policy.labels.len(), rule));
+    }
+    let change: Option<Change> = (volume != *known).then_some(Change::Volume(volume));
+    Ok((Outcome::Volume(group), Vec::from_iter(change)))
+}
+
+/// Decides on [`crate::MaintenanceCommand::EndPoolMove`].
+pub(crate) fn end_pool_move(catalogue: &Catalogue, group: GroupId, pool: &str) -> Decision {
+    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    let ended: Option<String> = volume.policy.pool.take_if(|own| own == pool);
+    Ok((Outcome::Done, Vec::from_iter(ended.map(|_| Change::Volume(volume)))))
+}

@@ -1,0 +1,68 @@
+//! What a disk has to make and to drop to be in line with the catalogue.
+//!
+//! A copy of the catalogue may be old. For dropping that does no harm: numbers are never given twice, so that what was removed stays
+//! removed. But a replica that was made, lost with its disk's contents and made again from an old word would vote with an empty log. So one is
+//! made only if the catalogue of the present meta leader asks for it, too ([`to_make`]).
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_core::event::GroupSpec;
+
+use crate::catalogue::Catalogue;
+use crate::member_changes::MoveStep;
+
+/// What is to be done about a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Duty {
+    /// Make it as one of a new volume, unless it is there, and report that.
+    Make,
+    /// Make it as one that joins its group, unless it is there, and report that.
+    Join,
+    /// Drop it, if it is there, and report that.
+    Drop,
+    /// Nothing can be done here: it was made once, and is gone.
+    Missing,
+}
+
+/// The duties of a disk that holds the replicas `present`, in the order in which they are to be done.
+pub fn of_disk(
+    view: &Catalogue,
+    disk: DiskId,
+    present: &BTreeSet<(GroupId, ReplicaId)>,
+) -> Vec<(Duty, GroupId, ReplicaId)> {
+    let removed = view.removed().filter(|(_, member)| member.disk == disk);
+    let removed = removed.map(|(group, member)| (Duty::Drop, group, member.replica));
+    // Deleted while this disk was given up: nobody waited for it.
+    let forgotten = present.iter().filter(|(group, _)| view.is_forgotten(*group));
+    let forgotten = forgotten.map(|(group, replica)| (Duty::Drop, *group, *replica));
+    let coming = view
+        .moves()
+        .filter(|(_, own)| own.joining.disk == disk && own.step == MoveStep::Make);
+    let coming = coming.map(|(group, own)| (Duty::Join, group, own.joining.replica));
+    let members = view.replicas_on(disk).filter_map(|(volume, replica)| {
+        let is_present = present.contains(&(volume.group, replica.id));
+        let duty: Duty = match (volume.deleting, replica.created) {
+            (true, _) if is_present || !replica.dropped => Duty::Drop,
+            (false, false) => Duty::Make,
+            (false, true) if !is_present => Duty::Missing,
+            _ => return None,
+        };
+        Some((duty, volume.group, replica.id))
+    });
+    removed.chain(forgotten).chain(coming).chain(members).collect()
+}
+
+/// What a replica is to be made with, if the current catalogue has not heard that it was.
+pub fn to_make(current: &Catalogue, group: GroupId, replica: ReplicaId) -> Option<GroupSpec> {
+    let group = current.group(group)?;
+    let joins = group
+        .changes
+        .move_of(replica)
+        .is_some_and(|own| own.step == MoveStep::Make);
+    let Some(volume) = group.volume else {
+        return Some(current.cluster.as_ref().filter(|_| joins)?.meta_spec());
+    };
+    let is_new = volume.replicas.iter().any(|own| own.id == replica && !own.created);
+    (joins || is_new).then(|| volume.spec())
+}

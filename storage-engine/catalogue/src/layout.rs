@@ -1,0 +1,173 @@
+//! The disks of a cluster with what is planned on each, and which of them is best for one more replica.
+//!
+//! Best is, in this order: on a node that nobody drains; not nearly full; in a zone, then a rack, with the fewest replicas of the same
+//! group; with the most room, in steps; without new partners beyond [`PARTNERS_MAX`]; with the most room exactly.
+//!
+//! **Partners** are disks that share a group. If every disk were every other's partner, any two failures would take some volume's
+//! majority; with two partners each, a lost disk would be restored from two. This is the idea of copysets (Cidon et al., USENIX ATC 2013).
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::ids::{DiskId, NodeId};
+
+use crate::catalogue::Catalogue;
+use crate::observation::NodeReport;
+use crate::records::{DiskRecord, NodeRecord};
+
+/// Partners that a disk takes freely.
+pub(crate) const PARTNERS_MAX: usize = 24;
+/// Room is compared in so many steps of a disk's size; with less than one of them free, a disk is nearly full.
+const ROOM_STEPS: u64 = 20;
+
+/// A disk with what is planned on it: moves count as done.
+#[derive(Debug)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) node: &'a NodeRecord,
+    pub(crate) disk: &'a DiskRecord,
+    /// What it can still take; 0 if it takes no replicas now.
+    pub(crate) free_bytes: u64,
+    /// Volumes whose first replica is here, which leads until somebody uses the volume.
+    pub(crate) firsts: usize,
+    pub(crate) partners: BTreeSet<DiskId>,
+    promised_bytes: i128,
+    replicas: usize,
+}
+
+impl Candidate<'_> {
+    /// Bytes that are neither used nor promised to a volume; negative on an over-promised disk, which is still usable since volumes are thin.
+    pub(crate) fn room_bytes(&self) -> i128 {
+        i128::from(self.free_bytes).min(i128::from(self.disk.size_bytes) - self.promised_bytes)
+    }
+
+    pub(crate) const fn place(&self) -> (NodeId, DiskId) {
+        (self.node.id, self.disk.id)
+    }
+
+    /// How many of the others are in its zone, and how many in its rack.
+    pub(crate) fn shared(&self, others: &[&Self]) -> (usize, usize) {
+        let in_zone = others.iter().filter(|other| other.node.zone() == self.node.zone());
+        let in_rack = in_zone.clone().filter(|other| other.node.rack() == self.node.rack());
+        (in_zone.count(), in_rack.count())
+    }
+
+    /// With how many of the others it would be a new partner although one of the two has enough, and how many are its partners already.
+    fn partnerships(&self, others: &[&Self]) -> (usize, usize) {
+        let new = others.iter().filter(|other| !self.partners.contains(&other.disk.id));
+        let beyond = new
+            .clone()
+            .filter(|other| self.partners.len().max(other.partners.len()) >= PARTNERS_MAX);
+        (beyond.count(), others.len() - new.count())
+    }
+}
+
+/// All disks.
+#[derive(Debug)]
+pub(crate) struct Layout<'a> {
+    pub(crate) disks: BTreeMap<DiskId, Candidate<'a>>,
+    /// Whether disks are in several zones; else racks are what a strict volume is spread over.
+    has_zones: bool,
+}
+
+impl<'a> Layout<'a> {
+    pub(crate) fn new(catalogue: &'a Catalogue, reports: &[NodeReport]) -> Self {
+        let free: BTreeMap<DiskId, u64> = reports
+            .iter()
+            .flat_map(|report| &report.disks)
+            .flatten()
+            .copied()
+            .collect();
+        let mut disks: BTreeMap<DiskId, Candidate<'a>> = BTreeMap::new();
+        let mut zones: BTreeSet<&str> = BTreeSet::new();
+        for node in catalogue.nodes.values() {
+            for disk in &node.disks {
+                let is_usable = disk.takes_replicas() && !catalogue.is_given_up(disk.id);
+                let free_bytes: u64 = free.get(&disk.id).copied().filter(|_| is_usable).unwrap_or(0);
+                zones.extend(Some(node.zone()).filter(|zone| disk.takes_replicas() && !zone.is_empty()));
+                let candidate = Candidate {
+                    node,
+                    disk,
+                    free_bytes,
+                    firsts: 0,
+                    partners: BTreeSet::new(),
+                    promised_bytes: 0,
+                    replicas: 0,
+                };
+                disks.insert(disk.id, candidate);
+            }
+        }
+        let mut layout = Self {
+            disks,
+            has_zones: zones.len() > 1,
+        };
+        for group in catalogue.groups() {
+            let Some(volume) = group.volume else { continue };
+            let places: Vec<DiskId> = group.planned().map(|member| member.disk).collect();
+            for (count, disk) in places.iter().enumerate() {
+                layout.add(*disk, &places[..count], volume.size_bytes);
+            }
+        }
+        layout
+    }
+
+    /// Counts a replica of a volume of this size on a disk, beside others of the same volume.
+    pub(crate) fn add(&mut self, disk: DiskId, beside: &[DiskId], size_bytes: u64) {
+        for other in beside {
+            if let Some(other) = self.disks.get_mut(other) {
+                other.partners.insert(disk);
+            }
+        }
+        if let Some(own) = self.disks.get_mut(&disk) {
+            own.partners.extend(beside);
+            own.promised_bytes += i128::from(size_bytes);
+            own.replicas += 1;
+            own.firsts += usize::from(beside.is_empty());
+        }
+    }
+
+    pub(crate) fn get(&self, disks: &[DiskId]) -> Vec<&Candidate<'a>> {
+        disks.iter().filter_map(|disk| self.disks.get(disk)).collect()
+    }
+
+    /// The disks that take replicas, on other nodes than those of `beside`.
+    pub(crate) fn candidates(&self, beside: &[&Candidate<'a>]) -> Vec<&Candidate<'a>> {
+        let usable = self.disks.values().filter(|own| own.free_bytes > 0);
+        usable
+            .filter(|own| beside.iter().all(|other| other.node.id != own.node.id))
+            .collect()
+    }
+
+    /// What strict volumes are spread over.
+    pub(crate) const fn domain_kind(&self) -> &'static str {
+        if self.has_zones { "zone" } else { "rack" }
+    }
+
+    /// Whether a volume of so many replicas, with one there beside the others, keeps its majority without that zone or rack.
+    pub(crate) fn is_spread(&self, own: &Candidate<'a>, beside: &[&Candidate<'a>], replicas: usize) -> bool {
+        let (in_zone, in_rack) = own.shared(beside);
+        let (name, shared) = if self.has_zones {
+            (own.node.zone(), in_zone)
+        } else {
+            (own.node.rack(), in_rack)
+        };
+        replicas == 1 || !name.is_empty() && (shared + 1) * 2 < replicas
+    }
+}
+
+/// The best of these disks for a replica beside others. The ids make the order total, so that equal reports give equal places.
+pub(crate) fn best<'l, 'a>(candidates: &[&'l Candidate<'a>], beside: &[&Candidate<'a>]) -> Option<&'l Candidate<'a>> {
+    let roomiest = candidates.iter().max_by_key(|own| own.room_bytes())?;
+    let step_bytes = i128::from(roomiest.disk.size_bytes / ROOM_STEPS).max(1);
+    candidates.iter().copied().min_by_key(|own| {
+        let (beyond, known) = own.partnerships(beside);
+        let drain = (
+            own.node.drain.retires(),
+            own.node.drain.is_permitted,
+            own.node.drain.is_requested(),
+        );
+        let is_nearly_full = own.free_bytes < own.disk.size_bytes / ROOM_STEPS;
+        let steps: i128 = (roomiest.room_bytes() - own.room_bytes()) / step_bytes;
+        let exactly = (Reverse(own.room_bytes()), own.replicas, known, own.place());
+        (drain, is_nearly_full, own.shared(beside), steps, beyond, exactly)
+    })
+}

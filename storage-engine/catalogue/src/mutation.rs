@@ -1,0 +1,46 @@
+//! Mistakes that can be seeded into the control plane, to see that the simulator's checks catch them. Without the feature `mutations`
+//! nothing of them is compiled.
+
+/// Whether this mistake is seeded.
+macro_rules! mutated {
+    ($name:ident) => {{
+        #[cfg(feature = "mutations")]
+        let is_seeded = $crate::mutation::SEEDED.get() == Some($crate::mutation::Mutation::$name);
+        #[cfg(not(feature = "mutations"))]
+        let is_seeded = false;
+        is_seeded
+    }};
+}
+pub(crate) use mutated;
+
+/// A mistake.
+#[cfg(feature = "mutations")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mutation {
+    /// A move is called off while its voters change.
+    CancelledWhileSwitching,
+    /// Voters change before the catalogue has heard that they will.
+    SwitchUnannounced,
+    /// A newcomer that is called off before it was added leaves its number unused.
+    NumberLeftUnused,
+    /// A permit counts on nodes that have one.
+    PermitsAddUp,
+    /// A permit counts on replicas that are silent or behind.
+    PermitCountsLaggards,
+    /// A node retires with replicas on it.
+    RetiredWithReplicas,
+    /// A node that only the meta leader misses is lost.
+    LostWithoutVote,
+    /// Many silent nodes are lost like one.
+    OutageIsLoss,
+    /// A disk that returns stays given up.
+    ReturnIgnored,
+    /// The balance moves a replica although that only turns the difference around.
+    BalanceOvershoots,
+}
+
+#[cfg(feature = "mutations")]
+thread_local! {
+    /// The mistake of whatever this thread decides: a simulated cluster runs in one.
+    pub static SEEDED: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
+}

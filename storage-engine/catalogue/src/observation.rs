@@ -1,0 +1,145 @@
+//! What engines say of their disks and replicas at one look of the meta leader. The catalogue has what should be; this is what is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::ids::{DiskId, LogIndex, NodeId, ReplicaId};
+use cairn_api::units::BLOCK_BYTES;
+use cairn_core::event::{GroupStatus, Member, Role};
+
+use crate::group::Group;
+use crate::vote::Verdict;
+
+/// How far a voter's log may end behind what is committed for it to count as up to date: what is on its way to a follower that keeps up.
+pub const BEHIND_MAX: u64 = 512;
+
+/// What the leader learnt of a node just now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeReport {
+    /// The node.
+    pub node: NodeId,
+    /// Its usable disks with the bytes their logs can still take, or why there are none.
+    pub disks: Result<Vec<(DiskId, u64)>, String>,
+}
+
+/// What a replica is in its group, on its own word.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ReplicaRole {
+    /// It leads, in this term.
+    Leader(u64),
+    /// It votes.
+    #[default]
+    Voter,
+    /// It does not vote yet.
+    Learner,
+    /// It never will again: it was removed, or is gone from its disk.
+    Void,
+}
+
+/// What an engine says of a replica.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReplicaReport {
+    /// What it is.
+    pub role: ReplicaRole,
+    /// What it takes on its disk, with its snapshots.
+    pub stored_bytes: u64,
+    /// Its disk has no room for what it needs to keep up.
+    pub lacks_room: bool,
+    /// Somebody uses the volume.
+    pub is_attached: bool,
+    /// On the leader, the members that are silent or behind. Only it sees all of them at one instant.
+    pub lagging: Vec<ReplicaId>,
+}
+
+impl ReplicaReport {
+    /// From what its core says.
+    pub fn of(status: &GroupStatus) -> Self {
+        let is_behind = |(replica, matched): &&(ReplicaId, LogIndex)| {
+            let is_late = matched.get() < status.first.get().saturating_sub(1).max(1)
+                || matched.get() + BEHIND_MAX < status.committed.get();
+            is_late || status.silent.contains(replica) || status.behind.contains(replica)
+        };
+        Self {
+            role: match status.role {
+                _ if status.membership.was_removed(status.replica) => ReplicaRole::Void,
+                _ if !status.membership.is_voter(status.replica) => ReplicaRole::Learner,
+                Role::Leader => ReplicaRole::Leader(status.term.get()),
+                Role::Follower | Role::Candidate => ReplicaRole::Voter,
+            },
+            stored_bytes: status.space.stored() * BLOCK_BYTES,
+            lacks_room: status.lacking_blocks > 0,
+            is_attached: !status.holder.is_nil(),
+            lagging: status
+                .matched
+                .iter()
+                .filter(is_behind)
+                .map(|(replica, _)| *replica)
+                .collect(),
+        }
+    }
+}
+
+/// One look at the cluster. It is taken after the catalogue that it is compared with.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// What each node answered.
+    pub nodes: Vec<NodeReport>,
+    /// The disks that serve, with the bytes of data that each takes at most.
+    pub capacities: BTreeMap<DiskId, u64>,
+    /// Disks that their engines have given up.
+    pub failed: BTreeSet<DiskId>,
+    /// What each node's watchers say.
+    pub verdicts: BTreeMap<NodeId, Verdict>,
+    /// Nodes that do not know [`crate::MaintenanceCommand`].
+    pub outdated: BTreeSet<NodeId>,
+    /// The replicas that were found.
+    pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
+}
+
+impl Observation {
+    /// Whether the disk serves.
+    pub fn serves(&self, disk: DiskId) -> bool {
+        self.capacities.contains_key(&disk)
+    }
+
+    /// The group's leader. A deposed one may still believe in itself: the highest term is right.
+    pub(crate) fn leader(&self, group: &Group<'_>) -> Option<(Member, &ReplicaReport)> {
+        let leaving = group
+            .changes
+            .moves
+            .iter()
+            .flat_map(|replica_move| &replica_move.leaving);
+        let leaders = group.all().chain(leaving).filter_map(|member| {
+            let report = self.replicas.get(&member.replica)?;
+            let ReplicaRole::Leader(term) = report.role else {
+                return None;
+            };
+            Some((term, (*member, report)))
+        });
+        leaders.max_by_key(|(term, _)| *term).map(|(_, leader)| leader)
+    }
+
+    /// Why a majority cannot count on a member now; `None` if it can.
+    pub(crate) fn trouble(&self, group: &Group<'_>, member: &Member) -> Option<&'static str> {
+        let Some(report) = self.replicas.get(&member.replica).filter(|_| self.serves(member.disk)) else {
+            return Some("does not answer");
+        };
+        match (report.role, self.leader(group)) {
+            (ReplicaRole::Void, _) => Some("has lost its replica"),
+            _ if report.lacks_room => Some("has no room to keep up"),
+            (_, None) => Some("knows no leader"),
+            (ReplicaRole::Learner, _) => Some("is catching up"),
+            (_, Some((_, leader))) => leader.lagging.contains(&member.replica).then_some("is catching up"),
+        }
+    }
+
+    /// Whether all members are up to date, and none comes or goes.
+    pub(crate) fn is_whole(&self, group: &Group<'_>) -> bool {
+        !group.changes.is_under_way() && group.members.iter().all(|member| self.trouble(group, member).is_none())
+    }
+
+    /// What a replica of the group takes on a disk.
+    pub(crate) fn stored_bytes(&self, group: &Group<'_>) -> u64 {
+        let reports = group.all().filter_map(|member| self.replicas.get(&member.replica));
+        reports.map(|report| report.stored_bytes).max().unwrap_or(0)
+    }
+}

@@ -1,0 +1,210 @@
+//! Moves that nothing forces: replicas go to zones and racks of their own, and from full disks to empty ones.
+//!
+//! A volume *weighs* what it stores, and at least a tenth of its size, since empty volumes fill. A disk's *load* `L` is the weight of its
+//! replicas, with moves under way counted as done, and its *fill* is `L / C` for a capacity `C`.
+//!
+//! # Why it ends
+//! Take the triple (pairs of replicas that share a zone, pairs that share a rack, the sum of `L² / C` over all disks), compared from left
+//! to right. A move for the spread lowers the first, or keeps it and lowers the second. A move for the fill raises neither, and takes a
+//! weight `w` from disk `a` to disk `b` only if, half-way, `a` is still fuller by a gap `g`:
+//!
+//! ```text
+//! (La - w/2) / Ca - (Lb + w/2) / Cb >= g
+//! ```
+//!
+//! The sum falls by `2w` times the left side, so by at least `2wg`. None of the three is negative, and no weight is 0: while disks and
+//! weights stay the same, there are only so many moves. Against weights that swing, a volume that has moved is left alone for a while.
+//!
+//! A volume's only replica stays where it is, and so does the leader of one in use: both are near their user.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_core::event::Member;
+
+use super::targets::Targets;
+use super::{Planner, Proposal, needs};
+use crate::command::{Command, MaintenanceCommand};
+use crate::group::Group;
+use crate::layout::{self, Candidate};
+use crate::mutation::mutated;
+use crate::observation::Observation;
+
+/// A full disk's fill.
+const FULL: i128 = 1_000_000;
+/// Disks whose fills differ by less are even.
+const GAP: i128 = FULL / 20;
+/// So much of its size a volume weighs at least, as a divisor.
+const EMPTY_WEIGHT: u64 = 10;
+
+/// The load of each disk.
+struct Loads<'a> {
+    seen: &'a Observation,
+    bytes: BTreeMap<DiskId, i128>,
+}
+
+impl<'a> Loads<'a> {
+    fn new(targets: &Targets<'a>) -> Self {
+        let mut loads = Self {
+            seen: targets.seen,
+            bytes: BTreeMap::new(),
+        };
+        for group in targets.catalogue.groups() {
+            let weight: i128 = loads.weight(&group);
+            group.planned().for_each(|member| loads.add(member.disk, weight));
+        }
+        loads
+    }
+
+    fn weight(&self, group: &Group<'_>) -> i128 {
+        let least: Option<u64> = group.volume.map(|volume| volume.size_bytes / EMPTY_WEIGHT);
+        least.map_or(0, |least| least.max(self.seen.stored_bytes(group)).into())
+    }
+
+    fn add(&mut self, disk: DiskId, weight: i128) {
+        *self.bytes.entry(disk).or_default() += weight;
+    }
+
+    /// The disk's fill with so much more on it.
+    fn fill(&self, disk: DiskId, more: i128) -> i128 {
+        let capacity: u64 = self.seen.capacities.get(&disk).copied().unwrap_or(0);
+        (self.bytes.get(&disk).unwrap_or(&0) + more) * FULL / i128::from(capacity.max(1))
+    }
+
+    fn is_worth_moving(&self, from: DiskId, to: DiskId, weight: i128) -> bool {
+        let half: i128 = if mutated!(BalanceOvershoots) { 0 } else { weight / 2 };
+        self.fill(from, -half) - self.fill(to, half) >= GAP
+    }
+}
+
+impl Planner {
+    /// Plans the moves of the balance that can begin now.
+    pub(super) fn plan_balance(&mut self, targets: &mut Targets<'_>, now: Duration) -> Vec<Proposal> {
+        if let Some(command) = complete_meta_group(targets) {
+            return vec![(command, "there are nodes for more members of the meta group")];
+        }
+        let is_free = |group: &Group<'_>| {
+            group.members.len() > 1 && targets.seen.is_whole(group) && needs::of_group(targets, group).is_empty()
+        };
+        let mut groups: Vec<Group<'_>> = targets.catalogue.groups().filter(is_free).collect();
+        let mut proposals: Vec<Proposal> = spread(targets, &groups);
+        if proposals.is_empty() {
+            groups.retain(|group| group.volume.is_some() && !self.moved.contains_key(&group.id));
+            proposals = level(targets, groups);
+        }
+        for (command, _) in &proposals {
+            if let Command::MoveReplica { group, .. } = command {
+                self.moved.insert(*group, now);
+                self.findings.balance_moves += 1;
+            }
+        }
+        proposals
+    }
+}
+
+/// The members that may move.
+fn movable(seen: &Observation, group: &Group<'_>) -> Vec<Member> {
+    let near: Option<Member> = seen
+        .leader(group)
+        .filter(|(_, report)| report.is_attached)
+        .map(|(leader, _)| leader);
+    group
+        .members
+        .iter()
+        .copied()
+        .filter(|member| Some(*member) != near)
+        .collect()
+}
+
+/// Moves replicas to where fewer of their group are.
+fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec<Proposal> {
+    let seen: &Observation = targets.seen;
+    // One disk stands for its rack, so that a group that is well placed costs no look at every disk.
+    let mut racks: BTreeSet<(&str, &str, &str)> = BTreeSet::new();
+    let samples = targets.layout.candidates(&[]).into_iter();
+    let samples = samples.filter(|own| racks.insert((&own.disk.pool, own.node.zone(), own.node.rack())));
+    let samples: Vec<DiskId> = samples.map(|own| own.disk.id).collect();
+    let mut begin = |group: &Group<'a>, member: &Member| {
+        let beside = targets.beside(group, member);
+        let shared = targets.layout.disks.get(&member.disk)?.shared(&beside);
+        let is_better = |own: &Candidate<'a>| own.shared(&beside) < shared;
+        if shared == (0, 0) || !targets.layout.get(&samples).into_iter().any(is_better) {
+            return None;
+        }
+        let better = targets.layout.disks.values().filter(|own| is_better(own));
+        let better: BTreeSet<DiskId> = better.map(|own| own.disk.id).collect();
+        targets
+            .begin(group, member, targets.pool(group), |own| better.contains(&own.disk.id))
+            .ok()?
+    };
+    let begun = groups
+        .iter()
+        .filter_map(|group| movable(seen, group).iter().find_map(|member| begin(group, member)));
+    begun
+        .map(|(command, _)| (command, "it shares a zone or a rack, and need not"))
+        .collect()
+}
+
+/// Moves replicas from full disks to empty ones, the heaviest first: they even out most with the fewest moves.
+fn level<'a>(targets: &mut Targets<'a>, mut groups: Vec<Group<'a>>) -> Vec<Proposal> {
+    let mut loads = Loads::new(targets);
+    let mut emptiest: Vec<DiskId> = targets.layout.candidates(&[]).iter().map(|own| own.disk.id).collect();
+    emptiest.sort_by_cached_key(|disk| loads.fill(*disk, 0));
+    groups.sort_by_cached_key(|group| Reverse(loads.weight(group)));
+    let mut proposals: Vec<Proposal> = Vec::new();
+    for group in &groups {
+        let weight: i128 = loads.weight(group);
+        let mut members: Vec<Member> = movable(targets.seen, group);
+        members.sort_by_key(|member| Reverse(loads.fill(member.disk, 0)));
+        for member in &members {
+            let beside = targets.beside(group, member);
+            let shared = |disk: &DiskId| targets.layout.disks.get(disk).map(|own| own.shared(&beside));
+            let emptier = emptiest
+                .iter()
+                .copied()
+                .take_while(|to| loads.is_worth_moving(member.disk, *to, 0));
+            let better = emptier
+                .filter(|to| loads.is_worth_moving(member.disk, *to, weight) && shared(to) <= shared(&member.disk));
+            let better: BTreeSet<DiskId> = better.collect();
+            if !better.is_empty()
+                && let Ok(Some((command, to))) =
+                    targets.begin(group, member, targets.pool(group), |own| better.contains(&own.disk.id))
+            {
+                loads.add(member.disk, -weight);
+                loads.add(to, weight);
+                emptiest.sort_by_cached_key(|disk| loads.fill(*disk, 0));
+                proposals.push((command, "its disk is fuller than another"));
+                break;
+            }
+        }
+    }
+    proposals
+}
+
+/// Brings a meta group of one to three members, and one that has shrunk to four back to five, if there are nodes for that.
+fn complete_meta_group(targets: &Targets<'_>) -> Option<Command> {
+    let group = targets
+        .catalogue
+        .group(GroupId::META)
+        .filter(|group| targets.seen.is_whole(group))?;
+    let wanted: usize = if group.members.len() > 3 { 5 } else { 3 };
+    let mut taken = targets
+        .layout
+        .get(&group.members.iter().map(|member| member.disk).collect::<Vec<DiskId>>());
+    let before: usize = taken.len();
+    while taken.len() < wanted {
+        let mut candidates = targets.layout.candidates(&taken);
+        candidates.retain(|own| !own.node.drain.is_requested() && !group.occupies(own.disk.id));
+        taken.push(layout::best(&candidates, &taken)?);
+    }
+    let coming = taken[before..].iter().map(|own| own.place()).collect();
+    (before < wanted).then(|| {
+        MaintenanceCommand::SetMetaMembers {
+            coming,
+            going: Vec::new(),
+        }
+        .into()
+    })
+}

@@ -1,0 +1,161 @@
+//! Lost, or only silent.
+//!
+//! A disk is *missing* while no engine says that it serves. It is *lost*, and given up, when that has lasted long enough; if its node does
+//! not answer, the node's watchers must agree ([`crate::vote`]). The silence of many is an *outage*: a switch or a fuse, after which all
+//! come back with their data, and copying would only add to the trouble. What returns is kept, however far its replacement is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, NodeId};
+
+use super::{Planner, Proposal};
+use crate::catalogue::Catalogue;
+use crate::command::Command;
+use crate::mutation::mutated;
+use crate::observation::Observation;
+use crate::records::{DiskRecord, NodeRecord};
+
+/// For a disk that has failed: an engine that is restarted for that opens it again.
+const FAILED_AFTER: Duration = Duration::from_secs(10);
+/// For a disk that nobody expects: another one is in its place, or its node has retired. After a start, disks are opened one after the other,
+/// and some by new names.
+const UNEXPECTED_AFTER: Duration = Duration::from_secs(30);
+/// An outage that lasts longer is a loss.
+const OUTAGE_MAX: Duration = Duration::from_secs(3600);
+/// Nodes come back from an outage one by one, and the last of them have been silent for long.
+const AFTER_OUTAGE: Duration = Duration::from_secs(300);
+
+impl Planner {
+    /// Keeps the disks that are back, and gives up those that are lost.
+    pub(super) fn watch_disks(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
+        let mut proposals: Vec<Proposal> = self.review_given_up(catalogue, seen);
+        let silent = seen.nodes.iter().filter(|report| report.disks.is_err());
+        let silent: BTreeSet<NodeId> = silent.map(|report| report.node).collect();
+        self.findings.outage = outage(catalogue, &silent).filter(|_| !mutated!(OutageIsLoss));
+        self.connected_since = self
+            .findings
+            .outage
+            .is_none()
+            .then_some(self.connected_since.unwrap_or(now));
+        let before: BTreeMap<DiskId, Duration> = std::mem::take(&mut self.missing);
+        for node in catalogue.nodes.values() {
+            let is_silent = silent.contains(&node.id);
+            let verdict = seen
+                .verdicts
+                .get(&node.id)
+                .filter(|_| is_silent && !mutated!(LostWithoutVote));
+            // A node that retires is forgotten as a whole, also with what only serves the volumes of others.
+            let disks = node
+                .disks
+                .iter()
+                .filter(|disk| disk.takes_replicas() || node.drain.retires());
+            for disk in disks.filter(|disk| !seen.serves(disk.id) && !catalogue.is_given_up(disk.id)) {
+                let is_heard = verdict.is_some_and(|verdict| verdict.silent.is_zero());
+                let since: Duration = before.get(&disk.id).copied().filter(|_| !is_heard).unwrap_or(now);
+                self.missing.insert(disk.id, since);
+                // Watchers have counted from before this leader was elected.
+                let missing_for: Duration = now
+                    .saturating_sub(since)
+                    .max(verdict.map(|verdict| verdict.silent).unwrap_or_default());
+                let patience = if is_silent {
+                    self.patience_with_node(catalogue, node, now)
+                } else {
+                    self.patience_with_disk(seen, node, disk)
+                };
+                if patience.is_some_and(|patience| missing_for >= patience) {
+                    proposals.push((Command::GiveUpDisk(disk.id), "a disk is lost"));
+                }
+            }
+        }
+        proposals
+    }
+
+    /// Disks that were given up and are back, or have nothing left on them.
+    fn review_given_up(&mut self, catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
+        let mut proposals: Vec<Proposal> = Vec::new();
+        for known in catalogue.replacements.values().filter(|known| known.is_spread()) {
+            if seen.serves(known.old) && catalogue.node_of(known.old).is_some() && !mutated!(ReturnIgnored) {
+                let moves = catalogue
+                    .moves()
+                    .filter(|(_, own)| own.leaving.iter().any(|member| member.disk == known.old));
+                self.contested.extend(moves.map(|(_, own)| own.joining.replica));
+                proposals.push((Command::KeepDisk(known.old), "a disk that was given up is back"));
+            } else if !known.is_done() && catalogue.groups_on(known.old).next().is_none() {
+                proposals.push((Command::GiveUpDisk(known.old), "nothing is left on a lost disk"));
+            }
+        }
+        proposals
+    }
+
+    /// How long the disks of a silent node are waited for.
+    fn patience_with_node(&self, catalogue: &Catalogue, node: &NodeRecord, now: Duration) -> Option<Duration> {
+        let usual: Duration = self.settings.lost_after?;
+        if node.drain.retires() && catalogue.groups().all(|group| !group.is_on(node.id)) {
+            return Some(usual.min(UNEXPECTED_AFTER));
+        }
+        let is_connected = self
+            .connected_since
+            .is_some_and(|since| now >= since + usual.min(AFTER_OUTAGE));
+        let outage: Duration = if is_connected { Duration::ZERO } else { OUTAGE_MAX };
+        Some(usual.max(outage).max(permitted_for(node)))
+    }
+
+    /// How long a disk is waited for whose engine answers.
+    fn patience_with_disk(&self, seen: &Observation, node: &NodeRecord, disk: &DiskRecord) -> Option<Duration> {
+        let usual: Duration = self.settings.lost_after?;
+        Some(if seen.failed.contains(&disk.id) {
+            usual.min(FAILED_AFTER)
+        } else if node
+            .disks
+            .iter()
+            .any(|other| other.path == disk.path && seen.serves(other.id))
+        {
+            usual.min(UNEXPECTED_AFTER)
+        } else {
+            usual.max(permitted_for(node))
+        })
+    }
+}
+
+/// For how long the node may be away. Renewals do not add up: a program that goes on asking for a dead node must not keep it from being replaced.
+fn permitted_for(node: &NodeRecord) -> Duration {
+    let requests = node.drain.requests.values().filter(|_| node.drain.is_permitted);
+    Duration::from_secs(requests.map(|request| request.valid_s).max().unwrap_or(0).into())
+}
+
+/// Why the silence is rather the network's: of the nodes with disks that should be there, several are silent, and they are more than a
+/// quarter, a whole zone or a whole rack.
+fn outage(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> Option<String> {
+    let stores = |node: &&NodeRecord| {
+        node.disks
+            .iter()
+            .any(|disk| disk.takes_replicas() && !catalogue.is_given_up(disk.id))
+    };
+    let expected = catalogue
+        .nodes
+        .values()
+        .filter(stores)
+        .filter(|node| !node.drain.is_permitted || !silent.contains(&node.id));
+    let (away, there): (Vec<&NodeRecord>, Vec<&NodeRecord>) = expected.partition(|node| silent.contains(&node.id));
+    let is_whole = |is_in: &dyn Fn(&NodeRecord) -> bool| {
+        away.iter().filter(|node| is_in(node)).count() >= 2 && !there.iter().any(|node| is_in(node))
+    };
+    let zone = away
+        .iter()
+        .find(|one| !one.zone().is_empty() && is_whole(&|node| node.zone() == one.zone()));
+    let rack = away
+        .iter()
+        .find(|one| !one.rack().is_empty() && is_whole(&|node| (node.zone(), node.rack()) == (one.zone(), one.rack())));
+    let all: usize = away.len() + there.len();
+    let who: String = match (zone, rack) {
+        (Some(node), _) => format!("all nodes of zone '{}'", node.zone()),
+        (_, Some(node)) => format!("all nodes of rack '{}'", node.rack()),
+        _ if away.len() >= 2 && away.len() * 4 > all => format!("{} of {all} nodes", away.len()),
+        _ => return None,
+    };
+    Some(format!(
+        "{who} are silent, which looks like the network or the power: nothing is replaced for an hour. If they are gone for good, say \
+         `cairn cluster remove NODE`"
+    ))
+}

@@ -1,0 +1,186 @@
+//! What the meta leader does by itself: it replaces what is lost, empties what is to leave, and evens out the rest.
+//!
+//! | file | decides |
+//! |---|---|
+//! | `losses` | which disks are lost, and when silence is the network's |
+//! | `targets` | where a replica can move to, and how many move at a time |
+//! | `needs` | which replicas have to move, the most urgent first |
+//! | `balance` | which had better move, once nothing has to |
+//! | `permits` | whether a node may be away |
+//! | `explain` | nothing: it puts all that into sentences |
+//!
+//! Each look is handed the catalogue, an [`Observation`] and the time, and gives commands. All that must outlive a leader is in the
+//! catalogue. What a [`Planner`] remembers is mostly since when something has been so; the next leader counts anew, and so acts later,
+//! never too early.
+
+mod balance;
+mod explain;
+mod losses;
+mod needs;
+mod permits;
+mod targets;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
+
+pub use self::explain::{Explanation, WhatIf, what_if};
+pub use self::permits::Permit;
+use self::targets::Targets;
+use crate::catalogue::Catalogue;
+use crate::command::Command;
+use crate::observation::Observation;
+
+/// The pause between two plans when the last one found nothing to do: each needs a word on every replica.
+const IDLE_PAUSE: Duration = Duration::from_secs(60);
+
+/// How patient the planner is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Settings {
+    /// How long a disk is missing before it is lost; `None` if that is for somebody to say.
+    pub lost_after: Option<Duration>,
+    /// How long the same disks must have served before they are balanced; `None` for never.
+    pub balance_after: Option<Duration>,
+    /// How long the balance leaves a volume alone that has moved.
+    pub move_pause: Duration,
+}
+
+/// A command, with its reason for the log.
+pub type Proposal = (Command, &'static str);
+
+/// What the planner found at its last look.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Findings {
+    /// Why nothing is replaced although nodes are silent.
+    pub outage: Option<String>,
+    /// Groups that are not as they should be and cannot be helped now, with the reason.
+    pub waiting: BTreeMap<GroupId, String>,
+    /// Moves that were begun for the balance.
+    pub balance_moves: u64,
+    /// Nothing moves, and the balance has found nothing to move.
+    pub is_at_rest: bool,
+}
+
+/// The memory of one meta leader. Times are those of its own clock.
+#[derive(Debug, Default)]
+pub struct Planner {
+    settings: Settings,
+    findings: Findings,
+    /// Since when each missing disk is missing.
+    missing: BTreeMap<DiskId, Duration>,
+    /// Since when there has been no outage.
+    connected_since: Option<Duration>,
+    /// The disks that serve, and since when none was missing, drained or new.
+    steady: (BTreeSet<DiskId>, Duration),
+    /// Newcomers for replicas that were lost and are back.
+    contested: BTreeSet<ReplicaId>,
+    /// When each request for a drain was made last.
+    requested: BTreeMap<(NodeId, String), Duration>,
+    /// Since when each node with a permit has been handing its leaderships over.
+    handing_over: BTreeMap<NodeId, Duration>,
+    /// When each volume was last seen moving.
+    moved: BTreeMap<GroupId, Duration>,
+    /// When the next plan is due if nothing has to move.
+    next_plan: Duration,
+}
+
+impl Planner {
+    /// That of a leader who knows nothing yet.
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            ..Self::default()
+        }
+    }
+
+    /// What it found last.
+    pub const fn findings(&self) -> &Findings {
+        &self.findings
+    }
+
+    /// Looks at nodes and disks; `seen` need not have replicas.
+    pub fn watch(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
+        let mut proposals: Vec<Proposal> = self.watch_disks(catalogue, seen, now);
+        proposals.extend(self.expire_requests(catalogue, now));
+        let is_drained = catalogue
+            .present_nodes()
+            .any(|node| node.drain.is_requested() && !node.drain.retires());
+        if is_drained || !self.missing.is_empty() || !self.steady.0.iter().eq(seen.capacities.keys()) {
+            self.steady = (seen.capacities.keys().copied().collect(), now);
+            self.findings.is_at_rest = false;
+        }
+        known_to_all(seen, proposals)
+    }
+
+    /// Whether [`Self::plan`] may have something to do.
+    pub fn is_plan_due(&self, catalogue: &Catalogue, now: Duration) -> bool {
+        now >= self.next_plan || needs::is_any(catalogue)
+    }
+
+    /// Plans the moves that can begin now, and calls off those that have lost their point.
+    pub fn plan(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
+        self.moved.extend(catalogue.moves().map(|(group, _)| (group, now)));
+        self.moved.retain(|_, at| now < *at + self.settings.move_pause);
+        let mut targets = Targets::new(catalogue, seen);
+        let mut proposals: Vec<Proposal> = self.plan_needs(&mut targets, now);
+        let is_steady = self
+            .settings
+            .balance_after
+            .is_some_and(|after| now >= self.steady.1 + after);
+        let may_balance = is_steady && proposals.is_empty() && seen.outdated.is_empty();
+        if may_balance {
+            proposals = self.plan_balance(&mut targets, now);
+        }
+        let is_idle = proposals.is_empty() && catalogue.groups().all(|group| !group.changes.is_under_way());
+        self.findings.is_at_rest = may_balance && is_idle;
+        let pause: Duration = IDLE_PAUSE.min(self.settings.balance_after.unwrap_or(IDLE_PAUSE));
+        self.next_plan = if is_idle && self.findings.waiting.is_empty() {
+            now + pause
+        } else {
+            now
+        };
+        known_to_all(seen, proposals)
+    }
+}
+
+/// During an upgrade only that is proposed which engines of the earlier release know, too.
+fn known_to_all(seen: &Observation, mut proposals: Vec<Proposal>) -> Vec<Proposal> {
+    proposals.retain(|(command, _)| seen.outdated.is_empty() || !matches!(command, Command::Maintenance(_)));
+    proposals
+}
+
+/// The move that somebody asks for: of the group's replica on `from`, to the node `to` or to the best other one.
+///
+/// # Errors
+/// Why it cannot be, for people.
+pub fn requested_move(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    group: GroupId,
+    from: NodeId,
+    to: Option<NodeId>,
+) -> Result<Command, String> {
+    let group = catalogue.group(group).ok_or("it is being deleted")?;
+    let Some(member) = group.members.iter().find(|member| member.node == from) else {
+        let nodes: Vec<String> = group
+            .members
+            .iter()
+            .map(|member| catalogue.node_name(member.node))
+            .collect();
+        return Err(format!("its replicas are on {}", nodes.join(", ")));
+    };
+    if let Some(to) = to.filter(|to| *to != from && group.is_on(*to)) {
+        return Err(format!("{} has a replica of it already", catalogue.node_name(to)));
+    }
+    let targets = Targets::new(catalogue, seen);
+    let is_meant = |node: NodeId| to.map_or(node != from, |to| node == to);
+    let target = targets.best(&group, member, targets.pool(&group), |own| is_meant(own.node.id))?;
+    Ok(Command::MoveReplica {
+        group: group.id,
+        replica: member.replica,
+        place: target.place(),
+    })
+}

@@ -1,0 +1,121 @@
+//! The one permit to be away, for drains, reboots, upgrades and retirement.
+//!
+//! A node gets it if every group with a replica there keeps its majority without it, and without all that have a permit already
+//! (`quorum`). It is committed before anybody hears of it, and refused if another was committed since the judgement, so that permits never
+//! add up, whoever asks and whoever leads. From then on the catalogue puts no majority on the node.
+//!
+//! Each request is judged anew while the node is there: if another one fails meanwhile, who has not stopped it yet is told to wait. A node
+//! that was returned needs no further rule, since its replicas count only when they have caught up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_api::ids::NodeId;
+
+use super::{Planner, Proposal};
+use crate::catalogue::Catalogue;
+use crate::command::{Command, MaintenanceCommand};
+use crate::group::Group;
+use crate::mutation::mutated;
+use crate::observation::Observation;
+use crate::quorum;
+use crate::records::NodeRecord;
+
+/// How long a node may take to hand its leaderships over. What is left after that costs an election, and no data.
+const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+
+/// The answer to a request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Permit {
+    /// Not yet, for this reason.
+    Withheld(String),
+    /// Commit this, and ask again.
+    Due(Box<Command>),
+    /// The node may stop.
+    Granted,
+}
+
+impl Planner {
+    /// Judges the request of `holder`, which is in the catalogue, and renews it.
+    pub fn permit(
+        &mut self,
+        catalogue: &Catalogue,
+        seen: &Observation,
+        node: &NodeRecord,
+        holder: &str,
+        now: Duration,
+    ) -> Permit {
+        self.requested.insert((node.id, holder.to_owned()), now);
+        let groups: Vec<Group<'_>> = catalogue.groups().filter(|group| group.is_on(node.id)).collect();
+        let retires =
+            node.drain.requests.get(holder).is_some_and(|request| request.retires) && !mutated!(RetiredWithReplicas);
+        let first: Vec<&Group<'_>> = groups
+            .iter()
+            .filter(|group| retires || group.members.len() == 1)
+            .collect();
+        if let Some(group) = first.first() {
+            let stuck: Option<&String> = first.iter().find_map(|group| self.findings.waiting.get(&group.id));
+            return Permit::Withheld(stuck.cloned().unwrap_or_else(|| {
+                format!(
+                    "replicas move away from {} first: {} left, such as that of {}",
+                    node.name,
+                    first.len(),
+                    catalogue.group_name(group.id)
+                )
+            }));
+        }
+        if node.drain.is_permitted && !node.disks.iter().any(|disk| seen.serves(disk.id)) {
+            return Permit::Granted;
+        }
+        let without: BTreeSet<NodeId> = BTreeSet::from([node.id]);
+        if let Some(loss) = groups
+            .iter()
+            .find_map(|group| quorum::loss(catalogue, seen, group, &without))
+        {
+            return Permit::Withheld(format!("{loss}; it may go when the others are back and up to date"));
+        }
+        if !node.drain.is_permitted {
+            self.handing_over.remove(&node.id);
+            let beside: Vec<NodeId> = catalogue
+                .nodes
+                .keys()
+                .copied()
+                .filter(|other| catalogue.is_permitted(*other))
+                .collect();
+            return Permit::Due(Box::new(
+                MaintenanceCommand::GrantPermit { node: node.id, beside }.into(),
+            ));
+        }
+        let leads = groups
+            .iter()
+            .filter_map(|group| seen.leader(group))
+            .any(|(leader, _)| leader.node == node.id);
+        if leads && now < *self.handing_over.entry(node.id).or_insert(now) + HAND_OVER_MAX {
+            return Permit::Withheld(format!("{} is handing its leaderships over", node.name));
+        }
+        Permit::Granted
+    }
+
+    /// Ends the requests that nobody has renewed in time. Retirement does not end by itself.
+    pub(super) fn expire_requests(&mut self, catalogue: &Catalogue, now: Duration) -> Vec<Proposal> {
+        self.handing_over.retain(|node, _| catalogue.is_permitted(*node));
+        let before: BTreeMap<(NodeId, String), Duration> = std::mem::take(&mut self.requested);
+        let mut proposals: Vec<Proposal> = Vec::new();
+        for node in catalogue.nodes.values() {
+            for (holder, request) in node.drain.requests.iter().filter(|(_, request)| !request.retires) {
+                let key: (NodeId, String) = (node.id, holder.clone());
+                let asked: Duration = before.get(&key).copied().unwrap_or(now);
+                self.requested.insert(key, asked);
+                if now >= asked + Duration::from_secs(request.valid_s.into()) {
+                    let end = MaintenanceCommand::SetDrain {
+                        node: node.id,
+                        holder: holder.clone(),
+                        request: None,
+                    };
+                    proposals.push((end.into(), "a drain was not renewed"));
+                }
+            }
+        }
+        proposals
+    }
+}

@@ -1,0 +1,236 @@
+//! Where a replica can move to, and how many move at a time.
+//!
+//! A move never takes the last tenth of a disk: a volume rather stays degraded than fill the disks that the others live on. What moves
+//! under way will still write counts as written.
+
+use std::collections::BTreeMap;
+
+use cairn_api::ids::DiskId;
+use cairn_api::units::ByteSize;
+use cairn_core::event::Member;
+
+use crate::catalogue::Catalogue;
+use crate::command::Command;
+use crate::decide::decide;
+use crate::group::Group;
+use crate::layout::{self, Candidate, Layout};
+use crate::observation::Observation;
+
+/// So much of a disk's capacity stays free of moves, as a divisor.
+const RESERVE: u64 = 10;
+/// Moves into a disk at a time, and out of one. More would only share what the disk can do.
+const MOVES_MAX: usize = 2;
+/// Small moves wait for round trips, not for the disk: so many run at a time,
+const SMALL_MOVES_MAX: usize = 8;
+/// as long as they copy no more than this together.
+const SMALL_BYTES_MAX: u64 = 256 << 20;
+
+/// The moves into a disk, or out of it.
+#[derive(Clone, Copy, Default)]
+struct Traffic {
+    moves: usize,
+    bytes: u64,
+}
+
+impl Traffic {
+    const fn takes(&self, bytes: u64) -> bool {
+        self.moves < MOVES_MAX || self.moves < SMALL_MOVES_MAX && self.bytes + bytes <= SMALL_BYTES_MAX
+    }
+
+    const fn add(&mut self, bytes: u64) {
+        self.moves += 1;
+        self.bytes += bytes;
+    }
+}
+
+/// The cluster during one plan: each move that is planned counts for the next.
+pub(super) struct Targets<'a> {
+    pub(super) catalogue: &'a Catalogue,
+    pub(super) seen: &'a Observation,
+    pub(super) layout: Layout<'a>,
+    incoming: BTreeMap<DiskId, Traffic>,
+    /// By the disks of leaders, from which newcomers are filled.
+    outgoing: BTreeMap<DiskId, Traffic>,
+}
+
+impl<'a> Targets<'a> {
+    pub(super) fn new(catalogue: &'a Catalogue, seen: &'a Observation) -> Self {
+        let mut targets = Self {
+            catalogue,
+            seen,
+            layout: Layout::new(catalogue, &seen.nodes),
+            incoming: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
+        };
+        for group in catalogue.groups() {
+            // A move that stands still must not hold others up.
+            for member in group.coming().filter(|member| seen.serves(member.disk)) {
+                targets.count_traffic(&group, member.disk);
+            }
+        }
+        targets
+    }
+
+    fn count_traffic(&mut self, group: &Group<'_>, to: DiskId) {
+        if let Some((leader, _)) = self.seen.leader(group) {
+            let bytes: u64 = self.seen.stored_bytes(group);
+            self.incoming.entry(to).or_default().add(bytes);
+            self.outgoing.entry(leader.disk).or_default().add(bytes);
+        }
+    }
+
+    /// The pool that the group belongs in; the meta group may be in any.
+    pub(super) fn pool(&self, group: &Group<'a>) -> Option<&'a str> {
+        group
+            .volume?
+            .policy
+            .pool
+            .as_deref()
+            .or_else(|| self.pool_at(group.members.first()?))
+    }
+
+    /// The pool that a replica is in.
+    pub(super) fn pool_at(&self, member: &Member) -> Option<&'a str> {
+        self.layout.disks.get(&member.disk).map(|own| own.disk.pool.as_str())
+    }
+
+    /// The disks of the group's other replicas, but for those that are lost: their zones are free for others.
+    pub(super) fn beside(&self, group: &Group<'_>, member: &Member) -> Vec<&Candidate<'a>> {
+        let others = group
+            .planned()
+            .filter(|other| *other != member && !self.catalogue.is_given_up(other.disk));
+        others.filter_map(|other| self.layout.disks.get(&other.disk)).collect()
+    }
+
+    /// The disks that could take the place of `member`'s, or why there are none.
+    pub(super) fn candidates(
+        &self,
+        group: &Group<'_>,
+        member: &Member,
+        pool: Option<&str>,
+        is_wanted: impl Fn(&Candidate<'a>) -> bool,
+    ) -> Result<Vec<&Candidate<'a>>, String> {
+        let beside = self.beside(group, member);
+        let mut found = self.layout.candidates(&beside);
+        let mut keep = |holds: &dyn Fn(&Candidate<'a>) -> bool, otherwise: &dyn Fn() -> String| {
+            found.retain(|own| holds(own));
+            if found.is_empty() { Err(otherwise()) } else { Ok(()) }
+        };
+        let in_pool = || pool.map(|pool| format!(" in pool '{pool}'")).unwrap_or_default();
+        let is_free = |own: &Candidate<'a>| {
+            !group.occupies(own.disk.id)
+                && group
+                    .planned()
+                    .all(|other| other == member || other.node != own.node.id)
+        };
+        keep(
+            &|own| pool.is_none_or(|pool| own.disk.pool == pool) && is_free(own),
+            &|| format!("no other node has a healthy disk with room{}: add one", in_pool()),
+        )?;
+        keep(
+            &|own| !own.node.drain.is_permitted && !own.node.drain.retires() && is_wanted(own),
+            &|| {
+                format!(
+                    "the nodes in question are drained, or have no healthy disk{}: return one, or add one",
+                    in_pool()
+                )
+            },
+        )?;
+        keep(
+            &|own| group.volume.is_some() || !self.seen.outdated.contains(&own.node.id),
+            &|| "the engines that could take it are of an earlier release: upgrade them".to_owned(),
+        )?;
+        let is_strict = group.volume.is_some_and(|volume| volume.policy.is_strict);
+        let (replicas, kind) = (group.planned().count(), self.layout.domain_kind());
+        keep(
+            &|own| !is_strict || self.layout.is_spread(own, &beside, replicas),
+            &|| {
+                format!(
+                    "its spread is strict, and no further {kind} has a disk{}: add one",
+                    in_pool()
+                )
+            },
+        )?;
+        let bytes: u64 = self.seen.stored_bytes(group);
+        keep(&|own| group.volume.is_none() || self.spare_bytes(own) > bytes, &|| {
+            format!(
+                "no disk that could take it has {} free and a tenth to spare: add a disk, or make room",
+                ByteSize(bytes)
+            )
+        })?;
+        Ok(found)
+    }
+
+    fn spare_bytes(&self, own: &Candidate<'_>) -> u64 {
+        let reserve: u64 = self
+            .seen
+            .capacities
+            .get(&own.disk.id)
+            .map_or(0, |capacity| capacity / RESERVE);
+        let coming: u64 = self.incoming.get(&own.disk.id).map_or(0, |traffic| traffic.bytes);
+        own.free_bytes.saturating_sub(reserve + coming)
+    }
+
+    /// The best of [`Self::candidates`], however busy it is.
+    pub(super) fn best(
+        &self,
+        group: &Group<'_>,
+        member: &Member,
+        pool: Option<&str>,
+        is_wanted: impl Fn(&Candidate<'a>) -> bool,
+    ) -> Result<&Candidate<'a>, String> {
+        let candidates = self.candidates(group, member, pool, is_wanted)?;
+        layout::best(&candidates, &self.beside(group, member)).ok_or_else(|| "there is no disk".to_owned())
+    }
+
+    /// Whether the group's leader can fill one more replica now.
+    pub(super) fn can_send(&self, group: &Group<'_>) -> bool {
+        let traffic = self
+            .seen
+            .leader(group)
+            .and_then(|(leader, _)| self.outgoing.get(&leader.disk));
+        traffic.is_none_or(|traffic| traffic.takes(self.seen.stored_bytes(group)))
+    }
+
+    /// Plans a move to the best disk that can take one now, and gives that disk; `None` if it has to wait for its turn. It rather waits than
+    /// go to a worse zone, from which it would have to move again.
+    pub(super) fn begin(
+        &mut self,
+        group: &Group<'_>,
+        member: &Member,
+        pool: Option<&str>,
+        is_wanted: impl Fn(&Candidate<'a>) -> bool,
+    ) -> Result<Option<(Command, DiskId)>, String> {
+        let (beside, bytes) = (self.beside(group, member), self.seen.stored_bytes(group));
+        let mut candidates = self.candidates(group, member, pool, is_wanted)?;
+        let spread = layout::best(&candidates, &beside).map(|own| own.shared(&beside));
+        candidates.retain(|own| Some(own.shared(&beside)) <= spread);
+        candidates.retain(|own| {
+            self.incoming
+                .get(&own.disk.id)
+                .is_none_or(|traffic| traffic.takes(bytes))
+        });
+        let Some(place) = layout::best(&candidates, &beside)
+            .map(Candidate::place)
+            .filter(|_| self.can_send(group))
+        else {
+            return Ok(None);
+        };
+        let command = Command::MoveReplica {
+            group: group.id,
+            replica: member.replica,
+            place,
+        };
+        decide(self.catalogue, &command).map_err(|refusal| refusal.to_string())?;
+        self.count(group, member, place.1);
+        Ok(Some((command, place.1)))
+    }
+
+    /// Counts a move of `member` to a disk.
+    pub(super) fn count(&mut self, group: &Group<'_>, member: &Member, to: DiskId) {
+        let beside: Vec<DiskId> = self.beside(group, member).iter().map(|own| own.disk.id).collect();
+        self.layout
+            .add(to, &beside, group.volume.map_or(0, |volume| volume.size_bytes));
+        self.count_traffic(group, to);
+    }
+}

@@ -1,0 +1,177 @@
+//! The planner on clusters of which only the catalogue is real: every move succeeds by the next look.
+
+mod balance;
+mod losses;
+mod permits;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+
+use super::{Planner, Settings};
+use crate::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
+use crate::samples::{add_volume, node, run, sample};
+use crate::tests::replacement::check_counts;
+use crate::{Catalogue, Command, Domain, MaintenanceCommand, MoveStep};
+
+const GIB: u64 = 1 << 30;
+
+struct Scene {
+    catalogue: Catalogue,
+    planner: Planner,
+    now: Duration,
+    silent: BTreeSet<NodeId>,
+    /// What each volume holds.
+    stored_bytes: u64,
+}
+
+impl Scene {
+    /// Volumes of 1 GiB on these nodes. Disks are lost after 600 s, and balanced after 1800.
+    fn new(nodes: u8, volumes: &[&[u8]]) -> Self {
+        let mut catalogue: Catalogue = sample(nodes);
+        for (number, places) in volumes.iter().enumerate() {
+            add_volume(&mut catalogue, &format!("v{number}"), GIB, places);
+        }
+        let settings = Settings {
+            lost_after: Some(Duration::from_secs(600)),
+            balance_after: Some(Duration::from_secs(1800)),
+            move_pause: Duration::ZERO,
+        };
+        Self {
+            catalogue,
+            planner: Planner::new(settings),
+            now: Duration::ZERO,
+            silent: BTreeSet::new(),
+            stored_bytes: 0,
+        }
+    }
+
+    fn run(&mut self, command: impl Into<Command>) {
+        run(&mut self.catalogue, &command.into()).unwrap();
+    }
+
+    fn silence(&mut self, nodes: &[u8]) {
+        self.silent = nodes.iter().copied().map(node).collect();
+    }
+
+    /// Puts the nodes, from the first on, into zones that are called by one letter each.
+    fn zones(&mut self, zones: &str) {
+        for (number, zone) in (1..).zip(zones.chars()) {
+            let domain = Domain {
+                zone: zone.to_string(),
+                rack: String::new(),
+            };
+            self.run(MaintenanceCommand::LocateNode {
+                node: node(number),
+                domain,
+            });
+        }
+    }
+
+    fn seen(&self) -> Observation {
+        let mut seen = Observation::default();
+        for record in self.catalogue.nodes.values() {
+            let disks: Vec<_> = record.disks.iter().map(|disk| (disk.id, disk.size_bytes)).collect();
+            let disks = Some(disks).filter(|_| !self.silent.contains(&record.id));
+            seen.capacities.extend(disks.iter().flatten().copied());
+            seen.nodes.push(NodeReport {
+                node: record.id,
+                disks: disks.ok_or_else(|| "does not answer".to_owned()),
+            });
+        }
+        for group in self.catalogue.groups() {
+            let mut live: Vec<_> = group.members.iter().filter(|member| seen.serves(member.disk)).collect();
+            live.sort_by_key(|member| self.catalogue.is_permitted(member.node));
+            for (place, member) in live.iter().enumerate() {
+                let leads = place == 0 && live.len() * 2 > group.members.len();
+                let role = if leads {
+                    ReplicaRole::Leader(1)
+                } else {
+                    ReplicaRole::Voter
+                };
+                seen.replicas.insert(
+                    member.replica,
+                    ReplicaReport {
+                        role,
+                        stored_bytes: self.stored_bytes,
+                        ..ReplicaReport::default()
+                    },
+                );
+            }
+        }
+        seen
+    }
+
+    /// One look, so many seconds after the last.
+    fn look(&mut self, after_s: u64) {
+        self.now += Duration::from_secs(after_s);
+        let seen: Observation = self.seen();
+        for (command, _) in self.planner.watch(&self.catalogue, &seen, self.now) {
+            self.run(command);
+        }
+        for (command, _) in self.planner.plan(&self.catalogue, &seen, self.now) {
+            self.run(command);
+        }
+        check_counts(&self.catalogue);
+    }
+
+    /// Looks and ends all moves, until the catalogue stays as it is.
+    fn settle(&mut self) {
+        for _ in 0..500 {
+            let before: LogIndex = self.catalogue.applied;
+            self.look(0);
+            let changing = self
+                .catalogue
+                .moves()
+                .map(|(group, own)| (group, &own.joining))
+                .chain(self.catalogue.departing());
+            let changing: Vec<(GroupId, ReplicaId)> = changing.map(|(group, member)| (group, member.replica)).collect();
+            for (group, joining) in changing {
+                self.run(Command::AdvanceMove {
+                    group,
+                    joining,
+                    step: MoveStep::Settled,
+                    revision: before,
+                });
+            }
+            let removed: Vec<(GroupId, ReplicaId)> = self
+                .catalogue
+                .removed()
+                .map(|(group, member)| (group, member.replica))
+                .collect();
+            for (group, replica) in removed {
+                self.run(Command::ReportReplica {
+                    group,
+                    replica,
+                    dropped: true,
+                });
+            }
+            if self.catalogue.applied == before {
+                return;
+            }
+        }
+        panic!("it does not come to rest");
+    }
+
+    /// The nodes of a group, in the order of their numbers.
+    fn nodes_of(&self, group: GroupId) -> Vec<u8> {
+        let members = self.catalogue.group(group).unwrap().members;
+        Vec::from_iter(
+            members
+                .iter()
+                .map(|member| member.node.to_bytes()[0])
+                .collect::<BTreeSet<u8>>(),
+        )
+    }
+
+    fn waiting(&self) -> String {
+        self.planner
+            .findings()
+            .waiting
+            .values()
+            .cloned()
+            .collect::<Vec<String>>()
+            .join("\n")
+    }
+}

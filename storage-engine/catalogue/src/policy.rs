@@ -1,0 +1,70 @@
+//! What people say about nodes and volumes, for the planner to go by: where a node stands, that it is to be away, where a volume belongs.
+
+use std::collections::BTreeMap;
+
+use cairn_api::ids::NodeId;
+
+/// What a node may fail together with. Nodes without a zone are in one zone; so with racks, within a zone.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Domain {
+    /// Its zone; empty for none.
+    pub zone: String,
+    /// Its rack; empty for none.
+    pub rack: String,
+}
+
+/// Somebody's request that a node may be away.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DrainRequest {
+    /// It leaves for good, and is emptied first.
+    pub retires: bool,
+    /// For how long it is wanted.
+    pub valid_s: u32,
+}
+
+/// Who wants a node to be away, and whether it may.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Drain {
+    /// The requests, by their holders.
+    pub requests: BTreeMap<String, DrainRequest>,
+    /// It may stop at any moment: no majority counts on it.
+    pub is_permitted: bool,
+}
+
+impl Drain {
+    /// Whether anybody wants the node to be away.
+    pub fn is_requested(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// Whether it leaves for good.
+    pub fn retires(&self) -> bool {
+        self.requests.values().any(|request| request.retires)
+    }
+}
+
+/// Where a volume belongs, and what others have noted on it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct VolumePolicy {
+    /// The pool that it is moving to.
+    pub pool: Option<String>,
+    /// It rather lacks a replica than have so many in one zone that it would stop without that zone.
+    pub is_strict: bool,
+    /// The node that its only replica has left for a drain, and goes back to.
+    pub home: Option<NodeId>,
+    /// What programs have noted. The catalogue does not read it.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// What of a [`VolumePolicy`] is to be different; `None` leaves it as it is.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PolicyChange {
+    /// The pool that it is to move to.
+    pub pool: Option<String>,
+    /// Whether it is spread strictly.
+    pub is_strict: Option<bool>,
+    /// The node that it goes back to; nil for none.
+    pub home: Option<NodeId>,
+    /// Labels to set; an empty value removes one.
+    pub labels: BTreeMap<String, String>,
+}

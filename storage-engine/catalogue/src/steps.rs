@@ -1,0 +1,134 @@
+//! How the leader of a group takes it from its members to those that the catalogue plans, one change at a time.
+//!
+//! What is to be done follows from the members that the leader has applied: whoever leads next, after whatever crash, goes on from there.
+//! The core checks each change once more and refuses what would endanger the group; what it refuses is asked again.
+//!
+//! - **Who leaves alive leaves last**, so that the group never has fewer live voters than before. Promotion and removal are one command of
+//!   the core: between them one zone may have two of four votes, and that lasts for one round trip.
+//! - **The dead leave first**: beside a dead voter the newcomer's vote would be needed for every majority.
+//! - **Newcomers that take nobody's place** are promoted when all of them have caught up: two voters stop when either is away.
+//!
+//! # A leader with an old catalogue
+//! A move may have been called off while this leader still sees it. So no voter changes before the catalogue has taken the report
+//! [`MoveStep::Switch`], and from then on the catalogue calls nothing off: its log decides which comes first. All that an old catalogue
+//! can still cause is the addition of a learner. Therefore a newcomer that was called off is added, if it was not, and then removed: a
+//! group never takes a number twice.
+
+use cairn_api::ids::{LogIndex, ReplicaId};
+use cairn_core::event::{Command, GroupStatus, Member, MemberChange};
+use cairn_core::membership::Membership;
+
+use crate::group::Group;
+use crate::member_changes::{MoveStep, ReplicaMove};
+use crate::mutation::mutated;
+
+/// How far a learner's log may end behind what is committed for voters to be changed: writes may have to wait for that much.
+const BEHIND_MAX: u64 = 64;
+
+/// What the leader does next.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Step {
+    /// Tells the catalogue how far a newcomer is.
+    Report(ReplicaId, MoveStep),
+    /// Asks its core for a change of members.
+    Change(Box<Command>),
+    /// Tells the catalogue that this replica has come, or gone, if [`is_known`].
+    Settle(ReplicaId),
+}
+
+/// The next step for a group that is led by the replica of `status`; none while somebody else has to do something first.
+pub fn next(group: &Group<'_>, status: &GroupStatus) -> Option<Step> {
+    let mut moves = group.changes.moves.iter();
+    let step: Option<Step> = moves.find_map(|replica_move| next_of_move(group, status, replica_move));
+    step.or_else(|| {
+        group
+            .changes
+            .departing
+            .first()
+            .map(|member| next_of_departure(status, member))
+    })
+}
+
+/// Whether a majority knows the present members from its own disks. Until then the answers of those who left may be needed.
+pub fn is_known(members: &Membership, durable_revision: impl Fn(&Member) -> Option<LogIndex>) -> bool {
+    let knowing = members
+        .voters
+        .iter()
+        .filter(|voter| durable_revision(voter) >= Some(members.revision));
+    knowing.count() * 2 > members.voters.len()
+}
+
+fn change(status: &GroupStatus, change: MemberChange) -> Step {
+    let group = status.spec.group;
+    Step::Change(Box::new(Command::ChangeMembers { group, change }))
+}
+
+fn next_of_departure(status: &GroupStatus, member: &Member) -> Step {
+    if status.membership.member(member.replica).is_some() {
+        change(status, MemberChange::Remove(member.replica))
+    } else if status.membership.was_removed(member.replica) || mutated!(NumberLeftUnused) {
+        Step::Settle(member.replica)
+    } else {
+        change(status, MemberChange::AddLearner(*member))
+    }
+}
+
+fn next_of_move(group: &Group<'_>, status: &GroupStatus, replica_move: &ReplicaMove) -> Option<Step> {
+    let members: &Membership = &status.membership;
+    let joining: ReplicaId = replica_move.joining.replica;
+    let leaving = replica_move.leaving.iter().map(|member| member.replica);
+    let mut leaving = leaving.filter(|replica| members.member(*replica).is_some());
+    if replica_move.step == MoveStep::Make || members.was_removed(joining) {
+        return None;
+    }
+    // Newcomers that failed would take up the places that a group has.
+    if let Some(failed) = leaving.clone().find(|replica| !members.is_voter(*replica)) {
+        return Some(change(status, MemberChange::Remove(failed)));
+    }
+    if members.member(joining).is_none() {
+        // A number below the last one that was added is taken for that of a removed member.
+        let is_next = group
+            .coming()
+            .all(|other| other.replica >= joining || other.replica <= members.replica_last);
+        return is_next.then(|| change(status, MemberChange::AddLearner(replica_move.joining)));
+    }
+    if !members.is_voter(joining) && !have_caught_up(group, status, replica_move) {
+        return (replica_move.step < MoveStep::CatchUp).then_some(Step::Report(joining, MoveStep::CatchUp));
+    }
+    if replica_move.step < MoveStep::Switch && !mutated!(SwitchUnannounced) {
+        return Some(Step::Report(joining, MoveStep::Switch));
+    }
+    if let Some(dead) = leaving.clone().find(|replica| status.silent.contains(replica)) {
+        return Some(change(status, MemberChange::Remove(dead)));
+    }
+    Some(match (members.is_voter(joining), leaving.next()) {
+        (true, None) => Step::Settle(joining),
+        (true, Some(remove)) => change(status, MemberChange::Remove(remove)),
+        // The only voter has nobody to hand over to before the promotion.
+        (false, Some(remove)) if members.voters.len() > 1 => Step::Change(Box::new(Command::SwapMember {
+            group: group.id,
+            promote: joining,
+            remove,
+        })),
+        (false, _) => change(status, MemberChange::Promote(joining)),
+    })
+}
+
+/// Whether the newcomer has, and all that come beside it if it takes nobody's place.
+fn have_caught_up(group: &Group<'_>, status: &GroupStatus, replica_move: &ReplicaMove) -> bool {
+    let is_addition = |own: &ReplicaMove| !own.leaving.iter().any(|member| group.members.contains(member));
+    let beside = group
+        .changes
+        .moves
+        .iter()
+        .filter(|other| is_addition(replica_move) && is_addition(other));
+    beside.chain([replica_move]).all(|own| {
+        let joining: ReplicaId = own.joining.replica;
+        let is_near = |matched: u64| matched > 0 && matched + BEHIND_MAX >= status.committed.get();
+        status.membership.is_voter(joining)
+            || status
+                .matched
+                .iter()
+                .any(|(replica, matched)| *replica == joining && is_near(matched.get()))
+    })
+}

@@ -1,0 +1,137 @@
+//! Who is silent: one vote, for the planner and for whoever else asks.
+//!
+//! Nodes stand in a ring by their ids, which are random, and each is watched by the five before it: an engine's cost does not grow with the
+//! cluster. A watcher counts by its own clock how long a node has not answered ([`Watcher`]), and tells the meta leader, who takes the time
+//! on which most watchers agree ([`Vote`]). Only durations travel, so that no two clocks are compared, and a new leader knows after one
+//! report what the old one knew. A watcher that is cut off itself does not reach the leader, and has no say.
+//!
+//! No data rests on the vote: fencing and every change of members need the majority of the volume itself.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_api::ids::NodeId;
+
+use crate::catalogue::Catalogue;
+
+/// How often a watcher asks and reports.
+pub const ROUND: Duration = Duration::from_secs(1);
+/// Enough that two with bad links decide nothing.
+const WATCHERS: usize = 5;
+/// A longer round is the watcher's own pause, which says nothing of others.
+const ROUND_MAX: Duration = Duration::from_secs(3);
+/// How long a report counts.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(4);
+
+/// For how long each node has not answered; zero if it does.
+pub type Silences = BTreeMap<NodeId, Duration>;
+
+/// The nodes that `own` watches. Those that are gone watch nobody, so they take no place of the five.
+pub fn watched(catalogue: &Catalogue, own: NodeId) -> Vec<NodeId> {
+    let ring = catalogue.nodes.range(own..).chain(catalogue.nodes.range(..own));
+    let mut present: usize = 0;
+    let next = ring.filter(|(id, _)| **id != own).take_while(|(_, node)| {
+        present += usize::from(!catalogue.is_gone(node));
+        present <= WATCHERS
+    });
+    next.map(|(id, _)| *id).collect()
+}
+
+/// What one engine has seen of those that it watches.
+#[derive(Default, Debug)]
+pub struct Watcher {
+    silences: Silences,
+    ended: Duration,
+}
+
+impl Watcher {
+    /// A round has ended, in which each node answered or not. Silence counts from the first round without an answer.
+    pub fn round(&mut self, answers: impl IntoIterator<Item = (NodeId, bool)>, now: Duration) -> &Silences {
+        let passed: Duration = now.saturating_sub(self.ended).min(ROUND_MAX);
+        let silence = |(node, has_answered): (NodeId, bool)| match self.silences.get(&node) {
+            _ if has_answered => (node, Duration::ZERO),
+            Some(before) if !before.is_zero() => (node, *before + passed),
+            _ => (node, Duration::from_millis(1)),
+        };
+        self.silences = answers.into_iter().map(silence).collect();
+        self.ended = now;
+        &self.silences
+    }
+}
+
+/// What a node's watchers say.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Verdict {
+    /// For so long most of them have missed it.
+    pub silent: Duration,
+    /// How many have a say.
+    pub watchers: usize,
+}
+
+/// The last report of each watcher, with the time when it came.
+#[derive(Default, Debug)]
+pub struct Vote(BTreeMap<NodeId, (Duration, Silences)>);
+
+impl Vote {
+    /// A watcher reports.
+    pub fn take(&mut self, watcher: NodeId, silences: Silences, now: Duration) {
+        self.0.insert(watcher, (now, silences));
+    }
+
+    /// The verdict on each node of which anybody tells.
+    pub fn count(&mut self, now: Duration) -> BTreeMap<NodeId, Verdict> {
+        self.0
+            .retain(|_, (came, _)| now.saturating_sub(*came) <= REPORT_AGE_MAX);
+        let mut said: BTreeMap<NodeId, Vec<Duration>> = BTreeMap::new();
+        for (node, silent) in self.0.values().flat_map(|(_, silences)| silences) {
+            said.entry(*node).or_default().push(*silent);
+        }
+        let verdict = |(node, mut times): (NodeId, Vec<Duration>)| {
+            times.sort_unstable();
+            let (silent, watchers) = (times[(times.len() - 1) / 2], times.len());
+            (node, Verdict { silent, watchers })
+        };
+        said.into_iter().map(verdict).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{node, sample};
+
+    #[test]
+    fn each_node_watches_five_and_is_watched_by_five_however_many_there_are() {
+        for (nodes, expected) in [(3, 2), (10, 5), (120, 5)] {
+            let catalogue = sample(nodes);
+            let all: Vec<NodeId> = catalogue
+                .nodes
+                .keys()
+                .flat_map(|own| watched(&catalogue, *own))
+                .collect();
+            for id in catalogue.nodes.keys() {
+                assert_eq!(watched(&catalogue, *id).len(), expected);
+                assert_eq!(all.iter().filter(|other| *other == id).count(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn more_than_half_of_those_who_still_report_decide() {
+        let mut vote = Vote::default();
+        for (watcher, silent, came) in [(2, 0, 0), (3, 0, 3), (4, 20, 3), (5, 900, 3)] {
+            vote.take(node(watcher), [(node(1), ROUND * silent)].into(), ROUND * came);
+        }
+        assert_eq!(vote.count(ROUND * 3)[&node(1)].silent, Duration::ZERO);
+        assert_eq!(vote.count(ROUND * 6)[&node(1)].silent, ROUND * 20);
+        assert!(vote.count(ROUND * 9).is_empty());
+    }
+
+    #[test]
+    fn a_watchers_own_pause_is_nobodys_silence() {
+        let mut watcher = Watcher::default();
+        let rounds = [(1, true), (2, false), (3, false), (1000, false), (1001, true)];
+        let seen = rounds.map(|(at, answers)| watcher.round([(node(1), answers)], ROUND * at)[&node(1)].as_secs());
+        assert_eq!(seen, [0, 0, 1, 4, 0]);
+    }
+}

@@ -1,0 +1,47 @@
+//! What the planner goes by: how long it waits, and where this node stands.
+
+use std::time::Duration;
+
+use cairn_catalogue::Domain;
+use cairn_catalogue::names::{DOMAIN_RULE, is_domain_name};
+use cairn_catalogue::planner::Settings;
+
+use super::ConfigError;
+use super::value::invalid;
+
+/// Longer than a machine takes to start again.
+const LOST_AFTER_S: u64 = 600;
+/// Machines are added and replaced several at a time; the balance waits for the last.
+const BALANCE_AFTER_S: u64 = 1800;
+/// Who would wait for more than a week means never.
+const WAIT_S_MAX: u64 = 7 * 24 * 3600;
+/// Volumes fill and empty with the day.
+const MOVE_PAUSE: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) fn settings(lost_after_s: Option<u64>, balance_after_s: Option<u64>) -> Result<Settings, ConfigError> {
+    let wait = |key: &'static str, seconds: u64| match seconds {
+        0 => Ok(None),
+        1..=WAIT_S_MAX => Ok(Some(Duration::from_secs(seconds))),
+        _ => Err(invalid(
+            key,
+            seconds,
+            format!("it must be 0 (never) to {WAIT_S_MAX} seconds"),
+        )),
+    };
+    Ok(Settings {
+        lost_after: wait("lost_after_s", lost_after_s.unwrap_or(LOST_AFTER_S))?,
+        balance_after: wait("balance_after_s", balance_after_s.unwrap_or(BALANCE_AFTER_S))?,
+        move_pause: MOVE_PAUSE,
+    })
+}
+
+pub(super) fn domain(zone: Option<String>, rack: Option<String>) -> Result<Domain, ConfigError> {
+    let checked = |key: &'static str, name: Option<String>| match name.unwrap_or_default() {
+        name if is_domain_name(&name) => Ok(name),
+        name => Err(invalid(key, name, DOMAIN_RULE)),
+    };
+    Ok(Domain {
+        zone: checked("zone", zone)?,
+        rack: checked("rack", rack)?,
+    })
+}

@@ -1,0 +1,98 @@
+//! Nodes that are to be away and come back, and where they stand. All on the meta leader.
+
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::NodeId;
+use cairn_catalogue::planner::Permit;
+use cairn_catalogue::{Domain, DrainRequest, MaintenanceCommand};
+use tonic::Status;
+
+use crate::meta::group::MetaError;
+use crate::peers::{lookup, observe, rules};
+use crate::state::Engine;
+
+/// Long enough for a reboot with an update of the firmware.
+const VALID_S_DEFAULT: u32 = 1800;
+
+async fn node_id(engine: &Engine, asked: &str) -> Result<NodeId, Status> {
+    let catalogue = rules::catalogue_with_permits(engine).await?;
+    Ok(lookup::node(&catalogue, asked)?.id)
+}
+
+/// Notes the request, and says whether the node may stop now.
+pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) -> Result<api::Drain, Status> {
+    let id: NodeId = node_id(engine, &asked.node).await?;
+    let valid_s: u32 = if asked.valid_s == 0 {
+        VALID_S_DEFAULT
+    } else {
+        asked.valid_s
+    };
+    let request = Some(DrainRequest {
+        retires: asked.retire,
+        valid_s,
+    });
+    let command = MaintenanceCommand::SetDrain {
+        node: id,
+        holder: asked.holder.clone(),
+        request,
+    };
+    engine.meta.execute(&command.into()).await?;
+    // A permit that is due is committed, and then judged like one that was there.
+    loop {
+        let catalogue = engine.meta.view();
+        let node = lookup::node(&catalogue, &id.to_string())?;
+        let seen = observe::everything(engine, &catalogue).await;
+        let permit: Permit =
+            engine
+                .planning
+                .planner
+                .lock()
+                .await
+                .permit(&catalogue, &seen, node, &asked.holder, engine.planning.now());
+        let reason: String = match permit {
+            Permit::Granted => String::new(),
+            Permit::Withheld(reason) => reason,
+            Permit::Due(command) => match engine.meta.execute(&command).await {
+                Ok(_) => {
+                    tracing::info!(node = node.name, holder = asked.holder, "a node may be away");
+                    continue;
+                }
+                Err(MetaError::Refused(refusal)) => refusal.to_string(),
+                Err(error) => return Err(error.into()),
+            },
+        };
+        let replicas: usize = catalogue.groups().filter(|group| group.is_on(id)).count();
+        return Ok(api::Drain {
+            granted: reason.is_empty(),
+            reason,
+            replicas: u32::try_from(replicas).unwrap_or(u32::MAX),
+        });
+    }
+}
+
+/// Ends a request, and with the last one the permit.
+pub(super) async fn end(engine: &Engine, asked: api::ReturnNodeRequest) -> Result<api::ReturnNodeReply, Status> {
+    let node: NodeId = node_id(engine, &asked.node).await?;
+    let command = MaintenanceCommand::SetDrain {
+        node,
+        holder: asked.holder,
+        request: None,
+    };
+    engine.meta.execute(&command.into()).await?;
+    Ok(api::ReturnNodeReply {})
+}
+
+/// Notes a node's zone and rack.
+pub(super) async fn locate(engine: &Engine, asked: api::LocateNodeRequest) -> Result<api::LocateNodeReply, Status> {
+    let node: NodeId = node_id(engine, &asked.node).await?;
+    let domain = Domain {
+        zone: asked.zone,
+        rack: asked.rack,
+    };
+    engine
+        .meta
+        .execute(&MaintenanceCommand::LocateNode { node, domain }.into())
+        .await?;
+    Ok(api::LocateNodeReply {})
+}

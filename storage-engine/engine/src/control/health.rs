@@ -1,0 +1,141 @@
+//! What the planner knows, for people and the operator: who is silent, why a volume is where it is, what would stop. All on the meta leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::{GroupId, NodeId};
+use cairn_catalogue::planner::{self, Explanation};
+use cairn_catalogue::{Catalogue, NodeRecord};
+use tonic::Status;
+
+use crate::peers::{lookup, observe, rules};
+use crate::state::Engine;
+
+/// Waiting volumes that are told at each look: when there are many, they wait for the same.
+const WAITING_MAX: usize = 100;
+
+fn count(number: usize) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}
+
+fn findings<'a>(
+    catalogue: &Catalogue,
+    texts: impl IntoIterator<Item = (&'a GroupId, &'a String)>,
+) -> Vec<api::Finding> {
+    let finding = |(group, text): (&GroupId, &String)| api::Finding {
+        volume: catalogue
+            .volumes
+            .get(group)
+            .map(|volume| volume.name.clone())
+            .unwrap_or_default(),
+        text: text.clone(),
+    };
+    texts.into_iter().map(finding).collect()
+}
+
+/// The vote and the planner's findings; no other engine is asked.
+pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
+    let catalogue = rules::catalogue_with_permits(engine).await?;
+    let planner = engine.planning.planner.lock().await;
+    let (found, verdicts) = (planner.findings(), engine.planning.verdicts());
+    let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
+    for group in catalogue.groups() {
+        group
+            .all()
+            .for_each(|member| *replicas.entry(member.node).or_default() += 1);
+    }
+    let node = |node: &NodeRecord| {
+        let verdict = verdicts.get(&node.id).copied().unwrap_or_default();
+        api::NodeHealth {
+            node_id: node.id.to_string(),
+            name: node.name.clone(),
+            zone: node.zone().to_owned(),
+            rack: node.rack().to_owned(),
+            silent_ms: u64::try_from(verdict.silent.as_millis()).unwrap_or(u64::MAX),
+            watchers: count(verdict.watchers),
+            gone: catalogue.is_gone(node),
+            meta_member: catalogue.is_meta_member(node.id),
+            replicas: replicas.get(&node.id).copied().unwrap_or(0),
+            holders: node.drain.requests.keys().cloned().collect(),
+            permitted: node.drain.is_permitted,
+            retiring: node.drain.retires(),
+        }
+    };
+    let moves: u32 = count(catalogue.moves().count() + catalogue.departing().count());
+    Ok(api::Health {
+        nodes: catalogue.nodes.values().map(node).collect(),
+        outage: found.outage.clone().unwrap_or_default(),
+        waiting: findings(&catalogue, found.waiting.iter().take(WAITING_MAX)),
+        moves,
+        balance_moves: found.balance_moves,
+        at_rest: found.is_at_rest && moves == 0,
+    })
+}
+
+/// Why a volume is as it is.
+pub(super) async fn explain(
+    engine: &Arc<Engine>,
+    asked: api::ExplainVolumeRequest,
+) -> Result<api::Explanation, Status> {
+    let catalogue = rules::catalogue_with_permits(engine).await?;
+    let group = lookup::group(&catalogue, &asked.name)?;
+    let seen = observe::everything(engine, &catalogue).await;
+    let Explanation { replicas, plan, writes } =
+        engine.planning.planner.lock().await.explain(&catalogue, &seen, &group);
+    Ok(api::Explanation { replicas, plan, writes })
+}
+
+/// What would be without some nodes.
+pub(super) async fn what_if(engine: &Arc<Engine>, asked: api::WhatIfRequest) -> Result<api::WhatIfReply, Status> {
+    let catalogue = rules::catalogue_with_permits(engine).await?;
+    let mut without: BTreeSet<NodeId> = BTreeSet::new();
+    for word in &asked.without {
+        without.extend(select(&catalogue, word.trim())?);
+    }
+    let result = planner::what_if(&catalogue, &observe::everything(engine, &catalogue).await, &without);
+    let names: BTreeSet<String> = without.iter().map(|node| catalogue.node_name(*node)).collect();
+    Ok(api::WhatIfReply {
+        nodes: names.into_iter().collect(),
+        stopped: findings(&catalogue, &result.stopped),
+        degraded: findings(&catalogue, &result.degraded),
+        unrestorable: findings(&catalogue, &result.unrestorable),
+    })
+}
+
+/// The nodes that `NODE`, `zone=ZONE` or `rack=RACK` means. A mistyped one is refused: "nothing would stop" must not be its answer.
+fn select(catalogue: &Catalogue, word: &str) -> Result<Vec<NodeId>, Status> {
+    let (kind, name) = word.split_once('=').unwrap_or(("node", word));
+    let domain: fn(&NodeRecord) -> &str = match kind {
+        "node" => return Ok(vec![lookup::node(catalogue, name)?.id]),
+        "zone" => NodeRecord::zone,
+        "rack" => NodeRecord::rack,
+        _ => {
+            return Err(Status::invalid_argument(format!(
+                "without is '{word}': write NODE, zone=ZONE or rack=RACK"
+            )));
+        }
+    };
+    let known: BTreeSet<&str> = catalogue
+        .nodes
+        .values()
+        .map(domain)
+        .filter(|name| !name.is_empty())
+        .collect();
+    if !known.contains(name) {
+        let known: String = if known.is_empty() {
+            "none".to_owned()
+        } else {
+            Vec::from_iter(known).join(", ")
+        };
+        return Err(Status::not_found(format!(
+            "there is no {kind} '{name}'; there are {known}"
+        )));
+    }
+    Ok(catalogue
+        .nodes
+        .values()
+        .filter(|node| domain(node) == name)
+        .map(|node| node.id)
+        .collect())
+}

@@ -1,0 +1,106 @@
+//! Asks all engines how their disks and replicas are, for placement and for the planner.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, NodeId};
+use cairn_catalogue::observation::{NodeReport, Observation};
+use cairn_catalogue::{Catalogue, NodeRecord};
+
+use super::{convert, node, route, rules, survey};
+use crate::state::Engine;
+
+/// What is wrong with a node whose engine cannot be asked.
+pub(super) const SILENT: &str = "does not answer";
+
+/// What a node says of itself, or why it does not.
+pub(crate) type Answer = (NodeId, Result<api::NodeInfo, String>);
+
+/// Asks all nodes at once; the answers are in the catalogue's order.
+pub(crate) async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<Answer> {
+    let ask = |node: &NodeRecord| {
+        let (engine, id, address) = (Arc::clone(engine), node.id, node.control_address.clone());
+        let answer = tokio::spawn(async move {
+            if id == engine.node() {
+                Ok(node::info(&engine).await)
+            } else {
+                route::probe(engine, address).await
+            }
+        });
+        (id, answer)
+    };
+    let asked: Vec<_> = catalogue.nodes.values().map(ask).collect();
+    let mut told: Vec<Answer> = Vec::with_capacity(asked.len());
+    for (node, answer) in asked {
+        let info = match answer.await {
+            Ok(Ok(info)) if info.node_id != node.to_string() => Err("does not answer, another engine does"),
+            Ok(Ok(info)) if info.state() == api::NodeState::Draining => Err("is stopping"),
+            Ok(Ok(info)) => Ok(info),
+            Ok(Err(_)) | Err(_) => Err(SILENT),
+        };
+        told.push((node, info.map_err(str::to_owned)));
+    }
+    told
+}
+
+fn disks_in<'a>(info: &'a api::NodeInfo, state: &'a str) -> impl Iterator<Item = (DiskId, &'a api::Disk)> {
+    let disks = info.disks.iter().filter(move |disk| disk.state.starts_with(state));
+    disks.filter_map(|disk| Some((disk.disk_id.parse().ok()?, disk)))
+}
+
+/// The disks of a node that serve.
+pub(super) fn healthy_disks(info: &api::NodeInfo) -> impl Iterator<Item = (DiskId, &api::Disk)> {
+    disks_in(info, "ok")
+}
+
+/// The healthy disks of each node with the room that they have.
+pub(super) fn reports(told: &[Answer]) -> Vec<NodeReport> {
+    let free = |info: &api::NodeInfo| healthy_disks(info).map(|(id, disk)| (id, disk.free_bytes)).collect();
+    let report = |(node, info): &Answer| NodeReport {
+        node: *node,
+        disks: info.as_ref().map(free).map_err(String::clone),
+    };
+    told.iter().map(report).collect()
+}
+
+/// Nodes and disks, without replicas.
+pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> Observation {
+    let infos = || told.iter().flat_map(|(_, info)| info);
+    Observation {
+        nodes: reports(told),
+        capacities: infos()
+            .flat_map(healthy_disks)
+            .map(|(id, disk)| (id, disk.capacity_bytes))
+            .collect(),
+        failed: infos()
+            .flat_map(|info| disks_in(info, "failed"))
+            .map(|(id, _)| id)
+            .collect(),
+        verdicts: engine.planning.verdicts(),
+        outdated: rules::outdated(engine, catalogue).map(|node| node.id).collect(),
+        ..Observation::default()
+    }
+}
+
+/// Adds the replicas of the nodes that have answered.
+pub(crate) async fn add_replicas(engine: &Arc<Engine>, catalogue: &Catalogue, seen: &mut Observation) {
+    let nodes: BTreeSet<NodeId> = seen
+        .nodes
+        .iter()
+        .filter(|report| report.disks.is_ok())
+        .map(|report| report.node)
+        .collect();
+    let found = survey::survey_nodes(engine, catalogue, &nodes).await.replicas;
+    seen.replicas = found
+        .iter()
+        .map(|(id, status)| (*id, convert::replica_report(status)))
+        .collect();
+}
+
+/// Nodes, disks and replicas.
+pub(crate) async fn everything(engine: &Arc<Engine>, catalogue: &Catalogue) -> Observation {
+    let mut seen: Observation = disks(engine, catalogue, &ask_everyone(engine, catalogue).await);
+    add_replicas(engine, catalogue, &mut seen).await;
+    seen
+}

@@ -1,0 +1,47 @@
+//! What this engine remembers while it leads the meta group: the vote on who is silent, and the planner.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use cairn_api::ids::NodeId;
+use cairn_catalogue::planner::{Planner, Settings};
+use cairn_catalogue::vote::{Silences, Verdict, Vote};
+
+/// Vote and planner, with the clock that both go by.
+pub(crate) struct Planning {
+    started: Instant,
+    vote: Mutex<Vote>,
+    /// Never held while another engine is waited for.
+    pub(crate) planner: Arc<tokio::sync::Mutex<Planner>>,
+}
+
+impl Planning {
+    pub(crate) fn new(settings: Settings) -> Self {
+        Self {
+            started: Instant::now(),
+            vote: Mutex::default(),
+            planner: Arc::new(Planner::new(settings).into()),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// A watcher reports.
+    pub(crate) fn take_report(&self, watcher: NodeId, silences: Silences) {
+        self.vote
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take(watcher, silences, self.now());
+    }
+
+    /// What the watchers of each node say.
+    pub(crate) fn verdicts(&self) -> BTreeMap<NodeId, Verdict> {
+        self.vote
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .count(self.now())
+    }
+}

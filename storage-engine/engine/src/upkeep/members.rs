@@ -1,0 +1,119 @@
+//! Changes the members of the groups that are led here, by the steps that [`cairn_catalogue::steps`] decides.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
+use cairn_catalogue::steps::{self, Step};
+use cairn_catalogue::{Catalogue, Group, MemberChanges, MoveStep};
+use cairn_core::event::{GroupStatus, Member, Role};
+
+use super::watch::Task;
+use crate::disks::ask;
+use crate::peers::{report, survey};
+use crate::state::Engine;
+
+/// How long a change of members may take: a few round trips, or the leader has lost its majority.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The background task's memory: what held each group up last, which is said once.
+#[derive(Default)]
+pub(super) struct MoveDriver {
+    problems: BTreeMap<GroupId, String>,
+}
+
+impl Task for MoveDriver {
+    const BUSY_PAUSE: Duration = Duration::from_millis(200);
+    const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+    /// Takes every group that is led here one step further; whether members change of any that has a replica here, and may be led here next.
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let view = engine.meta.view();
+        if view.moves().next().is_none() && view.departing().next().is_none() {
+            self.problems.clear();
+            return false;
+        }
+        let mut is_busy = false;
+        for (disk, status) in survey::local_groups(engine).await {
+            let id: GroupId = status.spec.group;
+            if id == GroupId::META && status.membership.was_removed(status.replica) {
+                engine.meta.note_removed(disk);
+            }
+            let Some(group) = view.group(id).filter(|group| group.changes.is_under_way()) else {
+                continue;
+            };
+            is_busy = true;
+            if status.role == Role::Leader
+                && let Err(problem) = advance(engine, &view, disk, &group, &status).await
+                && self.problems.get(&id) != Some(&problem)
+            {
+                tracing::info!(
+                    group = view.group_name(id),
+                    problem,
+                    "a replica neither comes nor goes yet"
+                );
+                self.problems.insert(id, problem);
+            }
+        }
+        is_busy
+    }
+}
+
+async fn advance(
+    engine: &Arc<Engine>,
+    view: &Catalogue,
+    disk: DiskId,
+    group: &Group<'_>,
+    status: &GroupStatus,
+) -> Result<(), String> {
+    // What the catalogue has taken counts at once: the copy here may take a second to show it.
+    let mut changes: MemberChanges = group.changes.clone();
+    loop {
+        let next: Option<Step> = steps::next(
+            &Group {
+                changes: &changes,
+                ..group.clone()
+            },
+            status,
+        );
+        match next {
+            None => return Ok(()),
+            Some(Step::Report(replica, step)) => {
+                report::step(engine, group.id, replica, step, LogIndex(0)).await?;
+                changes.advance(replica, step);
+            }
+            Some(Step::Change(change)) => {
+                let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
+                ask(&thread, (*change).clone(), CHANGE_PATIENCE)
+                    .await
+                    .map_err(|error| error.to_string())?;
+                tracing::info!(group = view.group_name(group.id), ?change, "changed members");
+                return Ok(());
+            }
+            Some(Step::Settle(replica)) => return settle(engine, view, status, replica).await,
+        }
+    }
+}
+
+async fn settle(
+    engine: &Arc<Engine>,
+    view: &Catalogue,
+    status: &GroupStatus,
+    replica: ReplicaId,
+) -> Result<(), String> {
+    let (group, members) = (status.spec.group, &status.membership);
+    let live = members
+        .voters
+        .iter()
+        .filter(|voter| !status.silent.contains(&voter.replica));
+    let nodes: BTreeSet<NodeId> = live.map(|voter| voter.node).collect();
+    let found = survey::survey_group(engine, view, group, &nodes).await.replicas;
+    let revision = |voter: &Member| found.get(&voter.replica).map(|own| LogIndex(own.members_revision));
+    if !steps::is_known(members, revision) {
+        return Err("no majority of the voters has heard of the change so far".to_owned());
+    }
+    report::step(engine, group, replica, MoveStep::Settled, members.revision).await?;
+    engine.wake.notify_one();
+    Ok(())
+}

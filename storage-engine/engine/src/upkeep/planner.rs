@@ -1,0 +1,134 @@
+//! The meta leader's part in repair, drains and balance: asks engines, lets [`cairn_catalogue::planner`] decide, and proposes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_api::ids::{GroupId, LogIndex, NodeId};
+use cairn_catalogue::observation::Observation;
+use cairn_catalogue::planner::{Findings, Planner, Proposal};
+use cairn_catalogue::{Catalogue, Command, Domain, NodeRecord};
+use tonic::Status;
+
+use super::watch::Task;
+use crate::peers::observe::{self, Answer};
+use crate::peers::rules;
+use crate::state::Engine;
+
+/// The pause between two looks while the catalogue stays as it is, or nothing has to move: each asks every engine.
+const QUIET_PAUSE: Duration = Duration::from_secs(3);
+
+/// The background task's memory.
+#[derive(Default)]
+pub(super) struct PlanDriver {
+    /// When it looked last, and at which revision.
+    looked: Option<(Instant, LogIndex)>,
+    /// What was logged already.
+    waiting: BTreeSet<GroupId>,
+    outage: Option<String>,
+}
+
+impl Task for PlanDriver {
+    const BUSY_PAUSE: Duration = Duration::from_millis(300);
+    const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let planning = &engine.planning;
+        if !engine.meta.is_leader() {
+            *self = Self::default();
+            *planning.planner.lock().await = Planner::new(engine.config.planner);
+            return false;
+        }
+        if self.looked.is_some_and(|(at, _)| at.elapsed() < Self::BUSY_PAUSE) {
+            return true;
+        }
+        let view = engine.meta.view();
+        let is_due = planning.planner.lock().await.is_plan_due(&view, planning.now());
+        if self
+            .looked
+            .is_none_or(|(at, revision)| at.elapsed() >= QUIET_PAUSE || is_due && revision != view.applied)
+        {
+            if let Err(status) = look(engine).await {
+                tracing::debug!(%status, "the planner could not look");
+            }
+            self.looked = Some((Instant::now(), view.applied));
+            self.log(planning.planner.lock().await.findings());
+        }
+        is_due
+    }
+}
+
+impl PlanDriver {
+    /// Says once what cannot be helped.
+    fn log(&mut self, findings: &Findings) {
+        let new = findings
+            .waiting
+            .iter()
+            .filter(|(group, _)| !self.waiting.contains(group));
+        let outage = findings.outage.iter().filter(|_| findings.outage != self.outage);
+        for text in new.map(|(_, text)| text).chain(outage) {
+            tracing::warn!("{text}");
+        }
+        self.waiting = findings.waiting.keys().copied().collect();
+        self.outage.clone_from(&findings.outage);
+    }
+}
+
+async fn look(engine: &Arc<Engine>) -> Result<(), Status> {
+    let planning = &engine.planning;
+    let view: Arc<Catalogue> = engine.meta.barrier().await?;
+    let told: Vec<Answer> = observe::ask_everyone(engine, &view).await;
+    let mut seen: Observation = observe::disks(engine, &view, &told);
+    propose(engine, completed_records(&engine.meta.view(), &told)).await;
+    let proposals: Vec<Proposal> = planning.planner.lock().await.watch(&view, &seen, planning.now());
+    propose(engine, proposals).await;
+    let view: Arc<Catalogue> = engine.meta.view();
+    if !planning.planner.lock().await.is_plan_due(&view, planning.now()) {
+        return Ok(());
+    }
+    observe::add_replicas(engine, &view, &mut seen).await;
+    let (mut planner, now) = (Arc::clone(&planning.planner).lock_owned().await, planning.now());
+    let planned = tokio::task::spawn_blocking(move || planner.plan(&view, &seen, now)).await;
+    propose(engine, planned.map_err(|error| Status::internal(error.to_string()))?).await;
+    Ok(())
+}
+
+/// What this engine's catalogue lacks of nodes, because they registered while it was of an earlier release.
+fn completed_records(view: &Catalogue, told: &[Answer]) -> Vec<Proposal> {
+    let completed = |(node, info): &Answer| {
+        let (known, info) = (view.nodes.get(node)?, info.as_ref().ok()?);
+        let configured = Domain {
+            zone: info.zone.clone(),
+            rack: info.rack.clone(),
+        };
+        let record = NodeRecord {
+            rules: info.rules,
+            configured,
+            ..known.clone()
+        };
+        (record != *known).then_some((Command::RegisterNode(record), "a node's record is completed"))
+    };
+    told.iter().filter_map(completed).collect()
+}
+
+async fn propose(engine: &Arc<Engine>, proposals: Vec<Proposal>) {
+    for (command, reason) in proposals {
+        match execute(engine, &command).await {
+            Ok(()) => tracing::info!(?command, reason, "planned"),
+            Err(status) => tracing::debug!(?command, reason, %status, "the catalogue does not take what was planned"),
+        }
+    }
+}
+
+async fn execute(engine: &Arc<Engine>, command: &Command) -> Result<(), Status> {
+    match command {
+        Command::GiveUpDisk(disk) => {
+            let lost: NodeId = engine.meta.view().node_of(*disk).map_or(NodeId::NIL, |node| node.id);
+            rules::check_without(engine, rules::MOVES, lost).await?;
+        }
+        Command::MoveReplica { .. } => rules::check(engine, rules::MOVES).await?,
+        _ => {}
+    }
+    engine.meta.execute(command).await?;
+    Ok(())
+}

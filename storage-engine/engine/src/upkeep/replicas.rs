@@ -1,0 +1,138 @@
+//! Makes and drops replicas on this engine's disks as [`cairn_catalogue::duties`] decides, and tells the meta leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
+use cairn_catalogue::duties::{self, Duty};
+use cairn_catalogue::{Catalogue, MoveStep, VolumeRecord};
+use cairn_core::event::{Command as CoreCommand, GroupStatus};
+
+use super::init;
+use crate::disks::ask;
+use crate::peers::{report, route};
+use crate::state::Engine;
+
+/// How long a core may take for a control command.
+const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+/// How long the first replica of a volume waits for others.
+const OTHERS_PATIENCE: Duration = Duration::from_millis(500);
+
+/// What is remembered from one look to the next.
+#[derive(Default)]
+pub(super) struct LocalReplicas {
+    /// Those that were complained of.
+    damaged: BTreeSet<ReplicaId>,
+    /// First replicas of new volumes that wait for the others, since when.
+    waiting: BTreeMap<ReplicaId, Instant>,
+}
+
+impl LocalReplicas {
+    /// Does the duties of a disk that has these groups; gives what came of each.
+    pub(super) async fn make_and_drop(
+        &mut self,
+        engine: &Arc<Engine>,
+        view: &Catalogue,
+        disk: DiskId,
+        groups: &[GroupStatus],
+    ) -> Vec<Result<(), String>> {
+        let present: BTreeSet<(GroupId, ReplicaId)> = groups
+            .iter()
+            .map(|status| (status.spec.group, status.replica))
+            .collect();
+        let mut results: Vec<Result<(), String>> = Vec::new();
+        for (duty, group, replica) in duties::of_disk(view, disk, &present) {
+            let (is_present, name) = (present.contains(&(group, replica)), view.group_name(group));
+            let result = match duty {
+                Duty::Make if is_present => report::replica(engine, group, replica, false).await,
+                Duty::Make
+                    if view
+                        .volumes
+                        .get(&group)
+                        .is_some_and(|volume| self.waits_for_others(volume, replica)) =>
+                {
+                    Ok(())
+                }
+                Duty::Make | Duty::Join => make(engine, disk, duty, group, replica).await,
+                Duty::Drop if is_present => drop(engine, disk, &name, group, replica).await,
+                Duty::Drop => report::replica(engine, group, replica, true).await,
+                Duty::Missing => {
+                    if self.damaged.insert(replica) {
+                        tracing::error!(
+                            group = name, %replica, %disk,
+                            "the replica was made here once and is not on its disk any more; it is not made again, since it would \
+                             vote with an empty log"
+                        );
+                    }
+                    continue;
+                }
+            };
+            results.push(result.map_err(|problem| format!("replica {replica} of {name}: {problem}")));
+        }
+        results
+    }
+
+    /// Whether a replica is better made a little later. The first one of a volume asks at once to lead it, and again only after a while: if
+    /// others are there already, they let it, and the volume can be used at once.
+    fn waits_for_others(&mut self, volume: &VolumeRecord, replica: ReplicaId) -> bool {
+        let is_first = volume.replicas.first().is_some_and(|first| first.id == replica);
+        let made = volume.replicas.iter().filter(|other| other.created).count();
+        // With this one they are a majority.
+        let is_enough = made + 1 > volume.replicas.len() / 2;
+        if !is_first || is_enough {
+            self.waiting.remove(&replica);
+            return false;
+        }
+        let since = *self.waiting.entry(replica).or_insert_with(Instant::now);
+        since.elapsed() < OTHERS_PATIENCE
+    }
+}
+
+async fn make(
+    engine: &Arc<Engine>,
+    disk: DiskId,
+    duty: Duty,
+    group: GroupId,
+    replica: ReplicaId,
+) -> Result<(), String> {
+    let current = route::current_catalogue(engine)
+        .await
+        .map_err(|status| status.message().to_owned())?;
+    let Some(spec) = duties::to_make(&current, group, replica) else {
+        return Ok(());
+    };
+    let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
+    ask(&thread, CoreCommand::CreateGroup { spec, replica }, COMMAND_PATIENCE)
+        .await
+        .map_err(|error| format!("not made: {error}"))?;
+    if group == GroupId::META {
+        init::attach_meta_group(engine, disk, &thread)
+            .await
+            .map_err(|error| format!("not attached: {error}"))?;
+    }
+    tracing::info!(group = current.group_name(group), %replica, %disk, "made a replica");
+    if duty == Duty::Join {
+        report::step(engine, group, replica, MoveStep::Join, LogIndex(0)).await
+    } else {
+        report::replica(engine, group, replica, false).await
+    }
+}
+
+async fn drop(
+    engine: &Arc<Engine>,
+    disk: DiskId,
+    name: &str,
+    group: GroupId,
+    replica: ReplicaId,
+) -> Result<(), String> {
+    let thread = engine.disks.thread_of(disk).ok_or("its disk does not serve")?;
+    if group == GroupId::META {
+        engine.meta.detach(disk);
+    }
+    ask(&thread, CoreCommand::DropGroup(group), COMMAND_PATIENCE)
+        .await
+        .map_err(|error| format!("not dropped: {error}"))?;
+    tracing::info!(group = name, %replica, %disk, "dropped a replica");
+    report::replica(engine, group, replica, true).await
+}

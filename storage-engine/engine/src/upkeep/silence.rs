@@ -1,0 +1,57 @@
+//! Watches a few other engines, and tells the meta leader which of them are silent ([`cairn_catalogue::vote`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::ids::NodeId;
+use cairn_catalogue::vote::{self, ROUND, Watcher};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, timeout};
+use tonic::{Code, Request};
+
+use crate::peers::report;
+use crate::state::Engine;
+
+/// Runs until the engine drains.
+pub(super) async fn run(engine: &Arc<Engine>) {
+    let mut watcher = Watcher::default();
+    let mut rounds = tokio::time::interval(ROUND);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while !engine.is_draining() {
+        rounds.tick().await;
+        let view = engine.meta.view();
+        let mut asked: JoinSet<(NodeId, bool)> = JoinSet::new();
+        for node in vote::watched(&view, engine.node())
+            .iter()
+            .filter_map(|id| view.nodes.get(id))
+        {
+            let (engine, id, address) = (Arc::clone(engine), node.id, node.control_address.clone());
+            asked.spawn(async move { (id, timeout(ROUND, answers(&engine, id, &address)).await == Ok(true)) });
+        }
+        let mut heard: Vec<(NodeId, bool)> = Vec::new();
+        while let Some(answer) = asked.join_next().await {
+            heard.extend(answer);
+        }
+        let in_ms = |(node, silent): (&NodeId, &Duration)| {
+            (node.to_string(), u64::try_from(silent.as_millis()).unwrap_or(u64::MAX))
+        };
+        let request = api::ReportSilenceRequest {
+            node_id: engine.node().to_string(),
+            silent_ms: watcher.round(heard, engine.planning.now()).iter().map(in_ms).collect(),
+        };
+        // Without a leader there is nobody to tell; the next report has all of this one.
+        let _ = timeout(ROUND, report::report_silence(engine, Request::new(request))).await;
+    }
+}
+
+async fn answers(engine: &Engine, node: NodeId, address: &str) -> bool {
+    let Ok(mut client) = engine.channels.client(address) else {
+        return false;
+    };
+    match client.ping(api::PingRequest {}).await {
+        Ok(reply) => reply.get_ref().node_id == node.to_string(),
+        // An engine of an earlier release.
+        Err(status) => status.code() == Code::Unimplemented,
+    }
+}
