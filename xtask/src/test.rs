@@ -81,6 +81,9 @@ const SUITES: [(Part, &str, &str); 9] = [
     (Part::Chaos, "chaos", "every fault at random, three rounds"),
 ];
 
+/// The clusters that the real control plane runs in simulation.
+const CONTROL_PLANE_SEEDS: [&str; 3] = ["--control-plane", "--seeds", "500"];
+
 /// The seeds from 1 on that the simulation runs: four minutes' work for two processors. There is no limit of time, so that every machine
 /// comes to the same verdict. Fresh seeds are for `cargo xtask sim`.
 const SEEDS: &str = "320";
@@ -234,11 +237,16 @@ fn simulate(steps: &mut Steps, wanted: impl Fn(Part) -> bool) {
             args.extend(["--seeds", SEEDS, "--also", SEEDS_KEPT]);
             cargo(&args, counts)
         });
+        steps.run("simulation of the control plane", |counts| {
+            cargo(&[&sim::MUTANTS[..], &CONTROL_PLANE_SEEDS].concat(), counts)
+        });
     }
     if wanted(Part::Mutants) {
         steps.run("seeded faults are caught", |counts| {
             let mut args = sim::MUTANTS.to_vec();
             args.extend(["--mutants", "--known"]);
+            cargo(&args, counts)?;
+            args.push("--control-plane");
             cargo(&args, counts)
         });
     }

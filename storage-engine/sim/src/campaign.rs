@@ -131,49 +131,39 @@ impl Summary {
 /// Runs the seeds; `tell` is called after each with what there is so far.
 pub fn campaign(plan: &Plan, mut tell: impl FnMut(&Summary)) -> Summary {
     let began = Instant::now();
-    let next = AtomicU64::new(0);
-    let is_over = AtomicBool::new(false);
     let mut summary = Summary::new(plan.start);
-    let (sender, receiver) = mpsc::channel();
-    std::thread::scope(|scope| {
-        for _ in 0..plan.jobs.max(1) {
-            let sender = sender.clone();
-            let (next, is_over) = (&next, &is_over);
-            scope.spawn(move || work(plan, began, next, is_over, &sender));
-        }
-        drop(sender);
-        for (outcome, took) in receiver {
-            summary.add(outcome, took);
-            summary.wall_seconds = began.elapsed().as_secs_f64();
-            if summary.failures.len() >= plan.failures_max {
-                is_over.store(true, Ordering::Relaxed);
-            }
-            tell(&summary);
-        }
+    let run_seed = |seed: u64| run(&Scenario::draw(seed), Watch::default());
+    each_seed(plan, run_seed, |outcome, took| {
+        summary.add(outcome, took);
+        summary.wall_seconds = began.elapsed().as_secs_f64();
+        tell(&summary);
+        summary.failures.len()
     });
     summary.failures.sort_by_key(|failure| failure.seed);
     summary
 }
 
-fn work(
-    plan: &Plan,
-    began: Instant,
-    next: &AtomicU64,
-    is_over: &AtomicBool,
-    sender: &mpsc::Sender<(Outcome, Duration)>,
-) {
-    loop {
-        let is_late = plan.time.is_some_and(|time| began.elapsed() >= time);
-        if is_late || is_over.load(Ordering::Relaxed) {
-            return;
+/// Runs the seeds of a plan on its threads. `take` gets what each came to and how long it took, and says how many have failed so far.
+pub fn each_seed<T: Send>(plan: &Plan, run_seed: impl Fn(u64) -> T + Sync, mut take: impl FnMut(T, Duration) -> usize) {
+    let (began, next, is_over) = (Instant::now(), AtomicU64::new(0), AtomicBool::new(false));
+    let work = |sender: mpsc::Sender<(T, Duration)>| {
+        while plan.time.is_none_or(|time| began.elapsed() < time)
+            && !is_over.load(Ordering::Relaxed)
+            && let Some(seed) = plan.seed(next.fetch_add(1, Ordering::Relaxed))
+        {
+            let started = Instant::now();
+            if sender.send((run_seed(seed), started.elapsed())).is_err() {
+                return;
+            }
         }
-        let Some(seed) = plan.seed(next.fetch_add(1, Ordering::Relaxed)) else {
-            return;
-        };
-        let started = Instant::now();
-        let outcome = run(&Scenario::draw(seed), Watch::default());
-        if sender.send((outcome, started.elapsed())).is_err() {
-            return;
+    };
+    let (sender, receiver) = mpsc::channel();
+    std::thread::scope(|scope| {
+        for sender in std::iter::repeat_n(sender, plan.jobs.max(1)) {
+            scope.spawn(|| work(sender));
         }
-    }
+        for (outcome, took) in receiver {
+            is_over.store(take(outcome, took) >= plan.failures_max, Ordering::Relaxed);
+        }
+    });
 }

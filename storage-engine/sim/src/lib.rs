@@ -14,6 +14,7 @@ pub mod atlas;
 pub mod campaign;
 pub mod check;
 pub mod cluster;
+pub mod control_plane;
 pub mod disk;
 pub mod mutant;
 pub mod network;

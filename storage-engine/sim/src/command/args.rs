@@ -1,8 +1,12 @@
 //! What the command takes.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use anyhow::{Context, Result};
+use cairn_sim::campaign::Plan;
 use clap::Parser;
+use serde::Serialize;
 
 /// Run whole clusters in simulation, with faults drawn from seeds, and check everything that clients were told.
 #[derive(Debug, Parser)]
@@ -11,8 +15,13 @@ use clap::Parser;
     cargo xtask sim                          a hundred seeds\n  \
     cargo xtask sim --minutes 120 --start 1  two hours of them\n  \
     cargo xtask sim --seed 7 --trace         one, with everything that happens in it\n  \
+    cargo xtask sim --control-plane          a hundred of clusters that repair themselves\n  \
     cargo xtask sim --scenario found.json    one that was made smaller")]
 pub(crate) struct Arguments {
+    /// Let the real catalogue and planner run the clusters, while nodes and disks are lost, return, are drained and retire.
+    #[arg(long, conflicts_with = "scenario")]
+    pub(crate) control_plane: bool,
+
     /// How many seeds; 100 unless a time is given.
     #[arg(long)]
     pub(crate) seeds: Option<u64>,
@@ -71,4 +80,29 @@ pub(crate) struct Arguments {
     /// Do not look for a smaller scenario that fails as well.
     #[arg(long)]
     pub(crate) no_shrink: bool,
+}
+
+impl Arguments {
+    /// Which seeds are asked for.
+    pub(crate) fn plan(&self) -> Plan {
+        Plan {
+            also: self.also.clone(),
+            start: self.start,
+            seeds: self
+                .seeds
+                .unwrap_or(if self.minutes.is_some() { u64::MAX } else { 100 }),
+            time: self.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0)),
+            jobs: self.jobs,
+            failures_max: self.failures,
+        }
+    }
+
+    /// Writes what a run came to, if that is asked for.
+    pub(crate) fn write_json(&self, summary: &impl Serialize) -> Result<()> {
+        if let Some(path) = &self.json {
+            let text = serde_json::to_string_pretty(summary)?;
+            std::fs::write(path, text + "\n").with_context(|| format!("writing {}", path.display()))?;
+        }
+        Ok(())
+    }
 }

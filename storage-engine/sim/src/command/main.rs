@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "the output of this command is its purpose")]
 
 mod args;
+mod control_plane;
 #[cfg(feature = "mutations")]
 mod known;
 #[cfg(feature = "mutations")]
@@ -10,10 +11,9 @@ mod mutants;
 mod report;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cairn_sim::campaign::{Plan, campaign};
+use cairn_sim::campaign::campaign;
 #[cfg(not(feature = "mutations"))]
 use cairn_sim::mutant::Mutant;
 use cairn_sim::run::{Watch, run};
@@ -36,6 +36,9 @@ fn main() -> ExitCode {
 
 /// Does what was asked for; false if something was violated.
 fn act(arguments: &Arguments) -> Result<bool> {
+    if arguments.control_plane {
+        return control_plane::act(arguments);
+    }
     #[cfg(feature = "mutations")]
     if let Some(seeds_max) = arguments.mutants {
         return mutants::hunt(arguments, seeds_max);
@@ -80,24 +83,12 @@ fn one(scenario: &Scenario, arguments: &Arguments) -> Result<bool> {
 }
 
 fn many(arguments: &Arguments) -> Result<bool> {
-    let plan = Plan {
-        also: arguments.also.clone(),
-        start: arguments.start,
-        seeds: arguments
-            .seeds
-            .unwrap_or(if arguments.minutes.is_some() { u64::MAX } else { 100 }),
-        time: arguments.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0)),
-        jobs: arguments.jobs,
-        failures_max: arguments.failures,
-    };
+    let plan = arguments.plan();
     let mut progress = report::Progress::begin(&plan);
     let summary = campaign(&plan, |summary| progress.tell(summary));
     progress.end();
     report::summary(&summary);
-    if let Some(path) = &arguments.json {
-        let text = serde_json::to_string_pretty(&summary)?;
-        std::fs::write(path, text + "\n").with_context(|| format!("writing {}", path.display()))?;
-    }
+    arguments.write_json(&summary)?;
     if let (Some(failure), false) = (summary.failures.first(), arguments.no_shrink) {
         report::smallest(&shrink(
             &Scenario::draw(failure.seed),

@@ -1,0 +1,180 @@
+//! What must hold of a cluster that runs itself, judged by what cores and machines are, not by what the catalogue says of them.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::{GroupId, NodeId, ReplicaId};
+use cairn_catalogue::Group;
+use cairn_catalogue::observation::Observation;
+use cairn_core::event::{GroupStatus, Member};
+
+use super::{TICKS_PER_S, World};
+use crate::cluster::{SECOND, disk_id, node_id};
+
+/// How long a cluster may take to become whole after the last event.
+const HEALING_S_MAX: u64 = 400;
+
+impl World {
+    /// What the replica says that knows the newest members of a group.
+    fn newest(&self, group: GroupId) -> Option<&GroupStatus> {
+        let statuses = self
+            .machines
+            .iter()
+            .filter_map(|machine| machine.engine.as_ref()?.groups.get(&group));
+        statuses.max_by_key(|status| status.membership.revision)
+    }
+
+    /// Whether a node's disk serves, on the leader's side of the network.
+    fn is_there(&self, leader: usize, node: usize) -> bool {
+        let machine = &self.machines[node];
+        machine.is_cut_off == self.machines[leader].is_cut_off
+            && machine.engine.as_ref().is_some_and(|engine| engine.space.is_some())
+    }
+
+    pub(super) fn note_absences(&mut self) {
+        let leader: Option<usize> = self.leader();
+        for node in 0..self.machines.len() {
+            if leader.is_none_or(|leader| !self.is_there(leader, node)) {
+                self.machines[node].absent_at = self.tick;
+            }
+        }
+    }
+
+    /// A disk is given up only if it was away, and not together with many others.
+    pub(super) fn check_loss(&self, leader: usize, node: usize, seen: &Observation) {
+        let catalogue = self.catalogue();
+        if catalogue.is_given_up(disk_id(node)) || catalogue.nodes[&node_id(node)].drain.retires() {
+            return;
+        }
+        let has_witnesses = seen
+            .verdicts
+            .get(&node_id(node))
+            .is_some_and(|verdict| verdict.watchers > 1);
+        let was_away = self.tick < self.machines[node].absent_at + 6 * TICKS_PER_S;
+        assert!(
+            was_away || !has_witnesses,
+            "[disk] node {node} is given up although it serves"
+        );
+        let expected = catalogue.present_nodes().filter(|record| !record.drain.is_permitted);
+        let silent: usize = expected
+            .filter(|record| self.reach(leader, self.number(record.id)).is_none())
+            .count();
+        let is_outage = silent > 1 && silent * 4 > catalogue.nodes.len() && self.reach(leader, node).is_none();
+        assert!(
+            !is_outage,
+            "[disk] node {node} is given up while {silent} nodes are silent"
+        );
+    }
+
+    /// Without all who were told that they may stop, every group with a voter on this node has a majority.
+    pub(super) fn check_permit(&self, leader: usize, node: usize, seen: &Observation) {
+        let may_stop = |other: usize| {
+            self.drains
+                .get(&other)
+                .is_some_and(|drain| drain.is_granted && self.tick < drain.until)
+        };
+        for group in self.catalogue().groups() {
+            let Some(status) = self
+                .newest(group.id)
+                .filter(|status| status.membership.revision >= group.changes.revision)
+            else {
+                continue;
+            };
+            let voters: Vec<usize> = status
+                .membership
+                .voters
+                .iter()
+                .map(|voter| self.number(voter.node))
+                .collect();
+            if voters.contains(&node) {
+                assert!(
+                    !self.drains[&node].retires,
+                    "[durable] node {node} retires with a voter of group {}",
+                    group.id
+                );
+                let left: usize = voters
+                    .iter()
+                    .filter(|voter| self.is_there(leader, **voter) && !may_stop(**voter))
+                    .count();
+                assert!(
+                    left * 2 > voters.len() || !seen.serves(disk_id(node)),
+                    "[liveness] node {node} may stop, which leaves group {} {left} of {voters:?}",
+                    group.id
+                );
+            }
+        }
+    }
+
+    fn flaw_of(&self, group: &Group<'_>) -> Option<String> {
+        let numbers = |members: &[Member]| {
+            members
+                .iter()
+                .map(|member| member.replica)
+                .collect::<BTreeSet<ReplicaId>>()
+        };
+        let real = self
+            .newest(group.id)
+            .map(|status| (numbers(&status.membership.voters), numbers(&status.membership.learners)));
+        let engines = self.machines.iter().filter_map(|machine| machine.engine.as_ref());
+        let stored: BTreeSet<ReplicaId> = engines
+            .filter_map(|engine| Some(engine.groups.get(&group.id)?.replica))
+            .collect();
+        let nodes: BTreeSet<NodeId> = group.members.iter().map(|member| member.node).collect();
+        let planned: BTreeSet<ReplicaId> = numbers(&group.members);
+        let is_whole =
+            stored == planned && nodes.len() == planned.len() && real == Some((planned.clone(), BTreeSet::new()));
+        let is_counted = group.volume.is_none() || planned.len() % 2 == 1;
+        (!is_whole || !is_counted || group.changes.is_under_way()).then(|| {
+            format!(
+                "group {} should have {planned:?}; it has {real:?}, disks have {stored:?}; {:?} {:?}",
+                group.id, group.changes.moves, group.changes.departing
+            )
+        })
+    }
+
+    /// What keeps the cluster from being whole and at rest.
+    fn flaw(&mut self) -> Option<String> {
+        let catalogue = self.catalogue();
+        let Some(leader) = self.leader() else {
+            return Some("the meta group has no leader".to_owned());
+        };
+        let findings = self.planner(leader).findings().clone();
+        if let Some(flaw) = catalogue.groups().find_map(|group| self.flaw_of(&group)) {
+            return Some(format!("{flaw}; {findings:?}"));
+        }
+        for (node, machine) in self.machines.iter().enumerate() {
+            let is_known = catalogue.nodes.contains_key(&node_id(node));
+            if is_known == machine.is_dead || is_known && catalogue.is_given_up(disk_id(node)) {
+                return Some(format!("the catalogue is wrong about node {node}"));
+            }
+            if let Some(group) = machine
+                .engine
+                .iter()
+                .flat_map(|engine| engine.groups.keys())
+                .find(|group| catalogue.group(**group).is_none())
+            {
+                return Some(format!("node {node} keeps a replica of the deleted group {group}"));
+            }
+        }
+        let is_over = findings.is_at_rest && self.sequels.is_empty() && self.drains.is_empty();
+        (!is_over).then(|| format!("it does not come to rest: {findings:?}, {:?}", self.drains))
+    }
+
+    /// Nobody helps: the cluster becomes whole by itself, with equal replicas and all that was acknowledged.
+    pub(super) fn finish(&mut self) {
+        let end: u64 = self.tick + HEALING_S_MAX * TICKS_PER_S;
+        self.pass(3 * TICKS_PER_S);
+        while let Some(flaw) = self.flaw() {
+            assert!(self.tick < end, "[liveness] {flaw}");
+            self.pass(TICKS_PER_S);
+        }
+        self.pass(TICKS_PER_S);
+        let reader: usize = self.serving()[0];
+        for workload in self.workloads.values_mut() {
+            workload.drain(&mut self.cluster, 60 * SECOND);
+            workload.open(&mut self.cluster, reader);
+            workload.verify_all(&mut self.cluster, workload.clients.len() - 1);
+            self.cluster.quiesce(&workload.spec);
+            *self.counts.entry("requests checked".to_owned()).or_default() += workload.finished;
+        }
+    }
+}

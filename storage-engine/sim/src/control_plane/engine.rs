@@ -1,0 +1,362 @@
+//! What stands for the daemon. It decides nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use cairn_api::units::BLOCK_BYTES;
+use cairn_catalogue::duties::{self, Duty};
+use cairn_catalogue::observation::{NodeReport, Observation, ReplicaReport};
+use cairn_catalogue::planner::{Planner, Proposal, Settings};
+use cairn_catalogue::steps::{self, Step};
+use cairn_catalogue::vote::{self, Vote, Watcher};
+use cairn_catalogue::{Catalogue, Command, MoveStep, carry_out, codec, decide};
+use cairn_core::event::{Command as CoreCommand, CommandId, CommandReply, GroupStatus, Member, Role, SpaceStatus};
+
+use super::events::Sequel;
+use super::{TICKS_PER_S, World};
+use crate::cluster::{disk_id, node_id};
+
+/// Without a pause between the moves of a volume, so that the balance has to end by itself.
+const SETTINGS: Settings = Settings {
+    lost_after: Some(Duration::from_secs(8)),
+    balance_after: Some(Duration::from_secs(4)),
+    move_pause: Duration::ZERO,
+};
+
+/// What an engine has in memory.
+#[derive(Default)]
+pub(super) struct Engine {
+    /// What its own replica of the meta group has applied.
+    own: Catalogue,
+    /// That replica, once it was told to apply.
+    applying: Option<ReplicaId>,
+    /// The newest catalogue that it has seen.
+    view: Rc<Catalogue>,
+    /// What its core said in this tick.
+    pub(super) groups: BTreeMap<GroupId, GroupStatus>,
+    pub(super) space: Option<SpaceStatus>,
+    /// Duties that its core is doing, with what is to be reported then.
+    doing: BTreeMap<CommandId, Command>,
+    watcher: Watcher,
+    vote: Vote,
+    /// While it leads.
+    pub(super) planner: Option<Planner>,
+}
+
+fn advance(group: GroupId, joining: ReplicaId, step: MoveStep, revision: LogIndex) -> Command {
+    Command::AdvanceMove {
+        group,
+        joining,
+        step,
+        revision,
+    }
+}
+
+impl World {
+    pub(super) fn engine(&mut self, node: usize) -> &mut Engine {
+        self.machines[node].engine.as_mut().unwrap()
+    }
+
+    pub(super) fn number(&self, id: NodeId) -> usize {
+        (0..self.machines.len()).find(|node| node_id(*node) == id).unwrap()
+    }
+
+    /// The nodes whose disks serve.
+    pub(super) fn serving(&self) -> Vec<usize> {
+        (0..self.machines.len())
+            .filter(|node| self.cluster.nodes[*node].recovered.is_some())
+            .collect()
+    }
+
+    /// The engine of `to`, if it answers `from`.
+    pub(super) fn reach(&self, from: usize, to: usize) -> Option<&Engine> {
+        let is_blind = self.blind.is_some_and(|pair| pair == [from, to] || pair == [to, from]);
+        let is_connected = self.machines[from].is_cut_off == self.machines[to].is_cut_off && !is_blind;
+        self.machines[to].engine.as_ref().filter(|_| is_connected)
+    }
+
+    /// The meta leader that would pass a read barrier: it has applied all there is, and has a majority.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let (applied, serving) = (self.catalogue().applied, self.serving());
+        serving.iter().copied().find(|node| {
+            let machine = &self.machines[*node];
+            let engine = machine.engine.as_ref().filter(|engine| engine.own.applied == applied);
+            engine
+                .and_then(|engine| engine.groups.get(&GroupId::META))
+                .is_some_and(|status| {
+                    let voters = status.membership.voters.iter().map(|voter| self.number(voter.node));
+                    let there = voters.filter(|voter| {
+                        serving.contains(voter) && self.machines[*voter].is_cut_off == machine.is_cut_off
+                    });
+                    status.role == Role::Leader && there.count() * 2 > status.membership.voters.len()
+                })
+        })
+    }
+
+    fn leader_of(&self, node: usize) -> Option<usize> {
+        self.leader().filter(|leader| self.reach(node, *leader).is_some())
+    }
+
+    /// Sends a command to the meta leader, where it may arrive late.
+    pub(super) fn send(&mut self, node: usize, command: Command) {
+        let is_news = decide(&self.catalogue(), &command).is_ok_and(|(_, changes)| !changes.is_empty());
+        match self.leader_of(node).filter(|_| is_news) {
+            Some(leader) if self.rng.chance(10) => self.later(0, 2, Sequel::Arrive(leader, Box::new(command))),
+            Some(leader) => self.propose(leader, &command),
+            None => {}
+        }
+    }
+
+    pub(super) fn run_engines(&mut self) {
+        let running: Vec<usize> = (0..self.machines.len())
+            .filter(|node| self.machines[*node].engine.is_some())
+            .collect();
+        for node in self.serving() {
+            self.apply(node);
+            self.cluster.start_command(node, CoreCommand::Inspect);
+            self.cluster.start_command(node, CoreCommand::Space);
+        }
+        self.run_cores(Duration::from_micros(100));
+        let done: Vec<Vec<Command>> = running.iter().map(|node| self.take_replies(*node)).collect();
+        self.note_absences();
+        for (node, reports) in running.into_iter().zip(done) {
+            reports.into_iter().for_each(|report| self.send(node, report));
+            let turn: u64 = self.tick + node as u64;
+            if turn.is_multiple_of(TICKS_PER_S) {
+                self.watch(node);
+                self.plan(node);
+            }
+            if turn.is_multiple_of(2) && self.engine(node).space.is_some() {
+                self.refresh(node);
+                self.do_duties(node);
+                self.change_members(node);
+            }
+        }
+    }
+
+    fn apply(&mut self, node: usize) {
+        for (_, index, data) in std::mem::take(&mut self.cluster.nodes[node].applied) {
+            let (_, command) = codec::decode_command(&data).unwrap();
+            let own: &mut Catalogue = &mut self.machines[node].engine.as_mut().unwrap().own;
+            let changes = decide(own, &command).map(|(_, changes)| changes).unwrap_or_default();
+            carry_out(own, index, &changes);
+            if self.is_printing && !changes.is_empty() && !self.history.contains_key(&index) {
+                eprintln!("{:>5}   applied {command:?}", self.tick);
+            }
+            let first = self.history.entry(index).or_insert_with(|| Rc::new(own.clone()));
+            assert!(
+                **first == *own,
+                "[equal] the catalogue of node {node} differs at {index}"
+            );
+        }
+    }
+
+    /// Takes what the core has answered; gives what is to be reported.
+    fn take_replies(&mut self, node: usize) -> Vec<Command> {
+        let replies = std::mem::take(&mut self.cluster.nodes[node].command_replies);
+        let engine: &mut Engine = self.engine(node);
+        (engine.groups, engine.space) = (BTreeMap::new(), None);
+        let mut reports: Vec<Command> = Vec::new();
+        for (id, reply) in replies {
+            reports.extend(engine.doing.remove(&id).filter(|_| reply.is_ok()));
+            match reply {
+                Ok(CommandReply::Groups(groups)) => {
+                    engine.groups = groups.into_iter().map(|status| (status.spec.group, status)).collect();
+                }
+                Ok(CommandReply::Space(space)) => engine.space = Some(space),
+                _ => {}
+            }
+        }
+        let meta: Option<ReplicaId> = engine.groups.get(&GroupId::META).map(|status| status.replica);
+        if meta.is_some() && meta != engine.applying {
+            engine.applying = meta;
+            let applied: LogIndex = engine.own.applied;
+            self.cluster.start_command(
+                node,
+                CoreCommand::StartApply {
+                    group: GroupId::META,
+                    applied,
+                },
+            );
+        }
+        reports
+    }
+
+    /// Fetches the catalogue, registers, and tells the core what is new.
+    fn refresh(&mut self, node: usize) {
+        let own: LogIndex = self.engine(node).own.applied;
+        let fetched: Rc<Catalogue> = if self.leader_of(node).is_some() {
+            self.catalogue()
+        } else {
+            Rc::clone(&self.history[&own])
+        };
+        if !fetched.nodes.contains_key(&node_id(node)) {
+            self.send(node, Command::RegisterNode(self.record(node)));
+        }
+        if self.tick < self.machines[node].stale_until || fetched.applied <= self.engine(node).view.applied {
+            return;
+        }
+        self.cluster
+            .start_command(node, CoreCommand::AvoidLeading(fetched.is_permitted(node_id(node))));
+        for group in fetched.groups().filter(|group| group.volume.is_some()) {
+            self.cluster.start_command(
+                node,
+                CoreCommand::UpdateMembers {
+                    group: group.id,
+                    revision: group.changes.revision,
+                    voters: group.members,
+                },
+            );
+        }
+        self.engine(node).view = fetched;
+    }
+
+    fn do_duties(&mut self, node: usize) {
+        let engine: &Engine = self.engine(node);
+        if !engine.doing.is_empty() {
+            return;
+        }
+        let present: BTreeSet<(GroupId, ReplicaId)> = engine
+            .groups
+            .iter()
+            .map(|(group, status)| (*group, status.replica))
+            .collect();
+        for (duty, group, replica) in duties::of_disk(&engine.view, disk_id(node), &present) {
+            let report: Command = match duty {
+                Duty::Join => advance(group, replica, MoveStep::Join, LogIndex(0)),
+                _ => Command::ReportReplica {
+                    group,
+                    replica,
+                    dropped: duty == Duty::Drop,
+                },
+            };
+            let spec = self
+                .leader_of(node)
+                .and_then(|_| duties::to_make(&self.catalogue(), group, replica));
+            let command: CoreCommand = match (duty, spec) {
+                (Duty::Make | Duty::Join, Some(spec)) => CoreCommand::CreateGroup { spec, replica },
+                (Duty::Drop, _) if present.contains(&(group, replica)) => CoreCommand::DropGroup(group),
+                (Duty::Drop, _) => {
+                    self.send(node, report);
+                    continue;
+                }
+                _ => continue,
+            };
+            let id: CommandId = self.cluster.start_command(node, command);
+            self.engine(node).doing.insert(id, report);
+        }
+    }
+
+    fn change_members(&mut self, node: usize) {
+        let view: Rc<Catalogue> = Rc::clone(&self.engine(node).view);
+        for group in view.groups().filter(|group| group.changes.is_under_way()) {
+            let Some(status) = self
+                .engine(node)
+                .groups
+                .get(&group.id)
+                .filter(|status| status.role == Role::Leader)
+                .cloned()
+            else {
+                continue;
+            };
+            let revision = |voter: &Member| {
+                Some(
+                    self.reach(node, self.number(voter.node))?
+                        .groups
+                        .get(&group.id)?
+                        .durable_revision,
+                )
+            };
+            match steps::next(&group, &status) {
+                Some(Step::Report(replica, step)) => self.send(node, advance(group.id, replica, step, LogIndex(0))),
+                Some(Step::Change(change)) => {
+                    self.note("changes of members asked for", (node, &change));
+                    self.cluster.start_command(node, *change);
+                }
+                Some(Step::Settle(replica)) if steps::is_known(&status.membership, revision) => {
+                    self.send(
+                        node,
+                        advance(group.id, replica, MoveStep::Settled, status.membership.revision),
+                    );
+                }
+                Some(Step::Settle(_)) | None => {}
+            }
+        }
+    }
+
+    fn watch(&mut self, node: usize) {
+        let watched: Vec<NodeId> = vote::watched(&self.engine(node).view, node_id(node));
+        let answers: Vec<(NodeId, bool)> = watched
+            .into_iter()
+            .map(|id| (id, self.reach(node, self.number(id)).is_some()))
+            .collect();
+        let now: Duration = self.clock(node);
+        let silences = self.engine(node).watcher.round(answers, now).clone();
+        if let Some(leader) = self.leader_of(node) {
+            let now: Duration = self.clock(leader);
+            self.engine(leader).vote.take(node_id(node), silences, now);
+        }
+    }
+
+    /// What all engines tell the leader.
+    pub(super) fn observe(&mut self, leader: usize) -> Observation {
+        let now: Duration = self.clock(leader);
+        let mut seen = Observation {
+            verdicts: self.engine(leader).vote.count(now),
+            ..Observation::default()
+        };
+        for id in self.catalogue().nodes.keys() {
+            let node: usize = self.number(*id);
+            let disks = self.reach(leader, node).map(|engine| {
+                seen.failed
+                    .extend((!self.cluster.nodes[node].is_running()).then_some(disk_id(node)));
+                seen.replicas.extend(
+                    engine
+                        .groups
+                        .values()
+                        .map(|status| (status.replica, ReplicaReport::of(status))),
+                );
+                seen.capacities.extend(
+                    engine
+                        .space
+                        .map(|space| (disk_id(node), space.capacity_blocks * BLOCK_BYTES)),
+                );
+                let free = |space: SpaceStatus| space.capacity_blocks.saturating_sub(space.live_blocks) * BLOCK_BYTES;
+                Vec::from_iter(engine.space.map(|space| (disk_id(node), free(space))))
+            });
+            seen.nodes.push(NodeReport {
+                node: *id,
+                disks: disks.ok_or_else(|| "does not answer".to_owned()),
+            });
+        }
+        seen
+    }
+
+    pub(super) fn planner(&mut self, leader: usize) -> &mut Planner {
+        self.engine(leader)
+            .planner
+            .get_or_insert_with(|| Planner::new(SETTINGS))
+    }
+
+    fn plan(&mut self, node: usize) {
+        if self.leader() != Some(node) {
+            self.engine(node).planner = None;
+            return;
+        }
+        let (catalogue, seen, now) = (self.catalogue(), self.observe(node), self.clock(node));
+        let planner: &mut Planner = self.planner(node);
+        let mut proposals: Vec<Proposal> = planner.watch(&catalogue, &seen, now);
+        if planner.is_plan_due(&catalogue, now) {
+            proposals.extend(planner.plan(&catalogue, &seen, now));
+        }
+        for (command, reason) in proposals {
+            self.note(&format!("planned: {reason}"), &command);
+            if let Command::GiveUpDisk(disk) = command {
+                self.check_loss(node, self.cluster.number_of(disk), &seen);
+            }
+            self.send(node, command);
+        }
+    }
+}

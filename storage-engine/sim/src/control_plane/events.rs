@@ -1,0 +1,386 @@
+//! What happens to a cluster. Any number of machines may be away at a time; one is lost for good only if every group can bear that.
+
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::limits::VolumeLimits;
+use cairn_catalogue::names::DEFAULT_POOL;
+use cairn_catalogue::placement::{self, Wish};
+use cairn_catalogue::planner::{self, Permit};
+use cairn_catalogue::{Command, DrainRequest, Group, MaintenanceCommand};
+
+use super::engine::Engine;
+use super::{Machine, TICKS_PER_S, World};
+use crate::cluster::{disk_id, node_id};
+
+const HOLDER: &str = "sim";
+
+/// What follows an event.
+#[derive(Debug)]
+pub(super) enum Sequel {
+    Start(usize),
+    Heal,
+    SeeAgain,
+    AddMachine,
+    /// A node that was told that it may stop does.
+    Leave(usize),
+    /// Somebody calls the group's move off.
+    Cancel(GroupId),
+    /// The group's leadership goes to a node.
+    Lead(GroupId, usize),
+    /// A command reaches the engine that it was sent to.
+    Arrive(usize, Box<Command>),
+}
+
+/// Somebody who wants a node to be away.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Drain {
+    pub(super) retires: bool,
+    pub(super) is_granted: bool,
+    /// The tick in which he returns the node, having lost patience or being done.
+    pub(super) until: u64,
+}
+
+impl World {
+    /// Lets something happen in so many seconds, from and to.
+    pub(super) fn later(&mut self, from_s: u64, to_s: u64, sequel: Sequel) {
+        self.sequels.push((
+            self.tick + self.rng.between(from_s * TICKS_PER_S, to_s * TICKS_PER_S),
+            sequel,
+        ));
+    }
+
+    fn any_node(&mut self) -> Option<usize> {
+        let serving: Vec<usize> = self.serving();
+        let any: Option<usize> = serving.get(self.rng.pick(serving.len())).copied();
+        self.leader().filter(|_| self.rng.chance(20)).or(any)
+    }
+
+    /// One event, if it is possible now.
+    pub(super) fn happen(&mut self) -> Option<()> {
+        let node: usize = self.any_node()?;
+        match self.rng.below(100) {
+            0..20 => self.fail(node, false),
+            20..36 => self.fail(node, self.can_lose(node)),
+            36..44 => self.split(node),
+            44..49 => {
+                self.blind = Some([
+                    self.leader().filter(|leader| *leader != node && self.blind.is_none())?,
+                    node,
+                ]);
+                self.note("event: the meta leader alone misses a node", node);
+                self.later(5, 20, Sequel::SeeAgain);
+            }
+            49..68 => (0..=self.rng.below(3)).try_for_each(|_| self.begin_drain())?,
+            68..86 => (0..3).for_each(|_| {
+                self.move_replica();
+            }),
+            86..91 => self.create_volume()?,
+            91..98 => self.change_volume()?,
+            _ if self.has_spare() => self.later(0, 0, Sequel::AddMachine),
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn has_spare(&self) -> bool {
+        let ordered = self
+            .sequels
+            .iter()
+            .filter(|(_, sequel)| matches!(sequel, Sequel::AddMachine));
+        self.machines.len() + ordered.count() < self.cluster.nodes.len()
+    }
+
+    /// Whether every group bears the loss, and the last one was noticed: two at once are taken for an outage, for an hour.
+    fn can_lose(&self, node: usize) -> bool {
+        let catalogue = self.catalogue();
+        let dead: Vec<DiskId> = (0..self.machines.len())
+            .filter(|other| self.machines[*other].is_dead)
+            .map(disk_id)
+            .collect();
+        let bears = |group: Group<'_>| {
+            let has = |disk: &DiskId| group.changes.has_on(&group.members, *disk);
+            !has(&disk_id(node)) || group.members.len().min(group.planned().count()) >= 3 && !dead.iter().any(has)
+        };
+        self.has_spare()
+            && self.leader().is_some()
+            && dead.iter().all(|disk| catalogue.is_given_up(*disk))
+            && catalogue.groups().all(bears)
+    }
+
+    fn stop(&mut self, node: usize) {
+        if self.cluster.nodes[node].is_running() {
+            self.cluster.crash(node);
+        }
+        self.cluster.nodes[node].command_replies.clear();
+        self.machines[node].engine = None;
+    }
+
+    /// A machine fails, or only its disk.
+    fn fail(&mut self, node: usize, is_for_good: bool) {
+        self.stop(node);
+        let is_disk: bool = self.rng.chance(30);
+        self.machines[node].engine = is_disk.then(Engine::default);
+        self.machines[node].is_dead = is_for_good;
+        let (what, how) = (
+            if is_disk { "disk" } else { "node" },
+            if is_for_good { "for good" } else { "and returns" },
+        );
+        self.note(&format!("event: a {what} fails {how}"), node);
+        self.later(
+            1,
+            20,
+            if is_for_good {
+                Sequel::AddMachine
+            } else {
+                Sequel::Start(node)
+            },
+        );
+    }
+
+    /// Cuts a node off, with another one or alone.
+    fn split(&mut self, node: usize) {
+        let cut: Vec<usize> = self.any_node().into_iter().chain([node]).collect();
+        self.cluster.heal();
+        for other in 0..self.cluster.nodes.len() {
+            if let Some(machine) = self.machines.get_mut(other) {
+                machine.is_cut_off = cut.contains(&other);
+            }
+            for own in cut.iter().filter(|_| !cut.contains(&other)) {
+                self.cluster.block(*own, other);
+                self.cluster.block(other, *own);
+            }
+        }
+        self.note("event: the network splits", cut);
+        self.later(2, 20, Sequel::Heal);
+    }
+
+    fn begin_drain(&mut self) -> Option<()> {
+        let node: usize = self.any_node().filter(|node| !self.drains.contains_key(node))?;
+        let retires: bool = self.rng.chance(20) && self.has_spare();
+        if retires {
+            self.later(0, 10, Sequel::AddMachine);
+        }
+        let until: u64 = self.tick + self.rng.between(2, 30) * TICKS_PER_S;
+        self.drains.insert(
+            node,
+            Drain {
+                retires,
+                is_granted: false,
+                until,
+            },
+        );
+        self.note("event: a drain begins", (node, retires));
+        Some(())
+    }
+
+    /// Each who drains asks again.
+    pub(super) fn run_drains(&mut self) {
+        let Some(leader) = self.leader().filter(|_| self.tick.is_multiple_of(3)) else {
+            return;
+        };
+        let catalogue = self.catalogue();
+        for (node, drain) in self.drains.clone() {
+            let record = catalogue
+                .nodes
+                .get(&node_id(node))
+                .filter(|record| record.drain.is_requested());
+            let request = (self.tick < drain.until).then_some(DrainRequest {
+                retires: drain.retires,
+                valid_s: 120,
+            });
+            match (record, request) {
+                (None, None) => drop(self.drains.remove(&node)),
+                (_, Some(_)) if drain.is_granted => {}
+                (Some(record), Some(_)) => {
+                    let (seen, now) = (self.observe(leader), self.clock(leader));
+                    match self.planner(leader).permit(&catalogue, &seen, record, HOLDER, now) {
+                        Permit::Withheld(_) => {}
+                        Permit::Due(command) => self.send(leader, *command),
+                        Permit::Granted => {
+                            self.note(
+                                if drain.retires {
+                                    "nodes retired"
+                                } else {
+                                    "permits granted"
+                                },
+                                node,
+                            );
+                            self.drains.insert(
+                                node,
+                                Drain {
+                                    is_granted: true,
+                                    until: u64::MAX,
+                                    ..drain
+                                },
+                            );
+                            self.check_permit(leader, node, &seen);
+                            self.later(0, 3, Sequel::Leave(node));
+                        }
+                    }
+                }
+                _ => self.request(
+                    &MaintenanceCommand::SetDrain {
+                        node: node_id(node),
+                        holder: HOLDER.to_owned(),
+                        request,
+                    }
+                    .into(),
+                ),
+            }
+        }
+    }
+
+    fn leave(&mut self, node: usize) {
+        self.stop(node);
+        // One that was forgotten meanwhile has registered anew, and may hold replicas again.
+        let has_retired = self
+            .catalogue()
+            .nodes
+            .get(&node_id(node))
+            .is_some_and(|record| record.drain.retires());
+        self.drains.remove(&node);
+        self.machines[node].is_dead |= has_retired;
+        if !has_retired {
+            self.later(1, 12, Sequel::Start(node));
+            let until: u64 = self.sequels.last().unwrap().0;
+            self.drains.insert(
+                node,
+                Drain {
+                    retires: false,
+                    is_granted: true,
+                    until,
+                },
+            );
+        }
+    }
+
+    pub(super) fn create_volume(&mut self) -> Option<()> {
+        let seen = self.observe(self.leader()?);
+        let wish = Wish::new([1, 3, 3, 3, 3, 3, 3, 5][self.rng.pick(8)], DEFAULT_POOL);
+        let places = placement::place(&self.catalogue(), &seen.nodes, &wish).ok()?;
+        let name = format!("{}{}", if self.rng.chance(25) { "unused" } else { "v" }, self.tick);
+        let size_bytes: u64 = self.rng.between(16, 400) << 20;
+        self.request(&Command::CreateVolume {
+            name,
+            size_bytes,
+            places,
+            limits: VolumeLimits::default(),
+            encryption: None,
+            source: None,
+        });
+        Some(())
+    }
+
+    fn any_group(&mut self) -> GroupId {
+        let groups: Vec<GroupId> = self.catalogue().groups().map(|group| group.id).collect();
+        groups[self.rng.pick(groups.len())]
+    }
+
+    /// Deletes a volume that nobody uses, or gives one three replicas that has another number, or five.
+    fn change_volume(&mut self) -> Option<()> {
+        let (catalogue, seen, group) = (self.catalogue(), self.observe(self.leader()?), self.any_group());
+        let volume = catalogue.volumes.get(&group)?;
+        let beside: Vec<DiskId> = volume.replicas.iter().map(|replica| replica.disk).collect();
+        let command: Command = if volume.name.starts_with("unused") {
+            Command::DeleteVolume {
+                group,
+                snapshots: false,
+                keep_snapshots: false,
+            }
+        } else if beside.len() == 5 {
+            let mut members = volume.members();
+            members.sort_by_key(|member| seen.serves(member.disk));
+            Command::SetReplicas {
+                group,
+                coming: Vec::new(),
+                going: members[..2].iter().map(|member| member.replica).collect(),
+            }
+        } else {
+            let wish = Wish {
+                beside: &beside,
+                ..Wish::new(2, DEFAULT_POOL)
+            };
+            Command::SetReplicas {
+                group,
+                coming: placement::place(&catalogue, &seen.nodes, &wish).ok()?,
+                going: Vec::new(),
+            }
+        };
+        self.note("event: a volume is deleted, or gets more or fewer replicas", &command);
+        self.request(&command);
+        Some(())
+    }
+
+    fn move_replica(&mut self) -> Option<()> {
+        let (catalogue, seen, group) = (self.catalogue(), self.observe(self.leader()?), self.any_group());
+        let members = catalogue.group(group)?.members;
+        let command: Command = planner::requested_move(
+            &catalogue,
+            &seen,
+            group,
+            members[self.rng.pick(members.len())].node,
+            None,
+        )
+        .ok()?;
+        self.note("event: a replica is moved", &command);
+        self.request(&command);
+        if self.rng.chance(70) {
+            self.later(0, 1, Sequel::Cancel(group));
+        }
+        Some(())
+    }
+
+    /// Calls a move off while one member goes on believing in it, and leads soon.
+    fn cancel(&mut self, id: GroupId) -> Option<()> {
+        let catalogue = self.catalogue();
+        let group = catalogue.group(id)?;
+        self.request(
+            &MaintenanceCommand::CancelMove {
+                group: id,
+                joining: group.coming().next()?.replica,
+            }
+            .into(),
+        );
+        self.note("event: a move is called off", id);
+        let place: usize = self.rng.pick(group.members.len());
+        let node: usize = self.number(group.members[place].node);
+        self.machines[node].stale_until = self.tick + 5 * TICKS_PER_S;
+        self.later(1, 3, Sequel::Lead(id, node));
+        Some(())
+    }
+
+    pub(super) fn run_sequels(&mut self) {
+        let due: Vec<(u64, Sequel)> = self.sequels.extract_if(.., |(at, _)| *at <= self.tick).collect();
+        for (_, sequel) in due {
+            if self.is_printing {
+                eprintln!("{:>5} {sequel:?}", self.tick);
+            }
+            match sequel {
+                Sequel::Start(node) => self.start(node),
+                Sequel::AddMachine => {
+                    self.machines.push(Machine::default());
+                    self.start(self.machines.len() - 1);
+                }
+                Sequel::Heal => {
+                    self.cluster.heal();
+                    self.machines.iter_mut().for_each(|machine| machine.is_cut_off = false);
+                }
+                Sequel::SeeAgain => self.blind = None,
+                Sequel::Leave(node) => self.leave(node),
+                Sequel::Cancel(group) => drop(self.cancel(group)),
+                Sequel::Lead(group, node) => {
+                    if let Some(volume) = self.catalogue().volumes.get(&group) {
+                        self.cluster.transfer_leader(&volume.present_spec(), node);
+                    }
+                }
+                Sequel::Arrive(node, command) => self.propose(node, &command),
+            }
+        }
+    }
+
+    fn start(&mut self, node: usize) {
+        if !self.machines[node].is_dead && !self.cluster.nodes[node].is_running() {
+            self.cluster.start(node);
+            self.machines[node].engine = Some(Engine::default());
+        }
+    }
+}
