@@ -38,6 +38,12 @@ pub struct ClusterOptions {
     pub is_certified: bool,
     /// After how many seconds a missing disk is lost, if that is not to be as usual.
     pub lost_after_s: Option<u64>,
+    /// After how long disks are balanced, if not as usual.
+    pub balance_after_s: Option<u64>,
+    /// The zones of the first engines.
+    pub zones: Vec<&'static str>,
+    /// The pools of their disks.
+    pub pools: Vec<&'static str>,
     /// In the environment of each engine.
     pub variables: Vec<(String, String)>,
     /// A network of its own, with room for every engine; loopback if not set. Whoever talks to the engines then does so
@@ -55,6 +61,9 @@ impl Default for ClusterOptions {
             tls: None,
             is_certified: false,
             lost_after_s: None,
+            balance_after_s: None,
+            zones: Vec::new(),
+            pools: Vec::new(),
             variables: Vec::new(),
             fabric: None,
         }
@@ -437,6 +446,9 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         flatten_rate: None,
         map_memory: None,
         lost_after_s: options.lost_after_s,
+        balance_after_s: options.balance_after_s,
+        zone: options.zones.get(index).copied(),
+        pool: options.pools.get(index).copied(),
         nbd: ports::free()?,
         socket: dir.join(format!("{name}.sock")),
         metrics: ports::free()?,

@@ -61,6 +61,12 @@ pub struct Config {
     pub map_memory: Option<&'static str>,
     /// After how many seconds a missing disk is lost, if that is not to be as usual.
     pub lost_after_s: Option<u64>,
+    /// After how long disks are balanced, if not as usual.
+    pub balance_after_s: Option<u64>,
+    /// Its zone.
+    pub zone: Option<&'static str>,
+    /// The pool of its disks, if not the usual one.
+    pub pool: Option<&'static str>,
     /// Whether leadership follows the consumer. Off for a gateway that must outlive the leader.
     pub move_leadership: bool,
     /// The engine's certificate, if it has one.
@@ -94,6 +100,12 @@ impl Config {
         }
         if let Some(seconds) = self.lost_after_s {
             writeln!(out, "lost_after_s = {seconds}")?;
+        }
+        if let Some(seconds) = self.balance_after_s {
+            writeln!(out, "balance_after_s = {seconds}")?;
+        }
+        if let Some(zone) = self.zone {
+            writeln!(out, "zone = {zone:?}")?;
         }
         for (section, port) in [
             ("control", self.control),
@@ -139,8 +151,15 @@ impl Config {
         if let Some(path) = &self.master_keys {
             writeln!(out, "\n[encryption.file]\npath = {path:?}")?;
         }
+        self.write_disks(out)
+    }
+
+    fn write_disks(&self, out: &mut String) -> std::fmt::Result {
         for disk in &self.disks {
             writeln!(out, "\n[[disk]]\npath = {disk:?}")?;
+            if let Some(pool) = self.pool {
+                writeln!(out, "pool = {pool:?}")?;
+            }
             if let Some(rate) = self.flatten_rate {
                 writeln!(out, "flatten_rate = {rate:?}")?;
             }

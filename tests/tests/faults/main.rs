@@ -7,6 +7,7 @@ mod count;
 mod durable;
 mod kill;
 mod lost;
+mod maintenance;
 mod moved;
 mod pause;
 mod replace;

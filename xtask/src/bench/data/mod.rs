@@ -12,6 +12,7 @@ mod expand;
 mod limits;
 mod links;
 mod map;
+mod planner;
 mod pressure;
 mod scrub;
 mod snapshots;
@@ -39,7 +40,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 10] = [
+const SECTIONS: [Section; 12] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -54,6 +55,16 @@ const SECTIONS: [Section; 10] = [
         name: "scrub",
         about: "what the reading of disks for damage costs a load, at several paces",
         run: scrub::run,
+    },
+    Section {
+        name: "repair",
+        about: "one of five engines killed for good: how long until all is whole, and what a load feels meanwhile",
+        run: planner::repair,
+    },
+    Section {
+        name: "balance",
+        about: "a sixth node for 500 volumes: the moves until the balance rests",
+        run: planner::balance,
     },
     Section {
         name: "space",
