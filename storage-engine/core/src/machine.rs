@@ -537,6 +537,7 @@ impl Running {
             self.shared.log.vouch();
             self.space.tick(&mut self.shared);
             self.shared.writers.tick(self.shared.now);
+            self.shared.throttle.tick(self.shared.now);
         }
         for number in self.shared.catch_up.take_due(self.shared.now) {
             self.for_peer(number, Group::ask_next);
@@ -696,6 +697,9 @@ impl Running {
     fn drive(&mut self) {
         if self.opening.is_none() {
             self.retry();
+            while let Some(number) = self.shared.throttle.take_due(self.shared.now) {
+                self.for_peer(number, Group::resume_catch_up);
+            }
         }
         loop {
             self.exchange();
@@ -835,6 +839,7 @@ impl Running {
             self.flattener.next_deadline(),
             self.collector.next_deadline(),
             self.shared.catch_up.next_deadline(),
+            self.shared.throttle.next_deadline(),
         ];
         let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
         gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)

@@ -33,6 +33,7 @@ use crate::log::{FrameRead, LogWriter};
 use crate::memory::{Heap, Memory};
 use crate::mutation::Seeded;
 use crate::pace::Pace;
+use crate::pace::throttle::Throttle;
 use crate::time::Timestamp;
 
 /// The part of what may wait for the disk that a group may have waiting while there is too much, as a divisor: a request or two.
@@ -271,6 +272,7 @@ pub(crate) struct Shared {
     pub(crate) io: IoNumbers,
     pub(crate) repairs: Repairs,
     pub(crate) catch_up: Pace,
+    pub(crate) throttle: Throttle,
     /// For payloads that are made here.
     pub(crate) memory: Arc<dyn Memory>,
     random: u64,
@@ -322,6 +324,7 @@ impl Shared {
             io,
             repairs: Repairs::new(now),
             catch_up: Pace::default(),
+            throttle: Throttle::default(),
             memory: Arc::new(Heap),
             random,
         }

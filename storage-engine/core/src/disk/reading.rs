@@ -14,6 +14,8 @@ use cairn_api::units::BLOCK_BYTES;
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{Effect, IoId};
 use crate::fair::FairQueue;
+use crate::pace::throttle::Kind;
+use crate::time::Timestamp;
 
 /// Bytes that the disk is asked for at once for clients, unless one read is longer: four of the longest.
 const READ_BYTES_MAX: u64 = 4 << 20;
@@ -30,8 +32,8 @@ struct Waiting {
 #[derive(Debug)]
 pub(crate) struct Reading {
     waiting: FairQueue<Waiting>,
-    /// Length of each that the disk was asked for.
-    under_way: BTreeMap<IoId, u32>,
+    /// Length of each that the disk was asked for, and when.
+    under_way: BTreeMap<IoId, (u32, Timestamp)>,
     bytes: u64,
 }
 
@@ -77,7 +79,8 @@ impl Shared {
 
     /// A read has ended; whether it was a client's or not.
     pub(crate) fn read_ended_on_disk(&mut self, io: IoId) {
-        if let Some(length) = self.reading.under_way.remove(&io) {
+        if let Some((length, since)) = self.reading.under_way.remove(&io) {
+            self.throttle.served(Kind::Read, since, self.now);
             self.reading.bytes -= u64::from(length);
             self.start_reads();
         }
@@ -91,7 +94,7 @@ impl Shared {
             }
             let Some(next) = self.reading.waiting.pop() else { return };
             let io = self.io.next();
-            self.reading.under_way.insert(io, next.length);
+            self.reading.under_way.insert(io, (next.length, self.now));
             self.reading.bytes += bytes;
             self.reads.insert(io, next.purpose);
             let (offset, length) = (next.offset, next.length);

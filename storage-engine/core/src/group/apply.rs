@@ -19,6 +19,7 @@ use crate::disk::{Origin, Shared};
 use crate::event::Stage;
 use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
 use crate::mutation::{Seeded, mutated};
+use crate::pace::throttle::Kind;
 
 /// What applying an entry came to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -216,6 +217,9 @@ impl Group {
             return;
         }
         shared.measured(Stage::Commit, proposal.since);
+        if proposal.bytes > 0 && !self.is_external() {
+            shared.throttle.served(Kind::Commit, proposal.since, shared.now);
+        }
         if matches!(outcome, ApplyOutcome::Attached(_)) && !self.holder.is_nil() {
             self.holder_at = Some(proposal.origin.unasked());
         }

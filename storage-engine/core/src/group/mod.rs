@@ -44,6 +44,7 @@ use crate::log::{Record, Ticket};
 use crate::map::{BlockMap, Maps};
 use crate::membership::Membership;
 use crate::mutation::mutated;
+use crate::pace::throttle::Kind;
 use crate::time::Timestamp;
 
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
@@ -77,6 +78,7 @@ struct Proposal {
 struct Persist {
     ticket: Ticket,
     number: u64,
+    since: Timestamp,
     /// The indices of its entries.
     entries: Option<RangeInclusive<u64>>,
     messages: Vec<Message>,
@@ -136,6 +138,9 @@ pub(crate) struct Group {
     staging_since: Option<u64>,
     serving: catch_up::Serving,
     leading: catch_up::Leading,
+    feeding: catch_up::Feeding,
+    /// States that it has begun to receive since it started.
+    states_begun: u32,
     /// A state that was received and that raft-rs has taken, until its next ready.
     restoring: Option<catch_up::Receiver>,
     /// The ready in which a state was installed that is not durable yet.
@@ -301,6 +306,8 @@ impl Group {
             staging_since: None,
             serving: catch_up::Serving::default(),
             leading: catch_up::Leading::default(),
+            feeding: catch_up::Feeding::default(),
+            states_begun: 0,
             restoring: None,
             installing: None,
             is_crowded_out: false,
@@ -570,6 +577,8 @@ impl Group {
             self.note_read_states(shared, Vec::new());
         }
         self.take_placed(shared);
+        self.serve_waiting(shared);
+        self.feed_learners(shared);
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             let number = ready.number();
@@ -605,11 +614,13 @@ impl Group {
             self.apply(shared, committed);
             self.persist_revision(shared);
             self.note_read_states(shared, read_states);
+            self.feed_learners(shared);
             self.await_persist(
                 shared,
                 Persist {
                     ticket: ticket.unwrap_or(Ticket(0)),
                     number,
+                    since: shared.now,
                     entries: indices,
                     messages,
                 },
@@ -681,6 +692,9 @@ impl Group {
         self.node.on_persist_ready(persist.number);
         self.installed(persist.number);
         if let Some(entries) = persist.entries {
+            if !self.holder.is_nil() && self.membership.is_voter(self.replica) {
+                shared.throttle.served(Kind::Append, persist.since, shared.now);
+            }
             self.node.mut_store().release_payload(entries.clone());
             if mutated!(shared.seeded, AcksBeforeMajority) {
                 self.acknowledge_unsafely(shared, entries);
@@ -728,6 +742,7 @@ impl Group {
             self.holder_at = None;
             self.measured_to = self.node.store().last();
             self.rooms.clear();
+            self.feeding.begin();
             self.succession = succession::Succession::default();
         }
         if !known.is_local && self.known.is_local {

@@ -111,6 +111,11 @@ impl Rooms {
         self.blocks += blocks;
     }
 
+    /// Blocks that were proposed since this replica leads.
+    pub(super) const fn proposed_blocks(&self) -> u64 {
+        self.blocks
+    }
+
     /// Blocks that were proposed and that a follower with this last index has not confirmed.
     fn under_way(&self, matched: u64) -> u64 {
         let next = self.sent.partition_point(|sent| sent.index <= matched);

@@ -28,6 +28,7 @@ mod lease;
 mod limits;
 mod members;
 mod order;
+mod pace;
 mod paging;
 mod repair;
 mod scrub;

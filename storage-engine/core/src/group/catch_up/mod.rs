@@ -94,7 +94,7 @@
 //! One request under way for a replica, at most 1 MiB of data in an answer (more only if more than 256 snapshots have
 //! a block at one address), so many bytes a second for a disk (`Limits::catch_up_rate`), and not more waiting for the
 //! disk than [`receive::UNPLACED_BLOCKS_MAX`]. A state is in memory until it is complete: how many are received at once follows from
-//! the memory for maps (`crate::pace`).
+//! the memory for maps (`crate::pace`). Both ends give way to their clients ([`feed`]).
 //!
 //! # What it costs
 //! A mark keeps what writes replace, and the log behind it, for as long as a replica pulls. The slots themselves
@@ -102,6 +102,7 @@
 //! cannot be sent: the follower stays behind until it is overwritten or trimmed.
 
 mod cut;
+mod feed;
 mod install;
 mod lead;
 mod mark;
@@ -111,6 +112,7 @@ mod serve;
 mod staging;
 mod truncate;
 
+pub(crate) use feed::Feeding;
 pub(in crate::group) use install::snapshot;
 pub(crate) use lead::Leading;
 pub(crate) use mark::Mark;

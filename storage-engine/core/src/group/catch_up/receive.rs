@@ -78,6 +78,15 @@ impl Receiver {
         self.next.is_none() && self.unplaced.is_empty() && self.placed.is_empty() && self.durable >= self.last
     }
 
+    /// Only a learner gives way to its disk's clients. A voter cannot know whether writes wait for it; its leader does.
+    fn is_learner(&self) -> bool {
+        self.offer
+            .state
+            .learners
+            .iter()
+            .any(|learner| learner.replica == self.offer.to)
+    }
+
     /// What a receiver of a later state need not be sent.
     fn resumable(&self) -> Option<Resumed> {
         let own = Resumed {
@@ -212,6 +221,7 @@ impl Group {
         if !self.is_staging() || self.staging_since.is_none() {
             self.staging_since = Some(shared.log.next_sequence());
         }
+        self.states_begun = self.states_begun.saturating_add(1);
         let before = self.receiver.take();
         let resumed = before.as_ref().and_then(Receiver::resumable);
         let before = before.map(|before| before.staging);
@@ -252,6 +262,9 @@ impl Group {
         }
         if !shared.catch_up.may_go_on(shared.now) {
             shared.catch_up.wait(self.spec.group);
+            return;
+        }
+        if receiver.is_learner() && !shared.throttle.admits(self.spec.group, shared.now) {
             return;
         }
         let too_much = u64::from(mutated!(shared.seeded, KeepsWhatItHasNot)) * 64;
@@ -325,6 +338,10 @@ impl Group {
         }
         (receiver.next, receiver.in_full) = (next, false);
         let bytes = receiver.write(shared, self.spec.group, portions);
+        let paid: Option<u64> = bytes
+            .checked_shr(self.states_begun - 1)
+            .filter(|_| receiver.is_learner());
+        shared.throttle.moved(shared.now, paid.unwrap_or(0));
         shared
             .catch_up
             .came(shared.now, bytes, shared.config.limits.catch_up_rate);

@@ -22,6 +22,8 @@ use crate::mutation::{Seeded, mutated};
 
 /// Data of one answer in blocks, unless more snapshots than this have a block at one address.
 const ANSWER_BLOCKS_MAX: u64 = 256;
+/// The same on a disk that has clients: whatever the rate, a request may have to wait behind one answer.
+const ANSWER_BLOCKS_AMONG_CLIENTS: u64 = 64;
 /// Bytes of rows after which an answer ends: a leaf more still fits what a message may have.
 const ANSWER_ROWS_BYTES_MAX: usize = REPLY_PORTIONS_BYTES_MAX / 4;
 
@@ -50,15 +52,25 @@ struct StateAnswer {
 pub(crate) struct Serving {
     answers: BTreeMap<u64, StateAnswer>,
     last: u64,
+    /// Requests that are held back ([`super::feed`]), one for each peer, in the order in which they came.
+    waiting: Vec<(DiskId, CatchUpRequest)>,
 }
 
 impl Group {
+    /// Takes the requests up again that were held back.
+    pub(in crate::group) fn serve_waiting(&mut self, shared: &mut Shared) {
+        for (from, request) in std::mem::take(&mut self.serving.waiting) {
+            self.catch_up_request(shared, from, request);
+        }
+    }
+
     /// A member asks for a portion of the state at the mark.
     pub(crate) fn catch_up_request(&mut self, shared: &mut Shared, from: DiskId, request: CatchUpRequest) {
         let Some(replica) = self.replica_on(from) else {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for the state");
             return;
         };
+        self.serving.waiting.retain(|(disk, _)| *disk != from);
         let mark = self.marked_state().map(|state| (state.index, state.term));
         if mark != Some((request.mark, request.mark_term)) {
             return reply(shared, from, &request, CatchUpOutcome::Gone);
@@ -68,7 +80,16 @@ impl Group {
         if shared.is_link_full(from) || self.serving.answers.values().any(|answer| is_open(&answer)) {
             return;
         }
-        let AnswerPlan { rows, next } = match self.map.look(|map| plan(map, &request, shared.seeded)) {
+        if !self.may_feed(shared, replica) {
+            return self.serving.waiting.push((from, request));
+        }
+        let has_clients: bool = shared.throttle.has_clients(shared.now);
+        let blocks_max: u64 = if has_clients {
+            ANSWER_BLOCKS_AMONG_CLIENTS
+        } else {
+            ANSWER_BLOCKS_MAX
+        };
+        let AnswerPlan { rows, next } = match self.map.look(|map| plan(map, &request, blocks_max, shared.seeded)) {
             Ok(planned) => planned,
             Err(missing) => {
                 let again = Postponed::Peer(from, PeerMessage::CatchUpRequest(request));
@@ -77,6 +98,7 @@ impl Group {
         };
         self.serving.answers.retain(|_, answer| answer.to != from);
         self.serving.last += 1;
+        self.fed(shared, replica, data_blocks(&rows));
         let serial = self.serving.last;
         let mut missing = 0;
         for (place, planned) in rows.iter().enumerate() {
@@ -193,7 +215,7 @@ struct AnswerPlan {
 }
 
 /// The rows of an answer. A leaf that would make it too long is left to the next, or, if it is the first, cut.
-fn plan(map: &BlockMap, request: &CatchUpRequest, seeded: Seeded) -> AnswerPlan {
+fn plan(map: &BlockMap, request: &CatchUpRequest, blocks_max: u64, seeded: Seeded) -> AnswerPlan {
     let (mut rows, mut blocks, mut bytes) = (Vec::new(), 0, 0);
     let mut at = request.at.0;
     let mut leaves = 0;
@@ -201,7 +223,7 @@ fn plan(map: &BlockMap, request: &CatchUpRequest, seeded: Seeded) -> AnswerPlan 
         let origin = number * LEAF_SLOTS;
         let mut range = at.max(origin)..origin + LEAF_SLOTS;
         let mut found = rows_of(map, request, range.clone());
-        while blocks + data_blocks(&found) > ANSWER_BLOCKS_MAX && range.end - range.start > 1 {
+        while blocks + data_blocks(&found) > blocks_max && range.end - range.start > 1 {
             if !rows.is_empty() {
                 let next = Some(Lba(range.start));
                 return AnswerPlan { rows, next };
@@ -216,7 +238,7 @@ fn plan(map: &BlockMap, request: &CatchUpRequest, seeded: Seeded) -> AnswerPlan 
         if map.is_look_over() {
             break;
         }
-        if blocks >= ANSWER_BLOCKS_MAX || bytes >= ANSWER_ROWS_BYTES_MAX || leaves == ANSWER_LEAVES_MAX {
+        if blocks >= blocks_max || bytes >= ANSWER_ROWS_BYTES_MAX || leaves == ANSWER_LEAVES_MAX {
             let next = Some(Lba(at));
             return AnswerPlan { rows, next };
         }

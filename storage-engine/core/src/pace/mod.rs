@@ -3,6 +3,11 @@
 //! So many bytes a second come for all of them together. And a state is in memory until it is complete: so beside the largest one
 //! others are received only as far as their maps fit into the memory for maps. When a whole disk has been replaced, its volumes come one
 //! after the other, and small ones do not wait for a large one. Whoever may not begin is offered the state again.
+//!
+//! That rate is a setting. Below it, and for what the disk sends as well, [`throttle`] follows what its clients feel.
+
+mod histogram;
+pub(crate) mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,0 +1,68 @@
+//! Recent latencies, to an eighth of their value.
+
+use std::time::Duration;
+
+/// Buckets for each doubling.
+const STEPS: u32 = 8;
+/// Enough for all microseconds that 32 bits count.
+const BUCKETS: usize = 30 * STEPS as usize;
+/// With so many samples all counts are halved, so that the last few thousand decide: some dozens of them are above the 99th percentile.
+const SAMPLES_MAX: u32 = 4096;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Histogram {
+    counts: Vec<u32>,
+    samples: u32,
+}
+
+impl Default for Histogram {
+    fn default() -> Self {
+        Self {
+            counts: vec![0; BUCKETS],
+            samples: 0,
+        }
+    }
+}
+
+impl Histogram {
+    pub(super) fn add(&mut self, took: Duration) {
+        let micros: u32 = u32::try_from(took.as_micros()).unwrap_or(u32::MAX).max(STEPS);
+        let shift: u32 = (micros / STEPS).ilog2();
+        self.counts[(shift * STEPS + (micros >> shift) - STEPS) as usize] += 1;
+        self.samples += 1;
+        if self.samples >= SAMPLES_MAX {
+            self.counts.iter_mut().for_each(|count| *count /= 2);
+            self.samples = self.counts.iter().sum();
+        }
+    }
+
+    /// What 99 of 100 samples stay below; `None` without any.
+    pub(super) fn p99(&self) -> Option<Duration> {
+        let mut above: u32 = 0;
+        let bucket: usize = self.counts.iter().rposition(|count| {
+            above += count;
+            above > self.samples / 100
+        })?;
+        let (shift, step): (usize, usize) = (bucket / STEPS as usize, bucket % STEPS as usize);
+        Some(Duration::from_micros((u64::from(STEPS) + step as u64 + 1) << shift))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_percentile_is_close_passes_over_outliers_and_forgets() {
+        let mut histogram: Histogram = Histogram::default();
+        assert_eq!(histogram.p99(), None);
+        for took in [3_000_000, 70_000, 1023, 1024, 9].map(Duration::from_micros) {
+            (0..8 * SAMPLES_MAX).for_each(|_| histogram.add(took));
+            histogram.add(Duration::MAX);
+            histogram.add(Duration::ZERO);
+            let found: Duration = histogram.p99().unwrap();
+            assert!(took < found && found <= took * 9 / 8, "{found:?} for {took:?}");
+        }
+    }
+}
