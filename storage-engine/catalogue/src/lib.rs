@@ -11,6 +11,7 @@
 //! | `command`, `change` | what is asked, and what comes of it |
 //! | [`names`], [`limits`] | what things may be called, and how many there may be |
 //! | [`codec`] | the bytes of records and commands |
+//! | [`cut`] | the whole catalogue as entries of its log, so that older ones can go |
 //! | [`commands`], `decide` | what each command does, and which one is asked for |
 //! | [`vote`], [`observation`] | who is silent; what engines say of their disks and replicas |
 //! | `layout`, [`placement`] | which disk is best for a replica; where those of a new volume go |
@@ -26,6 +27,7 @@ mod change;
 pub mod codec;
 mod command;
 pub mod commands;
+pub mod cut;
 mod decide;
 pub mod duties;
 mod group;

@@ -270,6 +270,15 @@ mutations! {
     NeverRenewed, "never-renewed":
         "A replica whose disk cannot hold the offered state beside its own keeps its own.";
         caught by "a replica that stays behind for ever after it was away while its volume was rewritten".
+    CutUntold, "cut-untold":
+        "A state machine is not told that commands which it lacks were cut off the log.";
+        caught by "comparing the state machines at each index, after a store was wiped or a member was behind a cut".
+    CutOneTooFar, "cut-one-too-far":
+        "The meta group's log is cut one entry behind the last that its state contains.";
+        caught by "a state machine that misses commands up to an index of which no state was written".
+    CutForgetsMembers, "cut-forgets-members":
+        "The cut of the meta group's log has the members that the group was created with.";
+        caught by "comparing the members that each replica knows, after one was given a cut behind a change of them".
     TweakFromRequest, "tweak-from-request":
         "The cipher counts an encrypted volume's blocks from the beginning of each part instead of the volume.";
         caught by "what clients read: a block that was written in one company and read in another is noise".

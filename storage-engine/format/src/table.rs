@@ -10,10 +10,14 @@ use crate::entry::{EntryId, HEADER_BYTES_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBERS_MAX, Member};
 use crate::page::{LeafKey, U48_END};
+use crate::volume_state::VolumeState;
 use crate::wire::Reader;
 
 const STRUCTURE: &str = "checkpoint table";
+/// Written as long as no log was cut, so that earlier releases can read the disk.
 const VERSION: u16 = 1;
+/// Each group says where its log was cut.
+const VERSION_WITH_CUTS: u16 = 2;
 /// Bytes of an encoded [`LeafPlace`].
 const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
@@ -84,6 +88,8 @@ pub struct TableGroup {
     pub created_sequence: u64,
     /// Entries before the beginning of the disk's log that are kept all the same: those of the meta group.
     pub kept: Vec<KeptEntry>,
+    /// The entry behind which the meta group's log was cut, with the members there: the kept entries follow it.
+    pub cut: Option<VolumeState>,
 }
 
 /// What a replica must not forget.
@@ -155,11 +161,18 @@ impl Table {
     /// Encodes the table.
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(64 + LEAF_BYTES * self.leaves.len() + 512 * self.groups.len());
-        buffer.put_u16_le(VERSION);
+        let has_cuts: bool = self.groups.iter().any(|group| group.cut.is_some());
+        buffer.put_u16_le(if has_cuts { VERSION_WITH_CUTS } else { VERSION });
         buffer.put_u16_le(0); // flags
         buffer.put_u64_le(self.next_sequence);
         put_count(&mut buffer, self.groups.len());
-        self.groups.iter().for_each(|group| group.encode_into(&mut buffer));
+        for group in &self.groups {
+            group.encode_into(&mut buffer);
+            if has_cuts {
+                buffer.put_u8(u8::from(group.cut.is_some()));
+                group.cut.iter().for_each(|cut| cut.encode_into(&mut buffer));
+            }
+        }
         put_count(&mut buffer, self.dropped.len());
         for (group, replica) in &self.dropped {
             buffer.put_u64_le(group.0);
@@ -187,12 +200,20 @@ impl Table {
     /// Decodes a table. Headers of kept entries are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
         let mut reader = Reader::new(STRUCTURE, bytes);
-        reader.version(VERSION)?;
+        let has_cuts: bool = !bytes.starts_with(&VERSION.to_le_bytes());
+        reader.version(if has_cuts { VERSION_WITH_CUTS } else { VERSION })?;
         reader.no_flags()?;
         let next_sequence = reader.u64("sequence")?;
         let groups = take_list(&mut reader, "group count", 100, |reader| {
-            TableGroup::take(reader, bytes)
+            let mut group: TableGroup = TableGroup::take(reader, bytes)?;
+            if has_cuts && reader.bool("whether the log was cut")? {
+                group.cut = Some(VolumeState::take(reader)?);
+            }
+            Ok(group)
         })?;
+        if has_cuts && groups.iter().all(|group| group.cut.is_none()) {
+            return Err(reader.out_of_range("count of cut logs", 0, "at least 1 in version 2"));
+        }
         let dropped = take_list(&mut reader, "count of dropped groups", 16, |reader| {
             Ok((GroupId(reader.u64("group")?), ReplicaId(reader.u64("replica")?)))
         })?;
@@ -360,6 +381,7 @@ impl TableGroup {
             learners: take_members(reader)?,
             snapshots: take_list(reader, "count of snapshots", 25, take_snapshot)?,
             kept: take_list(reader, "count of kept entries", 28, |reader| take_kept(reader, bytes))?,
+            cut: None,
         })
     }
 }

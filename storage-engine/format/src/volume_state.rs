@@ -41,7 +41,7 @@ pub struct VolumeState {
     pub epoch: Epoch,
     /// Who writes; [`NodeId::NIL`] for nobody.
     pub holder: NodeId,
-    /// The size in blocks.
+    /// The size in blocks; 0 for the meta group, of which only the entry and the members count.
     pub size_blocks: u64,
     /// What it shows where it has nothing, if it is a clone that is not whole yet.
     pub base: Option<Base>,
@@ -132,8 +132,8 @@ impl VolumeState {
         let epoch = Epoch(reader.u64("epoch")?);
         let holder = reader.node("holder")?;
         let size_blocks = reader.u64("size")?;
-        if size_blocks == 0 || size_blocks > LBA_END_MAX {
-            return Err(reader.out_of_range("size", size_blocks, "1 to 2^51 blocks"));
+        if size_blocks > LBA_END_MAX {
+            return Err(reader.out_of_range("size", size_blocks, "at most 2^51 blocks"));
         }
         let filled_blocks = reader.u64("blocks filled")?;
         let snapshot_last = SnapshotId(reader.u64("highest snapshot")?);

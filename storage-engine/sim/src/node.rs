@@ -72,6 +72,8 @@ pub struct Node {
     pub replies: BTreeMap<(DeviceId, Tag), DeviceResult>,
     pub command_replies: BTreeMap<CommandId, Result<CommandReply, CommandError>>,
     pub applied: Vec<(GroupId, LogIndex, Bytes)>,
+    /// Gaps that it was told of in this life: behind so many of `applied`, and up to which entry.
+    pub skipped: BTreeMap<usize, LogIndex>,
     pub leaders: BTreeMap<GroupId, (Option<ReplicaId>, bool)>,
     /// Data that it was given of states, being behind a leader's log, in all its lives.
     pub caught_up_bytes: u64,
@@ -104,6 +106,7 @@ impl Node {
             replies: BTreeMap::new(),
             command_replies: BTreeMap::new(),
             applied: Vec::new(),
+            skipped: BTreeMap::new(),
             leaders: BTreeMap::new(),
             caught_up_bytes: 0,
             pages_read: 0,
@@ -145,6 +148,7 @@ impl Node {
         self.open_devices.clear();
         self.leaders.clear();
         self.applied.clear();
+        self.skipped.clear();
         self.pages_read = 0;
         self.has_told_room = false;
     }

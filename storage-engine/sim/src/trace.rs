@@ -86,6 +86,10 @@ impl Trace {
                 }
             }
             Effect::Report(Report::Measured { nanos, .. }) => self.mix(*nanos),
+            Effect::Report(Report::Apply { index, data, .. }) => {
+                self.mix(index.get());
+                self.mix(u64::from(crc32c::crc32c(data)));
+            }
             other => {
                 self.text.clear();
                 write!(self.text, "{other:?}").unwrap();

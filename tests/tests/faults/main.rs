@@ -2,6 +2,7 @@
 //! no client that talks to a living engine may see an error.
 #![forbid(unsafe_code)]
 
+mod catalogue;
 mod copies;
 mod count;
 mod durable;

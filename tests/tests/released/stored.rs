@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use cairn_tests::binaries::Binaries;
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::command::system;
+use cairn_tests::metrics::Page;
 use cairn_tests::net::Namespace;
 use cairn_tests::{Tool, image, wait};
 use nix::sys::signal::{Signal, kill};
@@ -20,6 +21,10 @@ const MADE_IN: &str = "/tmp/cairn-compat/c";
 /// The control API and the NBD port of the first engine.
 const CONTROL: &str = "127.0.0.1:27400";
 const NBD: &str = "127.0.0.1:27403";
+/// The names of its engines.
+const ENGINES: [&str; 3] = ["a", "b", "c"];
+/// More commands than the log of a small catalogue may have.
+const COMMANDS: u32 = 260;
 /// How long the cluster may take to serve.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -61,7 +66,7 @@ fn open(release: &Path, archive: &Path) -> Result<()> {
     let dir = scratch_dir("released")?;
     Tool::new("tar").arg("-xJf").arg(archive).arg("-C").arg(&dir).ok()?;
     let cluster = dir.join("c");
-    for engine in ["a", "b", "c"] {
+    for engine in ENGINES {
         let config = cluster.join(engine).join("engine.toml");
         let text = fs::read_to_string(&config)?;
         fs::write(&config, text.replace(MADE_IN, &cluster.display().to_string()))?;
@@ -69,10 +74,27 @@ fn open(release: &Path, archive: &Path) -> Result<()> {
     let network = Namespace::new()?;
     network.enter()?;
     Tool::new(system("ip")).args(["link", "set", "lo", "up"]).ok()?;
+    serve(&binaries, &dir, archive, || {
+        check(release, &binaries, &dir)?;
+        cut(&binaries, &dir)
+    })?;
+    // All that the release had written of the catalogue is gone now, but for the state in the log.
+    for engine in ENGINES {
+        fs::remove_dir_all(cluster.join(engine).join("data/catalogue"))?;
+    }
+    serve(&binaries, &dir, archive, || {
+        check(release, &binaries, &dir)?;
+        go_on(&binaries)
+    })?;
+    Ok(fs::remove_dir_all(&dir)?)
+}
+
+/// Runs the cluster while `work` is done.
+fn serve(binaries: &Binaries, dir: &Path, archive: &Path, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let log = File::create(dir.join("dev.log"))?;
     let dev = Command::new(&binaries.cli)
         .args(["dev", "--dir"])
-        .arg(&cluster)
+        .arg(dir.join("c"))
         .arg("--engine-binary")
         .arg(&binaries.engine)
         .stdin(Stdio::null())
@@ -80,16 +102,15 @@ fn open(release: &Path, archive: &Path) -> Result<()> {
         .stderr(log)
         .spawn()?;
     let dev = Dev(dev);
-    let checked = check(release, &binaries, &dir);
-    checked.with_context(|| {
+    work().with_context(|| {
         let said = fs::read_to_string(dir.join("dev.log")).unwrap_or_default();
         format!("{} in {}; `cairn dev` said:\n{said}", archive.display(), dir.display())
     })?;
     drop(dev);
-    Ok(fs::remove_dir_all(&dir)?)
+    Ok(())
 }
 
-/// All that was stored is there, and the cluster goes on with it.
+/// All that was stored is there.
 fn check(release: &Path, binaries: &Binaries, dir: &Path) -> Result<()> {
     let cairn = |args: &[&str]| Tool::new(&binaries.cli).args(["--engine", CONTROL]).args(args).ok();
     wait::until("the cluster serves, with all volumes healthy", PATIENCE, || {
@@ -110,6 +131,46 @@ fn check(release: &Path, binaries: &Binaries, dir: &Path) -> Result<()> {
         ensure!(found == sum, "{export} has another content: {found} instead of {sum}");
         fs::remove_file(&copy)?;
     }
+    Ok(())
+}
+
+/// The catalogue's log grows until every engine cuts it.
+fn cut(binaries: &Binaries, dir: &Path) -> Result<()> {
+    for iops in 100_000..100_000 + COMMANDS {
+        let args: [&str; 7] = [
+            "--engine",
+            CONTROL,
+            "volume",
+            "limit",
+            "data",
+            "--iops",
+            &iops.to_string(),
+        ];
+        wait::until("the limit is set", PATIENCE, || {
+            Tool::new(&binaries.cli).args(args).ok()
+        })?;
+    }
+    for engine in ENGINES {
+        let config: String = fs::read_to_string(dir.join("c").join(engine).join("engine.toml"))?;
+        let section: Option<&str> = config.split("[metrics]").nth(1);
+        let address: &str = section
+            .and_then(|section| section.split('"').nth(1))
+            .context("no address of metrics")?;
+        wait::until("the catalogue's log is cut", PATIENCE, || {
+            let entries: Option<f64> = Page::fetch(address.parse()?)?.sum("cairn_meta_log_entries");
+            ensure!(
+                entries.is_some_and(|entries| entries < f64::from(COMMANDS / 2)),
+                "{engine} has {entries:?} entries"
+            );
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// The cluster goes on with what was stored.
+fn go_on(binaries: &Binaries) -> Result<()> {
+    let cairn = |args: &[&str]| Tool::new(&binaries.cli).args(["--engine", CONTROL]).args(args).ok();
     cairn(&["snapshot", "create", "data", "--name", "later"])?;
     cairn(&["volume", "create", "later", "--size", "8MiB"])?;
     let uri = format!("nbd://{NBD}/later");

@@ -38,7 +38,7 @@ const CATALOGUE_ROWS: Rows = &[
     &["change", "command", "duties", "vote"],
     &["codec", "limits", "observation"],
     &["layout", "quorum"],
-    &["commands", "placement"],
+    &["commands", "cut", "placement"],
     &["decide"],
     &["planner", "samples"],
     &["lib"],

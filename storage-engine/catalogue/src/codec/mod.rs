@@ -31,7 +31,7 @@ pub use snapshots::{decode_snapshot, encode_snapshot};
     clippy::pedantic,
     reason = "generated from proto/meta.proto"
 )]
-mod wire {
+pub(crate) mod wire {
     include!(concat!(env!("OUT_DIR"), "/cairn.meta.v1.rs"));
 }
 

@@ -195,6 +195,16 @@ pub enum Command {
         /// The last index the state machine holds.
         applied: LogIndex,
     },
+    /// Let the local replica forget entries of an external state machine's group: later commands hold all that came of them. Done already is
+    /// done. A restart before the next checkpoint undoes it.
+    CutLog {
+        /// The group.
+        group: GroupId,
+        /// The last entry to be forgotten.
+        behind: LogIndex,
+        /// The last of those later commands. Refused until it is applied here.
+        complete: LogIndex,
+    },
     /// Take the attachment away from whoever holds it.
     Detach {
         /// The volume, with its members.

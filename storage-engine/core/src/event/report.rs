@@ -17,6 +17,14 @@ pub enum Report {
         /// The command, exactly as proposed.
         data: Bytes,
     },
+    /// Commands that an external state machine has not been given were cut off the log ([`super::Command::CutLog`]). What came of them is in
+    /// those that follow.
+    Skipped {
+        /// The group.
+        group: GroupId,
+        /// The last entry that is gone.
+        upto: LogIndex,
+    },
     /// Recovery is over; the core serves. Comes once, before any effect but `Read` and `Write`.
     Recovered(RecoverySummary),
     /// The disk was read, and waits for [`super::Command::Open`] (`Limits::asks_to_open`). If somebody else has it open, or an older copy was put in

@@ -14,6 +14,7 @@ use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{Origin, ReadPurpose, Shared, blocks_match};
 use crate::event::{CommandReply, DiskFault, Report};
+use crate::mutation::mutated;
 
 /// A payload that is damaged wherever it is read is looked for so many times more before the disk counts as failed.
 const LOST_TRIES: u32 = 8;
@@ -66,6 +67,10 @@ impl Group {
             if self.external.is_reading || delivered >= self.applied {
                 break;
             }
+            if delivered < self.node.store().truncated() {
+                self.skip_to_cut(shared);
+                continue;
+            }
             let index = delivered + 1;
             // An external group's headers are never evicted, so that what is applied is in memory.
             let Some(entry) = self.node.store().get(index) else {
@@ -92,6 +97,21 @@ impl Group {
             }
         }
         self.release_barriers(shared);
+    }
+
+    /// What comes next was cut off the log ([`super::cut`]).
+    fn skip_to_cut(&mut self, shared: &mut Shared) {
+        let (group, upto) = (self.spec.group, LogIndex(self.node.store().truncated()));
+        (self.external.delivered, self.external.lost) = (Some(upto.get()), 0);
+        if !mutated!(shared.seeded, CutUntold) {
+            shared.report(Report::Skipped { group, upto });
+        }
+        let later: BTreeMap<u64, Origin> = self.external.replies.split_off(&(upto.get() + 1));
+        for (index, origin) in std::mem::replace(&mut self.external.replies, later) {
+            if let Origin::Command(id) = origin {
+                shared.end_command(id, Ok(CommandReply::Committed(LogIndex(index))));
+            }
+        }
     }
 
     /// A command's payload was read back.

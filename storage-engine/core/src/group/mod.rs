@@ -7,6 +7,7 @@
 mod apply;
 mod catch_up;
 mod changes;
+mod cut;
 mod external;
 mod flatten;
 mod hold;
@@ -188,7 +189,7 @@ pub(crate) struct Group {
     started: Timestamp,
     /// The sequence of the frame that created it; above all others until that frame is composed.
     pub(crate) created_sequence: u64,
-    /// Payload of entries kept for good is counted with the segments up to here.
+    /// Payload of kept entries is counted with the segments up to here.
     counted_to: u64,
     /// A first member, made by a command in this run: it has promised nobody anything in another.
     is_new: bool,
@@ -692,7 +693,9 @@ impl Group {
         self.node.on_persist_ready(persist.number);
         self.installed(persist.number);
         if let Some(entries) = persist.entries {
-            if !self.holder.is_nil() && self.membership.is_voter(self.replica) {
+            let last: Option<&LogEntry> = self.node.store().get(*entries.end());
+            let is_write: bool = last.is_some_and(|entry| !entry.payload.is_empty()) && !self.is_external();
+            if is_write && self.membership.is_voter(self.replica) {
                 shared.throttle.served(Kind::Append, persist.since, shared.now);
             }
             self.node.mut_store().release_payload(entries.clone());

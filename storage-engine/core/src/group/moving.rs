@@ -7,8 +7,8 @@ use cairn_api::units::Lba;
 use cairn_format::entry::BlockCrcs;
 use cairn_format::peer::RepairSource;
 
+use super::Group;
 use super::storage::LogEntry;
-use super::{BASE, Group};
 use crate::map::{DiskBlock, LEAF_SLOTS, LeafId, MapRun, Missing, Slot};
 
 /// Leaves that a search looks at in one turn.
@@ -95,9 +95,9 @@ impl Group {
         })
     }
 
-    /// Payloads in a range of the disk of entries that are kept for good.
+    /// Payloads in a range of the disk of kept entries.
     pub(crate) fn kept_in(&self, range: &Range<u64>, found: &mut impl FnMut(Moving)) {
-        for index in BASE + 1..=self.counted_to {
+        for index in self.node.store().truncated() + 1..=self.counted_to {
             let place = self.node.store().get(index).and_then(|entry| entry.location);
             if let Some(location) = place.filter(|location| range.contains(&location.payload_block)) {
                 self.kept_at(index, location.payload_block, found);

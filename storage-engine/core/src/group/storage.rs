@@ -11,10 +11,11 @@ use bytes::Bytes;
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::entry::EntryId;
 use cairn_format::member::Member;
+use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use super::catch_up::snapshot;
+use super::catch_up::{membership_of, snapshot};
 use super::members::raft_entry;
 use crate::membership::Membership;
 
@@ -78,6 +79,8 @@ pub(crate) struct GroupLog {
     /// Entries up to here are not held any more: the log begins behind it.
     truncated: u64,
     offered: Option<OfferedState>,
+    /// Of the meta group: the entry at `truncated` and the members there, once its log was cut. Offered to everybody.
+    cut: Option<Box<VolumeState>>,
     /// Filled by `snapshot`, which raft-rs calls on a shared reference: who needs a state.
     snapshots_wanted: std::cell::RefCell<Vec<ReplicaId>>,
     /// Index of `window[0]`.
@@ -102,6 +105,7 @@ impl GroupLog {
             conf_state: ConfState::default(),
             truncated: BASE,
             offered: None,
+            cut: None,
             snapshots_wanted: std::cell::RefCell::default(),
             window_first: BASE + 1,
             window: VecDeque::new(),
@@ -227,6 +231,27 @@ impl GroupLog {
         self.frames.clear();
         self.fetched.clear();
         self.wanted.get_mut().clear();
+    }
+
+    /// The log begins anew behind a state.
+    pub(crate) fn restore_to(&mut self, state: &VolumeState) {
+        self.restore(state.last());
+        self.cut = (state.size_blocks == 0).then(|| Box::new(state.clone()));
+    }
+
+    /// Forgets the meta group's entries up to a cut, behind which one is applied.
+    pub(crate) fn cut_at(&mut self, cut: VolumeState) {
+        self.truncate_front(cut.index.get());
+        // Or `leave_frames` would take the frame for one in front of the disk's log, for the entries in it that are gone.
+        if let Some((first, _)) = self.frames.first_mut() {
+            *first = self.truncated + 1;
+        }
+        self.window.shrink_to_fit();
+        self.cut = Some(Box::new(cut));
+    }
+
+    pub(crate) fn cut(&self) -> Option<&VolumeState> {
+        self.cut.as_deref()
     }
 
     /// What is offered to those who need entries that are not held.
@@ -395,6 +420,15 @@ pub(super) fn conf_state(members: &Membership) -> ConfState {
     conf_state
 }
 
+/// raft-rs's form of a state. It refuses one that does not name its receiver, as a cut may not ([`super::cut`]).
+pub(super) fn snapshot_for(state: &VolumeState, receiver: ReplicaId) -> Snapshot {
+    let mut members: ConfState = conf_state(&membership_of(state));
+    if !state.has_member(receiver) {
+        members.learners.push(receiver.get());
+    }
+    snapshot(state.last(), &members)
+}
+
 /// Drops the pairs that start at `index` or after.
 fn pop_from(pairs: &mut Vec<(u64, u64)>, index: u64) {
     while pairs.last().is_some_and(|(start, _)| *start >= index) {
@@ -472,6 +506,9 @@ impl Storage for GroupLog {
     }
 
     fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        if let Some(cut) = self.cut() {
+            return Ok(snapshot_for(cut, ReplicaId(to)));
+        }
         self.snapshots_wanted.borrow_mut().push(ReplicaId(to));
         match &self.offered {
             // raft-rs refuses one that does not name its receiver.

@@ -16,7 +16,7 @@ use crate::mutation::mutated;
 
 impl Group {
     /// The replica as it is now. Its Raft log will begin behind the last entry that is in a frame for which `is_before` holds;
-    /// the meta group's log is kept whole.
+    /// the meta group's log is kept from its cut on.
     pub(crate) fn to_table(&self, is_before: impl Fn(u64) -> bool) -> TableGroup {
         let log = self.node.store();
         let begins = log.last_in(is_before).max(log.truncated());
@@ -60,6 +60,7 @@ impl Group {
             snapshots: self.map.to_snapshots(),
             snapshot_last: self.map.snapshot_last(),
             created_sequence: self.created_sequence,
+            cut: log.cut().cloned(),
             kept: if self.is_external() {
                 self.kept_to(begins)
             } else {
@@ -70,7 +71,7 @@ impl Group {
 
     fn kept_to(&self, last: u64) -> Vec<KeptEntry> {
         let log = self.node.store();
-        let entries = (BASE + 1..=last).filter_map(|index| Some((index, log.get(index)?)));
+        let entries = (log.truncated() + 1..=last).filter_map(|index| Some((index, log.get(index)?)));
         entries
             .map(|(index, entry)| KeptEntry {
                 index: LogIndex(index),
@@ -119,6 +120,10 @@ impl Group {
 
     /// The disk has no room for the rest of a state: what was received of it may go. The leader offers it again.
     pub(crate) fn give_up_staging(&mut self) {
+        // A cut takes no room, and is installed as soon as its one record is durable.
+        if self.is_external() && self.receiver.as_ref().is_some_and(|receiver| !receiver.is_complete()) {
+            return;
+        }
         if self.receiver.take().is_some() && !std::mem::replace(&mut self.is_crowded_out, true) {
             tracing::warn!(group = %self.spec.group, "no room for the leader's state: it is received later");
         }
@@ -142,7 +147,7 @@ impl Group {
         &mut self.map
     }
 
-    /// The payload of entries that are kept for good is no longer the log's, up to here: it is counted like that of a map.
+    /// The payload of kept entries is no longer the log's, up to here: it is counted like that of a map.
     pub(crate) fn count_kept(&mut self, shared: &mut Shared, last: u64) {
         if !self.is_external() {
             return;
@@ -152,6 +157,17 @@ impl Group {
         }
         self.counted_to = self.counted_to.max(last);
         self.node.mut_store().leave_frames(last);
+    }
+
+    /// The meta group's entries up to here are about to be forgotten: their payload is garbage, and the checkpoint's table is out of date.
+    pub(super) fn uncount_kept(&mut self, shared: &mut Shared, upto: u64) {
+        if !self.is_external() {
+            return;
+        }
+        for run in payloads(self.node.store(), BASE, self.counted_to.min(upto)) {
+            shared.segments.gone(run);
+        }
+        shared.wants_checkpoint = true;
     }
 
     /// What became garbage is no longer counted.
@@ -176,7 +192,7 @@ impl Group {
 
 /// The payloads of the entries behind `after` up to `last`.
 fn payloads(log: &GroupLog, after: u64, last: u64) -> Vec<DiskRun> {
-    let entries = (after + 1..=last).filter_map(|index| log.get(index));
+    let entries = (after.max(log.truncated()) + 1..=last).filter_map(|index| log.get(index));
     entries
         .filter_map(|entry| {
             let blocks = BlockCrcs::of_header(&entry.header).ok()?.count();
@@ -187,12 +203,12 @@ fn payloads(log: &GroupLog, after: u64, last: u64) -> Vec<DiskRun> {
 }
 
 impl Recovered {
-    /// The payloads of entries that are kept for good.
+    /// The payloads of kept entries.
     pub(crate) fn kept(&self) -> impl Iterator<Item = DiskRun> {
         payloads(&self.log, BASE, self.kept_to()).into_iter()
     }
 
-    /// The last entry of those that are kept for good and stand before the beginning of the disk's log.
+    /// The last entry of those that are kept and stand before the beginning of the disk's log.
     pub(super) fn kept_to(&self) -> u64 {
         let is_external = self.spec.size_blocks == 0;
         self.begins
@@ -212,6 +228,9 @@ impl Recovered {
             table.begins_behind
         };
         let mut log = GroupLog::beginning_behind(begins, hard_state);
+        if let Some(cut) = &table.cut {
+            log.restore_to(cut);
+        }
         for entry in &table.kept {
             let location = Some(Location {
                 frame_offset: 0,

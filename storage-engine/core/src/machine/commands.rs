@@ -50,7 +50,7 @@ impl Running {
             }
             Command::SwapMember { group, promote, remove } => {
                 self.for_group(id, group, |group, shared| {
-                    group.swap_member(shared, id, promote, remove)
+                    group.swap_member(shared, id, promote, remove);
                 });
             }
             Command::Resize { group, size_blocks } => {
@@ -79,9 +79,7 @@ impl Running {
             }
             Command::Hold(ask) => self.for_group(id, ask.group, |group, shared| group.hold(shared, id, ask)),
             Command::Changes(ask) => self.changes(id, ask),
-            Command::Snapshots(group) => self.for_group(id, group, |group, shared| {
-                shared.end_command(id, Ok(CommandReply::Snapshots(group.map().snapshots().collect())));
-            }),
+            Command::Snapshots(group) => self.snapshots(id, group),
             Command::Propose { group, data } => {
                 self.for_group(id, group, |group, shared| {
                     group.propose_command(shared, Origin::Command(id), &data);
@@ -90,10 +88,12 @@ impl Running {
             Command::ReadBarrier(group) => {
                 self.for_group(id, group, |group, shared| group.barrier(shared, Origin::Command(id)));
             }
-            Command::StartApply { group, applied } => self.for_group(id, group, |group, shared| {
-                group.start_apply(shared, applied);
-                shared.end_command(id, Ok(CommandReply::Done));
-            }),
+            Command::StartApply { group, applied } => self.start_apply(id, group, applied),
+            Command::CutLog {
+                group,
+                behind,
+                complete,
+            } => self.cut_log(id, group, behind, complete),
             Command::Detach { spec, force } => self.hand(id, spec, Handing::detach(force)),
             Command::Attach { spec, handing } => self.hand(id, spec, handing),
             Command::HandOver => self.begin_hand_over(id),
@@ -108,6 +108,26 @@ impl Running {
             }
             Command::Digest(group) => self.digest(id, group),
         }
+    }
+
+    fn cut_log(&mut self, id: CommandId, group: GroupId, behind: LogIndex, complete: LogIndex) {
+        self.for_group(id, group, |group, shared| {
+            let result: Result<(), String> = group.cut_commands(shared, behind, complete);
+            shared.end_command(id, result.map(|()| CommandReply::Done).map_err(CommandError::Refused));
+        });
+    }
+
+    fn start_apply(&mut self, id: CommandId, group: GroupId, applied: LogIndex) {
+        self.for_group(id, group, |group, shared| {
+            group.start_apply(shared, applied);
+            shared.end_command(id, Ok(CommandReply::Done));
+        });
+    }
+
+    fn snapshots(&mut self, id: CommandId, group: GroupId) {
+        self.for_group(id, group, |group, shared| {
+            shared.end_command(id, Ok(CommandReply::Snapshots(group.map().snapshots().collect())));
+        });
     }
 
     fn changes(&mut self, id: CommandId, ask: ChangesRequest) {

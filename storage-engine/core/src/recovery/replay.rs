@@ -367,7 +367,7 @@ impl Replay {
         found.membership = membership_of(state);
         (found.epoch, found.holder) = (state.epoch, state.holder);
         (found.applied, found.applied_term) = (index, term);
-        found.log.restore(state.last());
+        found.log.restore_to(state);
         let mut hard_state = found.log.hard_state().clone();
         if hard_state.term < term {
             // A vote in that term would have been durable before.

@@ -1,6 +1,6 @@
 //! The catalogue's database, in sled, on a thread of its own.
 //!
-//! Nothing that was acknowledged depends on it: the log has every command, and an engine outside the meta group asks the others. So whatever
+//! Nothing that was acknowledged depends on it: the log has a state and every command since, and an engine outside the meta group asks the others. So whatever
 //! becomes of its directory (its filesystem is full, its device does not answer), the state machine goes on in memory, and nobody waits for it.
 //!
 //! # How it comes back

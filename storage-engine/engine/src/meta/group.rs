@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
+use cairn_catalogue::cut::Cut;
 use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide};
 use cairn_core::event::{Command as CoreCommand, CommandError, Member};
 use tokio::sync::{oneshot, watch};
@@ -19,7 +20,7 @@ use super::store::{RETRY_PAUSE, Store, StoreError};
 use crate::disks::{AskError, DiskThread, ask};
 
 /// How long a proposal or a barrier may take: several elections.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 /// Commands applied before the view is published anew: a replay of a long log publishes rarely, a single command at once.
 const APPLY_BATCH_MAX: usize = 256;
 
@@ -71,6 +72,7 @@ pub struct MetaLeader {
 
 enum Item {
     Apply(LogIndex, Bytes),
+    Skip(LogIndex),
     Copy(Box<Catalogue>),
     Fence(oneshot::Sender<()>),
     Stop(oneshot::Sender<()>),
@@ -94,6 +96,11 @@ impl ApplyQueue {
     /// A committed command.
     pub fn apply(&self, index: LogIndex, data: Bytes) {
         self.put(Item::Apply(index, data));
+    }
+
+    /// The log has no entries up to here any more.
+    pub fn skip(&self, upto: LogIndex) {
+        self.put(Item::Skip(upto));
     }
 
     /// Items waiting.
@@ -122,6 +129,10 @@ pub struct Meta {
     applied: Arc<AtomicU64>,
     /// Whether some of the catalogue is in memory only.
     is_behind: Arc<AtomicBool>,
+    /// Where the log may be cut.
+    pub(super) cut: watch::Receiver<Option<Cut>>,
+    /// Entries in the log here, when it was last looked at.
+    pub(super) log_entries: AtomicU64,
 }
 
 /// This engine's replicas of the meta group: one, or two while a disk of this engine takes the place of another.
@@ -169,7 +180,9 @@ impl Meta {
         let (publish, view) = watch::channel(initial_view(&store));
         let applied = Arc::new(AtomicU64::new(store.catalogue().applied.get()));
         let is_behind = store.is_behind();
+        let (publish_cut, cut) = watch::channel(None);
         let applier = Applier {
+            publish_cut,
             store,
             copied,
             receiver,
@@ -195,6 +208,8 @@ impl Meta {
             guide: Mutex::default(),
             applied,
             is_behind,
+            cut,
+            log_entries: AtomicU64::new(0),
         })
     }
 
@@ -278,7 +293,11 @@ impl Meta {
         self.local.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn thread(&self) -> Option<Arc<dyn DiskThread>> {
+    pub(super) fn threads(&self) -> Vec<Arc<dyn DiskThread>> {
+        self.local().threads.values().cloned().collect()
+    }
+
+    pub(super) fn thread(&self) -> Option<Arc<dyn DiskThread>> {
         self.local().thread()
     }
 
@@ -484,6 +503,7 @@ struct Applier {
     length: Arc<AtomicU64>,
     waiters: Waiters,
     publish: watch::Sender<Arc<Catalogue>>,
+    publish_cut: watch::Sender<Option<Cut>>,
     applied: Arc<AtomicU64>,
 }
 
@@ -493,6 +513,7 @@ impl Applier {
         while let Some(item) = next.take().or_else(|| self.receive()) {
             match item {
                 Item::Apply(index, data) => next = self.apply_batch(index, &data)?,
+                Item::Skip(upto) => self.store.skip(upto),
                 Item::Copy(catalogue) => {
                     let catalogue = Arc::new(*catalogue);
                     self.store.keep_copy(Arc::clone(&catalogue));
@@ -548,6 +569,7 @@ impl Applier {
                 }
             }
         }
+        self.publish_cut.send_replace(self.store.cut());
         self.applied
             .store(self.store.catalogue().applied.get(), Ordering::Release);
         let own = self.store.catalogue();

@@ -2,8 +2,9 @@
 //! changes and the applied index are written in one transaction, so that after a crash the database stands at one index and the log
 //! re-delivers what follows it.
 //!
-//! The database may lose its last moments in a crash, be wiped, or take nothing because its filesystem is full: the log keeps every command and
-//! is replayed from the index found here. Nothing is acknowledged because it is in sled; it is acknowledged because it is in the log.
+//! The database may lose its last moments in a crash, be wiped, or take nothing because its filesystem is full: the log
+//! is replayed from the index found here, or from the state in it if it was cut behind that ([`cairn_catalogue::cut`]).
+//! Nothing is acknowledged because it is in sled; it is acknowledged because it is in the log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_catalogue::codec::{self, CodecError};
+use cairn_catalogue::cut::{Cut, Reader, Step};
 use cairn_catalogue::{Catalogue, Change, Outcome, Refusal, carry_out, decide};
 
 use super::database::{Database, Files, Whole};
@@ -107,6 +109,7 @@ pub struct Applied {
 pub struct Store {
     database: Database,
     catalogue: Catalogue,
+    reader: Reader,
     copy: Option<Arc<Catalogue>>,
     /// When the whole catalogue was sent to the database last.
     renewed: Option<Instant>,
@@ -138,6 +141,7 @@ impl Store {
         let database = Database::start(path, files);
         Ok(Self {
             database: database.map_err(|error| StoreError::database(path, sled::Error::Io(error)))?,
+            reader: Reader::new(catalogue.applied),
             catalogue,
             copy,
             renewed: None,
@@ -149,27 +153,56 @@ impl Store {
         &self.catalogue
     }
 
-    /// Applies the command at `index`. Below the applied index nothing happens: it was applied before.
+    /// The log has no entries up to here any more. If the catalogue lacks them, it stays as it is until a state has come.
+    pub fn skip(&mut self, upto: LogIndex) {
+        self.reader.skip(upto);
+    }
+
+    /// Where the log may be cut, by what was applied since the start.
+    pub fn cut(&self) -> Option<Cut> {
+        self.reader.cut()
+    }
+
+    /// Applies the entry at `index`, and gives the verdict if it is a command. Below the applied index nothing happens: it was applied before.
     ///
     /// What the catalogue refuses is applied too: it moves the index on. Only a command that this version cannot read is an error.
     pub fn apply(&mut self, index: LogIndex, data: &Bytes) -> Result<Option<Applied>, StoreError> {
-        if index <= self.catalogue.applied {
-            return Ok(None);
+        match self.reader.take(index, data) {
+            Step::Wait => {}
+            Step::Apply => return self.apply_command(index, data).map(Some),
+            Step::Pass => self.carry_out(index, &[]),
+            Step::Restore { state, commands } => {
+                self.catalogue =
+                    codec::decode_catalogue(&state).map_err(|source| StoreError::Command { index, source })?;
+                tracing::info!(as_of = %self.catalogue.applied, "the catalogue is restored from the state in its log");
+                self.write_anew();
+                for (at, command) in commands {
+                    self.apply_command(at, &command)?;
+                }
+                self.carry_out(index, &[]);
+            }
         }
+        Ok(None)
+    }
+
+    fn apply_command(&mut self, index: LogIndex, data: &[u8]) -> Result<Applied, StoreError> {
         let (request, command) = codec::decode_command(data).map_err(|source| StoreError::Command { index, source })?;
         let (verdict, changes) = match decide(&self.catalogue, &command) {
             Ok((outcome, changes)) => (Ok(outcome), changes),
             Err(refusal) => (Err(refusal), Vec::new()),
         };
-        let applied = Applied { request, verdict };
+        self.carry_out(index, &changes);
+        Ok(Applied { request, verdict })
+    }
+
+    fn carry_out(&mut self, index: LogIndex, changes: &[Change]) {
         let mut batch = sled::Batch::default();
         changes
             .iter()
             .for_each(|change| write(&mut batch, &self.catalogue, change));
         batch.insert(KEY_APPLIED, &index.get().to_be_bytes());
         self.database.put(batch);
-        carry_out(&mut self.catalogue, index, &changes);
-        Ok(Some(applied))
+        carry_out(&mut self.catalogue, index, changes);
     }
 
     /// Keeps a copy of somebody else's catalogue, for an engine outside the meta group.

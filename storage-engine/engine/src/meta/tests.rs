@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_api::ids::LogIndex;
 use cairn_catalogue::samples::{commands, found};
-use cairn_catalogue::{Catalogue, carry_out, codec, decide};
+use cairn_catalogue::{Catalogue, carry_out, codec, cut, decide};
 use proptest::prelude::*;
 
 use super::store::Store;
@@ -21,6 +21,33 @@ fn open(path: &std::path::Path) -> Store {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    /// Whatever the store held, and whatever was committed between the state and its parts.
+    #[test]
+    fn a_store_that_is_behind_the_cut_comes_to_the_same_catalogue(log in commands(), had in 0_usize..10, later in 0_usize..5) {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut leader, mut store) = (open(&directory.path().join("one")), open(&directory.path().join("two")));
+        let encode = |command| Bytes::from(codec::encode_command(0, &command));
+        let mut log: Vec<Bytes> = std::iter::once(found(3)).chain(log).map(encode).collect();
+        let contained: usize = log.len().saturating_sub(later).max(1);
+        let feed = |store: &mut Store, log: &[Bytes], from: usize| {
+            for (data, index) in log.iter().zip(1..).skip(from) {
+                store.apply(LogIndex(index), data).unwrap();
+            }
+        };
+        feed(&mut leader, &log[..contained], 0);
+        let (state, as_of): (Vec<u8>, LogIndex) = (codec::encode_catalogue(leader.catalogue()), leader.catalogue().applied);
+        log.extend(cut::parts(&state, as_of, 1, 100).into_iter().map(Bytes::from));
+        feed(&mut leader, &log, 0);
+        feed(&mut store, &log[..had.min(contained - 1)], 0);
+        store.skip(leader.cut().unwrap().behind);
+        feed(&mut store, &log, contained);
+        prop_assert_eq!(store.catalogue(), leader.catalogue());
+        store.flush();
+        drop(store);
+        let store: Store = open(&directory.path().join("two"));
+        prop_assert_eq!(store.catalogue(), leader.catalogue());
+    }
 
     /// The store on disk, re-opened at any point and fed the whole log again, equals the model in memory.
     #[test]

@@ -68,7 +68,8 @@ impl DiskReporter {
             Report::Recovered(summary) => self.tell(DiskEvent::Recovered(disk, summary)),
             Report::DiskFailed(reason) => self.tell(DiskEvent::Failed(disk, reason)),
             Report::Apply { group, index, data } if group == GroupId::META => self.apply.apply(index, data),
-            Report::Apply { group, index, .. } => {
+            Report::Skipped { group, upto } if group == GroupId::META => self.apply.skip(upto),
+            Report::Apply { group, index, .. } | Report::Skipped { group, upto: index } => {
                 tracing::error!(%group, %index, "a command of a group that has no state machine here was delivered");
             }
             Report::LeaderChanged {

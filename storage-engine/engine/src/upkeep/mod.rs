@@ -4,6 +4,7 @@
 //! make and drop ([`replicas`]), and the leader of each group changes its members ([`members`]).
 
 mod addresses;
+mod catalogue_log;
 mod clones;
 mod expand;
 pub(crate) mod hold;

@@ -56,6 +56,7 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<expand::ExpansionDriver>(Arc::clone(&engine)),
         watch::run::<snapshots::SnapshotDriver>(Arc::clone(&engine)),
         watch::run::<clones::CloneDriver>(Arc::clone(&engine)),
+        watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine)),
         watch::run::<tell::Teller>(Arc::clone(&engine))
     );
 }

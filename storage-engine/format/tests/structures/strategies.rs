@@ -334,9 +334,13 @@ fn kept_entry() -> impl Strategy<Value = KeptEntry> {
 fn table_group() -> impl Strategy<Value = TableGroup> {
     let numbers = (any::<[u64; 17]>(), node(), base(), base());
     let members = (vec(member(), 0..=5), vec(member(), 0..=16), vec(member(), 0..=2));
-    let lists = (vec(table_snapshot(), 0..6), vec(kept_entry(), 0..4));
+    let lists = (
+        vec(table_snapshot(), 0..6),
+        vec(kept_entry(), 0..4),
+        proptest::option::weighted(0.2, volume_state()),
+    );
     (numbers, members, lists).prop_map(
-        |((n, holder, created_base, base), (created_members, voters, learners), (snapshots, kept))| TableGroup {
+        |((n, holder, created_base, base), (created_members, voters, learners), (snapshots, kept, cut))| TableGroup {
             group: GroupId(n[0]),
             created_blocks: n[1],
             created_members,
@@ -368,6 +372,7 @@ fn table_group() -> impl Strategy<Value = TableGroup> {
             snapshot_last: SnapshotId(n[15]),
             created_sequence: n[16],
             kept,
+            cut,
         },
     )
 }
@@ -435,7 +440,7 @@ fn portion(blocks_max: u32) -> impl Strategy<Value = (Portion, Bytes)> {
 }
 
 fn volume_state() -> impl Strategy<Value = VolumeState> {
-    let numbers = (any::<[u64; 6]>(), 1_u64..=1 << 51, node(), base());
+    let numbers = (any::<[u64; 6]>(), prop_oneof![Just(0), 1_u64..=1 << 51], node(), base());
     let snapshots = proptest::collection::btree_map(0_u64..=1 << 48, any::<(u64, u64)>(), 0..20);
     let snapshot = |(at, (id, size_blocks))| StateSnapshot {
         id: SnapshotId(id),

@@ -449,6 +449,10 @@ impl Cluster {
     fn take_report(&mut self, number: usize, report: Report) {
         match report {
             Report::Apply { group, index, data } => self.nodes[number].applied.push((group, index, data)),
+            Report::Skipped { upto, .. } => {
+                let node: &mut Node = &mut self.nodes[number];
+                node.skipped.insert(node.applied.len(), upto);
+            }
             Report::Recovered(summary) => self.on_recovered(number, summary),
             Report::AsksToOpen { .. } => {
                 self.start_command(number, Command::Open);

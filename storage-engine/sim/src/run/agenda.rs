@@ -88,6 +88,8 @@ pub(super) enum Act {
     Clones(usize),
     /// The control plane looks whether a volume has grown.
     Grow(usize),
+    /// The meta group's log is cut, or a member replaced, one step further.
+    KeepMeta,
     /// Somebody asks for a command of the meta group.
     Propose,
     /// A volume's clients ask for what they usually ask for.

@@ -368,6 +368,7 @@ impl<'a> ScenarioRun<'a> {
             Act::Administer(volume) => self.administer(volume),
             Act::Grow(volume) => self.drive_growth(volume),
             Act::Calm(volume) => self.users[volume].calm(),
+            Act::KeepMeta => self.keep_meta(),
             Act::Propose => self.propose(),
         }
     }

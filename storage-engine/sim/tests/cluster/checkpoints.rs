@@ -188,6 +188,9 @@ fn an_older_checkpoint_is_used_whole_or_not_at_all() {
 /// Starts the node and writes until the first frame of a segment is on its way, for `takes` nanoseconds. Gives the segment's offset.
 fn begin_segment(cluster: &mut Cluster, spec: &GroupSpec, takes: u64) -> (DeviceId, u64) {
     assert_whole(cluster, spec, 1);
+    // The first checkpoint begins a segment of its own, whose header vouches, too.
+    assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+    cluster.run(Duration::from_secs(1));
     let device: DeviceId = cluster.open(0, spec);
     let geometry = cluster.nodes[0].config.geometry;
     let begun = |cluster: &Cluster| -> Option<u64> {

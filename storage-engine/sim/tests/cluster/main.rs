@@ -15,6 +15,7 @@ mod catch_up;
 mod catch_up_state;
 mod checkpoints;
 mod clones;
+mod cut;
 mod determinism;
 mod encryption;
 mod failover;

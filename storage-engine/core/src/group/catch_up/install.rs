@@ -6,6 +6,7 @@ use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::super::Group;
 use super::super::members::PendingRevision;
+use super::super::storage::snapshot_for;
 use super::staging::membership_of;
 use crate::disk::Shared;
 use crate::log::{Record, Ticket};
@@ -46,9 +47,7 @@ impl Group {
         message.from = offer.from.get();
         message.to = offer.to.get();
         message.term = offer.term.get();
-        let state = &offer.state;
-        let members = super::super::storage::conf_state(&membership_of(state));
-        message.set_snapshot(snapshot(state.last(), &members));
+        message.set_snapshot(snapshot_for(&offer.state, offer.to));
         Some(message)
     }
 
@@ -78,7 +77,8 @@ impl Group {
         self.members_changed = true;
         (self.epoch, self.holder) = (state.epoch, state.holder);
         (self.applied, self.applied_term) = (index, state.term.get());
-        self.node.mut_store().restore(state.last());
+        self.uncount_kept(shared, index);
+        self.node.mut_store().restore_to(&state);
         self.fetches.clear();
         self.installing = Some(number);
         self.mark = None;

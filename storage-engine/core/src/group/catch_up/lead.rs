@@ -109,7 +109,10 @@ impl Group {
     pub(in crate::group) fn send_offer(&mut self, shared: &mut Shared, message: &Message) {
         let to = ReplicaId(message.to);
         let index = LogIndex(message.get_snapshot().get_metadata().index);
-        let state = self.marked_state().filter(|state| state.index == index).cloned();
+        let cut: Option<VolumeState> = self.node.store().cut().cloned();
+        let state = cut
+            .or_else(|| self.marked_state().cloned())
+            .filter(|state| state.index == index);
         let (Some(state), Some(disk)) = (state, self.address(to)) else {
             // Dropped since. The state that raft-rs takes it for ends with the next tick.
             return;

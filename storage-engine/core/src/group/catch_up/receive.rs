@@ -11,9 +11,9 @@ use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::{Message, MessageType};
 
 use super::super::Group;
+use super::super::storage::snapshot_for;
 use super::cut::{cut, record_blocks};
-use super::install::snapshot;
-use super::staging::{Staging, membership_of};
+use super::staging::Staging;
 use crate::disk::Shared;
 use crate::disk::postponed::Postponed;
 use crate::event::{CatchUpStatus, Report};
@@ -74,7 +74,7 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     /// Whether all has come, and is durable.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(in crate::group) fn is_complete(&self) -> bool {
         self.next.is_none() && self.unplaced.is_empty() && self.placed.is_empty() && self.durable >= self.last
     }
 
@@ -146,12 +146,14 @@ impl Receiver {
 impl Group {
     /// A leader offers a state to this replica.
     pub(crate) fn offered(&mut self, shared: &mut Shared, disk: DiskId, offer: CatchUpOffer) {
-        let is_own = offer.to == self.replica && !self.is_external() && self.hears(offer.from, disk);
+        let is_cut: bool = offer.state.size_blocks == 0;
+        let is_own = offer.to == self.replica && is_cut == self.is_external() && self.hears(offer.from, disk);
         if !is_own || offer.term.get() < self.term() || self.is_leader() || self.is_installing() {
             return;
         }
         let state = &offer.state;
-        if !state.has_member(self.replica) {
+        let joins_behind_cut: bool = is_cut && self.replica > state.replica_last;
+        if !state.has_member(self.replica) && !joins_behind_cut {
             tracing::debug!(group = %self.spec.group, mark = %state.index, "a state of before this replica was a member");
             return;
         }
@@ -191,15 +193,15 @@ impl Group {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
         (message.from, message.to, message.term) = (offer.from.get(), offer.to.get(), offer.term.get());
-        let members = super::super::storage::conf_state(&membership_of(&offer.state));
-        message.set_snapshot(snapshot(offer.state.last(), &members));
+        message.set_snapshot(snapshot_for(&offer.state, offer.to));
         self.step_raft(message);
     }
 
     fn begin_receiving(&mut self, shared: &mut Shared, source: DiskId, offer: CatchUpOffer) {
         let map_bytes = offer.blocks.saturating_mul(SLOT_BYTES);
         let limit = shared.config.limits.map_bytes_max;
-        if shared.log.free_blocks() < REPLY_ROOM_BLOCKS {
+        let needed: u64 = if self.is_external() { 1 } else { REPLY_ROOM_BLOCKS };
+        if shared.room(self.is_external()).free_blocks < needed {
             // It would be given up before the first answer, and each try leaves a record in what is left of the disk.
             self.is_crowded_out = true;
             return;
@@ -231,7 +233,8 @@ impl Group {
             staging: Staging::new(mark, term, have, shared.seeded).following(before),
             resumed,
             is_gone: false,
-            next: Some(Lba(0)),
+            // A cut has no blocks to ask for.
+            next: (!self.is_external()).then_some(Lba(0)),
             in_full: false,
             filled_blocks: self.map.filled_blocks(),
             asked: None,

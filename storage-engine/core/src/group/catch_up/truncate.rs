@@ -11,7 +11,7 @@ impl Group {
     /// Forgets what need not be kept, once it is worth it.
     pub(in crate::group) fn truncate_log(&mut self, shared: &Shared) {
         let kept = shared.config.limits.log_kept_max;
-        // A state machine outside reads its commands from the log, and may be given any of them again.
+        // A state machine outside reads its commands from the log, and says itself where that may be cut (`group::cut`).
         if kept == 0 || self.is_external() || self.is_installing() {
             return;
         }

@@ -396,8 +396,13 @@ fn flattening(view: &Catalogue) -> u64 {
 }
 
 /// The meta group as it is seen from here.
-fn meta(engine: &Engine, view: &Catalogue) -> [(&'static str, &'static str, u64); 4] {
+fn meta(engine: &Engine, view: &Catalogue) -> [(&'static str, &'static str, u64); 5] {
     [
+        (
+            "cairn_meta_log_entries",
+            "Entries in the meta group's log here, which is cut when it grows",
+            engine.meta.log_entries(),
+        ),
         (
             "cairn_meta_applied_index",
             "Revision of the catalogue as known here",

@@ -1,7 +1,11 @@
-//! The meta group beside the volumes: commands of any length are proposed to whoever leads it, and whoever applies them asks
-//! for all of them again after each restart. They must come in one order everywhere, and none that was acknowledged may be missing.
+//! The meta group beside the volumes: commands of any length are proposed to whoever leads it. They must come in one order everywhere, and none that
+//! was acknowledged may be missing. In two runs of three its log is cut all the time, stores are wiped, and members are replaced ([`upkeep`]); every
+//! member's state must be the same at each index all the same ([`store`]).
 //!
-//! It is there in runs in which no disk is lost, so that its members never have to be replaced.
+//! It is there in runs in which no disk is lost.
+
+mod store;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +18,8 @@ use cairn_history::rng::Rng;
 use crate::cluster::{MILLISECOND, SECOND};
 use crate::scenario::Scenario;
 
+use self::store::{States, Store};
+use self::upkeep::Upkeep;
 use super::ScenarioRun;
 use super::agenda::Act;
 
@@ -25,7 +31,7 @@ const COMMITS_WITHIN: Duration = Duration::from_secs(20);
 /// What the run knows of the meta group.
 #[derive(Default)]
 pub(super) struct Meta {
-    /// None where there is no meta group.
+    /// With its present voters. None where there is no meta group.
     spec: Option<GroupSpec>,
     /// Commands without a reply: by the node that was asked, and the request.
     asked: BTreeMap<(usize, CommandId), Bytes>,
@@ -33,6 +39,11 @@ pub(super) struct Meta {
     committed: BTreeMap<LogIndex, Bytes>,
     /// What anybody has applied.
     applied: BTreeMap<LogIndex, Bytes>,
+    /// The state machine of each node that has a replica.
+    stores: BTreeMap<usize, Store>,
+    states: States,
+    /// None where the log is kept whole.
+    upkeep: Option<Upkeep>,
 }
 
 /// The nodes with a replica of it; none in a run that may lose disks.
@@ -53,22 +64,23 @@ impl ScenarioRun<'_> {
         let Some(members) = members(self.scenario) else { return };
         let spec = self.cluster.spec_on(GroupId::META, 0, &members);
         self.cluster.create(&spec);
+        self.meta.upkeep = Upkeep::draw(self.scenario.seed, &spec);
+        self.meta.stores = members.iter().map(|node| (*node, Store::default())).collect();
         self.meta.spec = Some(spec);
         members.iter().for_each(|node| self.start_applying(*node));
         self.agenda.plan(self.cluster.now, Act::Propose);
+        self.agenda.plan(self.cluster.now, Act::KeepMeta);
     }
 
-    /// A node serves: it is told all commands from the first on.
+    /// A node serves: it is told the commands behind what its store has kept.
     pub(super) fn start_applying(&mut self, node: usize) {
-        let disk = self.cluster.nodes[node].config.disk;
-        let spec = self.meta.spec.iter();
-        if spec.flat_map(|spec| &spec.members).any(|member| member.disk == disk) {
-            let command = Command::StartApply {
-                group: GroupId::META,
-                applied: LogIndex(0),
-            };
-            self.cluster.start_command(node, command);
-        }
+        let Some(store) = self.meta.stores.get_mut(&node) else {
+            return;
+        };
+        let is_kept: bool = self.meta.upkeep.as_mut().is_some_and(Upkeep::keeps_store);
+        let applied: LogIndex = store.restart(is_kept);
+        let group: GroupId = GroupId::META;
+        self.cluster.start_command(node, Command::StartApply { group, applied });
     }
 
     /// Somebody who leads is asked for the next command, and what has come of the others is looked at.
@@ -86,7 +98,10 @@ impl ScenarioRun<'_> {
 
     fn ask_for_command(&mut self, leader: usize) {
         let length = self.rng.between(1, COMMAND_BYTES_MAX);
-        let data: Bytes = (0..length).map(|_| self.rng.draw().to_le_bytes()[0]).collect();
+        let mut data: Vec<u8> = (0..length).map(|_| self.rng.draw().to_le_bytes()[0]).collect();
+        // No part of a state begins so.
+        data[0] = 0;
+        let data: Bytes = data.into();
         let group = GroupId::META;
         let command = Command::Propose {
             group,
@@ -122,6 +137,9 @@ impl ScenarioRun<'_> {
                 assert_eq!(known, data, "[equal] node {number} applies another command {index}");
             }
         }
+        for (number, store) in &mut meta.stores {
+            store.follow(*number, &nodes[*number], &mut meta.states);
+        }
         for (index, data) in &meta.committed {
             let applied = meta.applied.get(index);
             assert!(
@@ -133,6 +151,7 @@ impl ScenarioRun<'_> {
 
     /// Everything has healed: another command is committed, and every member applies all that there were.
     pub(super) fn compare_meta(&mut self) {
+        self.finish_meta_upkeep();
         let Some(spec) = self.meta.spec.clone() else { return };
         let before = self.meta.committed.len();
         let is_committed = |run: &mut Self| {
@@ -156,9 +175,8 @@ impl ScenarioRun<'_> {
             .collect();
         let is_level = |run: &mut Self| {
             run.check_commands();
-            let all = run.meta.applied.len();
-            let applied = |node: &usize| run.cluster.nodes[*node].applied.len();
-            members.iter().all(|node| applied(node) == all)
+            let last: Option<LogIndex> = run.meta.applied.keys().next_back().copied();
+            members.iter().all(|node| Some(run.meta.stores[node].applied) == last)
         };
         let levels = self.run_until(COMMITS_WITHIN, is_level);
         assert!(
@@ -167,6 +185,7 @@ impl ScenarioRun<'_> {
              healing of everything",
             self.meta.applied.len()
         );
+        self.compare_meta_members(&spec);
         for index in self.meta.committed.keys() {
             assert!(
                 self.meta.applied.contains_key(index),

@@ -1,0 +1,228 @@
+//! The catalogue's state, kept in its own log, so that the log can be cut.
+//!
+//! The leader encodes the catalogue *as of* the last entry that it has applied, and proposes that in [`parts`]. Whoever has read all parts needs no
+//! entry up to that one any more. Whoever has missed such entries holds back the commands that follow, until it has read all parts; then it takes
+//! the state, and applies those that came later.
+//!
+//! So commands go on between the parts: nobody is held up, and nothing depends on who leads meanwhile. Parts that are never completed mean nothing.
+//!
+//! # Why a gap is always closed
+//! A log begins behind `c` only if some [`Reader`] has seen all parts of a state as of `c`. They stand behind `c`, and are committed. Whether parts
+//! are complete depends only on the entries from the first of them on. So a reader that begins behind `c` finds them complete, too, unless it is told
+//! of a later gap, of which the same holds.
+
+use cairn_api::ids::LogIndex;
+use cairn_api::units::BLOCK_BYTES;
+use prost::Message;
+
+use crate::codec::wire::{StateEntry, StatePart};
+
+/// Bytes of a part: clients of the same disks do not feel a write of this size.
+pub const PART_BYTES: usize = 256 << 10;
+/// No log of fewer entries is cut: each cut costs every member a checkpoint.
+const ENTRIES_MIN: u64 = 256;
+/// The log may be so many times as large as the state, so that states are at most a fifth of what is written.
+const LOG_PER_STATE: u64 = 4;
+
+/// How many entries a log may have before a state of so many bytes is written. An entry takes a block at least.
+pub fn entries_max(state_bytes: usize) -> u64 {
+    ((state_bytes as u64).div_ceil(BLOCK_BYTES) * LOG_PER_STATE).max(ENTRIES_MIN)
+}
+
+/// The entries that hold a state, to be committed in this order. `attempt` tells them from those of anybody else.
+pub fn parts(state: &[u8], as_of: LogIndex, attempt: u64, part_bytes: usize) -> Vec<Vec<u8>> {
+    let count: u64 = state.len().div_ceil(part_bytes) as u64;
+    let encode = |(number, bytes): (u64, &[u8])| -> Vec<u8> {
+        let part = StatePart {
+            attempt,
+            as_of: as_of.get(),
+            number,
+            count,
+            bytes: bytes.to_vec(),
+        };
+        StateEntry { part: Some(part) }.encode_to_vec()
+    };
+    (0..).zip(state.chunks(part_bytes)).map(encode).collect()
+}
+
+/// Where a log may be cut.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Cut {
+    /// The last entry that the state contains.
+    pub behind: LogIndex,
+    /// The state's last part.
+    pub complete: LogIndex,
+}
+
+/// What a state machine is to do about an entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Nothing: it came before, or there is a gap in front of it.
+    Wait,
+    /// Apply it: it is a command.
+    Apply,
+    /// Count it as applied: it is a part.
+    Pass,
+    /// Take this state, apply these commands to it, and count the entry as applied.
+    Restore {
+        /// As it was given to [`parts`].
+        state: Vec<u8>,
+        /// Those that it does not contain, in order.
+        commands: Vec<(LogIndex, Vec<u8>)>,
+    },
+}
+
+/// Entries were missed.
+#[derive(Debug)]
+struct Gap {
+    upto: LogIndex,
+    /// The commands since.
+    commands: Vec<(LogIndex, Vec<u8>)>,
+}
+
+/// Stands between a log and its state machine. Several replicas may feed it at once, each in order.
+#[derive(Debug, Default)]
+pub struct Reader {
+    /// The last entry that came, or was missed.
+    seen: LogIndex,
+    gap: Option<Gap>,
+    /// The last part of a state that has come without one missing; in a gap with the bytes of all of them.
+    collected: Option<StatePart>,
+    cut: Option<Cut>,
+}
+
+impl Reader {
+    /// For a state machine that has applied everything up to here.
+    pub fn new(applied: LogIndex) -> Self {
+        Self {
+            seen: applied,
+            ..Self::default()
+        }
+    }
+
+    /// The furthest cut that what was read allows.
+    pub const fn cut(&self) -> Option<Cut> {
+        self.cut
+    }
+
+    /// A replica has no entries up to here any more.
+    pub fn skip(&mut self, upto: LogIndex) {
+        if upto > self.seen {
+            (self.seen, self.collected) = (upto, None);
+            self.gap = Some(Gap {
+                upto,
+                commands: Vec::new(),
+            });
+        }
+    }
+
+    /// Takes a committed entry.
+    pub fn take(&mut self, index: LogIndex, data: &[u8]) -> Step {
+        if index <= self.seen {
+            return Step::Wait;
+        }
+        self.seen = index;
+        let Ok(StateEntry { part: Some(part) }) = StateEntry::decode(data) else {
+            let Some(gap) = &mut self.gap else { return Step::Apply };
+            gap.commands.push((index, data.to_vec()));
+            return Step::Wait;
+        };
+        if let Some(whole) = self.collect(part) {
+            let behind: LogIndex = LogIndex(whole.as_of);
+            self.cut = self.cut.max(Some(Cut {
+                behind,
+                complete: index,
+            }));
+            if let Some(Gap { mut commands, .. }) = self.gap.take_if(|gap| gap.upto <= behind) {
+                commands.retain(|(at, _)| *at > behind);
+                return Step::Restore {
+                    state: whole.bytes,
+                    commands,
+                };
+            }
+        }
+        if self.gap.is_some() { Step::Wait } else { Step::Pass }
+    }
+
+    /// Gives the state when its last part has come. A first part ends whatever was begun before.
+    fn collect(&mut self, part: StatePart) -> Option<StatePart> {
+        if part.number == 0 {
+            self.collected = Some(part);
+        } else {
+            let follows = |last: &&mut StatePart| (last.attempt, last.number + 1) == (part.attempt, part.number);
+            let last: &mut StatePart = self.collected.as_mut().filter(follows)?;
+            last.number = part.number;
+            if self.gap.is_some() {
+                last.bytes.extend(part.bytes);
+            }
+        }
+        self.collected.take_if(|last| last.number + 1 == last.count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::codec::{CodecError, decode_command};
+
+    /// A state machine whose state is all commands, one after the other.
+    fn feed(reader: &mut Reader, all: &mut Vec<u8>, index: u64, data: &[u8]) {
+        match reader.take(LogIndex(index), data) {
+            Step::Wait | Step::Pass => {}
+            Step::Apply => all.extend(data),
+            Step::Restore { state, commands } => {
+                *all = state;
+                all.extend(commands.into_iter().flat_map(|(_, command)| command));
+            }
+        }
+    }
+
+    /// A log in which commands and the parts of two writers are mixed, and some parts are lost; its state; and all cuts that it allows.
+    fn log_of(turns: &[u8]) -> (Vec<Vec<u8>>, Vec<u8>, Vec<Cut>) {
+        let (mut log, mut all, mut cuts): (Vec<Vec<u8>>, Vec<u8>, Vec<Cut>) = Default::default();
+        let (mut reader, mut writers): (Reader, [Vec<Vec<u8>>; 2]) = Default::default();
+        for (place, turn) in (0_u8..).zip(turns) {
+            let left: &mut Vec<Vec<u8>> = &mut writers[usize::from(turn % 4 == 0)];
+            match turn {
+                0..6 => log.push(vec![0, place]),
+                _ if left.is_empty() => *left = parts(&all, LogIndex(log.len() as u64), place.into(), 16),
+                6 => drop(left.remove(0)),
+                _ => log.push(left.remove(0)),
+            }
+            if let Some(last) = log.last() {
+                feed(&mut reader, &mut all, log.len() as u64, last);
+            }
+            cuts.extend(reader.cut());
+        }
+        cuts.dedup();
+        (log, all, cuts)
+    }
+
+    proptest! {
+        #[test]
+        fn whoever_is_behind_a_cut_has_the_state_with_its_last_part(turns in prop::collection::vec(0_u8..20, 100), had in 0_usize..60) {
+            let (log, all, cuts) = log_of(&turns);
+            prop_assume!(!cuts.is_empty());
+            for cut in cuts {
+                let (mut reader, mut own): (Reader, Vec<u8>) = Default::default();
+                let mut other_replica = (1..).zip(&log);
+                other_replica.by_ref().take(had).for_each(|(index, data)| feed(&mut reader, &mut own, index, data));
+                reader.skip(cut.behind);
+                for (index, data) in (1..).zip(&log).filter(|(index, _)| *index > cut.behind.get()) {
+                    feed(&mut reader, &mut own, index, data);
+                    other_replica.by_ref().take(1).for_each(|(index, data)| feed(&mut reader, &mut own, index, data));
+                    prop_assert!(all.starts_with(&own) && (reader.gap.is_none() || index < cut.complete.get()));
+                }
+                prop_assert_eq!(&own, &all);
+            }
+        }
+    }
+
+    #[test]
+    fn a_part_is_never_taken_for_a_command() {
+        let part: Vec<u8> = parts(b"state", LogIndex(9), 1, PART_BYTES).remove(0);
+        assert_eq!(decode_command(&part), Err(CodecError::UnknownKind));
+    }
+}

@@ -1,0 +1,70 @@
+//! Keeping the meta group's log short: the leader writes the catalogue into it, and each member cuts off what came before
+//! ([`cairn_catalogue::cut`]).
+
+use std::sync::atomic::Ordering;
+
+use cairn_api::ids::{GroupId, LogIndex};
+use cairn_catalogue::cut::{self, Cut};
+use cairn_core::event::{Command, CommandReply};
+
+use super::group::{Meta, MetaError, PATIENCE};
+use crate::disks::ask;
+
+const META: GroupId = GroupId::META;
+
+impl Meta {
+    /// Entries in the log here after the last [`Self::cut_log`].
+    pub fn log_entries(&self) -> u64 {
+        self.log_entries.load(Ordering::Relaxed)
+    }
+
+    /// Cuts the log of the replicas here behind the last state that was applied. Gives how many entries are left.
+    pub async fn cut_log(&self) -> Result<u64, MetaError> {
+        let cut: Option<Cut> = *self.cut.borrow();
+        for thread in self.threads() {
+            // A second replica here may be behind. It is asked again the next time, and keeps nobody else from cutting.
+            if let Some(Cut { behind, complete }) = cut
+                && let Err(error) = ask(
+                    &thread,
+                    Command::CutLog {
+                        group: META,
+                        behind,
+                        complete,
+                    },
+                    PATIENCE,
+                )
+                .await
+            {
+                tracing::debug!(%error, "a replica of the meta group does not cut its log yet");
+            }
+        }
+        let mut entries: u64 = 0;
+        if let Some(thread) = self.thread()
+            && let CommandReply::Groups(groups) = ask(&thread, Command::Inspect, PATIENCE).await?
+            && let Some(status) = groups.iter().find(|status| status.spec.group == META)
+        {
+            entries = status.last.get() + 1 - status.first.get();
+        }
+        self.log_entries.store(entries, Ordering::Relaxed);
+        Ok(entries)
+    }
+
+    /// On the leader: commits and applies an encoded catalogue. Every member must know such entries.
+    pub async fn write_state(&self, state: &[u8], as_of: LogIndex) -> Result<(), MetaError> {
+        let thread = self.thread().ok_or(MetaError::NotLeader)?;
+        let attempt: u64 = uuid::Uuid::new_v4().as_u64_pair().0;
+        for part in cut::parts(state, as_of, attempt, cut::PART_BYTES) {
+            ask(
+                &thread,
+                Command::Propose {
+                    group: META,
+                    data: part.into(),
+                },
+                PATIENCE,
+            )
+            .await?;
+        }
+        self.fence().await;
+        Ok(())
+    }
+}

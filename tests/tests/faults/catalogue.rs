@@ -1,0 +1,81 @@
+//! The catalogue's log stays short, and whoever needs what was cut off has the whole catalogue all the same.
+
+use std::fs;
+use std::ops::RangeInclusive;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::metrics::Page;
+use cairn_tests::{Cluster, ClusterOptions, wait};
+
+use crate::scene::{PATIENCE, VOLUME};
+
+/// A small catalogue's log is cut beyond 256 entries: no more than this are left of one or two rounds of 270.
+const ENTRIES_MAX: f64 = 64.0;
+/// What an engine says when it has taken the state.
+const RESTORED: &str = "the catalogue is restored from the state in its log";
+
+/// One command for each number; then the log of each of these engines is short.
+fn change(cluster: &Cluster, numbers: RangeInclusive<u32>, engines: &[usize]) -> Result<()> {
+    for iops in numbers {
+        let args: [&str; 5] = ["volume", "limit", VOLUME, "--iops", &iops.to_string()];
+        wait::until("the limit is set", PATIENCE, || {
+            cluster.cairn_to(engines).args(args).ok()
+        })?;
+    }
+    for config in engines.iter().map(|engine| &cluster.engines[*engine].config) {
+        wait::until("the log is cut", PATIENCE, || {
+            let page: Page = Page::fetch(config.at(config.metrics))?;
+            let entries: f64 = page.sum("cairn_meta_log_entries").context("no entries")?;
+            let applied: f64 = page.sum("cairn_meta_applied_index").context("no revision")?;
+            ensure!(entries <= ENTRIES_MAX, "{entries} of {applied} entries");
+            println!("{}: {entries} entries at revision {applied}", config.name);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn has_restored(cluster: &Cluster, engine: usize) -> Result<()> {
+    wait::until("the state is taken", PATIENCE, || {
+        ensure!(
+            cluster.engines[engine].log().contains(RESTORED),
+            "not by engine {engine}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions::default();
+    with_fresh(&options, |cluster| {
+        cluster.create_volume(VOLUME, 8 << 20)?;
+        change(cluster, 1001..=1270, &[0, 1, 2])?;
+        cluster.engines[2].kill()?;
+        change(cluster, 1271..=1540, &[0, 1])?;
+        cluster.engines[2].start()?;
+        has_restored(cluster, 2)?;
+
+        cluster.engines[1].kill()?;
+        fs::remove_dir_all(&cluster.engines[1].config.data_dir)?;
+        cluster.engines[1].start()?;
+        has_restored(cluster, 1)?;
+        cluster.wait_ready()?;
+
+        let new: usize = cluster.add_engine(&options)?;
+        cluster.json(&["disk", "replace", &cluster.disk_id(0)?, &cluster.disk_id(new)?])?;
+        has_restored(cluster, new)?;
+        // Nobody is left who has applied the first commands.
+        cluster.engines[0].kill()?;
+        let volume = wait::until("the others answer", PATIENCE, || {
+            cluster
+                .cairn_to(&[1, 2, new])
+                .args(["volume", "show", VOLUME, "-o", "json"])
+                .ok()?
+                .json()
+        })?;
+        ensure!(volume["limits"]["iops"] == 1540, "{volume}");
+        Ok(())
+    })
+}
