@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
+use cairn_catalogue::cut::{self, Cut, Reader};
 use cairn_catalogue::duties::{self, Duty};
 use cairn_catalogue::observation::{NodeReport, Observation, ReplicaReport};
 use cairn_catalogue::planner::{Planner, Proposal, Settings};
@@ -30,6 +31,7 @@ const SETTINGS: Settings = Settings {
 pub(super) struct Engine {
     /// What its own replica of the meta group has applied.
     own: Catalogue,
+    reader: Reader,
     /// That replica, once it was told to apply.
     applying: Option<ReplicaId>,
     /// The newest catalogue that it has seen.
@@ -137,18 +139,64 @@ impl World {
     }
 
     fn apply(&mut self, node: usize) {
-        for (_, index, data) in std::mem::take(&mut self.cluster.nodes[node].applied) {
-            let (_, command) = codec::decode_command(&data).unwrap();
-            let own: &mut Catalogue = &mut self.machines[node].engine.as_mut().unwrap().own;
-            let changes = decide(own, &command).map(|(_, changes)| changes).unwrap_or_default();
-            carry_out(own, index, &changes);
-            if self.is_printing && !changes.is_empty() && !self.history.contains_key(&index) {
-                eprintln!("{:>5}   applied {command:?}", self.tick);
+        let applied = std::mem::take(&mut self.cluster.nodes[node].applied);
+        let skipped: BTreeMap<usize, LogIndex> = std::mem::take(&mut self.cluster.nodes[node].skipped);
+        let Engine { own, reader, .. } = self.machines[node].engine.as_mut().unwrap();
+        let cut_before: Option<Cut> = reader.cut();
+        reader.skip(skipped.get(&0).copied().unwrap_or_default());
+        for (taken, (_, index, data)) in (1..).zip(applied) {
+            let step: cut::Step = reader.take(index, &data);
+            reader.skip(skipped.get(&taken).copied().unwrap_or_default());
+            let commands: Vec<(LogIndex, Vec<u8>)> = match step {
+                cut::Step::Wait => continue,
+                cut::Step::Pass => Vec::new(),
+                cut::Step::Apply => vec![(index, data.into())],
+                cut::Step::Restore { state, commands } => {
+                    *own = codec::decode_catalogue(&state).unwrap();
+                    *self
+                        .counts
+                        .entry("catalogues restored from a cut log".to_owned())
+                        .or_default() += 1;
+                    commands
+                }
+            };
+            for (at, data) in commands {
+                let (_, command) = codec::decode_command(&data).unwrap();
+                let changes = decide(own, &command).map(|(_, changes)| changes).unwrap_or_default();
+                carry_out(own, at, &changes);
+                if self.is_printing && !changes.is_empty() && !self.history.contains_key(&at) {
+                    eprintln!("{:>5}   applied {command:?}", self.tick);
+                }
             }
+            own.applied = index;
             let first = self.history.entry(index).or_insert_with(|| Rc::new(own.clone()));
             assert!(
                 **first == *own,
                 "[equal] the catalogue of node {node} differs at {index}"
+            );
+        }
+        if let Some(Cut { behind, complete }) = reader.cut().filter(|cut| Some(*cut) != cut_before) {
+            self.cluster.start_command(
+                node,
+                CoreCommand::CutLog {
+                    group: GroupId::META,
+                    behind,
+                    complete,
+                },
+            );
+        }
+    }
+
+    /// Writes the catalogue into its own log, in several parts although it is small.
+    fn write_state(&mut self, leader: usize) {
+        let catalogue: Rc<Catalogue> = self.catalogue();
+        for part in cut::parts(&codec::encode_catalogue(&catalogue), catalogue.applied, self.tick, 1000) {
+            self.cluster.start_command(
+                leader,
+                CoreCommand::Propose {
+                    group: GroupId::META,
+                    data: part.into(),
+                },
             );
         }
     }
@@ -344,6 +392,9 @@ impl World {
         if self.leader() != Some(node) {
             self.engine(node).planner = None;
             return;
+        }
+        if self.rng.chance(5) {
+            self.write_state(node);
         }
         let (catalogue, seen, now) = (self.catalogue(), self.observe(node), self.clock(node));
         let planner: &mut Planner = self.planner(node);
