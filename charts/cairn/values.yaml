@@ -53,6 +53,8 @@ csi:
   storageCapacity: false
   # How nodes make devices: nbd, ublk, fuse, or the best that the kernel has if empty.
   device: ""
+  # How often each mounted filesystem is trimmed, so that deleted files give their space back to the pool; never if 0.
+  trimIntervalSeconds: 86400
   controller:
     replicas: 2
     resources: {}
@@ -76,6 +78,6 @@ operator:
   resources:
     requests: {cpu: 20m, memory: 32Mi}
 
-# The definitions of StorageCluster, StoragePool, StorageNode and SnapshotSchedule. `helm uninstall` leaves them, and with them every object of theirs.
+# The definitions of StorageCluster, StoragePool, StorageNode, Volume and SnapshotSchedule. `helm uninstall` leaves them, and with them every object of theirs.
 crds:
   install: true

@@ -196,6 +196,12 @@ impl Devices {
         }))
     }
 
+    /// The volume's device, if it is staged and an engine serves it now. Unlike [`Self::find`] this changes nothing.
+    pub(crate) async fn serving(&self, volume: &str) -> Option<PathBuf> {
+        let status: keeper::Status = self.status(volume).await.ok()??;
+        (status.state == State::Serving && self.unfinished(volume).is_none()).then(|| status.device.into())
+    }
+
     /// Says that the volume is about to be staged at `staging`, until [`Self::finish`] or [`Self::close`]: whoever asked for it may never come
     /// back. It is said before the volume is taken, so that none is taken of which nothing is known here.
     pub(crate) fn begin(&self, volume: &str, staging: &Path) -> Result<(), Status> {

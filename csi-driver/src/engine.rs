@@ -1,10 +1,11 @@
 //! The control API of engines, as this driver asks it: one address after the other until one answers.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::control_client::ControlClient;
-use cairn_api::control::{GetVolumeRequest, Volume};
+use cairn_api::control::{GetVolumeRequest, UpdateVolumeRequest, Volume};
 use cairn_tls::{Connector, Credentials};
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
@@ -114,6 +115,30 @@ impl Engines {
         .await
     }
 
+    /// Gives a volume those of these labels that it lacks; an empty value removes one. Engines of an earlier release keep none, and
+    /// volumes work without.
+    pub(crate) async fn label(&self, volume: &Volume, labels: &[(&str, String)]) -> Result<(), Status> {
+        let differs = |(key, value): &&(&str, String)| volume.labels.get(*key).map_or("", String::as_str) != value;
+        let labels: HashMap<String, String> = labels
+            .iter()
+            .filter(differs)
+            .map(|(key, value)| ((*key).to_owned(), value.clone()))
+            .collect();
+        if labels.is_empty() {
+            return Ok(());
+        }
+        let request = UpdateVolumeRequest {
+            name: volume.name.clone(),
+            labels,
+            strict_spread: None,
+        };
+        let update = |mut client: Client, request| async move { client.update_volume(request).await };
+        match self.call(request, update).await {
+            Err(status) if !is_of_earlier_release(&status) => Err(status),
+            _ => Ok(()),
+        }
+    }
+
     async fn connect(&self, address: &str) -> Result<Client, String> {
         let is_local = address.starts_with("unix:");
         let url = if is_local {
@@ -139,6 +164,11 @@ impl Engines {
             Err(_) => Err(format!("no connection within {CONNECT_TIME_MAX:?}")),
         }
     }
+}
+
+/// Whether a call was refused because an engine does not know it. Such a one allows it to administrators only.
+pub(crate) fn is_of_earlier_release(status: &Status) -> bool {
+    matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
 }
 
 /// The innermost cause: the outer ones only say "transport error".

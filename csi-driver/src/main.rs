@@ -163,6 +163,13 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     )
     .with_at_most(settings.volumes_max);
     tokio::spawn(node.clone().look_after());
+    tokio::spawn(node.clone().watch_room());
+    if settings.trim_interval_s > 0 {
+        tokio::spawn(
+            node.clone()
+                .trim_every(Duration::from_secs(settings.trim_interval_s.into())),
+        );
+    }
     let endpoint = dir.join("csi.sock");
     let calls = Calls::default();
     let router = Server::builder()

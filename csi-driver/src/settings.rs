@@ -78,6 +78,14 @@ pub(crate) struct Node {
     /// How many volumes this node may have at a time; any number if 0.
     #[arg(long, env = "CAIRN_VOLUMES_MAX", default_value_t = 0, value_name = "COUNT")]
     pub(crate) volumes_max: u32,
+    /// How often each mounted filesystem is trimmed; never if 0.
+    #[arg(
+        long,
+        env = "CAIRN_TRIM_INTERVAL_S",
+        default_value_t = 86_400,
+        value_name = "SECONDS"
+    )]
+    pub(crate) trim_interval_s: u32,
     /// What makes volumes devices: the kernel's NBD client, ublk or FUSE. The best that the kernel has if not set.
     #[arg(long, value_enum)]
     pub(crate) device: Option<Kind>,

@@ -7,6 +7,7 @@
 mod content;
 mod group;
 mod metadata;
+mod modify;
 mod pages;
 pub(crate) mod parameters;
 mod place;
@@ -89,6 +90,7 @@ impl ControllerService {
             source_snapshot: of.snapshot,
             near_only: is_local && !near.is_empty(),
             near,
+            strict_spread: parameters.strict_spread,
             ..api::CreateVolumeRequest::default()
         };
         let made = self
@@ -116,6 +118,7 @@ impl ControllerService {
             }
             made => made?,
         };
+        self.complete(&volume, &parameters).await?;
         tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
         Ok(csi::Volume {
             capacity_bytes: signed(volume.size_bytes),
@@ -177,35 +180,6 @@ impl ControllerService {
         })
     }
 
-    /// Changes what can be changed while a volume is used, all or nothing.
-    async fn modify(&self, request: &csi::ControllerModifyVolumeRequest) -> Result<(), Status> {
-        let there = self.engines.volume(required("volume id", &request.volume_id)?).await?;
-        let mut changed = Parameters::default();
-        changed.change(&request.mutable_parameters)?;
-        if request.mutable_parameters.contains_key(parameters::REPLICAS) {
-            // It is the one that can be refused, and so comes first.
-            let request = api::SetReplicasRequest {
-                name: there.name.clone(),
-                replicas: changed.replicas,
-            };
-            let set = |mut client: crate::engine::Client, request| async move { client.set_replicas(request).await };
-            self.engines.call(request, set).await?;
-        }
-        // What is not named stays.
-        let request = api::LimitVolumeRequest {
-            name: there.name,
-            iops: changed.limits.iops,
-            bytes_per_s: changed.limits.bytes_per_s,
-            burst_ms: None,
-        };
-        self.engines
-            .call(request, |mut client, request| async move {
-                client.limit_volume(request).await
-            })
-            .await
-            .map(|_| ())
-    }
-
     /// Gives the volume to a node, and returns what that has to know.
     async fn publish(&self, request: &csi::ControllerPublishVolumeRequest) -> Result<HashMap<String, String>, Status> {
         let id = required("volume id", &request.volume_id)?;
@@ -254,7 +228,7 @@ impl ControllerService {
         let wanted = range.smallest()?;
         if there.size_bytes >= wanted {
             return if range.has(there.size_bytes) {
-                Ok(there.size_bytes)
+                self.follow_size(&there).await
             } else {
                 let has = ByteSize(there.size_bytes);
                 Err(Status::out_of_range(format!(
@@ -273,7 +247,7 @@ impl ControllerService {
             })
             .await
         {
-            Ok(volume) => Ok(volume.size_bytes),
+            Ok(volume) => self.follow_size(&volume).await,
             // Final to the resizer, which shows it to the user, who may then ask for less.
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted) => {
                 Err(Status::out_of_range(status.message()))
@@ -283,10 +257,17 @@ impl ControllerService {
     }
 }
 
-/// What the node has to know of a volume when it is staged.
+/// What the node has to know of a volume when it is staged, and the operator when it fills up.
 fn context(parameters: &Parameters) -> HashMap<String, String> {
     let options = (MKFS_OPTIONS.to_owned(), parameters.mkfs_options.clone());
-    [options].into_iter().filter(|(_, value)| !value.is_empty()).collect()
+    let growth = parameters
+        .grow_bytes_max
+        .map(|bytes| (parameters::GROW_UP_TO.to_owned(), bytes.to_string()));
+    [options]
+        .into_iter()
+        .chain(growth)
+        .filter(|(_, value)| !value.is_empty())
+        .collect()
 }
 
 /// As CSI tells of it.

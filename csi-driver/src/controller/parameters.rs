@@ -26,6 +26,10 @@ pub(crate) struct Parameters {
     pub(crate) mkfs_options: String,
     /// Whether pods run only where the volume's data is.
     pub(crate) is_local: bool,
+    /// Whether it is refused rather than placed with two replicas in one failure domain.
+    pub(crate) strict_spread: bool,
+    /// Up to where its claim is enlarged when its filesystem is nearly full.
+    pub(crate) grow_bytes_max: Option<u64>,
 }
 
 /// For each GiB of a volume.
@@ -45,6 +49,8 @@ impl Default for Parameters {
             per_gib: PerGib::default(),
             mkfs_options: String::new(),
             is_local: false,
+            strict_spread: false,
+            grow_bytes_max: None,
         }
     }
 }
@@ -73,9 +79,9 @@ struct Parameter {
     take: fn(&mut Parameters, &str) -> Option<()>,
 }
 
-const PARAMETERS: [Parameter; 9] = [
+const PARAMETERS: [Parameter; 11] = [
     Parameter {
-        name: "pool",
+        name: POOL,
         rule: "the name of a StoragePool",
         default: "`default`",
         take: |parameters, value| {
@@ -122,7 +128,7 @@ const PARAMETERS: [Parameter; 9] = [
     },
     Parameter {
         name: "iopsPerGiB",
-        rule: "requests a second for each GiB that the volume is made with, such as \"50\"; the lower one counts where `iops` is set, too",
+        rule: "requests a second for each GiB of the volume, such as \"50\"; the lower one counts where `iops` is set, too",
         default: "no limit",
         take: |parameters, value| {
             parameters.per_gib.iops = Some(more_than_none(value.parse().ok()?)?);
@@ -160,12 +166,41 @@ const PARAMETERS: [Parameter; 9] = [
             Some(())
         },
     },
+    Parameter {
+        name: SPREAD,
+        rule: "\"best\": replicas are as far apart as zones and racks allow, or \"strict\": refused if it would stop without one zone, or without one rack where there is one zone",
+        default: "\"best\"",
+        take: |parameters, value| {
+            parameters.strict_spread = match value {
+                "strict" => true,
+                "best" => false,
+                _ => return None,
+            };
+            Some(())
+        },
+    },
+    Parameter {
+        name: GROW_UP_TO,
+        rule: "the size up to which a volume grows by itself, such as \"100Gi\"",
+        default: "no growth",
+        take: |parameters, value| {
+            parameters.grow_bytes_max = Some(more_than_none(bytes(value)?)?);
+            Some(())
+        },
+    },
 ];
 
 /// What an attributes class can have.
-const MUTABLE: [&str; 3] = [REPLICAS, "iops", "bandwidth"];
+const MUTABLE: [&str; 5] = [POOL, REPLICAS, "iops", "bandwidth", SPREAD];
 /// The name of the parameter for the number of replicas.
 pub(super) const REPLICAS: &str = "replicas";
+pub(super) const POOL: &str = "pool";
+pub(super) const SPREAD: &str = "spread";
+/// Also the key in a volume's context, where the operator finds it.
+pub(super) const GROW_UP_TO: &str = "growUpTo";
+/// Labels that keep a class's limits for each GiB, since CSI passes no class when a volume grows: `EACH`, or `EACH,MOST`.
+pub(super) const IOPS_RATE: &str = "cairn.storage/iops-per-gib";
+pub(super) const BANDWIDTH_RATE: &str = "cairn.storage/bandwidth-per-gib";
 
 impl Parameters {
     /// Reads a class's parameters.
@@ -207,8 +242,11 @@ impl Parameters {
                 )));
             }
             let changed = Self::read(&HashMap::from([(name.clone(), value.clone())]))?;
-            if name == REPLICAS {
-                self.replicas = changed.replicas;
+            match name.as_str() {
+                REPLICAS => self.replicas = changed.replicas,
+                POOL => self.pool = changed.pool,
+                SPREAD => self.strict_spread = changed.strict_spread,
+                _ => {}
             }
             if changed.limits.iops.is_some() {
                 (self.limits.iops, self.per_gib.iops) = (changed.limits.iops, None);
@@ -218,6 +256,32 @@ impl Parameters {
             }
         }
         Ok(())
+    }
+
+    /// The labels from which [`Self::of_rates`] has the limits for each GiB again.
+    pub(super) fn rates(&self) -> [(&'static str, String); 2] {
+        let rate = |each: Option<u64>, most: Option<u64>| match (each, most) {
+            (Some(each), Some(most)) => format!("{each},{most}"),
+            (Some(each), None) => each.to_string(),
+            (None, _) => String::new(),
+        };
+        [
+            (IOPS_RATE, rate(self.per_gib.iops, self.limits.iops)),
+            (BANDWIDTH_RATE, rate(self.per_gib.bytes_per_s, self.limits.bytes_per_s)),
+        ]
+    }
+
+    /// With those limits only that follow a volume's size, by its labels.
+    pub(super) fn of_rates(labels: &HashMap<String, String>) -> Self {
+        let rate = |key: &str| -> (Option<u64>, Option<u64>) {
+            let parts = labels.get(key).into_iter().flat_map(|rate| rate.split(','));
+            let mut numbers = parts.map_while(|part| part.parse().ok()).fuse();
+            (numbers.next(), numbers.next())
+        };
+        let mut parameters = Self::default();
+        (parameters.per_gib.iops, parameters.limits.iops) = rate(IOPS_RATE);
+        (parameters.per_gib.bytes_per_s, parameters.limits.bytes_per_s) = rate(BANDWIDTH_RATE);
+        parameters
     }
 
     /// The limits of a volume of this size, as the control API has them.
@@ -302,10 +366,10 @@ mod tests {
         parameters.change(&given("iops", "100")).unwrap();
         let limits = parameters.limits(1 << 40);
         assert_eq!((limits.iops, limits.bytes_per_s), (100, 200 << 20));
-        let refused = parameters.change(&given("pool", "fast")).unwrap_err();
+        let refused = parameters.change(&given("encrypted", "true")).unwrap_err();
         assert_eq!(
             refused.message(),
-            "the parameter 'pool' cannot be changed: replicas, iops, bandwidth can"
+            "the parameter 'encrypted' cannot be changed: pool, replicas, iops, bandwidth, spread can"
         );
     }
 
@@ -330,7 +394,7 @@ mod tests {
         assert_eq!(
             read(&[("replica", "3")]).unwrap_err(),
             "the storage class has a parameter 'replica', which does not exist: there are pool, replicas, encrypted, iops, \
-             bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality and csi.storage.k8s.io/fstype"
+             bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality, spread, growUpTo and csi.storage.k8s.io/fstype"
         );
     }
 
@@ -346,6 +410,8 @@ mod tests {
                 "1KiB",
                 "bandwidth is 1 KiB: a volume is limited to 1 MiB to",
             ),
+            ("spread", "wide", "it has to be \"best\""),
+            ("growUpTo", "much", "it has to be the size"),
             ("pool", "", "it has to be the name of a StoragePool"),
             ("locality", "near", "it has to be \"preferred\", or \"strict\""),
             ("iopsPerGiB", "0", "it has to be requests a second for each GiB"),

@@ -66,6 +66,7 @@ impl Inline {
             limits: Some(parameters.limits(size_bytes)),
             encrypted: parameters.encrypted,
             pool: parameters.pool.clone(),
+            strict_spread: parameters.strict_spread,
             ..api::CreateVolumeRequest::default()
         };
         let staging = self.dir.join(name);
@@ -164,7 +165,13 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
         .filter(|size| *size > 0)
         .and_then(|size| size.checked_next_multiple_of(4096));
     let size = size.ok_or_else(|| Status::invalid_argument("the volume's attribute size is none: 10Gi is one"))?;
-    Ok((Parameters::read(&parameters)?, size))
+    let parameters = Parameters::read(&parameters)?;
+    if parameters.grow_bytes_max.is_some() {
+        return Err(Status::invalid_argument(
+            "growUpTo needs a claim: use a generic ephemeral volume",
+        ));
+    }
+    Ok((parameters, size))
 }
 
 #[cfg(test)]

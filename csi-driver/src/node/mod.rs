@@ -6,6 +6,8 @@ mod filesystem;
 mod mounts;
 mod options;
 mod read_only;
+mod room;
+mod trim;
 mod volume;
 
 use std::collections::BTreeSet;

@@ -41,7 +41,21 @@ pub(crate) fn of_device(numbers: (u64, u64), device: &Path) -> io::Result<Vec<Pa
     Ok(shown.map(|mount| mount.point).collect())
 }
 
-fn all() -> io::Result<Vec<Mount>> {
+/// Where a device's filesystem was mounted first, as a whole and to be written.
+pub(super) fn writable(table: &[Mount], device: &Path) -> Option<PathBuf> {
+    let numbers: (u64, u64) = device_numbers(device).ok()?;
+    let first: &Mount = table
+        .iter()
+        .find(|mount| mount.device == numbers && mount.root == Path::new("/"))?;
+    let is_read_only: bool = first
+        .options
+        .iter()
+        .chain(&first.filesystem_options)
+        .any(|option| option == "ro");
+    (!is_read_only).then(|| first.point.clone())
+}
+
+pub(super) fn all() -> io::Result<Vec<Mount>> {
     Ok(parse(&fs::read_to_string("/proc/self/mountinfo")?))
 }
 

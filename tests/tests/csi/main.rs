@@ -11,6 +11,7 @@ mod protocol;
 mod readers;
 mod refusals;
 mod restarts;
+mod room;
 mod sanity;
 mod secrecy;
 mod silence;

@@ -33,13 +33,14 @@ const OWN: [(&str, &str); 4] = [
     ("cairn-cli", "cairn"),
 ];
 /// Debian's programs that a node needs for volumes.
-const TOOLS: [&str; 10] = [
+const TOOLS: [&str; 11] = [
     "mkfs.ext4",
     "e2fsck",
     "resize2fs",
     "mkfs.xfs",
     "xfs_repair",
     "xfs_growfs",
+    "fstrim",
     "blkid",
     "mount",
     "umount",

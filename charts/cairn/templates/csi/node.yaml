@@ -48,6 +48,9 @@ spec:
             {{- end }}
           env:
             - {name: CAIRN_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- if hasKey .Values.csi "trimIntervalSeconds" }}
+            - {name: CAIRN_TRIM_INTERVAL_S, value: {{ .Values.csi.trimIntervalSeconds | int64 | quote }}}
+            {{- end }}
             {{- with .Values.tracing.endpoint }}
             - {name: OTEL_EXPORTER_OTLP_ENDPOINT, value: {{ . | quote }}}
             {{- end }}

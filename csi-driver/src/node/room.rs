@@ -1,0 +1,71 @@
+//! Filesystems that are nearly full are reported in a label of their volume, where the operator finds it and may enlarge the claim.
+//!
+//! The label holds the volume's size, and is written only after the filesystem has taken all of that size and is nearly full still. So one
+//! that cannot grow never drives its volume up to the limit; and one that can does so here, a minute before the kubelet would ask for it.
+//! Engines are asked only about volumes that are nearly full, or may still bear the label.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control::Volume;
+use tonic::Status;
+
+use super::{NodeService, mounts, volume};
+use crate::protocol::csi::VolumeUsage;
+
+const NEARLY_FULL: &str = "cairn.storage/nearly-full";
+/// Nearly full is with less than one part in so many left, of bytes or of inodes.
+const PARTS: i64 = 5;
+/// The pause between two looks.
+const PAUSE: Duration = Duration::from_secs(5);
+
+impl NodeService {
+    /// Looks at all filesystems of this node, for ever.
+    pub(crate) async fn watch_room(self) {
+        let mut unlabelled: BTreeSet<String> = BTreeSet::new();
+        loop {
+            tokio::time::sleep(PAUSE).await;
+            let before: BTreeSet<String> = std::mem::take(&mut unlabelled);
+            let table: Vec<mounts::Mount> = mounts::all().unwrap_or_default();
+            for name in self.devices.volumes() {
+                let device: Option<PathBuf> = self.devices.serving(&name).await;
+                let Some(path) = device.and_then(|device| mounts::writable(&table, &device)) else {
+                    continue;
+                };
+                match self.report_room(&name, &path, before.contains(&name)).await {
+                    Ok(true) => {}
+                    Ok(false) => _ = unlabelled.insert(name),
+                    Err(status) => tracing::info!(volume = name, reason = status.message(), "its room is not reported"),
+                }
+            }
+        }
+    }
+
+    /// Brings the label up to date, and returns whether the filesystem is nearly full.
+    async fn report_room(&self, name: &str, path: &Path, is_unlabelled: bool) -> Result<bool, Status> {
+        let mut is_full: bool = is_nearly_full(&volume::usage(path.to_owned()).await?);
+        if !is_full && is_unlabelled {
+            return Ok(false);
+        }
+        let there: Volume = self.engines.volume(name).await?;
+        let size: String = there.size_bytes.to_string();
+        if is_full && there.labels.get(NEARLY_FULL) != Some(&size) {
+            let (devices, engines) = (Arc::clone(&self.devices), self.engines.clone());
+            let (id, path) = (name.to_owned(), path.to_owned());
+            let grow = async move {
+                volume::expand(&devices, &engines, &id, &path).await?;
+                volume::usage(path).await
+            };
+            is_full = is_nearly_full(&self.busy.run(name, grow).await?);
+        }
+        let value: String = if is_full { size } else { String::new() };
+        self.engines.label(&there, &[(NEARLY_FULL, value)]).await?;
+        Ok(is_full)
+    }
+}
+
+fn is_nearly_full(usage: &[VolumeUsage]) -> bool {
+    usage.iter().any(|of| of.available < of.total / PARTS)
+}

@@ -1,0 +1,123 @@
+//! Filesystems are trimmed now and then, so that deleted files give their space back to the pool.
+//!
+//! When that was last done is a label of the volume, so it is known to the next driver and on the next node. It may be by another machine's
+//! clock: one that is wrong costs a trim too early, or delays one by an interval at most.
+//!
+//! A node trims one volume at a time, in slices, and rests four times as long as each took: it yields to a disk that is busy. Each slice has the
+//! volume's turn and looks for the mount anew, so an unmount waits for one slice at most, and nothing but the volume is ever trimmed.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use cairn_api::control::Volume;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use super::{NodeService, mounts, volume};
+use crate::device::Devices;
+use crate::programs;
+
+/// The label with the Unix time in seconds of the last whole trim.
+const TRIMMED: &str = "cairn.storage/trimmed";
+const SLICE_BYTES: u64 = 1 << 30;
+/// Smaller holes cost a write on every replica, and free next to nothing.
+const HOLE_BYTES_MIN: u64 = 64 << 10;
+const REST_FACTOR: u32 = 4;
+/// A slice that has waited for an engine says nothing of the disk.
+const REST_MAX: Duration = Duration::from_secs(30);
+const REST_MIN: Duration = Duration::from_millis(100);
+/// The pause between two looks for what is due. A volume that has just come is left to its pod's start for so long.
+const PAUSE: Duration = Duration::from_secs(300);
+
+impl NodeService {
+    /// Trims each filesystem of this node once in `interval`, for ever.
+    pub(crate) async fn trim_every(self, interval: Duration) {
+        let mut due: BTreeMap<String, Instant> = BTreeMap::new();
+        loop {
+            let known = self.devices.volumes().into_iter().map(|name| {
+                let at: Instant = due.get(&name).copied().unwrap_or_else(Instant::now);
+                (name, at)
+            });
+            due = known.collect();
+            sleep(PAUSE.min(interval)).await;
+            for (name, at) in &mut due {
+                if *at > Instant::now() || mounted(&self.devices, name).await.is_none() {
+                    continue;
+                }
+                match self.trim_if_due(name, interval).await {
+                    Ok(left) => *at = Instant::now() + left,
+                    Err(status) => tracing::info!(volume = name, reason = status.message(), "it is trimmed later"),
+                }
+            }
+        }
+    }
+
+    /// Returns the time until it is due next.
+    async fn trim_if_due(&self, name: &str, interval: Duration) -> Result<Duration, Status> {
+        let there: Volume = self.engines.volume(name).await?;
+        let now_s: u64 = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
+        let last_s: Option<u64> = there.labels.get(TRIMMED).and_then(|last| last.parse().ok());
+        if let Some(left) = time_left(last_s, now_s, interval) {
+            return Ok(left);
+        }
+        let mut next: Option<u64> = Some(0);
+        while let Some(offset) = next {
+            let begun = Instant::now();
+            match self
+                .busy
+                .run(name, slice(Arc::clone(&self.devices), name.to_owned(), offset))
+                .await
+            {
+                Err(status) if status.code() == Code::Aborted => {}
+                done => next = done?,
+            }
+            sleep((begun.elapsed() * REST_FACTOR).clamp(REST_MIN, REST_MAX)).await;
+        }
+        tracing::info!(volume = name, "trimmed");
+        self.engines.label(&there, &[(TRIMMED, now_s.to_string())]).await?;
+        Ok(interval)
+    }
+}
+
+/// `None` if it is due.
+fn time_left(last_s: Option<u64>, now_s: u64, interval: Duration) -> Option<Duration> {
+    let left: Duration = interval.saturating_sub(Duration::from_secs(now_s.checked_sub(last_s?)?));
+    (!left.is_zero()).then_some(left)
+}
+
+async fn mounted(devices: &Devices, name: &str) -> Option<PathBuf> {
+    let device: PathBuf = devices.serving(name).await?;
+    mounts::writable(&mounts::all().ok()?, &device)
+}
+
+/// Trims the slice at `offset`, and returns where the next begins.
+async fn slice(devices: Arc<Devices>, name: String, offset: u64) -> Result<Option<u64>, Status> {
+    let path: Option<PathBuf> = mounted(&devices, &name).await;
+    let path: PathBuf = path.ok_or_else(|| Status::unavailable("it is not mounted, or no engine serves it"))?;
+    let usage = volume::usage(path.clone()).await?;
+    let total_bytes: u64 = usage.first().map_or(0, |bytes| bytes.total.unsigned_abs());
+    let next: Option<u64> = Some(offset + SLICE_BYTES).filter(|next| *next < total_bytes);
+    let mut args: Vec<String> = vec![format!("--offset={offset}"), format!("--minimum={HOLE_BYTES_MIN}")];
+    // A filesystem counts itself without its own tables, so the last slice has no end.
+    args.extend(next.map(|_| format!("--length={SLICE_BYTES}")));
+    args.push(path.display().to_string());
+    programs::run("fstrim", &args.iter().map(String::as_str).collect::<Vec<&str>>()).await?;
+    Ok(next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trim_is_due_after_its_interval_and_no_wrong_clock_puts_it_off_for_ever() {
+        let left = |last_s: Option<u64>| time_left(last_s, 1000, Duration::from_secs(100));
+        assert_eq!(left(Some(970)), Some(Duration::from_secs(70)));
+        assert_eq!([None, Some(900), Some(u64::MAX)].map(left), [None; 3]);
+    }
+}

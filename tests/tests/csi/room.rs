@@ -1,0 +1,105 @@
+//! Space that files give back, and limits that follow a volume's size.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::{ClusterOptions, Controller, wait};
+use tokio::runtime::Builder;
+use tonic::transport::Endpoint;
+
+use crate::pod::{Pod, with_node, write};
+use crate::protocol::csi;
+use crate::protocol::csi::controller_client::ControllerClient;
+use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
+
+#[test]
+fn deleted_files_give_their_space_back_in_every_slice_and_others_stay() -> Result<()> {
+    with_node(|cluster, node| {
+        node.kill_driver()?;
+        node.start_driver(&["--device", "fuse", "--trim-interval-s", "1"])?;
+        cluster.create_volume("data", 3 << 30)?;
+        let pod = Pod::new(node, "data", "xfs")?;
+        pod.start()?;
+        // XFS puts each new folder into the next quarter of the volume.
+        let folders = ["a", "b", "c", "d"].map(|name| pod.path().join(name));
+        let data: Vec<u8> = vec![7; 4 << 20];
+        for folder in &folders {
+            fs::create_dir(folder)?;
+            write(&folder.join("deleted"), &data)?;
+            write(&folder.join("kept"), &data)?;
+        }
+        let allocated = || cluster.volume("data")?["allocated_bytes"].as_u64().context("no leader");
+        let before: u64 = allocated()?;
+        for folder in &folders {
+            fs::remove_file(folder.join("deleted"))?;
+            File::open(folder)?.sync_all()?;
+        }
+        wait::until("the space is back", Duration::from_secs(120), || {
+            let now: u64 = allocated()?;
+            ensure!(now + (15 << 20) <= before, "{before} bytes became {now}");
+            Ok(())
+        })?;
+        // From the volume, and not from memory.
+        pod.node.kill_driver()?;
+        pod.node.start_driver(&["--device", "fuse"])?;
+        wait::until("the pod ends", Duration::from_secs(60), || pod.stop())?;
+        pod.start()?;
+        for folder in &folders {
+            ensure!(
+                fs::read(folder.join("kept"))? == data,
+                "{} has changed",
+                folder.display()
+            );
+        }
+        pod.stop()
+    })
+}
+
+#[test]
+fn limits_for_each_gib_follow_growth_until_an_attributes_class_names_one() -> Result<()> {
+    let map = |pairs: &[(&str, &str)]| -> HashMap<String, String> {
+        pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect()
+    };
+    let range = |gib: i64| {
+        Some(csi::CapacityRange {
+            required_bytes: gib << 30,
+            limit_bytes: 0,
+        })
+    };
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        let controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
+        let endpoint = Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let mut client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
+        runtime.block_on(client.create_volume(csi::CreateVolumeRequest {
+            name: "data".to_owned(),
+            capacity_range: range(1),
+            parameters: map(&[("iopsPerGiB", "100"), ("iops", "250")]),
+            volume_capabilities: vec![csi::VolumeCapability {
+                access_type: Some(AccessType::Block(BlockVolume {})),
+                access_mode: Some(AccessMode {
+                    mode: access_mode::Mode::SingleNodeWriter.into(),
+                }),
+            }],
+            ..csi::CreateVolumeRequest::default()
+        }))?;
+        for (gib, class, iops) in [(2, &[][..], 200), (3, &[], 250), (4, &[("iops", "900")], 900)] {
+            runtime.block_on(client.controller_modify_volume(csi::ControllerModifyVolumeRequest {
+                volume_id: "data".to_owned(),
+                mutable_parameters: map(class),
+                ..csi::ControllerModifyVolumeRequest::default()
+            }))?;
+            runtime.block_on(client.controller_expand_volume(csi::ControllerExpandVolumeRequest {
+                volume_id: "data".to_owned(),
+                capacity_range: range(gib),
+                ..csi::ControllerExpandVolumeRequest::default()
+            }))?;
+            let limits = &cluster.volume("data")?["limits"];
+            ensure!(limits["iops"] == iops, "with {gib} GiB it has {limits}");
+        }
+        Ok(())
+    })
+}
