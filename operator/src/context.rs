@@ -1,5 +1,6 @@
 //! What every controller has: the client, the namespace, and the ways to write.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -33,6 +34,10 @@ pub(crate) struct Context {
     pub(crate) metrics: Metrics,
     /// Held by who decides that an engine may be away, until that shows ([`crate::budgets`]).
     pub(crate) stopping: Mutex<()>,
+    /// The address of the engine that is asked before others ([`crate::health`]).
+    pub(crate) asked_first: std::sync::Mutex<String>,
+    /// What was last decided about each node that is to leave, for its StorageNode.
+    pub(crate) leaving: Mutex<BTreeMap<String, Finding>>,
     recorder: Recorder,
 }
 
@@ -47,6 +52,8 @@ impl Context {
             recorder: Recorder::new(client.clone(), reporter),
             metrics: Metrics::default(),
             stopping: Mutex::new(()),
+            asked_first: std::sync::Mutex::default(),
+            leaving: Mutex::default(),
             client,
             watching,
             args,

@@ -8,7 +8,8 @@
 //! | [`certificates`] | who is who between engines and those who ask them |
 //! | [`deaths`] | gives free what a dead node held |
 //! | [`departures`] | holds back nodes that volumes need, and has made anew what was on those that are gone |
-//! | [`quorums`] | what the cluster can bear to miss |
+//! | [`volume`] | shows volumes, lets them grow, and marks those that no claim wants |
+//! | [`health`] | asks the engines who is silent and who may be away; [`quorums`] stands in for those of an earlier release |
 #![forbid(unsafe_code)]
 
 mod args;
@@ -23,6 +24,7 @@ mod departures;
 mod engines;
 mod error;
 mod hash;
+mod health;
 mod leader;
 mod metrics;
 mod node;
@@ -33,6 +35,7 @@ mod rotation;
 mod run;
 mod schedule;
 mod secrets;
+mod volume;
 mod wishes;
 
 use std::path::PathBuf;

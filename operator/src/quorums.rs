@@ -1,5 +1,5 @@
-//! What the cluster can bear: whether every group keeps its majority without a node. Everything that lets a node be away asks this, so that
-//! the answers cannot add up to a loss.
+//! Whether every group keeps its majority without a node, for engines of an earlier release, which give no permits. Everything that lets one
+//! of them be away asks this, so that the answers cannot add up to a loss.
 
 use std::collections::BTreeSet;
 

@@ -12,7 +12,7 @@ use tokio::sync::watch::Receiver;
 use crate::args::OperatorArgs;
 use crate::context::{Context, Error};
 use crate::leader::Holder;
-use crate::{cluster, deaths, departures, leader, metrics, node, owners, pool, schedule, secrets, wishes};
+use crate::{cluster, deaths, departures, leader, metrics, node, owners, pool, schedule, secrets, volume, wishes};
 
 /// A connection can be dead without a word, such as one that was begun before the node knew the way. Who waits on it for ever leads
 /// nobody.
@@ -114,6 +114,7 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
                 node::run(context.clone()),
                 pool::run(context.clone()),
                 schedule::run(context.clone()),
+                volume::run(context.clone()),
                 departures::run(context.clone(), &absences),
             );
         };

@@ -5,21 +5,20 @@ use std::time::Duration;
 
 use cairn_client::{Failure, founding, joining};
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
-use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
+use k8s_openapi::api::core::v1::{Node, Service};
+use kube::api::{Api, Patch, PatchParams};
 use kube::{Resource, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::build::Built;
 use super::dereference::ObservedCluster;
 use super::formation::Formation;
 use super::replacement::Replacement;
-use super::{MANAGER, NAME, trial};
+use super::{MANAGER, NAME, upgrade};
 use crate::conditions::Finding;
 use crate::context::{Context, Error};
 use crate::definitions::StorageNode;
-use crate::engines::EnginePod;
-use crate::{budgets, quorums, secrets};
+use crate::secrets;
 
 /// An election among engines that run takes about a second; what takes longer is tried again.
 const FOUNDING_TIME_MAX: Duration = Duration::from_secs(20);
@@ -47,15 +46,7 @@ pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Buil
     built.placement.release(context).await?;
     show_nodes(context, seen).await?;
     let refusal = form(context, seen, &built.formation).await.err();
-    let mut replacement = built.replacement;
-    if replacement == Replacement::UpToDate {
-        trial::end_all(context).await?;
-    }
-    if let Replacement::Replace(pod) = &replacement
-        && let Some(why) = replace(context, seen, &built.engines, pod).await?
-    {
-        replacement = Replacement::Wait { outdated: 1, why };
-    }
+    let replacement = upgrade::step(context, seen, &built.engines, built.replacement).await?;
     Ok(Applied {
         placed: built.placed,
         nodes_wanted: engines.status.map_or(0, |status| status.desired_number_scheduled),
@@ -64,37 +55,6 @@ pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Buil
         replacement,
         without_certificate,
     })
-}
-
-/// Stops an outdated engine, or says why it cannot be spared any more.
-async fn replace(
-    context: &Context,
-    seen: &ObservedCluster,
-    engines: &Value,
-    pod: &EnginePod,
-) -> Result<Option<String>, Error> {
-    let _stopping = context.stopping.lock().await;
-    let away = budgets::let_go(context).await?;
-    let cluster = seen.cluster.as_ref().filter(|_| pod.running);
-    if let Some(why) = cluster.and_then(|cluster| quorums::loss(cluster, &pod.node, &away)) {
-        return Ok(Some(why));
-    }
-    if pod.running
-        && let Some(why) = trial::hinders(context, engines, pod).await?
-    {
-        return Ok(Some(why));
-    }
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let this_one = DeleteParams::default().preconditions(Preconditions {
-        uid: Some(pod.uid.clone()),
-        resource_version: None,
-    });
-    tracing::info!(pod = pod.name, node = pod.node, "replacing an outdated engine");
-    // Gone already is as good.
-    if let Err(error) = pods.delete(&pod.name, &this_one).await {
-        tracing::info!(%error, pod = pod.name, "an engine's pod was not deleted");
-    }
-    Ok(None)
 }
 
 /// Takes the step towards one cluster.

@@ -84,7 +84,13 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
             &seen.answers,
             seen.cluster.as_ref(),
         ),
-        replacement: replacement::next(&hash, &seen.pods, seen.known_id.is_some(), seen.cluster.as_ref()),
+        replacement: replacement::next(
+            &hash,
+            &seen.pods,
+            seen.known_id.is_some(),
+            seen.cluster.as_ref(),
+            seen.health(),
+        ),
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_api::control::{ClusterStatus, NodeInfo};
+use cairn_api::control::{ClusterStatus, Health, NodeInfo};
 use cairn_client::joining;
 use k8s_openapi::api::core::v1::{Event, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -14,6 +14,7 @@ use super::build::ENGINE;
 use crate::context::{Context, Error};
 use crate::definitions::{StorageCluster, StorageNode};
 use crate::engines::{self, EnginePod};
+use crate::health::{self, Heard};
 use crate::owners;
 
 /// The time that engines have to say what cluster they are.
@@ -32,10 +33,19 @@ pub(super) struct ObservedCluster {
     pub(super) answers: Vec<(String, NodeInfo)>,
     /// The cluster, if there is one and it answers.
     pub(super) cluster: Option<ClusterStatus>,
+    /// Who is silent and who may be away, if the cluster says so.
+    pub(super) heard: Option<Heard>,
     /// The id of the cluster that was founded here, as the status remembers it.
     pub(super) known_id: Option<String>,
     /// Nodes that are shown already.
     pub(super) shown: BTreeSet<String>,
+}
+
+impl ObservedCluster {
+    /// What the engines have decided, unless they are silent or of an earlier release.
+    pub(super) fn health(&self) -> Option<&Health> {
+        self.heard.as_ref()?.health.as_ref()
+    }
 }
 
 pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> Result<ObservedCluster, Error> {
@@ -57,6 +67,10 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         let engines = context.certificates.engines(members, CLUSTER_TIME_MAX);
         joining::cluster(&engines).await.ok()
     };
+    let heard: Option<Heard> = match cluster {
+        Some(_) => health::ask(context, &pods).await.ok(),
+        None => None,
+    };
     let shown: Api<StorageNode> = Api::all(context.client.clone());
     let shown = shown.list_metadata(&ListParams::default()).await?;
     let nodes: Api<Node> = Api::all(context.client.clone());
@@ -73,6 +87,7 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         owners: owners::owners(&context.client, &context.args).await?,
         answers,
         cluster,
+        heard,
         known_id: object.status.as_ref().and_then(|status| status.cluster_id.clone()),
         shown: shown.iter().map(ResourceExt::name_any).collect(),
     })

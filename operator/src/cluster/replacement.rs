@@ -1,10 +1,11 @@
-//! Which engine to replace next, so that no volume loses its majority: decided from the cluster as its engines see it.
+//! Which engine to replace next. Whether it may stop is for the engines to say ([`super::upgrade`]).
 
 use std::collections::BTreeSet;
 
-use cairn_api::control::ClusterStatus;
+use cairn_api::control::{ClusterStatus, Health};
 
 use crate::engines::EnginePod;
+use crate::health::{self, Holder};
 use crate::quorums;
 
 /// The next step.
@@ -12,7 +13,7 @@ use crate::quorums;
 pub(super) enum Replacement {
     /// Every engine runs as it is wished for.
     UpToDate,
-    /// Delete this pod: its node gets a new one.
+    /// It is this pod's turn: once it is deleted, its node gets a new one.
     Replace(EnginePod),
     /// So many are outdated, and none may stop now.
     Wait { outdated: usize, why: String },
@@ -24,6 +25,7 @@ pub(super) fn next(
     pods: &[EnginePod],
     is_founded: bool,
     cluster: Option<&ClusterStatus>,
+    health: Option<&Health>,
 ) -> Replacement {
     let (leaving, staying): (Vec<&EnginePod>, Vec<&EnginePod>) = pods.iter().partition(|pod| pod.leaving);
     let outdated: Vec<&EnginePod> = staying.iter().copied().filter(|pod| pod.template != template).collect();
@@ -49,21 +51,52 @@ pub(super) fn next(
             Replacement::Replace((*first).clone())
         };
     };
-    let mut reasons = Vec::new();
-    for pod in &outdated {
+    let Some(health) = health else {
+        return earlier(&outdated, cluster).map_or_else(wait, Replacement::Replace);
+    };
+    let next = outdated.iter().min_by_key(|pod| rank(pod, cluster, health));
+    Replacement::Replace((*next.unwrap_or(first)).clone())
+}
+
+/// The lowest goes first. A node that has a permit costs nothing more, and one that has asked keeps its turn. Volumes with one replica
+/// wait until last, so that one that has nowhere to go does not hold up the others.
+fn rank(pod: &EnginePod, cluster: &ClusterStatus, health: &Health) -> [bool; 4] {
+    let Some(node) = health::node(health, &pod.node) else {
+        return [true; 4];
+    };
+    let mut volumes = cluster.volumes.iter();
+    let has_only_copy: bool =
+        volumes.any(|volume| matches!(&volume.replicas[..], [only] if only.node_id == node.node_id));
+    [
+        node.silent_ms > 0,
+        !node.permitted,
+        !Holder::Upgrade.has_asked(node),
+        has_only_copy,
+    ]
+}
+
+/// Among engines of an earlier release: the first that can be spared as things are, or why the first cannot.
+fn earlier(outdated: &[&EnginePod], cluster: &ClusterStatus) -> Result<EnginePod, String> {
+    let mut first: Option<String> = None;
+    for pod in outdated {
         match quorums::loss(cluster, &pod.node, &BTreeSet::new()) {
-            None => return Replacement::Replace((*pod).clone()),
-            Some(reason) => reasons.push(reason),
+            None => return Ok((*pod).clone()),
+            reason => first = first.or(reason),
         }
     }
-    wait(reasons.swap_remove(0))
+    Err(first.unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::control::{NodeSpec, NodeStatus, Replica, ReplicaStatus, Volume};
+    use cairn_api::control::{NodeHealth, NodeSpec, NodeStatus, Replica, ReplicaStatus, Volume};
 
     use super::*;
+
+    /// With engines of an earlier release.
+    fn next(template: &str, pods: &[EnginePod], is_founded: bool, cluster: Option<&ClusterStatus>) -> Replacement {
+        super::next(template, pods, is_founded, cluster, None)
+    }
 
     fn pod(node: &str, template: &str, running: bool) -> EnginePod {
         EnginePod {
@@ -172,5 +205,28 @@ mod tests {
         assert_eq!(node_of(next("new", &pods, true, None)), "b");
         assert!(matches!(next("new", &pods[..1], true, None), Replacement::Wait { .. }));
         assert_eq!(node_of(next("new", &pods[..1], false, None)), "a");
+    }
+
+    #[test]
+    fn with_permits_a_single_replica_comes_last_and_who_has_asked_keeps_its_turn() {
+        let pods = [pod("a", "old", true), pod("b", "old", true), pod("c", "old", true)];
+        let member = |name: &str| NodeHealth {
+            node_id: format!("id-{name}"),
+            name: name.to_owned(),
+            ..NodeHealth::default()
+        };
+        let mut health = Health {
+            nodes: ["a", "b", "c"].map(member).into(),
+            ..Health::default()
+        };
+        let turn = |pods: &[EnginePod], health: &Health| {
+            node_of(super::next("new", pods, true, Some(&cluster(1, &[])), Some(health)))
+        };
+        assert_eq!(turn(&pods, &health), "b");
+        assert_eq!(turn(&pods[..1], &health), "a");
+        health.nodes[0].holders.push("upgrade".to_owned());
+        assert_eq!(turn(&pods, &health), "a");
+        health.nodes[2].permitted = true;
+        assert_eq!(turn(&pods, &health), "c");
     }
 }

@@ -35,6 +35,7 @@ pub(super) async fn report(
     let is_ready = findings.iter().all(|finding| finding.state == State::Good);
     findings.insert(0, ready);
     findings.push(applied.placed.clone());
+    findings.extend(seen.health().map(volumes::healing));
     let status = StorageClusterStatus {
         observed_generation: object.metadata.generation.unwrap_or_default(),
         cluster_id: cluster_id(seen).or_else(|| old.cluster_id.clone()),

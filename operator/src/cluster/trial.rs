@@ -46,10 +46,8 @@ pub(super) async fn hinders(context: &Context, engines: &Value, pod: &EnginePod)
             remove(&pods, name).await?;
             Ok(Some(underway(&pod.node)))
         }
-        Verdict::Passed => {
-            remove(&pods, name).await?;
-            Ok(None)
-        }
+        // It stays as the record of that, for as long as the permit takes.
+        Verdict::Passed => Ok(None),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::control::{ClusterStatus, NodeStatus, Volume};
+use cairn_api::control::{ClusterStatus, Health, NodeStatus, Volume};
 
 use crate::conditions::{Finding, State};
 
@@ -52,6 +52,28 @@ pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
         }
         None => Finding::new(VOLUMES_WHOLE, State::Underway, "VolumesDegraded", message),
     }
+}
+
+/// What keeps the engines from putting replicas where they should be, in their own words.
+pub(super) fn healing(health: &Health) -> Finding {
+    let about: &str = "SelfHealing";
+    if !health.outage.is_empty() {
+        return Finding::new(about, State::Bad, "Outage", health.outage.clone());
+    }
+    let named = health.waiting.iter().take(NAMED_MAX);
+    let mut told: Vec<String> = named
+        .map(|found| match found.volume.as_str() {
+            "" => format!("the catalogue: {}", found.text),
+            volume => format!("volume '{volume}': {}", found.text),
+        })
+        .collect();
+    if health.waiting.len() > NAMED_MAX {
+        told.push("`kubectl get cvol -o wide` shows more".to_owned());
+    }
+    if told.is_empty() {
+        return Finding::new(about, State::Good, "NothingWaits", "");
+    }
+    Finding::new(about, State::Bad, "VolumesWaiting", told.join("; "))
 }
 
 fn names(volumes: &[&Volume]) -> String {

@@ -67,11 +67,7 @@ fn stuck(users: &[User]) -> Vec<&User> {
 }
 
 fn held_by<'a>(seen: &'a ObservedNodes, name: &'a str) -> impl Iterator<Item = String> + 'a {
-    let held = seen
-        .cluster
-        .volumes
-        .iter()
-        .filter(move |volume| volume.attached_to == name);
+    let held = seen.volumes.iter().filter(move |volume| volume.attached_to == name);
     held.map(|volume| volume.name.clone())
 }
 
@@ -84,7 +80,7 @@ async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[St
             ..DetachVolumeRequest::default()
         };
         let doing = format!("volume '{volume}' could not be taken from {name}");
-        let engines = context.certificates.engines(seen.engines.clone(), FENCE_TIME_MAX);
+        let engines = context.certificates.engines(seen.heard.engines.clone(), FENCE_TIME_MAX);
         let taken = engines
             .call(&doing, async move |client| {
                 client.detach_volume(request.clone()).await.map(|_| ())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Engines that have not heard a node for so long do not wait for a slow answer any more.
-const SILENCE_MIN: Duration = Duration::from_secs(10);
+const SILENCE_MIN: Duration = Duration::from_secs(8);
 /// A kubelet renews its lease every 10 seconds.
 const LEASE_AGE_MIN: Duration = Duration::from_secs(12);
 /// Kubernetes calls a node dead after so long by default. It deletes pods minutes later, as their tolerations say.
@@ -99,8 +99,8 @@ mod tests {
             ..alive("a")
         };
         for (node, decision, why) in [
-            (silent(10, 12), Decision::Fence, "both are silent for long enough"),
-            (silent(9, 60), Decision::Leave, "the engine may only be slow"),
+            (silent(8, 12), Decision::Fence, "both are silent for long enough"),
+            (silent(7, 60), Decision::Leave, "the engine may only be slow"),
             (
                 silent(60, 11),
                 Decision::Leave,

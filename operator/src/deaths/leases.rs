@@ -2,7 +2,11 @@
 //!
 //! A kubelet writes into its lease when it renewed it, by its own clock, which may be minutes off. So what is written there is only compared with
 //! what was there before: a lease is as old as the time since the last change that was seen here. What was not seen to change says little. The
-//! operator may have just started, or nobody could write while the API server was away, so such a lease counts from later on.
+//! operator may have just started, or nobody could write while the API server was away, so such a lease counts from later on: from when
+//! another one is seen to change, which shows that kubelets can write, or else after [`FIRST_RENEWAL`].
+//!
+//! A watch tells when a lease changes. That it has *not* changed is believed of a list only, which is read before each decision: a watch can
+//! be dead without a word.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,6 +43,22 @@ impl Leases {
         self.seen = leases.into_iter().map(note).collect();
     }
 
+    /// Notes what a watch says of one lease `now`.
+    pub(super) fn note_one(&mut self, name: &str, renewed: Timestamp, now: Instant) {
+        let Some(seen) = self.seen.get_mut(name).filter(|seen| seen.0 != renewed) else {
+            return;
+        };
+        *seen = (renewed, now);
+        for (_, since) in self.seen.values_mut() {
+            *since = now.min(*since);
+        }
+    }
+
+    /// Notes that the API server did not answer: kubelets may not have reached it either.
+    pub(super) fn interrupt(&mut self) {
+        self.read = None;
+    }
+
     /// How long a kubelet has been silent; a node without a lease is not known to be.
     pub(super) fn age(&self, name: &str, now: Instant) -> Duration {
         let since = self.seen.get(name).map(|(_, since)| *since);
@@ -69,5 +89,21 @@ mod tests {
         assert_eq!(at(128, 1000), 0);
         assert_eq!(at(142, 1000), 14, "it had time enough for a renewal");
         assert_eq!(leases.age("b", start), Duration::ZERO);
+    }
+
+    #[test]
+    fn silence_counts_only_while_other_kubelets_can_write() {
+        let (mut leases, start) = (Leases::default(), Instant::now());
+        let at = |second: u64| start + Duration::from_secs(second);
+        let stamp = |second: i64| Timestamp::from_second(second).unwrap();
+        let list = |b: i64| [("a".to_owned(), stamp(0)), ("b".to_owned(), stamp(b))];
+        leases.note(list(0), at(0));
+        leases.note_one("b", stamp(0), at(1));
+        leases.note_one("b", stamp(10), at(3));
+        leases.note(list(10), at(8));
+        assert_eq!(["a", "b"].map(|name| leases.age(name, at(8)).as_secs()), [5, 5]);
+        leases.interrupt();
+        leases.note(list(10), at(20));
+        assert_eq!(leases.age("a", at(25)), Duration::ZERO, "the API server was away");
     }
 }

@@ -1,137 +1,136 @@
-//! How long which node has been silent: engines are asked, and remembered from one look to the next.
+//! How long which node has been silent: to the engines by their vote, and to Kubernetes by its lease.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
-use cairn_api::control::ClusterStatus;
-use cairn_client::joining;
-use futures::future::join_all;
+use cairn_api::control::Volume;
+use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
+use kube::runtime::{WatchStreamExt as _, watcher};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::decide::NodeView;
+use super::earlier;
 use super::leases::Leases;
 use super::taint::is_fenced;
 use crate::context::{Context, Error};
-use crate::engines;
+use crate::engines::{self, EnginePod};
+use crate::health::{self, Heard};
 
 /// The namespace of kubelets' leases.
 const LEASES: &str = "kube-node-lease";
-/// An engine that takes longer to say how the cluster is has no say in who is silent.
-const QUESTION_TIME_MAX: Duration = Duration::from_millis(2500);
-
 /// While engines hear all nodes, Kubernetes is asked only once in so many looks: for nodes that were fenced and are back.
 const LOOKS_WITHOUT_KUBERNETES: u32 = 5;
 
-/// Since when each node is silent, or heard.
+/// Since when each node has been seen silent, or heard.
 #[derive(Default)]
 pub(super) struct Watch {
     since: BTreeMap<String, (bool, Instant)>,
-    leases: Leases,
     looks: u32,
 }
 
 /// The nodes now, and the cluster to carry decisions out with.
 pub(super) struct ObservedNodes {
     pub(super) nodes: Vec<NodeView>,
-    /// Without its volumes, unless there is something to do about a node.
-    pub(super) cluster: ClusterStatus,
-    /// The engines that answer.
-    pub(super) engines: Vec<String>,
+    /// None, unless there is something to do about a node.
+    pub(super) volumes: Vec<Volume>,
+    pub(super) heard: Heard,
 }
 
 impl Watch {
-    /// Looks at all nodes. `None` while there is no cluster.
-    pub(super) async fn look(&mut self, context: &Context) -> Result<Option<ObservedNodes>, Error> {
-        let pods = engines::pods(context).await?;
-        let addresses: Vec<String> = pods.into_iter().filter_map(|pod| pod.address).collect();
-        let was_calm = self.since.values().all(|(is_silent, _)| !*is_silent);
-        let (engines, views) = views(context, &addresses, was_calm).await;
-        let Some(cluster) = views.first().cloned() else {
+    /// Whether the engines heard all nodes at the last look.
+    fn is_calm(&self) -> bool {
+        self.since.values().all(|(is_silent, _)| !*is_silent)
+    }
+
+    /// Looks at all nodes. `None` while no cluster answers, or there is nothing to decide.
+    pub(super) async fn look(
+        &mut self,
+        context: &Context,
+        leases: &Mutex<Leases>,
+    ) -> Result<Option<ObservedNodes>, Error> {
+        let pods: Vec<EnginePod> = engines::pods(context).await?;
+        let Ok(heard) = health::ask(context, &pods).await else {
             return Ok(None);
         };
-        // Those that are gone for good have no say, and are nobody's concern here.
-        let names = cluster.nodes.iter().filter(|node| !node.gone);
-        let names = names.filter_map(|node| node.spec.as_ref());
-        let names: Vec<String> = names.map(|spec| spec.name.clone()).collect();
-        let now = Instant::now();
-        for name in &names {
-            let is_silent = is_silent(name, names.len(), &views);
-            let known = self.since.entry(name.clone()).or_insert((is_silent, now));
-            if known.0 != is_silent {
-                *known = (is_silent, now);
+        let silences: Vec<(String, bool)> = match &heard.health {
+            Some(health) => {
+                // Those that are gone for good are nobody's concern here.
+                let there = health.nodes.iter().filter(|node| !node.gone);
+                there.map(|node| (node.name.clone(), node.silent_ms > 0)).collect()
             }
-        }
-        self.looks = self.looks.wrapping_add(1);
-        let is_calm = self.since.values().all(|(is_silent, _)| !*is_silent);
-        let nodes = if is_calm && !self.looks.is_multiple_of(LOOKS_WITHOUT_KUBERNETES) {
-            BTreeMap::new()
-        } else {
-            kubernetes_nodes(context, &mut self.leases).await?
+            None => earlier::silences(context, &heard.engines, self.is_calm()).await,
         };
-        let views = names.into_iter().filter_map(|name| {
-            let node = nodes.get(&name)?;
-            let (is_silent, since) = *self.since.get(&name)?;
-            let time = now.duration_since(since);
+        let now = Instant::now();
+        let since = silences.into_iter().map(|(name, is_silent)| {
+            let known = self.since.get(&name).copied().filter(|known| known.0 == is_silent);
+            (name, known.unwrap_or((is_silent, now)))
+        });
+        self.since = since.collect();
+        let is_due: bool = self.looks.is_multiple_of(LOOKS_WITHOUT_KUBERNETES);
+        self.looks = self.looks.wrapping_add(1);
+        if self.is_calm() && !is_due {
+            return Ok(None);
+        }
+        let nodes: BTreeMap<String, Node> = kubernetes_nodes(context, leases).await?;
+        let leases = leases.lock().await;
+        let views = self.since.iter().filter_map(|(name, (is_silent, since))| {
+            let node: &Node = nodes.get(name)?;
+            let time: Duration = now.duration_since(*since);
+            let voted = heard.health.as_ref().and_then(|health| health::node(health, name));
             Some(NodeView {
-                silent_for: is_silent.then_some(time),
-                heard_for: if is_silent { Duration::ZERO } else { time },
-                lease_age: self.leases.age(&name, Instant::now()),
+                name: name.clone(),
+                silent_for: is_silent.then(|| voted.map_or(time, |node| Duration::from_millis(node.silent_ms))),
+                heard_for: if *is_silent { Duration::ZERO } else { time },
+                lease_age: leases.age(name, now),
                 is_ready: is_ready(node),
                 is_fenced: is_fenced(node),
-                name,
             })
         });
         Ok(Some(ObservedNodes {
             nodes: views.collect(),
-            cluster,
-            engines,
+            volumes: Vec::new(),
+            heard,
         }))
     }
 }
 
-/// What engines say of the cluster. While all is calm, one that hears everybody speaks for all; else each is asked.
-async fn views(context: &Context, addresses: &[String], was_calm: bool) -> (Vec<String>, Vec<ClusterStatus>) {
-    let ask = async |address: String| {
-        let engine = context.certificates.engines(vec![address.clone()], QUESTION_TIME_MAX);
-        let answer = joining::nodes(&engine).await;
-        answer.ok().map(|cluster| (address, cluster))
-    };
-    if was_calm
-        && let Some(first) = addresses.first()
-        && let Some((_, cluster)) = ask(first.clone()).await
-        && cluster.nodes.iter().all(|node| node.reachable || node.gone)
-    {
-        return (addresses.to_vec(), vec![cluster]);
+/// Notes each renewal of a lease when it happens, for ever.
+pub(super) async fn follow(context: &Context, ages: &Mutex<Leases>) {
+    let leases: Api<Lease> = Api::namespaced(context.watching.clone(), LEASES);
+    let mut changes = pin!(
+        watcher(leases, watcher::Config::default())
+            .default_backoff()
+            .applied_objects()
+    );
+    while let Some(change) = changes.next().await {
+        match change.as_ref().map(renewal) {
+            Ok(Some((name, renewed))) => ages.lock().await.note_one(&name, renewed, Instant::now()),
+            Ok(None) => {}
+            Err(error) => tracing::debug!(%error, "leases are not followed: their renewals are seen later"),
+        }
     }
-    let answers = join_all(addresses.iter().cloned().map(ask)).await;
-    answers.into_iter().flatten().unzip()
 }
 
-/// Whether a majority of all engines says that it does not hear the node.
-fn is_silent(name: &str, all: usize, views: &[ClusterStatus]) -> bool {
-    let misses = |view: &&ClusterStatus| {
-        view.nodes
-            .iter()
-            .any(|node| !node.reachable && node.spec.as_ref().is_some_and(|spec| spec.name == name))
-    };
-    views.iter().filter(misses).count() > all / 2
+fn renewal(lease: &Lease) -> Option<(String, Timestamp)> {
+    Some((lease.name_any(), lease.spec.as_ref()?.renew_time.as_ref()?.0))
 }
 
 /// The nodes of Kubernetes by name. Notes what their leases say.
-async fn kubernetes_nodes(context: &Context, ages: &mut Leases) -> Result<BTreeMap<String, Node>, Error> {
+async fn kubernetes_nodes(context: &Context, ages: &Mutex<Leases>) -> Result<BTreeMap<String, Node>, Error> {
     let nodes: Api<Node> = Api::all(context.client.clone());
     let nodes = nodes.list(&ListParams::default()).await?;
     let leases: Api<Lease> = Api::namespaced(context.client.clone(), LEASES);
     let leases = leases.list(&ListParams::default()).await?;
-    let renewed = leases.iter().filter_map(|lease| {
-        let renewed = lease.spec.as_ref()?.renew_time.as_ref()?.0;
-        Some((lease.name_any(), renewed))
-    });
-    ages.note(renewed, Instant::now());
+    ages.lock()
+        .await
+        .note(leases.iter().filter_map(renewal), Instant::now());
     Ok(nodes.into_iter().map(|node| (node.name_any(), node)).collect())
 }
 
@@ -142,30 +141,4 @@ fn is_ready(node: &Node) -> bool {
             .iter()
             .any(|condition| condition.type_ == "Ready" && condition.status == "True")
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_api::control::{NodeSpec, NodeStatus};
-
-    use super::*;
-
-    #[test]
-    fn a_node_is_silent_when_more_than_half_of_all_engines_miss_it() {
-        let view = |reachable| ClusterStatus {
-            nodes: vec![NodeStatus {
-                spec: Some(NodeSpec {
-                    name: "a".to_owned(),
-                    ..NodeSpec::default()
-                }),
-                reachable,
-                ..NodeStatus::default()
-            }],
-            ..ClusterStatus::default()
-        };
-        assert!(is_silent("a", 3, &[view(false), view(false)]));
-        assert!(!is_silent("a", 3, &[view(false), view(true)]));
-        assert!(!is_silent("a", 3, &[view(false)]));
-        assert!(!is_silent("a", 5, &[view(false), view(false)]));
-    }
 }

@@ -51,6 +51,11 @@ pub(crate) struct StorageClusterSpec {
     /// Which taints keep no engine away; without any, none does. Engines that run stay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tolerations: Vec<Toleration>,
+    /// Nodes that never come back from a drain, as in a managed pool that is upgraded by new machines: a cordon empties them. A node is meant
+    /// if it has all labels of one entry; `[{}]` means all nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub(crate) replaceable_nodes: Vec<BTreeMap<String, String>>,
     /// What an engine asks of its node, and may use of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resources: Option<ResourceRequirements>,
@@ -127,6 +132,7 @@ impl Default for StorageClusterSpec {
             image_pull_secrets: Vec::new(),
             node_selector: BTreeMap::new(),
             tolerations: Vec::new(),
+            replaceable_nodes: Vec::new(),
             resources: None,
             log_level: log_level_default(),
             encryption: None,
@@ -156,6 +162,7 @@ pub(crate) struct StorageClusterStatus {
     pub(crate) version: String,
     /// Ready: volumes can be made and used. EnginesRunning: each node has one. Founded: the engines are one cluster.
     /// UpToDate: all run with the image and settings that are wished for. Placed: engines run on the nodes that are selected.
+    /// SelfHealing: nothing keeps the engines from putting replicas where they should be.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,

@@ -1,4 +1,4 @@
-//! The custom resources: wishes (`StorageCluster`, `StoragePool`, `SnapshotSchedule`) and what is there (`StorageNode`). What the API server can check
+//! The custom resources: wishes (`StorageCluster`, `StoragePool`, `SnapshotSchedule`) and what is there (`StorageNode`, `Volume`). What the API server can check
 //! by itself is a rule in the definition, so that a wrong wish is refused where it is made.
 #![allow(
     clippy::duplicated_attributes,
@@ -9,6 +9,7 @@ mod cluster;
 mod node;
 mod pool;
 mod schedule;
+mod volume;
 mod yaml;
 
 use std::path::PathBuf;
@@ -23,23 +24,23 @@ pub(crate) use cluster::StorageClusterSpec;
 #[cfg(test)]
 pub(crate) use cluster::Vault;
 pub(crate) use cluster::{Encryption, StorageCluster, StorageClusterStatus};
-#[cfg(test)]
-pub(crate) use node::StorageNodeSpec;
-pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeStatus};
+pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
 pub(crate) use pool::{ClaimedDevice, DeviceSelector, StoragePool, StoragePoolStatus};
 #[cfg(test)]
 pub(crate) use schedule::SnapshotScheduleSpec;
 pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
+pub(crate) use volume::{ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
-fn all() -> [(&'static str, CustomResourceDefinition); 4] {
+fn all() -> [(&'static str, CustomResourceDefinition); 5] {
     [
         ("snapshotschedules.yaml", SnapshotSchedule::crd()),
         ("storageclusters.yaml", StorageCluster::crd()),
         ("storagenodes.yaml", StorageNode::crd()),
         ("storagepools.yaml", StoragePool::crd()),
+        ("volumes.yaml", Volume::crd()),
     ]
 }
 

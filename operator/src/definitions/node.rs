@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-/// There is nothing to wish for yet.
+/// Whether the node is to leave.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "cairn.storage",
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
     category = "cairn",
     status = "StorageNodeStatus",
     derive = "PartialEq",
-    doc = "An engine, its disks, and the devices of its machine with the reason why each may or may not be used. Shows what is there: deleting it changes nothing.",
+    doc = "An engine, its disks, and the devices of its machine with the reason why each may or may not be used. Shows what is there: deleting it deletes no data.",
     printcolumn(
         name = "Ready",
         type_ = "string",
@@ -37,7 +37,14 @@ use serde::{Deserialize, Serialize};
     )
 )]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct StorageNodeSpec {}
+pub(crate) struct StorageNodeSpec {
+    /// Ask for the node's permit to be away, as a cordon does. The condition MayLeave says when it may stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) maintenance: bool,
+    /// Move all replicas to other nodes, and place none here: the node leaves for good. The condition MayLeave says when it is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) retire: bool,
+}
 
 /// What the engine says.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
@@ -67,7 +74,8 @@ pub(crate) struct StorageNodeStatus {
     /// The block devices of the machine.
     #[serde(default)]
     pub(crate) devices: Vec<DeviceStatus>,
-    /// Ready: the engine serves. Fenced: the node was silent, and its volumes were taken from it.
+    /// Ready: the engine serves. Fenced: the node was silent, and its volumes were taken from it. MayLeave: only of a node that
+    /// is to leave.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,

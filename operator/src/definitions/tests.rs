@@ -131,3 +131,16 @@ fn a_schedule_that_keeps_nothing_is_refused() {
     );
     assert!(schedule(&"x".repeat(64), 1).unwrap_err().contains("at most 63"));
 }
+
+#[test]
+fn a_wish_that_no_volume_can_meet_is_refused() {
+    for (spec, is_taken) in [
+        (r#"{"replicas": 5, "iops": 0, "bandwidth": "200Mi"}"#, true),
+        (r#"{"replicas": 2}"#, false),
+        (r#"{"iops": 9}"#, false),
+        (r#"{"bandwidth": "fast"}"#, false),
+    ] {
+        let volume = Volume::new("v", serde_json::from_str(spec).unwrap());
+        assert_eq!(volume.validate_cel().is_ok(), is_taken, "{spec}");
+    }
+}

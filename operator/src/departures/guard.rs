@@ -17,9 +17,7 @@ use serde_json::{Value, json};
 
 use super::permits::{NodeView, Verdict};
 use crate::budgets::NODE;
-use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
-use crate::definitions::StorageNode;
 use crate::hash::hash;
 use crate::owners;
 
@@ -64,33 +62,9 @@ pub(super) async fn apply(
                 .apply::<PodDisruptionBudget>(MANAGER, &budget(context, &owners, &node.name, is_permitted))
                 .await?;
         }
-        if !is_guarded && node.has_guard {
+        if !is_guarded && (node.has_guard || node.budget.is_some()) {
             remove(context, &node.name).await?;
         }
-        tell(context, node, verdict).await?;
-    }
-    Ok(())
-}
-
-/// Says why a drain waits, or that it may go on. The same event again only counts up.
-async fn tell(context: &Context, node: &NodeView, verdict: &Verdict) -> Result<(), Error> {
-    let name = &node.name;
-    let finding = match verdict {
-        Verdict::Refused(reason) => Finding::new(
-            "Leaving",
-            State::Bad,
-            "NeededByVolumes",
-            format!("{name} cannot leave now: {reason}. It may when all replicas are up to date"),
-        ),
-        Verdict::Permitted if node.budget != Some(true) => {
-            let message = format!("{name} may leave: every volume keeps its majority without it");
-            Finding::new("Leaving", State::Good, "MayLeave", message)
-        }
-        _ => return Ok(()),
-    };
-    let shown: Api<StorageNode> = Api::all(context.client.clone());
-    if let Some(object) = shown.get_opt(name).await? {
-        context.tell(&object, &[&finding]).await;
     }
     Ok(())
 }

@@ -19,6 +19,8 @@ pub(super) struct MemberView {
     pub(super) has_node: bool,
     /// Whether an engine of another identity runs there: the machine was replaced by one of the same name.
     pub(super) is_succeeded: bool,
+    /// Whether it was emptied to leave for good: nothing is won by waiting for it.
+    pub(super) is_retired: bool,
 }
 
 /// Since when each node is gone, by this machine's own clock.
@@ -48,7 +50,7 @@ impl Absences {
         let is_long = |since: &Instant| now.duration_since(*since) >= ABSENCE_MIN;
         let gone = members.iter().filter(|member| !member.is_reachable).filter(|member| {
             let is_absent = self.since.get(&member.id).is_some_and(is_long);
-            is_absent || member.is_succeeded
+            is_absent || member.is_succeeded || (member.is_retired && !member.has_node)
         });
         gone.map(|member| member.id.clone()).collect()
     }
@@ -65,6 +67,7 @@ mod tests {
             is_reachable,
             has_node,
             is_succeeded,
+            is_retired: false,
         };
         let absent = [member(false, false, false)];
         let (mut absences, start) = (Absences::default(), Instant::now());
@@ -92,5 +95,13 @@ mod tests {
             absences.gone_at(&[member(true, true, true)], at(202)).is_empty(),
             "both live"
         );
+        let retired = |has_node| {
+            [MemberView {
+                is_retired: true,
+                ..member(false, has_node, false)
+            }]
+        };
+        assert!(absences.gone_at(&retired(true), at(203)).is_empty());
+        assert_eq!(absences.gone_at(&retired(false), at(204)), ["a"]);
     }
 }

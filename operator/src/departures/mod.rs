@@ -5,16 +5,22 @@
 //!
 //! | module | decides | carried out as |
 //! |---|---|---|
-//! | [`permits`] | which node may be away | [`guard`]: a pod on each node with replicas, and a budget that keeps it from being evicted until its node may go |
+//! | [`signs`] | which node is to leave, and whether for good | a request for its permit, upon which the engines move what has to move |
+//! | [`domains`] | which nodes may be lost together | the engines spread replicas over zones and racks |
+//! | [`permits`], or [`earlier`] | which node may be away | [`guard`]: a pod on each node with replicas, and a budget that keeps it from being evicted until its node may go |
 //! | [`losses`] | which node is gone for good | the engines give its disks up and make replicas anew on others |
 //!
 //! A budget holds back whoever asks before he deletes: `kubectl drain`, the autoscaler, managed upgrades. It is not a wall, as some of them
 //! lose patience after an hour. What was taken all the same is a loss like any other.
 
+mod domains;
+mod earlier;
 mod guard;
 mod losses;
 mod observe;
 mod permits;
+mod report;
+mod signs;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,27 +28,36 @@ use std::time::Duration;
 use cairn_api::control::RemoveNodeRequest;
 use tokio::sync::Mutex;
 
+use self::domains::Domains;
 pub(crate) use self::losses::Absences;
 use self::observe::ObservedNodes;
+use crate::conditions::State;
 use crate::context::{Context, Error};
 
 /// The pause between two looks: how long a drain waits although it could begin.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The time that the meta leader has to look whether a node is really silent.
-const REMOVAL_TIME_MAX: Duration = Duration::from_secs(10);
+/// The same while a drain waits.
+const WAITING_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped. What was seen of `absences` outlives that.
 pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     let mut absences = absences.lock().await;
+    let mut domains = Domains::default();
     loop {
-        if let Err(error) = look(&context, &mut absences).await {
+        if let Err(error) = look(&context, &mut absences, &mut domains).await {
             tracing::warn!(%error, "nodes that leave could not be looked after; trying again");
         }
-        tokio::time::sleep(PAUSE).await;
+        let waits: bool = context
+            .leaving
+            .lock()
+            .await
+            .values()
+            .any(|found| found.state != State::Good);
+        tokio::time::sleep(if waits { WAITING_PAUSE } else { PAUSE }).await;
     }
 }
 
-async fn look(context: &Context, absences: &mut Absences) -> Result<(), Error> {
+async fn look(context: &Context, absences: &mut Absences, domains: &mut Domains) -> Result<(), Error> {
     let _stopping = context.stopping.lock().await;
     let Some(seen) = observe::observe(context).await? else {
         return Ok(());
@@ -56,13 +71,24 @@ async fn look(context: &Context, absences: &mut Absences) -> Result<(), Error> {
     for node in &seen.left_over {
         guard::remove(context, node).await?;
     }
-    let verdicts = permits::decide(&seen.cluster, &seen.nodes);
-    guard::apply(context, &seen.nodes, &verdicts).await
+    let verdicts = match (&seen.heard.health, &seen.earlier) {
+        (Some(health), _) => {
+            domains.tell(context, &seen.heard, health, &seen.objects).await;
+            permits::ask(context, &seen.heard, health, &seen.nodes).await
+        }
+        (None, Some(cluster)) => earlier::decide(cluster, &seen.nodes),
+        (None, None) => return Ok(()),
+    };
+    guard::apply(context, &seen.nodes, &verdicts).await?;
+    if let Some(health) = &seen.heard.health {
+        permits::give_back(context, &seen.heard, health, &seen.nodes).await;
+    }
+    report::report(context, &seen.nodes, &verdicts).await
 }
 
 /// Tells the engines that a node is gone for good. They look themselves whether it answers.
 async fn remove(context: &Context, seen: &ObservedNodes, id: &str) -> Result<(), Error> {
-    let engines = context.certificates.engines(seen.engines.clone(), REMOVAL_TIME_MAX);
+    let engines = seen.heard.engines(context);
     let request = RemoveNodeRequest { node: id.to_owned() };
     engines
         .call("the node cannot be removed", async |client| {

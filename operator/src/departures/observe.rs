@@ -1,10 +1,10 @@
 //! The nodes as Kubernetes has them, and the cluster as its engines see it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use cairn_api::control::ClusterStatus;
+use cairn_api::control::{ClusterStatus, NodeHealth};
 use cairn_client::joining;
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
@@ -12,28 +12,23 @@ use kube::api::{Api, ListParams};
 use super::guard;
 use super::losses::MemberView;
 use super::permits::NodeView;
+use super::signs::Signs;
 use crate::budgets;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
-
-/// The time that engines have to say how the cluster is.
-const CLUSTER_TIME_MAX: Duration = Duration::from_secs(5);
-/// Taints of machines that are about to be deleted, by whoever does it.
-const LAST_TAINTS: [&str; 3] = [
-    "ToBeDeletedByClusterAutoscaler",
-    "karpenter.sh/disrupted",
-    "karpenter.sh/disruption",
-];
+use crate::health::{self, Heard};
 
 /// What was there a moment ago.
 pub(super) struct ObservedNodes {
-    pub(super) cluster: ClusterStatus,
-    /// Nodes of Kubernetes with an engine, by name.
+    pub(super) heard: Heard,
+    /// The whole cluster, if its engines are of an earlier release.
+    pub(super) earlier: Option<ClusterStatus>,
+    /// Nodes of Kubernetes, by name.
+    pub(super) objects: BTreeMap<String, Node>,
+    /// What matters of them.
     pub(super) nodes: Vec<NodeView>,
     /// Nodes of the cluster.
     pub(super) members: Vec<MemberView>,
-    /// Where engines answer.
-    pub(super) engines: Vec<String>,
     /// Names of nodes that are gone while budgets of theirs are there.
     pub(super) left_over: Vec<String>,
 }
@@ -41,14 +36,12 @@ pub(super) struct ObservedNodes {
 /// Looks. `None` while there is no cluster that answers.
 pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, Error> {
     let pods = engines::pods(context).await?;
-    let there = pods.iter().filter(|pod| pod.running && !pod.leaving);
-    let engines: Vec<String> = there.filter_map(|pod| pod.address.clone()).collect();
-    if engines.is_empty() {
+    let Ok(heard) = health::ask(context, &pods).await else {
         return Ok(None);
-    }
-    let asked = context.certificates.engines(engines.clone(), CLUSTER_TIME_MAX);
-    let Ok(cluster) = joining::cluster(&asked).await else {
-        return Ok(None);
+    };
+    let earlier: Option<ClusterStatus> = match heard.health {
+        Some(_) => None,
+        None => Some(joining::cluster(&heard.engines(context)).await?),
     };
     // From the API server's memory: a moment's age is no harm.
     let cached = ListParams::default().match_any();
@@ -59,7 +52,7 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         .into_iter()
         .map(|node| (node.name_any(), node))
         .collect();
-    let members = members(context, &cluster, &nodes, &pods).await;
+    let members = members(context, known(&heard, earlier.as_ref()), &nodes, &pods).await;
     let guards = ListParams::default().labels(budgets::LABEL);
     let own: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
     let guarded: BTreeSet<String> = own.list(&guards).await?.iter().filter_map(budgets::node_of).collect();
@@ -73,64 +66,74 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         .filter(|name| !nodes.contains_key(*name))
         .cloned()
         .collect();
-    let with_engine: BTreeSet<&str> = pods.iter().map(|pod| pod.node.as_str()).collect();
     let running: BTreeSet<&str> = pods
         .iter()
         .filter(|pod| pod.running && !pod.leaving)
         .map(|pod| pod.node.as_str())
         .collect();
-    let views = nodes.iter().filter(|(name, _)| with_engine.contains(name.as_str()));
-    let nodes = views.map(|(name, node)| NodeView {
+    let signs = Signs::read(context, &nodes, heard.health.as_ref()).await?;
+    let views = nodes.iter().map(|(name, node)| NodeView {
         name: name.clone(),
-        is_leaving: is_leaving(node),
+        leaves: signs.leaves(node),
         is_served: running.contains(name.as_str()),
         budget: budgets.get(name).copied(),
         has_guard: guarded.contains(name),
         is_kept: guard::is_kept(node),
     });
     Ok(Some(ObservedNodes {
-        nodes: nodes.collect(),
-        cluster,
+        nodes: views.collect(),
+        objects: nodes,
+        heard,
+        earlier,
         members,
-        engines,
         left_over,
     }))
 }
 
-/// The members of the cluster that are not given up yet.
+/// The members of the cluster that are not given up yet, by name, as the engines see them.
+fn known(heard: &Heard, earlier: Option<&ClusterStatus>) -> Vec<(String, MemberView)> {
+    let voted = heard.health.iter().flat_map(|health| &health.nodes);
+    let voted = voted.filter(|node| !node.gone).map(|node: &NodeHealth| {
+        let member = MemberView {
+            id: node.node_id.clone(),
+            is_reachable: node.silent_ms == 0,
+            is_retired: node.retiring && node.replicas == 0,
+            ..MemberView::default()
+        };
+        (node.name.clone(), member)
+    });
+    let asked = earlier.into_iter().flat_map(|cluster| &cluster.nodes);
+    let asked = asked.filter(|node| !node.gone).filter_map(|node| {
+        let spec = node.spec.as_ref()?;
+        let member = MemberView {
+            id: spec.node_id.clone(),
+            is_reachable: node.reachable,
+            ..MemberView::default()
+        };
+        Some((spec.name.clone(), member))
+    });
+    voted.chain(asked).collect()
+}
+
+/// The same with what Kubernetes knows of them.
 async fn members(
     context: &Context,
-    cluster: &ClusterStatus,
+    known: Vec<(String, MemberView)>,
     nodes: &BTreeMap<String, Node>,
     pods: &[EnginePod],
 ) -> Vec<MemberView> {
-    let mut members = Vec::new();
-    for status in cluster.nodes.iter().filter(|status| !status.gone) {
-        let Some(spec) = &status.spec else { continue };
-        let mut is_succeeded = false;
-        let pod = pods
-            .iter()
-            .find(|pod| pod.node == spec.name && pod.running && !pod.leaving);
+    let members = known.into_iter().map(async |(name, mut member)| {
+        member.has_node = nodes.contains_key(&name);
+        let pod = pods.iter().find(|pod| pod.node == name && pod.running && !pod.leaving);
         // Only of a silent one does it matter who has its name.
-        if let Some(address) = pod.and_then(|pod| pod.address.as_ref()).filter(|_| !status.reachable) {
+        if let Some(address) = pod
+            .and_then(|pod| pod.address.as_ref())
+            .filter(|_| !member.is_reachable)
+        {
             let answer = engines::ask(context, address).await;
-            is_succeeded = answer.is_ok_and(|other| other.node_id != spec.node_id);
+            member.is_succeeded = answer.is_ok_and(|other| other.node_id != member.id);
         }
-        members.push(MemberView {
-            id: spec.node_id.clone(),
-            is_reachable: status.reachable,
-            has_node: nodes.contains_key(&spec.name),
-            is_succeeded,
-        });
-    }
-    members
-}
-
-/// Whether somebody wants the node to go.
-fn is_leaving(node: &Node) -> bool {
-    let spec = node.spec.clone().unwrap_or_default();
-    let taints = spec.taints.unwrap_or_default();
-    node.metadata.deletion_timestamp.is_some()
-        || spec.unschedulable.unwrap_or_default()
-        || taints.iter().any(|taint| LAST_TAINTS.contains(&taint.key.as_str()))
+        member
+    });
+    join_all(members).await
 }

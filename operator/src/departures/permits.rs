@@ -1,20 +1,23 @@
-//! Which nodes may be away: those that are to leave, one after the other, as long as every group keeps its majority without all of them.
+//! Which nodes may be away: the engines say so, and a budget is open only under their permit.
 //!
-//! A permit lasts while its node is to leave, whether it answers or not. So what one node takes counts for the next one, however long the
-//! first needs to stop; and a node that is back and not whole yet counts by itself, since its replicas do not vote.
+//! - The permit comes before the budget opens, and is given back after it has closed.
+//! - It is asked for at each look, which renews it and has it judged anew: if another node fails before the guard is evicted, the budget closes.
+//! - An empty node asks, too, so that nothing is placed on it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use cairn_api::control::ClusterStatus;
+use cairn_api::control::{Drain, Health, NodeHealth};
+use cairn_client::Failure;
 
-use crate::quorums;
+use crate::context::Context;
+use crate::health::{self, Heard, Holder};
 
-/// A node of Kubernetes with an engine.
+/// A node of Kubernetes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct NodeView {
     pub(super) name: String,
-    /// Whether somebody wants it to go: it is cordoned, or about to be deleted.
-    pub(super) is_leaving: bool,
+    /// How somebody wants it to go, if anybody does.
+    pub(super) leaves: Option<Holder>,
     /// Whether its engine runs, and was not told to stop.
     pub(super) is_served: bool,
     /// Whether its budget lets its guard be evicted, if it has one.
@@ -34,134 +37,106 @@ pub(super) enum Verdict {
     Held,
     /// It may go now.
     Permitted,
+    /// It leaves for good, and still has replicas: what the engines say of them.
+    Emptying(String),
     /// It has to wait, for this reason.
     Refused(String),
 }
 
-/// Decides about each node, by its name.
-pub(super) fn decide(cluster: &ClusterStatus, nodes: &[NodeView]) -> BTreeMap<String, Verdict> {
-    let was_let_go = |node: &NodeView| node.is_leaving && node.budget == Some(true);
-    let is_away = |node: &&NodeView| was_let_go(node) || !node.is_served;
-    let mut away: BTreeSet<String> = nodes.iter().filter(is_away).map(|node| node.name.clone()).collect();
-    let mut verdicts = BTreeMap::new();
+/// Asks for the permits of the nodes that are to leave, and says what follows for each node.
+pub(super) async fn ask(
+    context: &Context,
+    heard: &Heard,
+    health: &Health,
+    nodes: &[NodeView],
+) -> BTreeMap<String, Verdict> {
+    let mut verdicts: BTreeMap<String, Verdict> = BTreeMap::new();
+    // Who was let go before there were permits gets the first.
+    let mut nodes: Vec<&NodeView> = nodes.iter().collect();
+    nodes.sort_by_key(|node| node.budget != Some(true));
     for node in nodes {
-        let verdict = if !has_replicas(cluster, &node.name) {
-            Verdict::Free
-        } else if !node.is_leaving {
-            Verdict::Held
-        } else if was_let_go(node) {
-            Verdict::Permitted
-        } else {
-            match quorums::loss(cluster, &node.name, &away) {
-                Some(reason) => Verdict::Refused(reason),
-                None => {
-                    away.insert(node.name.clone());
-                    Verdict::Permitted
-                }
-            }
+        let Some(member) = health::node(health, &node.name) else {
+            verdicts.insert(node.name.clone(), Verdict::Free);
+            continue;
         };
-        verdicts.insert(node.name.clone(), verdict);
+        let answer: Option<Result<Drain, Failure>> = match node.leaves {
+            Some(holder) => Some(heard.drain(context, member, holder).await),
+            None => None,
+        };
+        verdicts.insert(node.name.clone(), verdict(node, member, answer));
     }
     verdicts
 }
 
-/// Whether anything would miss the node: a volume, or the meta group.
-fn has_replicas(cluster: &ClusterStatus, name: &str) -> bool {
-    let members = cluster.nodes.iter().filter(|member| !member.gone);
-    let spec = members
-        .filter_map(|member| member.spec.as_ref())
-        .find(|spec| spec.name == name);
-    spec.is_some_and(|spec| {
-        let mut replicas = cluster.volumes.iter().flat_map(|volume| &volume.replicas);
-        spec.meta_member || replicas.any(|replica| replica.node_id == spec.node_id)
-    })
+/// Gives back what is not wanted any more. The budgets have been written.
+pub(super) async fn give_back(context: &Context, heard: &Heard, health: &Health, nodes: &[NodeView]) {
+    for node in nodes {
+        let Some(member) = health::node(health, &node.name) else {
+            continue;
+        };
+        // One that was drained before it was to retire may be restarting under that permit.
+        if node.leaves.is_none() {
+            heard.give_back(context, member, Holder::Drain).await;
+        }
+        if node.leaves != Some(Holder::Retire) {
+            heard.give_back(context, member, Holder::Retire).await;
+        }
+    }
+}
+
+fn verdict(node: &NodeView, member: &NodeHealth, answer: Option<Result<Drain, Failure>>) -> Verdict {
+    let retires: bool = node.leaves == Some(Holder::Retire);
+    match answer {
+        None if member.replicas == 0 => Verdict::Free,
+        None => Verdict::Held,
+        Some(Ok(answer)) if answer.replicas == 0 => Verdict::Free,
+        Some(Ok(answer)) if answer.granted => Verdict::Permitted,
+        Some(Ok(answer)) if retires => Verdict::Emptying(answer.reason),
+        Some(Ok(answer)) => Verdict::Refused(answer.reason),
+        // A call that fails takes nothing back.
+        Some(Err(_)) if member.replicas == 0 => Verdict::Free,
+        Some(Err(_)) if !retires && member.permitted && node.budget == Some(true) => Verdict::Permitted,
+        Some(Err(failure)) => Verdict::Refused(failure.what),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::control::{NodeSpec, NodeStatus, Replica, ReplicaStatus, Volume};
-
     use super::*;
 
-    /// A cluster of these nodes, the first three in the meta group, with a volume on each of `places`.
-    fn cluster(names: &[&str], places: &[[&str; 3]]) -> ClusterStatus {
-        let node = |(number, name): (usize, &&str)| NodeStatus {
-            spec: Some(NodeSpec {
-                node_id: format!("id-{name}"),
-                name: (*name).to_owned(),
-                meta_member: number < 3,
-                ..NodeSpec::default()
-            }),
-            reachable: true,
-            ..NodeStatus::default()
+    #[test]
+    fn a_budget_is_open_only_under_a_permit_and_for_good_only_when_the_node_is_empty() {
+        let (drain, retire) = (Some(Holder::Drain), Some(Holder::Retire));
+        let why = || "why".to_owned();
+        let says = |granted: bool, replicas: u32| {
+            Some(Ok(Drain {
+                granted,
+                reason: why(),
+                replicas,
+            }))
         };
-        let replica = |name: &&str| Replica {
-            node_id: format!("id-{name}"),
-            status: Some(ReplicaStatus {
-                role: "follower".to_owned(),
-                ..ReplicaStatus::default()
-            }),
-            ..Replica::default()
+        let fails = || Some(Err(Failure::failed(why(), "")));
+        let member = NodeHealth {
+            permitted: true,
+            replicas: 2,
+            ..NodeHealth::default()
         };
-        let volume = |places: &[&str; 3]| Volume {
-            name: places.concat(),
-            replicas: places.iter().map(replica).collect(),
-            ..Volume::default()
-        };
-        ClusterStatus {
-            nodes: names.iter().enumerate().map(node).collect(),
-            volumes: places.iter().map(volume).collect(),
-            ..ClusterStatus::default()
+        for (leaves, is_open, answer, expected) in [
+            (None, true, None, Verdict::Held),
+            (drain, false, says(true, 2), Verdict::Permitted),
+            (drain, true, says(false, 2), Verdict::Refused(why())),
+            (drain, true, fails(), Verdict::Permitted),
+            (drain, false, fails(), Verdict::Refused(why())),
+            (retire, true, fails(), Verdict::Refused(why())),
+            (retire, true, says(false, 2), Verdict::Emptying(why())),
+            (retire, false, says(true, 0), Verdict::Free),
+        ] {
+            let node = NodeView {
+                leaves,
+                budget: Some(is_open),
+                ..NodeView::default()
+            };
+            assert_eq!(verdict(&node, &member, answer), expected, "{node:?}");
         }
-    }
-
-    fn node(name: &str, is_leaving: bool, is_permitted: bool) -> NodeView {
-        NodeView {
-            name: name.to_owned(),
-            is_leaving,
-            is_served: true,
-            budget: Some(is_permitted),
-            ..NodeView::default()
-        }
-    }
-
-    #[test]
-    fn of_two_drains_the_second_waits_if_a_volume_could_not_bear_both() {
-        let cluster = cluster(&["a", "b", "c", "d", "e", "f"], &[["d", "e", "f"], ["a", "b", "c"]]);
-        let verdicts = decide(
-            &cluster,
-            &[node("d", true, false), node("e", true, false), node("f", false, false)],
-        );
-        assert_eq!(verdicts["d"], Verdict::Permitted);
-        let Verdict::Refused(reason) = &verdicts["e"] else {
-            panic!("{verdicts:?}");
-        };
-        assert!(reason.contains("volume 'def'"), "{reason}");
-        assert_eq!(verdicts["f"], Verdict::Held);
-        // No volume has replicas on both.
-        let verdicts = decide(&cluster, &[node("a", true, false), node("d", true, false)]);
-        assert_eq!(
-            (&verdicts["a"], &verdicts["d"]),
-            (&Verdict::Permitted, &Verdict::Permitted)
-        );
-    }
-
-    #[test]
-    fn a_permit_lasts_while_its_node_is_to_leave_and_counts_for_others() {
-        let cluster = cluster(&["a", "b", "c", "d"], &[["a", "b", "d"]]);
-        // It came later in the alphabet, and was first.
-        let verdicts = decide(&cluster, &[node("a", true, false), node("d", true, true)]);
-        assert!(matches!(verdicts["a"], Verdict::Refused(_)), "{verdicts:?}");
-        assert_eq!(verdicts["d"], Verdict::Permitted);
-        // It was put back into service, and whole: nothing is left of its permit.
-        let verdicts = decide(&cluster, &[node("a", true, false), node("d", false, true)]);
-        assert_eq!((&verdicts["a"], &verdicts["d"]), (&Verdict::Permitted, &Verdict::Held));
-    }
-
-    #[test]
-    fn a_node_without_replicas_needs_no_guard() {
-        let cluster = cluster(&["a", "b", "c", "d"], &[["a", "b", "c"]]);
-        assert_eq!(decide(&cluster, &[node("d", true, false)])["d"], Verdict::Free);
-        assert_eq!(decide(&cluster, &[node("x", true, false)])["x"], Verdict::Free);
     }
 }

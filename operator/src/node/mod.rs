@@ -1,7 +1,7 @@
 //! The controller of `StorageNode`: shows what an engine says of itself, its disks and the devices of its machine.
 //!
-//! [`dereference`] asks; [`status`] computes what to show; [`report`] writes it. There is nothing to validate or to apply: these objects wish
-//! for nothing.
+//! [`dereference`] asks; [`status`] computes what to show; [`report`] writes it. What these objects wish for is read and
+//! answered by [`crate::departures`].
 
 mod status;
 mod volumes;
@@ -114,7 +114,10 @@ async fn dereference(shared: &Shared, name: &str) -> Result<ObservedNode, Error>
 async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> Result<bool, Error> {
     let old = node.status.clone().unwrap_or_default();
     let findings = status::findings(seen);
-    let new = status::status(&old, seen, &findings, node.metadata.generation.unwrap_or_default());
+    let mut shown = findings.clone();
+    // Its event was made when it was decided.
+    shown.extend(context.leaving.lock().await.get(&node.name_any()).cloned());
+    let new = status::status(&old, seen, &shown, node.metadata.generation.unwrap_or_default());
     context
         .report(
             &Api::all(context.client.clone()),
@@ -125,7 +128,7 @@ async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> R
         )
         .await?;
     context.tell(node, &news(&old.conditions, &findings)).await;
-    Ok(findings.iter().all(|finding| finding.state == State::Good))
+    Ok(shown.iter().all(|finding| finding.state == State::Good))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]

@@ -74,7 +74,7 @@ fn serving(seen: &ObservedNode) -> Finding {
     };
     if let Some(disk) = engine.disks.iter().find(|disk| disk.state.starts_with("failed")) {
         let message = format!(
-            "disk {} {}: replace it with `cairn disk replace {} NEW`",
+            "disk {} {}: its replicas are made anew on other disks. If none has room, add one, or name it with `cairn disk replace {} NEW`",
             disk.path, disk.state, disk.disk_id
         );
         return Finding::new(about, State::Bad, "DiskFailed", message);

@@ -1,0 +1,113 @@
+//! Replaces one engine: the trial, the permit, the pod's deletion, and the permit's return once the new engine serves.
+//!
+//! The trial comes first, so that a mistyped image moves no replica and holds up no drain. Nothing is remembered here: the engines list who
+//! has asked, so another replica of the operator goes on where this one was. The permit may go back before the new engine has caught up,
+//! since the next one is granted only on replicas that have.
+
+use std::collections::BTreeSet;
+
+use cairn_api::control::{Drain, Health, NodeState};
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{Api, DeleteParams, Preconditions};
+use serde_json::Value;
+
+use super::dereference::ObservedCluster;
+use super::replacement::Replacement;
+use super::trial;
+use crate::context::{Context, Error};
+use crate::engines::{EnginePod, TEMPLATE_ANNOTATION};
+use crate::health::{self, Heard, Holder};
+use crate::{budgets, quorums};
+
+/// Takes the step if it can be taken, and returns what came of it. `engines` is the new DaemonSet.
+pub(super) async fn step(
+    context: &Context,
+    seen: &ObservedCluster,
+    engines: &Value,
+    next: Replacement,
+) -> Result<Replacement, Error> {
+    let Replacement::Replace(pod) = &next else {
+        give_back(context, seen, None).await;
+        if next == Replacement::UpToDate {
+            trial::end_all(context).await?;
+        }
+        return Ok(next);
+    };
+    let template: &Value = &engines["spec"]["template"]["metadata"]["annotations"][TEMPLATE_ANNOTATION];
+    let outdated: usize = seen.pods.iter().filter(|pod| *template != pod.template).count();
+    if pod.running
+        && let Some(why) = trial::hinders(context, engines, pod).await?
+    {
+        give_back(context, seen, None).await;
+        return Ok(Replacement::Wait { outdated, why });
+    }
+    give_back(context, seen, Some(&pod.node)).await;
+    let _stopping = context.stopping.lock().await;
+    if pod.running
+        && let Some(why) = refusal(context, seen, &pod.node).await?
+    {
+        return Ok(Replacement::Wait { outdated, why });
+    }
+    delete(context, pod).await;
+    trial::end_all(context).await?;
+    Ok(next)
+}
+
+/// Gives back the permits of all engines that serve, but for the one whose turn it is.
+async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>) {
+    let (Some(heard), Some(health)) = (&seen.heard, seen.health()) else {
+        return;
+    };
+    for node in health.nodes.iter().filter(|node| Holder::Upgrade.has_asked(node)) {
+        // Pods that were told to stop are not among the answers.
+        let mut answers = seen.answers.iter().map(|(_, engine)| engine);
+        let serves: bool = answers.any(|engine| engine.node_id == node.node_id && engine.state() == NodeState::Ready);
+        if serves && turn != Some(&node.name) {
+            heard.give_back(context, node, Holder::Upgrade).await;
+        }
+    }
+}
+
+/// Why a node's engine may not stop now.
+async fn refusal(context: &Context, seen: &ObservedCluster, name: &str) -> Result<Option<String>, Error> {
+    // An engine's turn comes without a cluster only before there is one.
+    let Some(cluster) = &seen.cluster else { return Ok(None) };
+    let Some(heard) = &seen.heard else {
+        return Ok(Some("the cluster does not answer".to_owned()));
+    };
+    let away: BTreeSet<String> = budgets::let_go(context).await?;
+    // The only node could never have a permit, and would take no new volumes while it asks.
+    let has_others = |health: &&Health| health.nodes.iter().any(|node| !node.gone && node.name != name);
+    Ok(match heard.health.as_ref().filter(has_others) {
+        Some(health) => ask(context, heard, health, name, &away).await,
+        None => quorums::loss(cluster, name, &away),
+    })
+}
+
+/// Asks for the permit, and returns why it is not granted. The budgets of those in `away` are open.
+async fn ask(context: &Context, heard: &Heard, health: &Health, name: &str, away: &BTreeSet<String>) -> Option<String> {
+    // One that is no member has nothing that anybody needs.
+    let node = health::node(health, name)?;
+    let mut let_go = away.iter().filter_map(|other| health::node(health, other));
+    if let Some(other) = let_go.find(|other| !other.permitted) {
+        return Some(format!("{} was let go, and the engines do not know yet", other.name));
+    }
+    match heard.drain(context, node, Holder::Upgrade).await {
+        Ok(Drain { granted: true, .. }) => None,
+        Ok(Drain { reason, .. }) => Some(format!("{name} cannot stop now: {reason}")),
+        Err(failure) => Some(failure.what),
+    }
+}
+
+async fn delete(context: &Context, pod: &EnginePod) {
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let this_one = DeleteParams::default().preconditions(Preconditions {
+        uid: Some(pod.uid.clone()),
+        resource_version: None,
+    });
+    tracing::info!(pod = pod.name, node = pod.node, "replacing an outdated engine");
+    // Gone already is as good.
+    if let Err(error) = pods.delete(&pod.name, &this_one).await {
+        tracing::info!(%error, pod = pod.name, "an engine's pod was not deleted");
+    }
+}

@@ -1,0 +1,55 @@
+//! Which nodes may be lost together: the engines are told the zone and rack that a Node's labels name.
+
+use std::collections::BTreeMap;
+
+use cairn_api::control::{Health, LocateNodeRequest};
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+
+use crate::context::Context;
+use crate::health::Heard;
+
+const ZONE: &str = "topology.kubernetes.io/zone";
+const RACK: &str = "topology.cairn.storage/rack";
+
+/// What was told and does not show, by node id. An engine's own configuration goes before labels, and saying it again would not help.
+#[derive(Default)]
+pub(super) struct Domains(BTreeMap<String, LocateNodeRequest>);
+
+impl Domains {
+    /// Tells the engines what differs.
+    pub(super) async fn tell(
+        &mut self,
+        context: &Context,
+        heard: &Heard,
+        health: &Health,
+        nodes: &BTreeMap<String, Node>,
+    ) {
+        let told: BTreeMap<String, LocateNodeRequest> = std::mem::take(&mut self.0);
+        for member in health.nodes.iter().filter(|member| !member.gone) {
+            let Some(node) = nodes.get(&member.name) else { continue };
+            let [zone, rack] = [ZONE, RACK].map(|key| node.labels().get(key).cloned().unwrap_or_default());
+            if (&zone, &rack) == (&member.zone, &member.rack) {
+                continue;
+            }
+            let request = LocateNodeRequest {
+                node: member.node_id.clone(),
+                zone,
+                rack,
+            };
+            if told.get(&request.node) != Some(&request) {
+                let located = heard
+                    .engines(context)
+                    .call("zone and rack were not taken", async |client| {
+                        client.locate_node(request.clone()).await
+                    })
+                    .await;
+                if let Err(error) = located {
+                    tracing::warn!(node = member.name, %error, "trying again");
+                    continue;
+                }
+            }
+            self.0.insert(member.node_id.clone(), request);
+        }
+    }
+}

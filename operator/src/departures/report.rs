@@ -1,0 +1,51 @@
+//! Says why a node that is to leave has to wait, or that it may go: in the engines' words.
+
+use std::collections::BTreeMap;
+
+use kube::api::Api;
+
+use super::permits::{NodeView, Verdict};
+use crate::conditions::{Finding, State};
+use crate::context::{Context, Error};
+use crate::definitions::StorageNode;
+
+/// Leaves the findings for the conditions of StorageNodes, and makes an event of each that is new.
+pub(super) async fn report(
+    context: &Context,
+    nodes: &[NodeView],
+    verdicts: &BTreeMap<String, Verdict>,
+) -> Result<(), Error> {
+    let leaving = nodes.iter().filter(|node| node.leaves.is_some());
+    let findings: BTreeMap<String, Finding> = leaving
+        .filter_map(|node| Some((node.name.clone(), finding(&node.name, verdicts.get(&node.name)?)?)))
+        .collect();
+    let before = std::mem::replace(&mut *context.leaving.lock().await, findings.clone());
+    let shown: Api<StorageNode> = Api::all(context.client.clone());
+    for (name, finding) in &findings {
+        if before.get(name) != Some(finding)
+            && let Some(object) = shown.get_opt(name).await?
+        {
+            context.tell(&object, &[finding]).await;
+        }
+    }
+    Ok(())
+}
+
+fn finding(name: &str, verdict: &Verdict) -> Option<Finding> {
+    let (state, reason, words): (State, &str, String) = match verdict {
+        Verdict::Held => return None,
+        Verdict::Free => (State::Good, "Empty", "may leave: it has no replica".to_owned()),
+        Verdict::Permitted => (
+            State::Good,
+            "MayLeave",
+            "may leave: every volume keeps its majority without it".to_owned(),
+        ),
+        Verdict::Emptying(why) => (
+            State::Underway,
+            "Emptying",
+            format!("is emptied before it leaves for good: {why}"),
+        ),
+        Verdict::Refused(why) => (State::Bad, "NeededByVolumes", format!("cannot leave now: {why}")),
+    };
+    Some(Finding::new("MayLeave", state, reason, format!("{name} {words}")))
+}

@@ -1,0 +1,183 @@
+//! What the engines have decided among themselves: who is silent, and who may be away. The meta leader answers through any engine.
+//!
+//! While an engine that matters is of a release without the vote and the permits, there is no [`Health`]. Whoever asks here then decides as
+//! the operator of that release did, in a module or function called `earlier`.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use cairn_api::control::{self as api, Drain, Health, NodeHealth};
+use cairn_client::{Engines, Failure, Kind};
+use futures::future::select_ok;
+use tonic::{Code, Response};
+
+use crate::context::Context;
+use crate::engines::EnginePod;
+
+/// The meta leader answers from memory; an election takes about a second.
+const QUESTION_TIME_MAX: Duration = Duration::from_millis(2500);
+/// After so long without an answer the next engine is asked beside the first, which may be the one that has died.
+const NEXT_AFTER: Duration = Duration::from_millis(500);
+/// Engines that are asked in one look at most. The next look begins behind them.
+const ASKED_MAX: u32 = 4;
+/// The time for a change of the catalogue, or for a page of volumes: engines wait a while for those that are silent.
+const CALL_TIME_MAX: Duration = Duration::from_secs(10);
+/// Volumes in one answer.
+const PAGE_VOLUMES_MAX: u32 = 2000;
+
+/// What one call has found out.
+pub(crate) struct Heard {
+    /// `None` from engines of an earlier release.
+    pub(crate) health: Option<Health>,
+    /// Where to ask on: the engine that answered first, and none that is silent.
+    pub(crate) engines: Vec<String>,
+}
+
+/// Asks the engine that answered last time, and others only if that one does not.
+pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<Heard, Failure> {
+    let there = pods.iter().filter(|pod| pod.running && !pod.leaving);
+    let mut there: Vec<(String, String)> = there
+        .filter_map(|pod| Some((pod.address.clone()?, pod.node.clone())))
+        .collect();
+    if there.is_empty() {
+        return Err(Failure::new(Kind::Unavailable, "no engine runs", ""));
+    }
+    let first = || context.asked_first.lock().unwrap_or_else(PoisonError::into_inner);
+    let place: usize = there.iter().position(|(address, _)| *address == *first()).unwrap_or(0);
+    there.rotate_left(place);
+    let mut questions = Vec::new();
+    for (turn, (address, _)) in (0..ASKED_MAX).zip(&there) {
+        questions.push(Box::pin(ask_one(context, address.clone(), NEXT_AFTER * turn)));
+    }
+    let behind: usize = questions.len() % there.len();
+    let ((answering, health), _) = select_ok(questions)
+        .await
+        .inspect_err(|_| first().clone_from(&there[behind].0))?;
+    first().clone_from(&answering);
+    let is_silent = |name: &str| {
+        health
+            .iter()
+            .filter_map(|health| node(health, name))
+            .any(|node| node.silent_ms > 0)
+    };
+    there.retain(|(address, name)| *address != answering && !is_silent(name));
+    let others = there.into_iter().map(|(address, _)| address);
+    Ok(Heard {
+        engines: [answering].into_iter().chain(others).collect(),
+        health,
+    })
+}
+
+async fn ask_one(context: &Context, address: String, after: Duration) -> Result<(String, Option<Health>), Failure> {
+    tokio::time::sleep(after).await;
+    let engines: Engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
+    let answer = engines
+        .ask(&address, "the engines do not say who is silent", async |client| {
+            client.get_health(api::GetHealthRequest {}).await
+        })
+        .await;
+    match answer {
+        Ok(health) => Ok((address, Some(health.into_inner()))),
+        // An engine allows calls that it does not know to administrators only.
+        Err(failure) if matches!(failure.code, Some(Code::Unimplemented | Code::PermissionDenied)) => {
+            Ok((address, None))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The node that has this name now: one that is gone may have had it before.
+pub(crate) fn node<'a>(health: &'a Health, name: &str) -> Option<&'a NodeHealth> {
+    health.nodes.iter().find(|node| node.name == name && !node.gone)
+}
+
+/// For what the operator holds a permit. Each is given back by itself, and those of people are never touched.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Holder {
+    /// The node will be back.
+    Drain,
+    /// It leaves for good.
+    Retire,
+    /// Its engine is replaced.
+    Upgrade,
+}
+
+impl Holder {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Drain => "drain",
+            Self::Retire => "retire",
+            Self::Upgrade => "upgrade",
+        }
+    }
+
+    /// Whether it has asked for the node's permit, granted or not.
+    pub(crate) fn has_asked(self, node: &NodeHealth) -> bool {
+        node.holders.iter().any(|holder| holder == self.name())
+    }
+}
+
+impl Heard {
+    /// The engines, for one call from now.
+    pub(crate) fn engines(&self, context: &Context) -> Engines {
+        context.certificates.engines(self.engines.clone(), CALL_TIME_MAX)
+    }
+
+    /// Asks for a node's permit, or renews it for half an hour.
+    pub(crate) async fn drain(&self, context: &Context, node: &NodeHealth, holder: Holder) -> Result<Drain, Failure> {
+        let request = api::DrainNodeRequest {
+            node: node.node_id.clone(),
+            holder: holder.name().to_owned(),
+            retire: holder == Holder::Retire,
+            valid_s: 0,
+        };
+        self.engines(context)
+            .call("no permit was given", async move |client| {
+                client.drain_node(request.clone()).await.map(Response::into_inner)
+            })
+            .await
+    }
+
+    /// Gives a permit back or withdraws the request, if there is one. What fails is still listed at the next look.
+    pub(crate) async fn give_back(&self, context: &Context, node: &NodeHealth, holder: Holder) {
+        if !holder.has_asked(node) {
+            return;
+        }
+        let request = api::ReturnNodeRequest {
+            node: node.node_id.clone(),
+            holder: holder.name().to_owned(),
+        };
+        let given = self
+            .engines(context)
+            .call("a permit was not given back", async move |client| {
+                client.return_node(request.clone()).await
+            })
+            .await;
+        match given {
+            Ok(_) => tracing::info!(node = node.name, holder = holder.name(), "gave a permit back"),
+            Err(error) => tracing::warn!(node = node.name, %error, "trying again"),
+        }
+    }
+
+    /// All volumes.
+    pub(crate) async fn volumes(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {
+        let mut all: Vec<api::Volume> = Vec::new();
+        loop {
+            let request = api::ListVolumesRequest {
+                after: all.last().map(|last| last.name.clone()).unwrap_or_default(),
+                entries_max: PAGE_VOLUMES_MAX,
+            };
+            let page: api::ListVolumesReply = self
+                .engines(context)
+                .call("volumes cannot be listed", async move |client| {
+                    client.list_volumes(request.clone()).await.map(Response::into_inner)
+                })
+                .await?;
+            let is_last: bool = !page.more || page.volumes.is_empty();
+            all.extend(page.volumes);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Which claim wants a volume, and since when none does. Both are kept in the volume's labels, where they outlive Kubernetes' objects.
+//!
+//! A volume is Kubernetes' if the provisioner has named it, or if it was once seen with a claim. Others, made by a command or for a pod's own
+//! specification, are never orphans.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use cairn_api::control::{UpdateVolumeRequest, Volume, VolumeState};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use crate::conditions::shortened;
+use crate::context::{Context, Error};
+use crate::health::Heard;
+
+/// The label with the Unix time in seconds since when no claim wants the volume.
+pub(super) const ORPHANED: &str = "cairn.storage/orphaned";
+/// The label with NAMESPACE/NAME of its last claim.
+const CLAIM: &str = "cairn.storage/claim";
+const LABEL_BYTES_MAX: usize = 255;
+const DRIVER: &str = "csi.cairn.storage";
+
+/// What Kubernetes wants.
+pub(super) struct Claims {
+    /// Those of our driver that are not released, by their volume's name.
+    volumes: BTreeMap<String, Arc<PersistentVolume>>,
+    /// By uid.
+    claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
+}
+
+impl Claims {
+    pub(super) fn new(volumes: Vec<Arc<PersistentVolume>>, claims: Vec<Arc<PersistentVolumeClaim>>) -> Self {
+        let volumes = volumes.into_iter().filter_map(|volume| {
+            let source = volume.spec.as_ref()?.csi.as_ref()?;
+            let phase: Option<&str> = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+            let counts: bool = source.driver == DRIVER && !matches!(phase, Some("Released" | "Failed"));
+            counts.then(|| (source.volume_handle.clone(), Arc::clone(&volume)))
+        });
+        Self {
+            volumes: volumes.collect(),
+            claims: claims
+                .into_iter()
+                .filter_map(|claim| Some((claim.uid()?, claim)))
+                .collect(),
+        }
+    }
+
+    /// The objects of a volume that is bound.
+    pub(super) fn bound(&self, volume: &Volume) -> Option<(&PersistentVolume, &PersistentVolumeClaim)> {
+        let object: &PersistentVolume = self.volumes.get(&volume.name)?;
+        let uid: &String = object.spec.as_ref()?.claim_ref.as_ref()?.uid.as_ref()?;
+        Some((object, self.claims.get(uid)?))
+    }
+
+    /// NAMESPACE/NAME of the claim that has the volume, or had it last.
+    pub(super) fn name(&self, volume: &Volume) -> Option<String> {
+        let Some((_, claim)) = self.bound(volume) else {
+            return volume.labels.get(CLAIM).cloned();
+        };
+        Some(shortened(
+            &format!("{}/{}", claim.namespace()?, claim.name_any()),
+            LABEL_BYTES_MAX,
+        ))
+    }
+
+    /// The labels that have to change; an empty value removes one.
+    fn changes(&self, volume: &Volume, now_s: i64) -> HashMap<String, String> {
+        let is_uid = |uid: &&str| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+        let made_for: Option<&str> = volume.name.strip_prefix("pvc-").filter(is_uid);
+        // The PersistentVolume comes after the volume.
+        let is_wanted: bool =
+            self.volumes.contains_key(&volume.name) || made_for.is_some_and(|uid| self.claims.contains_key(uid));
+        let is_orphan: bool = !is_wanted && (made_for.is_some() || volume.labels.contains_key(CLAIM));
+        let since = is_orphan.then(|| {
+            volume
+                .labels
+                .get(ORPHANED)
+                .cloned()
+                .unwrap_or_else(|| now_s.to_string())
+        });
+        [(ORPHANED, since), (CLAIM, self.name(volume))]
+            .into_iter()
+            .filter(|(key, value)| volume.labels.get(*key) != value.as_ref())
+            .map(|(key, value)| (key.to_owned(), value.unwrap_or_default()))
+            .collect()
+    }
+
+    /// Brings a volume's labels up to date. Engines of an earlier release keep none.
+    pub(super) async fn mark(&self, context: &Context, heard: &Heard, volume: &Volume) -> Result<(), Error> {
+        let labels: HashMap<String, String> = self.changes(volume, Timestamp::now().as_second());
+        if labels.is_empty() || heard.health.is_none() || volume.state() == VolumeState::Deleting {
+            return Ok(());
+        }
+        let request = UpdateVolumeRequest {
+            name: volume.name.clone(),
+            labels,
+            strict_spread: None,
+        };
+        let updated = heard
+            .engines(context)
+            .call("its labels were not changed", async |client| {
+                client.update_volume(request.clone()).await
+            })
+            .await;
+        match updated {
+            Err(failure) if failure.kind != cairn_client::Kind::NotFound => Err(failure.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    const UID: &str = "0d7dd2a0-3f0e-4a3e-9a44-6d3e6d1b2c11";
+
+    /// Looks at a volume whose PersistentVolume is in this phase, and returns since when it is an orphan.
+    fn look(volume: &mut Volume, phase: Option<&str>, has_claim: bool, now_s: i64) -> Option<i64> {
+        let spec = json!({"csi": {"driver": DRIVER, "volumeHandle": volume.name}, "claimRef": {"uid": UID}});
+        let object = phase.map(|phase| json!({"spec": spec, "status": {"phase": phase}}));
+        let claim = has_claim.then(|| json!({"metadata": {"namespace": "shop", "name": "db", "uid": UID}}));
+        let claims = Claims::new(
+            object.into_iter().map(|it| Arc::new(from_value(it).unwrap())).collect(),
+            claim.into_iter().map(|it| Arc::new(from_value(it).unwrap())).collect(),
+        );
+        volume.labels.extend(claims.changes(volume, now_s));
+        volume.labels.retain(|_, value| !value.is_empty());
+        assert!(claims.changes(volume, now_s + 1).is_empty(), "it is written once");
+        volume.labels.get(ORPHANED).map(|since| since.parse().unwrap())
+    }
+
+    #[test]
+    fn a_volume_is_an_orphan_from_its_release_until_it_is_wanted_again() {
+        let mut volume = Volume {
+            name: format!("pvc-{UID}"),
+            ..Volume::default()
+        };
+        assert_eq!(look(&mut volume.clone(), None, false, 1), Some(1), "never bound");
+        assert_eq!(look(&mut volume, None, true, 1), None, "it is being provisioned");
+        assert_eq!(look(&mut volume, Some("Bound"), true, 2), None);
+        assert_eq!(look(&mut volume, Some("Released"), false, 3), Some(3));
+        assert_eq!(look(&mut volume, None, false, 4), Some(3));
+        assert_eq!(volume.labels[CLAIM], "shop/db");
+        assert_eq!(look(&mut volume, Some("Available"), false, 5), None);
+    }
+
+    #[test]
+    fn a_volume_made_by_a_command_is_none_until_it_has_had_a_claim() {
+        let mut volume = Volume {
+            name: "pvc-mine".to_owned(),
+            ..Volume::default()
+        };
+        assert_eq!(look(&mut volume, None, false, 1), None);
+        assert_eq!(look(&mut volume, Some("Bound"), true, 2), None);
+        assert_eq!(look(&mut volume, None, false, 3), Some(3));
+    }
+}

@@ -1,0 +1,177 @@
+//! Volumes that grow by themselves. The claim is enlarged and not the volume, so that quotas count it and Kubernetes' sizes stay true.
+//!
+//! Only the node sees how full a filesystem is, and it holds no credentials of Kubernetes. It says so in a label of the volume, with the size
+//! that the filesystem had then. The next size is a function of that one, so a report is good for one step, however often it is read.
+
+use cairn_api::control::Volume;
+use cairn_api::units::ByteSize;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt;
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::json;
+
+use super::claims::Claims;
+use crate::conditions::{Finding, State};
+use crate::context::Context;
+use crate::engines::thousandths;
+
+/// The volume's label that the CSI driver writes.
+const NEARLY_FULL: &str = "cairn.storage/nearly-full";
+/// The class's limit, which the CSI driver leaves in the PersistentVolume.
+const CLASS_LIMIT: &str = "growUpTo";
+/// The claim's annotation that goes before it.
+const CLAIM_LIMIT: &str = "cairn.storage/grow-up-to";
+/// The type of the condition.
+const ABOUT: &str = "HasRoom";
+/// A volume grows by a quarter, and at least by this: a small one would be full again before the next step.
+const STEP_BYTES_MIN: u64 = 1 << 30;
+const MIB: u64 = 1 << 20;
+
+/// Whether its filesystem is nearly full at the size that the volume has now.
+pub(super) fn is_nearly_full(volume: &Volume) -> bool {
+    volume
+        .labels
+        .get(NEARLY_FULL)
+        .is_some_and(|size| size.parse() == Ok(volume.size_bytes))
+}
+
+/// Enlarges the volume's claim if it needs that and may, and says how it is.
+pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) -> Finding {
+    let fine = Finding::new(ABOUT, State::Good, "NotFull", "");
+    let Some((object, claim)) = claims.bound(volume) else {
+        return fine;
+    };
+    let limit_bytes: u64 = match limit_bytes(object, claim) {
+        Ok(bytes) => bytes,
+        Err(why) => return Finding::new(ABOUT, State::Bad, "GrowthRefused", why),
+    };
+    if !is_nearly_full(volume) {
+        return fine;
+    }
+    let full = format!("the filesystem of {} is nearly full", ByteSize(volume.size_bytes));
+    let Some(bytes) = next_bytes(volume.size_bytes, limit_bytes) else {
+        let message = format!("{full}: enlarge the claim, or allow more with its annotation {CLAIM_LIMIT}");
+        return Finding::new(ABOUT, State::Bad, "NearlyFull", message);
+    };
+    match enlarge(context, claim, bytes).await {
+        Err(kube::Error::Api(status)) if status.code != 409 => Finding::new(
+            ABOUT,
+            State::Bad,
+            "GrowthRefused",
+            format!("{full}: {}", status.message),
+        ),
+        Err(error) => Finding::new(
+            ABOUT,
+            State::Underway,
+            "Growing",
+            format!("{full}; trying again: {error}"),
+        ),
+        Ok(()) => Finding::new(
+            ABOUT,
+            State::Underway,
+            "Growing",
+            format!("{full}, and grows to {}", ByteSize(bytes)),
+        ),
+    }
+}
+
+/// Never asks for less than somebody else has: the claim must still be the one that was read.
+async fn enlarge(context: &Context, claim: &PersistentVolumeClaim, bytes: u64) -> Result<(), kube::Error> {
+    let asked = || {
+        quantity(
+            &claim
+                .spec
+                .as_ref()?
+                .resources
+                .as_ref()?
+                .requests
+                .as_ref()?
+                .get("storage")?
+                .0,
+        )
+    };
+    if asked().is_some_and(|asked| asked >= bytes) {
+        return Ok(());
+    }
+    let patch = json!({
+        "metadata": {"resourceVersion": claim.resource_version()},
+        "spec": {"resources": {"requests": {"storage": format!("{}Mi", bytes / MIB)}}},
+    });
+    let claims: Api<PersistentVolumeClaim> =
+        Api::namespaced(context.client.clone(), &claim.namespace().unwrap_or_default());
+    claims
+        .patch(&claim.name_any(), &PatchParams::default(), &Patch::Merge(&patch))
+        .await?;
+    Ok(())
+}
+
+fn quantity(text: &str) -> Option<u64> {
+    thousandths(text).map(|thousandths| thousandths / 1000)
+}
+
+/// Up to where it may grow; 0 if nobody allows it to.
+fn limit_bytes(object: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<u64, String> {
+    let of_class = || {
+        object
+            .spec
+            .as_ref()?
+            .csi
+            .as_ref()?
+            .volume_attributes
+            .as_ref()?
+            .get(CLASS_LIMIT)
+    };
+    claim
+        .annotations()
+        .get(CLAIM_LIMIT)
+        .or_else(of_class)
+        .map_or(Ok(0), |text| {
+            quantity(text).ok_or_else(|| {
+                format!("'{text}' is no size: set the claim's {CLAIM_LIMIT} to one such as 100Gi, or to 0")
+            })
+        })
+}
+
+/// The next size, in whole MiB; `None` at the limit.
+fn next_bytes(size_bytes: u64, limit_bytes: u64) -> Option<u64> {
+    let wanted: u64 = size_bytes.saturating_add((size_bytes / 4).max(STEP_BYTES_MIN));
+    Some(wanted.min(limit_bytes) / MIB * MIB).filter(|next| *next > size_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value};
+
+    use super::*;
+
+    #[test]
+    fn a_report_is_good_for_one_step_and_none_passes_the_limit() {
+        assert_eq!(next_bytes(100 << 30, 1 << 40), Some(125 << 30));
+        assert_eq!(next_bytes(1 << 30, 1 << 40), Some(2 << 30));
+        assert_eq!(next_bytes(320 * MIB, 500_000_000), Some(476 * MIB));
+        assert_eq!(next_bytes(476 * MIB, 500_000_000), None);
+        assert_eq!(next_bytes(MIB, 0), None);
+        let volume = |size_bytes: u64| Volume {
+            size_bytes,
+            labels: [(NEARLY_FULL.to_owned(), "4096".to_owned())].into(),
+            ..Volume::default()
+        };
+        assert!(is_nearly_full(&volume(4096)) && !is_nearly_full(&volume(8192)));
+    }
+
+    #[test]
+    fn a_claims_limit_goes_before_that_of_its_class() {
+        let source = json!({"driver": "", "volumeHandle": "", "volumeAttributes": {CLASS_LIMIT: "4096"}});
+        let object: PersistentVolume = from_value(json!({"spec": {"csi": source}})).unwrap();
+        let with = |notes: Value| {
+            limit_bytes(
+                &object,
+                &from_value(json!({"metadata": {"annotations": notes}})).unwrap(),
+            )
+        };
+        assert_eq!(with(json!({})), Ok(4096));
+        assert_eq!(with(json!({CLAIM_LIMIT: "1.5Gi"})), Ok(1536 * MIB));
+        assert_eq!(with(json!({CLAIM_LIMIT: "0"})), Ok(0));
+        assert!(with(json!({CLAIM_LIMIT: "much"})).unwrap_err().contains("'much'"));
+    }
+}

@@ -1,0 +1,166 @@
+//! Volumes as the engines have them, beside what Kubernetes wants of them. Nothing here deletes a volume.
+//!
+//! One list from the engines and three watches serve all volumes, and only what has changed is written: volumes at rest cost the API server
+//! nothing.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`claims`] | finds a volume's claim, and marks those that have none any more |
+//! | [`growth`] | enlarges claims whose filesystem is nearly full |
+//! | [`spec`] | carries out the wishes of a `Volume` |
+//! | [`status`] | what a `Volume` shows |
+
+mod claims;
+mod growth;
+mod spec;
+mod status;
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::api::{Api, DeleteParams, PostParams, Preconditions};
+use kube::runtime::reflector::{self, ObjectRef, Store};
+use kube::runtime::{WatchStreamExt as _, watcher};
+use kube::{Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+
+use self::claims::Claims;
+use crate::conditions::{Finding, news};
+use crate::context::{Context, Error};
+use crate::definitions::{Volume, VolumeSpec, VolumeStatus};
+use crate::engines;
+use crate::health::{self, Heard};
+
+/// The manager of the fields that are written here.
+const MANAGER: &str = "cairn-operator-volume";
+/// The pause between two looks: how long a filesystem fills on before its claim is enlarged.
+const PAUSE: Duration = Duration::from_secs(5);
+
+/// Runs until it is dropped.
+pub(crate) async fn run(context: Arc<Context>) {
+    let (mirrors, keep_mirrors) = follow::<Volume>(&context);
+    let (volumes, keep_volumes) = follow::<PersistentVolume>(&context);
+    let (claims, keep_claims) = follow::<PersistentVolumeClaim>(&context);
+    let looks = async {
+        // Before the first lists every volume would seem to be an orphan.
+        let listed = tokio::try_join!(
+            mirrors.wait_until_ready(),
+            volumes.wait_until_ready(),
+            claims.wait_until_ready()
+        );
+        if listed.is_err() {
+            return;
+        }
+        loop {
+            if let Err(error) = look(&context, &mirrors, || Claims::new(volumes.state(), claims.state())).await {
+                tracing::warn!(%error, "volumes could not be looked after; trying again");
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    tokio::join!(looks, keep_mirrors, keep_volumes, keep_claims);
+}
+
+/// All objects of a kind, and what has to be driven to keep them current.
+fn follow<K>(context: &Context) -> (Store<K>, impl Future<Output = ()> + use<K>)
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let (store, writer) = reflector::store::<K>();
+    let changes = watcher(Api::<K>::all(context.watching.clone()), watcher::Config::default())
+        .default_backoff()
+        .modify(|object| object.meta_mut().managed_fields = None)
+        .reflect(writer);
+    let keep = changes.for_each(|change| {
+        if let Err(error) = change {
+            tracing::warn!(kind = %K::kind(&()), %error, "objects cannot be followed; trying again");
+        }
+        std::future::ready(())
+    });
+    (store, Box::pin(keep))
+}
+
+async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
+    let Ok(heard) = health::ask(context, &engines::pods(context).await?).await else {
+        return Ok(());
+    };
+    let mut volumes: Vec<api::Volume> = heard.volumes(context).await?;
+    // After the volumes: a claim is there before its volume is.
+    let claims: Claims = claims();
+    // Growth cannot wait for thousands of mirrors.
+    volumes.sort_by_key(|volume| !growth::is_nearly_full(volume));
+    let mut names: BTreeSet<String> = BTreeSet::new();
+    for volume in &volumes {
+        let name: String = status::object_name(&volume.name);
+        let mirror: Option<Arc<Volume>> = mirrors.get(&ObjectRef::new(&name));
+        if let Err(error) = Box::pin(look_at(context, &heard, &claims, volume, mirror)).await {
+            tracing::warn!(volume = volume.name, %error, "a volume could not be looked after; trying again");
+        }
+        names.insert(name);
+    }
+    for mirror in mirrors
+        .state()
+        .iter()
+        .filter(|mirror| !names.contains(&mirror.name_any()))
+    {
+        remove(context, mirror).await?;
+    }
+    Ok(())
+}
+
+async fn look_at(
+    context: &Context,
+    heard: &Heard,
+    claims: &Claims,
+    volume: &api::Volume,
+    mirror: Option<Arc<Volume>>,
+) -> Result<(), Error> {
+    let room: Finding = growth::look(context, volume, claims).await;
+    let mirrors: Api<Volume> = Api::all(context.client.clone());
+    let mirror: Arc<Volume> = match mirror {
+        Some(mirror) => mirror,
+        None => {
+            let new = Volume::new(&status::object_name(&volume.name), VolumeSpec::default());
+            Arc::new(mirrors.create(&PostParams::default(), &new).await?)
+        }
+    };
+    let old: VolumeStatus = mirror.status.clone().unwrap_or_default();
+    if !old.id.is_empty() && old.id != volume.volume_id.to_string() {
+        // Its wishes were for an earlier volume of this name.
+        return remove(context, &mirror).await;
+    }
+    let findings: [Finding; 3] = [
+        status::placed(volume, heard.health.as_ref()),
+        spec::apply(context, heard, volume, &mirror.spec).await,
+        room,
+    ];
+    let generation: i64 = mirror.metadata.generation.unwrap_or_default();
+    let new: VolumeStatus = status::status(&old, volume, claims.name(volume), &findings, generation);
+    context
+        .report(&mirrors, MANAGER, &*mirror, mirror.status.as_ref(), &new)
+        .await?;
+    let news: Vec<&Finding> = news(&old.conditions, &findings);
+    // Who has a claim may not see more than its namespace.
+    match claims.bound(volume) {
+        Some((_, claim)) => context.tell(claim, &news).await,
+        None => context.tell(&*mirror, &news).await,
+    }
+    claims.mark(context, heard, volume).await
+}
+
+async fn remove(context: &Context, mirror: &Volume) -> Result<(), Error> {
+    let mirrors: Api<Volume> = Api::all(context.client.clone());
+    let this_one = DeleteParams::default().preconditions(Preconditions {
+        uid: mirror.uid(),
+        resource_version: None,
+    });
+    match mirrors.delete(&mirror.name_any(), &this_one).await {
+        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+        deleted => Ok(deleted.map(|_| ())?),
+    }
+}

@@ -1,0 +1,99 @@
+//! The wishes of a `Volume`: the engines are asked for what differs, and their refusal is shown.
+
+use cairn_api::control::{LimitVolumeRequest, MoveVolumeRequest, SetReplicasRequest, Volume};
+
+use crate::conditions::{Finding, State};
+use crate::context::Context;
+use crate::definitions::VolumeSpec;
+use crate::health::Heard;
+use crate::pool::bytes;
+
+/// A call that brings a volume nearer to what is wished for. Each may be repeated while it is under way.
+#[derive(Clone, PartialEq, Debug)]
+enum Change {
+    Limits(LimitVolumeRequest),
+    Replicas(SetReplicasRequest),
+    Pool(MoveVolumeRequest),
+}
+
+/// Asks for each change; one that is refused holds up no other.
+pub(super) async fn apply(context: &Context, heard: &Heard, volume: &Volume, spec: &VolumeSpec) -> Finding {
+    let mut refusals: Vec<String> = Vec::new();
+    for change in changes(volume, spec) {
+        let done = heard
+            .engines(context)
+            .call_once("not changed", async |client| match change.clone() {
+                Change::Limits(request) => client.limit_volume(request).await,
+                Change::Replicas(request) => client.set_replicas(request).await,
+                Change::Pool(request) => client.move_volume(request).await,
+            })
+            .await;
+        refusals.extend(done.err().map(|failure| failure.what));
+    }
+    if refusals.is_empty() {
+        return Finding::new("WishesTaken", State::Good, "AllTaken", "");
+    }
+    Finding::new("WishesTaken", State::Bad, "WishRefused", refusals.join("; "))
+}
+
+fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
+    let name = || volume.name.clone();
+    let mut changes: Vec<Change> = Vec::new();
+    let limits = volume.limits.unwrap_or_default();
+    let iops: Option<u64> = spec.iops.filter(|iops| *iops != limits.iops);
+    // The definition lets nothing in that cannot be read.
+    let bandwidth: Option<u64> = spec.bandwidth.as_deref().and_then(bytes).map(i64::unsigned_abs);
+    let bytes_per_s: Option<u64> = bandwidth.filter(|bytes| *bytes != limits.bytes_per_s);
+    if iops.is_some() || bytes_per_s.is_some() {
+        changes.push(Change::Limits(LimitVolumeRequest {
+            name: name(),
+            iops,
+            bytes_per_s,
+            burst_ms: None,
+        }));
+    }
+    // While replicas come or go, their number says nothing of how many there will be.
+    let is_settled: bool = volume.joining.is_empty() && volume.departing_replica_ids.is_empty();
+    if let Some(replicas) = spec.replicas
+        && is_settled
+        && u32::try_from(volume.replicas.len()) != Ok(replicas)
+    {
+        changes.push(Change::Replicas(SetReplicasRequest { name: name(), replicas }));
+    }
+    if let Some(pool) = spec.pool.clone().filter(|pool| *pool != volume.pool) {
+        changes.push(Change::Pool(MoveVolumeRequest {
+            name: name(),
+            pool,
+            ..MoveVolumeRequest::default()
+        }));
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::control::Replica;
+
+    use super::*;
+
+    #[test]
+    fn only_what_differs_is_asked_for() {
+        let volume = Volume {
+            pool: "fast".to_owned(),
+            replicas: vec![Replica::default()],
+            ..Volume::default()
+        };
+        let of = |spec: &str| changes(&volume, &serde_json::from_str(spec).unwrap());
+        assert_eq!(of("{}"), []);
+        assert_eq!(
+            of(r#"{"replicas": 1, "pool": "fast", "iops": 0, "bandwidth": "0"}"#),
+            []
+        );
+        let all = of(r#"{"replicas": 3, "pool": "cold", "bandwidth": "2Mi"}"#);
+        let [Change::Limits(limits), Change::Replicas(count), Change::Pool(to)] = &all[..] else {
+            panic!("{all:?}")
+        };
+        assert_eq!((limits.iops, limits.bytes_per_s), (None, Some(2 << 20)));
+        assert_eq!((count.replicas, to.pool.as_str()), (3, "cold"));
+    }
+}

@@ -1,0 +1,156 @@
+//! What to show of a volume: computation only. Nothing in it changes with each write or election.
+
+use cairn_api::control::{Health, Replica, Volume};
+use cairn_api::units::ByteSize;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+
+use super::claims::ORPHANED;
+use crate::conditions::{Finding, State, conditions};
+use crate::definitions::{ReplicaStatus, VolumeStatus};
+use crate::hash::hash;
+
+/// The volume's name if Kubernetes allows it, else one that is derived from it.
+pub(super) fn object_name(volume: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+    let is_label = |part: &str| {
+        part.starts_with(is_plain)
+            && part.ends_with(is_plain)
+            && part.chars().all(|letter| is_plain(letter) || letter == '-')
+    };
+    if volume.len() <= 253 && volume.split('.').all(is_label) {
+        return volume.to_owned();
+    }
+    let plain: String = volume.chars().filter(|letter| is_plain(*letter)).take(64).collect();
+    format!("volume-{plain}-{}", hash(volume))
+}
+
+/// Whether its replicas are where they should be, or the engines' reason why not.
+pub(super) fn placed(volume: &Volume, health: Option<&Health>) -> Finding {
+    let about: &str = "Placed";
+    let mut waiting = health.into_iter().flat_map(|health| &health.waiting);
+    if let Some(found) = waiting.find(|found| found.volume == volume.name) {
+        return Finding::new(about, State::Bad, "VolumeWaiting", found.text.clone());
+    }
+    if !volume.moving_to_pool.is_empty() {
+        return Finding::new(
+            about,
+            State::Underway,
+            "Moving",
+            format!("it moves to pool {}", volume.moving_to_pool),
+        );
+    }
+    match volume.joining.first() {
+        Some(new) => Finding::new(
+            about,
+            State::Underway,
+            "Moving",
+            format!("a replica is made on {}", new.node),
+        ),
+        None => Finding::new(about, State::Good, "InPlace", ""),
+    }
+}
+
+/// The status. What only a leader knows stays as it was while there is none.
+pub(super) fn status(
+    old: &VolumeStatus,
+    volume: &Volume,
+    claim: Option<String>,
+    findings: &[Finding],
+    generation: i64,
+) -> VolumeStatus {
+    let limits = volume.limits.unwrap_or_default();
+    let orphaned = || Timestamp::from_second(volume.labels.get(ORPHANED)?.parse().ok()?).ok();
+    let shown = |replica: &Replica, state: &str| ReplicaStatus {
+        node: replica.node.clone(),
+        disk: replica.disk_id.clone(),
+        state: state.to_owned(),
+    };
+    let members = volume
+        .replicas
+        .iter()
+        .map(|replica| shown(replica, state(volume, replica)));
+    let mut new = VolumeStatus {
+        observed_generation: generation,
+        name: volume.name.clone(),
+        id: volume.volume_id.to_string(),
+        health: volume.health.clone(),
+        size: ByteSize(volume.size_bytes).to_string(),
+        pool: volume.pool.clone(),
+        claim: claim.unwrap_or_default(),
+        orphaned_since: orphaned().map(Time),
+        iops: (limits.iops > 0).then_some(limits.iops),
+        bandwidth: (limits.bytes_per_s > 0).then(|| ByteSize(limits.bytes_per_s).to_string()),
+        replicas: members
+            .chain(volume.joining.iter().map(|replica| shown(replica, "joining")))
+            .collect(),
+        conditions: conditions(&old.conditions, findings, generation),
+        ..old.clone()
+    };
+    let mut answers = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
+    if let Some(leader) = answers.find(|status| status.role == "leader") {
+        // Up to the next step of 3 to 6 % of the volume.
+        let step: u64 = (volume.size_bytes / 32).next_power_of_two();
+        let about = |bytes: u64| bytes.div_ceil(step).saturating_mul(step);
+        new.allocated = ByteSize(about(leader.allocated_bytes).min(volume.size_bytes)).to_string();
+        new.kept_by_snapshots = ByteSize(about(leader.snapshot_bytes)).to_string();
+        new.snapshots = leader.snapshots;
+        new.used_by.clone_from(&volume.attached_to);
+    }
+    new
+}
+
+fn state(volume: &Volume, replica: &Replica) -> &'static str {
+    let Some(status) = &replica.status else { return "silent" };
+    match status.role.as_str() {
+        _ if volume.departing_replica_ids.contains(&replica.replica_id) => "leaving",
+        "removed" => "leaving",
+        "damaged" => "damaged",
+        "leader" | "follower" | "candidate" if status.catch_up.is_none() => "voting",
+        _ => "catching up",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::control as api;
+
+    use super::*;
+
+    #[test]
+    fn names_that_kubernetes_refuses_get_others_of_their_own() {
+        assert_eq!(object_name("pvc-1.a"), "pvc-1.a");
+        let names = ["a_b", "a..b", "ab-", "_"].map(object_name);
+        assert!(
+            names
+                .iter()
+                .all(|name| name.starts_with("volume-") && object_name(name) == *name)
+        );
+        assert_eq!(std::collections::BTreeSet::from(names).len(), 4);
+    }
+
+    #[test]
+    fn neither_a_few_writes_nor_an_election_change_the_status() {
+        let after = |old: &VolumeStatus, role: &str, allocated_bytes: u64| {
+            let said = api::ReplicaStatus {
+                role: role.to_owned(),
+                allocated_bytes,
+                ..api::ReplicaStatus::default()
+            };
+            let volume = Volume {
+                size_bytes: 1 << 30,
+                replicas: vec![Replica {
+                    status: Some(said),
+                    ..Replica::default()
+                }],
+                ..Volume::default()
+            };
+            status(old, &volume, None, &[placed(&volume, None)], 1)
+        };
+        let first = after(&VolumeStatus::default(), "leader", 100 << 20);
+        assert_eq!(first.allocated, "128 MiB");
+        assert_eq!(after(&first, "leader", 110 << 20), first);
+        assert_eq!(after(&first, "candidate", 0), first);
+        assert_ne!(after(&first, "leader", 200 << 20), first);
+    }
+}
