@@ -238,11 +238,16 @@ fn absent(dir: &Path, programs: &'static [Program]) -> Vec<&'static Program> {
 
 /// A folder for these very sources, where the user keeps caches.
 fn cache_dir() -> Result<PathBuf> {
+    Ok(caches()?.join("kubernetes").join(hash(&root().join(MODULES))?))
+}
+
+/// Where things are kept that outlive a clone.
+pub(super) fn caches() -> Result<PathBuf> {
     let caches = match std::env::var_os("XDG_CACHE_HOME") {
         Some(dir) if !dir.is_empty() => PathBuf::from(dir),
         _ => Path::new(&std::env::var_os("HOME").context("neither XDG_CACHE_HOME nor HOME is set")?).join(".cache"),
     };
-    Ok(caches.join("cairn/kubernetes").join(hash(&root().join(MODULES))?))
+    Ok(caches.join("cairn"))
 }
 
 /// What the programs depend on: every file of the modules.

@@ -1,6 +1,6 @@
 //! What goes wrong while the recorders write.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_tests::{Tool, wait};
@@ -8,7 +8,7 @@ use cairn_tests::{Tool, wait};
 use super::super::cluster::Cluster;
 use super::super::faults::Fault;
 use super::installation::NAMESPACE;
-use super::recorders::Recorders;
+use super::recorders::{Recorders, uptime_ms};
 use super::volumes;
 
 /// What is killed under load, one after the other.
@@ -76,15 +76,9 @@ pub(super) fn node_of(cluster: &Cluster, pod: &str) -> Result<String> {
 pub(super) fn power_off(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     let pod = "recorder-1";
     let node = node_of(cluster, pod)?;
-    let start = Instant::now();
+    let start_ms: u64 = uptime_ms()?;
     cluster.inflict(Fault::PowerOff, &node)?;
-    wait::until(&format!("{pod} is elsewhere"), PATIENCE, || {
-        let now = node_of(cluster, pod)?;
-        ensure!(now != node, "it is on {now}");
-        Ok(())
-    })?;
-    recorders.await_progress([pod])?;
-    let took = start.elapsed().as_secs_f64();
+    let took: f64 = Duration::from_millis(recorders.await_start(pod, start_ms)? - start_ms).as_secs_f64();
     recorders.await_all()?;
     cluster.inflict(Fault::PowerOn, &node)?;
     takes_pods(cluster, &node)?;

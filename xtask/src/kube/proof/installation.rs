@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
+use super::typing::{kubectl, patiently};
 use crate::root;
 
 pub(super) const NAMESPACE: &str = "cairn-system";
@@ -73,6 +74,19 @@ pub(super) fn upgrade(cluster: &Cluster, values: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Upgrades to an image that the nodes have, and waits until no engine runs another.
+pub(super) fn upgrade_engines(cluster: &Cluster, tag: &str) -> Result<()> {
+    upgrade(cluster, &[&format!("image.tag={tag}")])?;
+    let images: &str = "jsonpath={.items[*].spec.containers[0].image}";
+    let label: &str = "app.kubernetes.io/component=engine";
+    patiently(&format!("every engine has the tag {tag}"), || {
+        let images: String = kubectl(cluster, &["get", "pods", "-n", NAMESPACE, "-o", images, "-l", label])?;
+        let new = images.split_whitespace().filter(|image| image.ends_with(tag));
+        ensure!(new.count() == cluster.nodes().len(), "they are {images}");
+        Ok(())
+    })
+}
+
 /// Removes the release. What it must leave is looked at when it is installed again.
 pub(super) fn uninstall(cluster: &Cluster) -> Result<()> {
     let args = [
@@ -109,7 +123,7 @@ pub(super) fn uninstall(cluster: &Cluster) -> Result<()> {
 pub(super) fn tell_what_is_wrong(cluster: &Cluster) {
     let looks: [&[&str]; 5] = [
         &["get", "pods,pvc", "--all-namespaces", "-o", "wide"],
-        &["get", "storageclusters,storagepools,storagenodes", "-o", "wide"],
+        &["get", "storageclusters,storagepools,storagenodes,cvol", "-o", "wide"],
         &["get", "events", "--all-namespaces", "--sort-by=.lastTimestamp"],
         &[
             "logs",

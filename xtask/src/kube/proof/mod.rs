@@ -7,12 +7,14 @@ mod claims;
 mod copies;
 mod faults;
 pub(super) mod installation;
+mod mirrors;
 mod mistakes;
 mod nodes;
 mod recorders;
 mod report;
 mod snapshots;
 mod typing;
+mod upkeep;
 mod volumes;
 pub(super) mod year;
 
@@ -33,6 +35,8 @@ const DISKS: u8 = 1;
 const DISK_BYTES: u64 = 4 << 30;
 /// One more than a volume has replicas: where there is a place for another one, it has to be found.
 const NODES: u8 = 4;
+/// Trims meet everything else that happens.
+const TRIMS: &str = "csi.trimIntervalSeconds=15";
 
 /// What `cargo xtask kube test` takes.
 #[derive(Debug, Args)]
@@ -46,6 +50,9 @@ pub(super) struct Options {
     /// Writes the figures for programs.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Only what nodes go through in maintenance, after the losses of power: drains, an upgrade, and new machines.
+    #[arg(long)]
+    upkeep_only: bool,
     /// Leaves the cluster up.
     #[arg(long)]
     keep: bool,
@@ -58,6 +65,7 @@ impl Options {
             rounds: 1,
             image: None,
             json: None,
+            upkeep_only: false,
             keep: false,
         }
     }
@@ -67,7 +75,7 @@ impl Options {
 pub(super) fn run(dir: &Path, options: &Options) -> Result<()> {
     let cluster = begin(dir, image_for_nodes(options.image.as_deref())?)?;
     let mut report = Report::default();
-    let result = prove(&cluster, options.rounds, &mut report);
+    let result = prove(&cluster, options, &mut report);
     report.print();
     if let Some(path) = &options.json {
         report.write(path)?;
@@ -118,52 +126,61 @@ fn end(cluster: &Cluster, dir: &Path, keep: bool, has_failed: bool) -> Result<()
     Ok(())
 }
 
-fn prove(cluster: &Cluster, rounds: usize, report: &mut Report) -> Result<()> {
+fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
     report.install_s = progress::during("helm install, until the pool is ready", |_| {
-        installation::install(cluster, &[])
+        installation::install(cluster, &[TRIMS])
     })?;
-    progress::during("claims and pods with new volumes", |_| claims::measure(cluster, report))?;
-    progress::during("a hundred claims at once", |_| claims::measure_many(cluster, report))?;
-    progress::during("snapshots, restored and cloned", |_| snapshots::prove(cluster))?;
+    if !options.upkeep_only {
+        progress::during("claims and pods with new volumes", |_| claims::measure(cluster, report))?;
+        progress::during("a hundred claims at once", |_| claims::measure_many(cluster, report))?;
+        progress::during("snapshots, restored and cloned", |_| snapshots::prove(cluster))?;
+    }
     let recorders = progress::during("three recorders and a raw block device", |_| Recorders::start(cluster))?;
     let result = (|| {
-        progress::during("a volume grows while it is written", |_| {
-            recorders.grow(cluster, "recorder-0")
-        })?;
-        for fault in faults::ALL {
-            progress::during(&format!("killed under load: {fault}"), |_| {
-                faults::kill(cluster, &recorders, fault)
+        if !options.upkeep_only {
+            progress::during("a volume grows while it is written", |_| {
+                recorders.grow(cluster, "recorder-0")
             })?;
+            for fault in faults::ALL {
+                progress::during(&format!("killed under load: {fault}"), |_| {
+                    faults::kill(cluster, &recorders, fault)
+                })?;
+            }
         }
-        for round in 1..=rounds {
-            let title = format!("a node loses its power, {round} of {rounds}");
+        for round in 1..=options.rounds {
+            let title = format!("a node loses its power, {round} of {}", options.rounds);
             let took = progress::during(&title, |_| faults::power_off(cluster, &recorders))?;
             println!("    its pod served elsewhere after {took:.1} s");
             report.failovers_s.push(took);
         }
-        for number in 0..mistakes::COUNT {
-            progress::during(&format!("a mistake: {}", mistakes::title(number)), |_| {
-                mistakes::make(cluster, number, &|| recorders.await_all())
-            })?;
+        if !options.upkeep_only {
+            mishaps(cluster, &recorders, report)?;
         }
-        progress::during("two nodes drained at once, one after the other", |_| {
-            nodes::drain_two(cluster, &recorders)
-        })?;
-        let took = progress::during("a node removed, and a new one of its name", |_| {
-            nodes::replace(cluster, &recorders)
-        })?;
-        println!("    all volumes were whole again {took:.1} s after the node was deleted");
-        report.restored_s = took;
-        progress::during("two months of an ordinary year", |_| {
-            year::live_shortly(cluster, &recorders)
-        })?;
-        progress::during("uninstalled and installed again", |_| {
-            recorders.stop(cluster)?;
-            installation::uninstall(cluster)?;
-            installation::install(cluster, &[])?;
-            recorders.resume(cluster)
-        })
+        upkeep::prove(cluster, &recorders, report)
     })();
     recorders.count(&mut report.counts);
     result
+}
+
+/// What happens without a warning, and a volume with one replica would not survive.
+fn mishaps(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result<()> {
+    for number in 0..mistakes::COUNT {
+        progress::during(&format!("a mistake: {}", mistakes::title(number)), |_| {
+            mistakes::make(cluster, number, &|| recorders.await_all())
+        })?;
+    }
+    let took = progress::during("a node removed, and a new one of its name", |_| {
+        nodes::replace(cluster, recorders)
+    })?;
+    println!("    all volumes were whole again {took:.1} s after the node was deleted");
+    report.restored_s = took;
+    progress::during("two months of an ordinary year", |_| {
+        year::live_shortly(cluster, recorders)
+    })?;
+    progress::during("uninstalled and installed again", |_| {
+        recorders.stop(cluster)?;
+        installation::uninstall(cluster)?;
+        installation::install(cluster, &[TRIMS])?;
+        recorders.resume(cluster)
+    })
 }

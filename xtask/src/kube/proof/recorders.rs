@@ -5,21 +5,23 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
-use super::typing::kubectl;
+use super::typing::{apply, kubectl};
 
 const MANIFEST: &str = include_str!("recorders.yaml");
 /// All of them: the last one writes a block device.
 const PODS: [&str; 4] = ["recorder-0", "recorder-1", "recorder-2", "blocks-0"];
 /// Those that write files.
 pub(super) const FILES: [&str; 3] = ["recorder-0", "recorder-1", "recorder-2"];
+/// The one whose volume has one replica.
+pub(super) const SINGLE: &str = "single-0";
 const PATIENCE: Duration = Duration::from_secs(180);
 /// For how many seconds the words of a pod are followed over one connection.
 const FOLLOW_S: &str = "3";
@@ -36,6 +38,10 @@ struct Told {
     errors: Vec<String>,
     /// The starts that it has told of.
     starts: BTreeSet<String>,
+    /// When its first write after the last of them ended, by [`uptime_ms`].
+    first_ms: Option<u64>,
+    /// The longest that a write took.
+    stall_ms: u64,
 }
 
 /// What all have said together.
@@ -60,7 +66,6 @@ impl Counts {
 pub(super) struct Recorders {
     told: Arc<Mutex<BTreeMap<&'static str, Told>>>,
     is_over: Arc<AtomicBool>,
-    listeners: Vec<JoinHandle<()>>,
 }
 
 impl Recorders {
@@ -68,33 +73,74 @@ impl Recorders {
         let manifest = cluster.commands().join("recorders.yaml");
         fs::write(&manifest, MANIFEST)?;
         cluster.kubectl().args(["apply", "-f"]).arg(&manifest).ok()?;
-        let mut recorders = Self {
+        let recorders = Self {
             told: Arc::default(),
             is_over: Arc::default(),
-            listeners: Vec::new(),
         };
         for pod in PODS {
-            let kubectl = cluster.commands().join("kubectl");
-            let (told, is_over) = (Arc::clone(&recorders.told), Arc::clone(&recorders.is_over));
-            let listener = thread::spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
-                    listen(&kubectl, pod, &told, &is_over);
-                    thread::sleep(Duration::from_millis(100));
-                }
-            });
-            recorders.listeners.push(listener);
+            recorders.follow(cluster, pod);
         }
-        recorders.await_progress(PODS)?;
+        recorders.await_all()?;
         Ok(recorders)
     }
 
+    /// Adds [`SINGLE`]. From then on no node may go without asking.
+    pub(super) fn add_single(&self, cluster: &Cluster) -> Result<()> {
+        apply(cluster, "single", include_str!("single.yaml"))?;
+        self.follow(cluster, SINGLE);
+        self.await_all()
+    }
+
+    fn follow(&self, cluster: &Cluster, pod: &'static str) {
+        self.all().insert(pod, Told::default());
+        let kubectl = cluster.commands().join("kubectl");
+        let (told, is_over) = (Arc::clone(&self.told), Arc::clone(&self.is_over));
+        thread::spawn(move || {
+            while !is_over.load(Ordering::Relaxed) {
+                listen(&kubectl, pod, &told, &is_over);
+                thread::sleep(Duration::from_millis(100));
+            }
+        });
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<&'static str, Told>> {
+        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does something, and returns the longest that one write took meanwhile, in milliseconds by the pod's own count.
+    pub(super) fn stall_ms(&self, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+        self.await_all()?;
+        self.all().values_mut().for_each(|told| told.stall_ms = 0);
+        work()?;
+        self.await_all()?;
+        Ok(self.all().values().map(|told| told.stall_ms).max().unwrap_or(0))
+    }
+
+    /// Waits until a pod has started and written after `since_ms`, and returns when that was, both by [`uptime_ms`].
+    pub(super) fn await_start(&self, pod: &str, since_ms: u64) -> Result<u64> {
+        wait::until(&format!("{pod} starts anew and writes"), PATIENCE, || {
+            self.told(pod)
+                .first_ms
+                .filter(|first| *first > since_ms)
+                .context("it has not said so")
+        })
+    }
+
+    /// Starts each pod anew, so that it reads all its records.
+    pub(super) fn read_again(&self, cluster: &Cluster) -> Result<()> {
+        let since_ms: u64 = uptime_ms()?;
+        kubectl(cluster, &["delete", "pods", "-l", "test=records", "--wait=false"])?;
+        let pods: Vec<&str> = self.all().keys().copied().collect();
+        pods.iter()
+            .try_for_each(|pod| self.await_start(pod, since_ms).map(|_| ()))
+    }
+
     fn told(&self, pod: &str) -> Told {
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        told.get(pod).cloned().unwrap_or_default()
+        self.all().get(pod).cloned().unwrap_or_default()
     }
 
     /// Waits until each of these pods has written another record from now on.
-    pub(super) fn await_progress<const N: usize>(&self, pods: [&str; N]) -> Result<()> {
+    pub(super) fn await_progress<'a>(&self, pods: impl IntoIterator<Item = &'a str>) -> Result<()> {
         let start = Instant::now();
         for pod in pods {
             wait::until(&format!("{pod} writes"), PATIENCE, || {
@@ -113,7 +159,8 @@ impl Recorders {
 
     /// All of them write on.
     pub(super) fn await_all(&self) -> Result<()> {
-        self.await_progress(PODS)
+        let pods: Vec<&str> = self.all().keys().copied().collect();
+        self.await_progress(pods)
     }
 
     /// How many records a pod has told of.
@@ -187,6 +234,21 @@ impl Recorders {
     }
 }
 
+/// The one clock that this program and all pods share, since they share a kernel.
+pub(super) fn uptime_ms() -> Result<u64> {
+    let text: String = fs::read_to_string("/proc/uptime")?;
+    text.split(' ')
+        .next()
+        .and_then(milliseconds)
+        .context("/proc/uptime has no time")
+}
+
+/// Reads seconds with two decimals.
+fn milliseconds(text: &str) -> Option<u64> {
+    let (seconds, hundredths) = text.split_once('.')?;
+    Some(seconds.parse::<u64>().ok()? * 1000 + hundredths.parse::<u64>().ok()? * 10)
+}
+
 fn scale(cluster: &Cluster, recorders: u8, blocks: u8) -> Result<()> {
     for (set, replicas) in [("recorder", recorders), ("blocks", blocks)] {
         let args = ["scale", "statefulset", set, &format!("--replicas={replicas}")];
@@ -228,8 +290,8 @@ fn listen(
     let _ = child.wait();
 }
 
-/// `holds N START`: at this start all records up to N are there, as written. `wrote N`: the next one is durable. `error ...`: something
-/// went wrong. Lines may be heard several times.
+/// `holds N START`: at this start all records up to N are there, as written. `wrote N BEGAN ENDED`: the next one is durable.
+/// `error ...`: something went wrong. Lines may be heard several times.
 fn hear(told: &mut Told, line: &str) {
     let number = |text: &str| text.trim().parse::<u64>().ok();
     if let Some((holds, start)) = line.strip_prefix("holds ").and_then(|rest| rest.split_once(' ')) {
@@ -237,11 +299,19 @@ fn hear(told: &mut Told, line: &str) {
             && told.starts.insert(start.to_owned())
         {
             told.lost = told.lost.max(told.written.saturating_sub(holds));
+            told.first_ms = None;
         }
-    } else if let Some(wrote) = line.strip_prefix("wrote ").and_then(number) {
-        if wrote > told.written {
+    } else if let Some(rest) = line.strip_prefix("wrote ") {
+        let mut words = rest.split(' ');
+        if let Some(wrote) = words.next().and_then(number).filter(|wrote| *wrote > told.written) {
             told.written = wrote;
             told.at = Some(Instant::now());
+            if let (Some(began), Some(ended)) =
+                (words.next().and_then(milliseconds), words.next().and_then(milliseconds))
+            {
+                told.stall_ms = told.stall_ms.max(ended.saturating_sub(began));
+                told.first_ms.get_or_insert(ended);
+            }
         }
     } else if line.starts_with("error") && !told.errors.iter().any(|known| known == line) {
         told.errors.push(line.to_owned());
@@ -271,5 +341,20 @@ mod tests {
             hear(&mut told, line);
         }
         assert_eq!((told.written, told.lost, told.errors.len()), (4, 2, 1));
+    }
+
+    #[test]
+    fn a_stall_is_the_longest_write_and_not_the_time_between_two_pods() {
+        let mut told = Told::default();
+        for line in [
+            "holds 0 a",
+            "wrote 1 1.95 2.30",
+            "holds 1 b",
+            "wrote 2 9.00 9.01",
+            "wrote 3 9.05 9.06",
+        ] {
+            hear(&mut told, line);
+        }
+        assert_eq!((told.stall_ms, told.first_ms), (350, Some(9010)));
     }
 }

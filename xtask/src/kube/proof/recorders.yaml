@@ -22,8 +22,10 @@ data:
     while :; do
       n=$((n + 1))
       printf '%-20d %-42s\n' $n "$(cat /proc/sys/kernel/random/uuid)" > /tmp/record
+      read began _ < /proc/uptime
       dd if=/tmp/record of=$file bs=64 seek=$((n - 1)) conv=notrunc,fsync 2> /tmp/said || { echo "error: record $n: $(cat /tmp/said)"; sleep 1; exit 1; }
-      echo "wrote $n"
+      read ended _ < /proc/uptime
+      echo "wrote $n $began $ended"
       usleep 20000
     done
   blocks: |
@@ -34,9 +36,11 @@ data:
       n=$((n + 1))
       place=$((n % 256))
       printf '%-20d %-4074s\n' $n x > /tmp/block
+      read began _ < /proc/uptime
       dd if=/tmp/block of=$device bs=4096 seek=$place conv=notrunc,fsync 2> /tmp/said || { echo "error: block $n: $(cat /tmp/said)"; sleep 1; exit 1; }
       dd if=$device bs=4096 skip=$place count=1 iflag=direct 2> /tmp/said | cmp -s - /tmp/block || { echo "error: block $n reads as something else"; sleep 1; exit 1; }
-      echo "wrote $n"
+      read ended _ < /proc/uptime
+      echo "wrote $n $began $ended"
       usleep 20000
     done
 ---

@@ -24,6 +24,12 @@ pub(super) struct Report {
     pub(super) failovers_s: Vec<f64>,
     /// From the deletion of a dead node until every volume had all its replicas on others.
     pub(super) restored_s: f64,
+    /// Nodes that were emptied and gave way to a new machine.
+    pub(super) nodes_replaced: usize,
+    /// The longest write while nodes were drained or replaced.
+    pub(super) drain_stall_ms: u64,
+    /// The longest write while all engines were replaced, that of its own node included.
+    pub(super) upgrade_stall_ms: u64,
     pub(super) counts: Counts,
 }
 
@@ -46,7 +52,7 @@ impl Report {
             (
                 "node's power off until its pod serves elsewhere, median",
                 percentile(&self.failovers_s, 50),
-                "30",
+                "15",
             ),
             (
                 "node deleted until its replicas are made anew elsewhere",
@@ -58,6 +64,17 @@ impl Report {
             .iter()
             .map(|(what, seconds, goal)| vec![(*what).to_owned(), format!("{seconds:.1} s"), format!("{goal} s")])
             .collect();
+        let stalls: [(String, u64); 2] = [
+            (
+                format!("longest write in drains, with {} nodes replaced", self.nodes_replaced),
+                self.drain_stall_ms,
+            ),
+            (
+                "longest write while engines are upgraded".to_owned(),
+                self.upgrade_stall_ms,
+            ),
+        ];
+        cells.extend(stalls.map(|(what, ms)| vec![what, format!("{ms} ms"), "1000 ms".to_owned()]));
         let counts = [
             (
                 format!("records lost, of {}", self.counts.records),
@@ -79,6 +96,9 @@ impl Report {
             "failover_s": percentile(&self.failovers_s, 50),
             "failovers_s": self.failovers_s,
             "restored_s": self.restored_s,
+            "nodes_replaced": self.nodes_replaced,
+            "drain_stall_ms": self.drain_stall_ms,
+            "upgrade_stall_ms": self.upgrade_stall_ms,
             "records": self.counts.records,
             "records_lost": self.counts.records_lost,
             "io_errors": self.counts.io_errors,

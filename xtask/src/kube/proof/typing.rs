@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
@@ -38,5 +38,41 @@ pub(super) fn delete(cluster: &Cluster, name: &str) -> Result<()> {
         &path,
     ];
     kubectl(cluster, &args)?;
+    Ok(())
+}
+
+/// Waits for what takes a while, and leaves the processors to it meanwhile.
+pub(super) fn patiently<T>(what: &str, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
+    wait::until(what, PATIENCE * 5, || {
+        probe().inspect_err(|_| std::thread::sleep(Duration::from_secs(1)))
+    })
+}
+
+/// Fields of `KIND/NAME`, by a JSONPath template.
+pub(super) fn get(cluster: &Cluster, object: &str, path: &str) -> Result<String> {
+    kubectl(cluster, &["get", object, "-o", &format!("jsonpath={path}")])
+}
+
+/// Waits until they read so.
+pub(super) fn await_fields(cluster: &Cluster, object: &str, path: &str, expected: &str) -> Result<()> {
+    patiently(&format!("{path} of {object} is '{expected}'"), || {
+        let found: String = get(cluster, object, path)?;
+        ensure!(found == expected, "it is '{found}'");
+        Ok(())
+    })
+}
+
+/// Changes fields of the spec of `KIND/NAME`.
+pub(super) fn wish(cluster: &Cluster, object: &str, spec: &str) -> Result<()> {
+    kubectl(
+        cluster,
+        &[
+            "patch",
+            object,
+            "--type=merge",
+            "--patch",
+            &format!(r#"{{"spec":{spec}}}"#),
+        ],
+    )?;
     Ok(())
 }

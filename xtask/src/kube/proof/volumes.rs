@@ -1,16 +1,22 @@
 //! The volumes as the storage itself sees them.
 
 use anyhow::{Context, Result};
+use serde_json::Value;
 
 use super::super::cluster::Cluster;
 use super::installation::NAMESPACE;
 
+/// What the `cairn` command answers in an engine's pod.
+pub(super) fn cairn(cluster: &Cluster, words: &str) -> Result<Value> {
+    let line = format!(
+        "exec -n {NAMESPACE} daemonset/cairn-engine -- cairn --engine unix:/run/cairn/control.sock {words} -o json"
+    );
+    cluster.kubectl().args(line.split(' ')).ok()?.json()
+}
+
 /// Those that lack a replica, each with its health. An error if there are no volumes at all.
 pub(super) fn ill(cluster: &Cluster) -> Result<Vec<String>> {
-    let list = "cairn --engine unix:/run/cairn/control.sock volume list -o json";
-    let mut args = vec!["exec", "-n", NAMESPACE, "daemonset/cairn-engine", "--"];
-    args.extend(list.split(' '));
-    let volumes = cluster.kubectl().args(args).ok()?.json()?;
+    let volumes: Value = cairn(cluster, "volume list")?;
     let volumes = volumes["volumes"].as_array().filter(|volumes| !volumes.is_empty());
     let ill = volumes.context("there are no volumes")?.iter();
     let ill = ill.filter(|volume| volume["health"] != "healthy");

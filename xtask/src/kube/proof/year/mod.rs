@@ -9,6 +9,7 @@
 mod calendar;
 mod machines;
 mod others;
+mod release;
 mod report;
 
 use std::fmt::Debug;
@@ -26,6 +27,7 @@ use super::recorders::Recorders;
 use super::{faults, installation, volumes};
 use crate::{image, progress};
 use calendar::Entry;
+use release::Release;
 use report::Report;
 
 /// Tags of one image, between which the chart is upgraded to and fro.
@@ -49,8 +51,9 @@ pub(crate) struct Options {
     /// An image that was written before, instead of a new one.
     #[arg(long, value_name = "FILE")]
     image: Option<PathBuf>,
-    /// Begins with an earlier release, and upgrades it first: its folder `charts/cairn`, and its image.
-    #[arg(long, num_args = 2, value_names = ["CHART", "IMAGE"])]
+    /// Begins with an earlier release, and upgrades it first: a revision of git, which is built once, or its folder `charts/cairn` and its image.
+    /// With `--months 0` the upgrade is all that happens.
+    #[arg(long, num_args = 1..=2, value_names = ["REVISION|CHART", "IMAGE"])]
     since: Option<Vec<PathBuf>>,
     /// Writes the result for programs.
     #[arg(long, value_name = "FILE")]
@@ -63,12 +66,13 @@ pub(crate) struct Options {
 /// Runs it on a cluster of its own in `dir`.
 pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let archive = super::image_for_nodes(options.image.as_deref())?;
-    let first = options.since.as_ref().map_or(&archive, |since| &since[1]);
+    let since: Option<Release> = options.since.as_deref().map(Release::named).transpose()?;
+    let first = since.as_ref().map_or(&archive, |since| &since.image);
     let cluster = super::begin(dir, first.clone())?;
     let mut report = Report::new(options.seed.unwrap_or_else(now), options.months);
     let result = (|| {
-        if let Some(since) = &options.since {
-            begin_earlier(&cluster, &since[0], &archive)?;
+        if let Some(since) = &since {
+            begin_earlier(&cluster, &since.chart, &archive)?;
         } else {
             name_images(&cluster)?;
             progress::during("helm install", |_| {
@@ -140,17 +144,9 @@ fn said(cluster: &Cluster, what: &str, chart: &Path, key: &str) -> Result<String
 
 /// Upgrades under load, until no engine of the earlier release runs.
 fn leave_earlier(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
-    installation::upgrade(cluster, &[&format!("image.tag={}", TAGS[0])])?;
-    let images = "jsonpath={.items[*].spec.containers[0].image}";
-    let engines = ["get", "pods", "-n", installation::NAMESPACE, "-o", images, "-l"];
-    let label = "app.kubernetes.io/component=engine";
-    wait::until("every engine is of today's release", PATIENCE, || {
-        let images = cluster.kubectl().args(engines).arg(label).ok()?.stdout;
-        let new = images.split_whitespace().filter(|image| image.ends_with(TAGS[0]));
-        ensure!(new.count() == cluster.nodes().len(), "they are {images}");
-        Ok(())
-    })?;
+    installation::upgrade_engines(cluster, TAGS[0])?;
     recorders.await_all()?;
+    recorders.read_again(cluster)?;
     faults::all_is_well(cluster)
 }
 
@@ -180,7 +176,7 @@ fn live(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result
 }
 
 /// Waits until the StorageCluster says that all is as it was wished for last: each upgrade reached every engine.
-fn await_ready(cluster: &Cluster) -> Result<()> {
+pub(super) fn await_ready(cluster: &Cluster) -> Result<()> {
     wait::until(
         "the storage cluster is ready, and its engines up to date",
         PATIENCE,

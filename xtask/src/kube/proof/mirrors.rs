@@ -1,0 +1,93 @@
+//! The life of one volume as its `Volume` shows it: filled, grown, trimmed, moved to another pool, and left by its claim.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::super::cluster::Cluster;
+use super::recorders::SINGLE;
+use super::typing::{apply, await_fields, get, kubectl, patiently, wish};
+use super::volumes::cairn;
+
+/// The pool that it moves to, and the attributes class that says so.
+pub(super) const POOL: &str = "cold";
+const CLAIM: &str = "pvc/data-single-0";
+
+fn volume(cluster: &Cluster) -> Result<String> {
+    get(cluster, CLAIM, "{.spec.volumeName}")
+}
+
+/// A filesystem that fills up grows to its class's limit, and what is deleted goes back to the pool.
+pub(super) fn grow(cluster: &Cluster) -> Result<()> {
+    let name: String = volume(cluster)?;
+    let shell = |words: &str| cluster.kubectl().args(["exec", SINGLE, "--", "sh", "-c", words]).ok();
+    let allocated = || {
+        cairn(cluster, &format!("volume show {name}"))?["allocated_bytes"]
+            .as_u64()
+            .context("it has no leader")
+    };
+    shell("dd if=/dev/urandom of=/data/deleted bs=1M count=8 conv=fsync && fallocate -l 200M /data/first")?;
+    let before: u64 = patiently("its space is known", allocated)?;
+    shell("rm /data/deleted && sync")?;
+    await_fields(cluster, CLAIM, "{.spec.resources.requests.storage}", "512Mi")?;
+    patiently("the filesystem is larger", || {
+        shell("test $(($(stat -f -c '%b * %S' /data) >> 20)) -gt 400")
+    })?;
+    patiently("the deleted file's space is back", || {
+        let now: u64 = allocated()?;
+        ensure!(now + (4 << 20) < before, "{before} bytes became {now}");
+        Ok(())
+    })
+}
+
+/// An attributes class moves it to [`POOL`], whose only disk is on `node`; a wish of its mirror limits it.
+pub(super) fn move_to(cluster: &Cluster, node: &str) -> Result<()> {
+    let class: Value = json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "VolumeAttributesClass",
+        "metadata": {"name": POOL},
+        "driverName": "csi.cairn.storage",
+        "parameters": {"pool": POOL},
+    });
+    apply(cluster, "attributes", &class.to_string())?;
+    wish(cluster, CLAIM, &json!({"volumeAttributesClassName": POOL}).to_string())?;
+    let mirror = format!("volumes.cairn.storage/{}", volume(cluster)?);
+    wish(cluster, &mirror, r#"{"iops":5000}"#)?;
+    let path: &str = "{.status.pool} {.status.replicas[*].node} {.status.iops} {.status.orphanedSince}{.status.health}";
+    await_fields(cluster, &mirror, path, &format!("{POOL} {node} 5000 healthy"))
+}
+
+/// Everything that Kubernetes has of it is deleted, and it is still there, as an orphan.
+pub(super) fn orphan(cluster: &Cluster) -> Result<()> {
+    let name: String = volume(cluster)?;
+    let mirror = format!("volumes.cairn.storage/{name}");
+    kubectl(
+        cluster,
+        &[
+            "delete",
+            "--ignore-not-found",
+            "statefulset/single",
+            CLAIM,
+            &format!("pv/{name}"),
+            &mirror,
+        ],
+    )?;
+    patiently("its mirror is back, and calls it an orphan", || {
+        ensure!(
+            !get(cluster, &mirror, "{.status.orphanedSince}")?.is_empty(),
+            "it does not"
+        );
+        Ok(())
+    })?;
+    await_fields(
+        cluster,
+        &mirror,
+        "{.status.claim} {.status.health}",
+        "default/data-single-0 healthy",
+    )?;
+    let orphans: Value = cairn(cluster, "volume list --orphaned")?;
+    ensure!(
+        orphans["volumes"][0]["name"] == name && orphans["volumes"][1].is_null(),
+        "the orphans are {orphans}"
+    );
+    Ok(())
+}
