@@ -14,8 +14,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::MergeDropsAll
         | Mutation::MergeKeepsAll
         | Mutation::OldSlotDropped
-        | Mutation::PageOfThePast
-        | Mutation::ReadsBeforeOwnTerm => 3,
+        | Mutation::PageOfThePast => 3,
         Mutation::EdgesInCipher | Mutation::UnalignedInClear => 4,
         Mutation::BaseDroppedTooEarly
         | Mutation::MovedUnchecked
@@ -23,26 +22,29 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::SnapshotAtAnotherIndex => 5,
         Mutation::LeaseKeptOnTransfer => 6,
         Mutation::ChangesMissTrims | Mutation::UnreadableTakenForEnd => 7,
-        Mutation::FlattenOverwritesNewer | Mutation::FreedBeforeDurable | Mutation::LeaseFromArrival => 8,
-        Mutation::HardStateForgotten | Mutation::StateForgetsTrims => 9,
-        Mutation::CommitOneTooFar => 10,
+        Mutation::FlattenOverwritesNewer | Mutation::LeaseFromArrival => 8,
+        Mutation::HardStateForgotten => 9,
+        Mutation::CommitOneTooFar => 2191,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
         Mutation::ScrubUnchecked => 12,
         Mutation::EpochUnchecked | Mutation::ResendsUnderSameEpoch | Mutation::TrimShowsBase => 16,
         Mutation::RangeRefusalTrusted => 17,
         Mutation::HoldForgotten | Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
-        Mutation::VotesAfterRestart => 23,
+        Mutation::VotesAfterRestart => 1744,
         Mutation::MembersForgotten => 26,
         Mutation::ReceivedPayloadUnchecked => 28,
-        Mutation::DamageTakenForTorn => 30,
+        Mutation::DamageTakenForTorn => 3471,
         Mutation::WritesOutliveClient => 43,
-        Mutation::TailPayloadUnchecked => 33,
-        Mutation::MovedAgain => 62,
+        Mutation::TailPayloadUnchecked => 3073,
+        Mutation::MovedAgain => 5834,
         Mutation::StageForgetsCommit => 79,
-        Mutation::AnchorLandsLate => 185,
-        Mutation::EmptyAppendJoined => 80,
+        Mutation::AnchorLandsLate => 1041,
+        Mutation::EmptyAppendJoined => 5673,
         Mutation::EdgesBeforeAttachment => 233,
         Mutation::NeverRenewed => 179,
+        Mutation::FreedBeforeDurable => 389,
+        Mutation::ReadsBeforeOwnTerm => 2844,
+        Mutation::StateForgetsTrims => 4460,
         // Most are caught by the first.
         _ => 1,
     }
