@@ -27,7 +27,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::CommitOneTooFar => 2191,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
         Mutation::ScrubUnchecked => 12,
-        Mutation::EpochUnchecked | Mutation::ResendsUnderSameEpoch | Mutation::TrimShowsBase => 16,
+        Mutation::ResendsUnderSameEpoch | Mutation::TrimShowsBase => 16,
         Mutation::RangeRefusalTrusted => 17,
         Mutation::HoldForgotten | Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
         Mutation::VotesAfterRestart => 1744,
@@ -45,6 +45,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::FreedBeforeDurable => 389,
         Mutation::ReadsBeforeOwnTerm => 2844,
         Mutation::StateForgetsTrims => 4460,
+        Mutation::EpochUnchecked => 993,
         // Most are caught by the first.
         _ => 1,
     }
