@@ -172,16 +172,27 @@ rules:
     resources: [storageclusters, storagepools, storagenodes]
     verbs: [get, list, watch, create, patch]
   - apiGroups: [cairn.storage]
-    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status]
+    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status]
     verbs: [patch]
+  - apiGroups: [cairn.storage]
+    resources: [volumes]
+    verbs: [list, watch, create, delete]
   - apiGroups: [cairn.storage]
     resources: [snapshotschedules]
     verbs: [get, list, watch]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, list, create, delete]
+  # Claims that may grow by themselves are enlarged.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
+    verbs: [list, watch, patch]
+  # A node whose machine is about to be deleted is emptied first.
+  - apiGroups: [karpenter.sh]
+    resources: [nodeclaims]
+    verbs: [list]
+  - apiGroups: [cluster.x-k8s.io]
+    resources: [machines]
     verbs: [list]
   # A dead node gets a taint, and loses the pods that wait for it with our volumes.
   - apiGroups: [""]
@@ -315,7 +326,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [list]
+    verbs: [list, watch]
 
 ---
 # Source: cairn/templates/operator/account.yaml
@@ -473,6 +484,7 @@ spec:
             - --kubelet-dir=/var/lib/kubelet
           env:
             - {name: CAIRN_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: CAIRN_TRIM_INTERVAL_S, value: "86400"}
           # Mounts that the kubelet sees can only be made by a privileged container.
           securityContext: {privileged: true}
           # A wrong kubeletDir, or a kernel without a way to make devices, is its last line, and shown by `kubectl describe`.

@@ -41,10 +41,17 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: "An engine, its disks, and the devices of its machine with the reason why each may or may not be used. Shows what is there: deleting it changes nothing."
+          description: "An engine, its disks, and the devices of its machine with the reason why each may or may not be used. Shows what is there: deleting it deletes no data."
           properties:
             spec:
-              description: There is nothing to wish for yet.
+              description: Whether the node is to leave.
+              properties:
+                maintenance:
+                  description: "Ask for the node's permit to be away, as a cordon does. The condition MayLeave says when it may stop."
+                  type: boolean
+                retire:
+                  description: "Move all replicas to other nodes, and place none here: the node leaves for good. The condition MayLeave says when it is empty."
+                  type: boolean
               type: object
             status:
               description: What the engine says.
@@ -56,7 +63,7 @@ spec:
                   type: string
                 conditions:
                   default: []
-                  description: "Ready: the engine serves. Fenced: the node was silent, and its volumes were taken from it."
+                  description: "Ready: the engine serves. Fenced: the node was silent, and its volumes were taken from it. MayLeave: only of a node that\nis to leave."
                   items:
                     properties:
                       lastTransitionTime:

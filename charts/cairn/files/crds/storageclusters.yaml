@@ -126,6 +126,14 @@ spec:
                     type: string
                   description: "Labels of the nodes that get an engine; all nodes without. A node whose pods use volumes needs one, with disks or without. An engine that runs stays until no volume needs its node."
                   type: object
+                replaceableNodes:
+                  description: "Nodes that never come back from a drain, as in a managed pool that is upgraded by new machines: a cordon empties them. A node is meant if it has all labels of one entry; `[{}]` means all nodes."
+                  items:
+                    additionalProperties:
+                      type: string
+                    type: object
+                  maxItems: 64
+                  type: array
                 resources:
                   description: "What an engine asks of its node, and may use of it."
                   nullable: true
@@ -185,7 +193,7 @@ spec:
                   type: string
                 conditions:
                   default: []
-                  description: "Ready: volumes can be made and used. EnginesRunning: each node has one. Founded: the engines are one cluster.\nUpToDate: all run with the image and settings that are wished for. Placed: engines run on the nodes that are selected."
+                  description: "Ready: volumes can be made and used. EnginesRunning: each node has one. Founded: the engines are one cluster.\nUpToDate: all run with the image and settings that are wished for. Placed: engines run on the nodes that are selected.\nSelfHealing: nothing keeps the engines from putting replicas where they should be."
                   items:
                     properties:
                       lastTransitionTime:
