@@ -33,15 +33,22 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     let leases: Mutex<Leases> = Mutex::default();
     let looks = async {
         let mut watch = Watch::default();
+        let mut failures: u32 = 0;
         loop {
             tokio::time::sleep(PAUSE).await;
-            let Err(error) = look(&context, &mut watch, &leases, &leads).await else {
-                continue;
+            let looked: Result<(), Error> = look(&context, &mut watch, &leases, &leads).await;
+            failures = if matches!(looked, Err(Error::Kube(_))) {
+                failures.saturating_add(1)
+            } else {
+                0
             };
-            if matches!(error, Error::Kube(_)) {
+            // One alone is a connection that has just been closed.
+            if failures > 1 {
                 leases.lock().await.interrupt();
             }
-            if *leads.borrow() {
+            if let Err(error) = looked
+                && *leads.borrow()
+            {
                 tracing::warn!(%error, "dead nodes could not be looked after; trying again");
             }
         }

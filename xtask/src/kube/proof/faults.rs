@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::{Tool, wait};
+use cairn_tests::Tool;
 
 use super::super::cluster::Cluster;
 use super::super::faults::Fault;
 use super::installation::NAMESPACE;
 use super::recorders::{Recorders, uptime_ms};
+use super::typing::calmly;
 use super::volumes;
 
 /// What is killed under load, one after the other.
@@ -89,7 +90,7 @@ pub(super) fn power_off(cluster: &Cluster, recorders: &Recorders) -> Result<f64>
 
 /// Waits until a node is ready, and nothing keeps pods away from it.
 pub(super) fn takes_pods(cluster: &Cluster, node: &str) -> Result<()> {
-    wait::until(&format!("{node} takes pods again"), PATIENCE, || {
+    calmly(&format!("{node} takes pods again"), PATIENCE, || {
         let path = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}{.spec.taints}"#;
         let state = cluster.kubectl().args(["get", "node", node, "-o", path]).ok()?.stdout;
         ensure!(state == "True", "it is {state}");
@@ -103,7 +104,7 @@ pub(super) fn all_is_well(cluster: &Cluster) -> Result<()> {
 }
 
 pub(super) fn all_is_well_within(cluster: &Cluster, patience: Duration) -> Result<()> {
-    wait::until("every volume is healthy", patience, || {
+    calmly("every volume is healthy", patience, || {
         let ill = volumes::ill(cluster)?;
         ensure!(ill.is_empty(), "{}", ill.join(", "));
         Ok(())

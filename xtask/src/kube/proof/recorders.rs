@@ -24,7 +24,7 @@ pub(super) const FILES: [&str; 3] = ["recorder-0", "recorder-1", "recorder-2"];
 pub(super) const SINGLE: &str = "single-0";
 const PATIENCE: Duration = Duration::from_secs(180);
 /// For how many seconds the words of a pod are followed over one connection.
-const FOLLOW_S: &str = "3";
+const FOLLOW_S: &str = "10";
 
 /// What a pod has said so far.
 #[derive(Debug, Default, Clone)]
@@ -267,7 +267,7 @@ fn listen(
     // The connection to a node that has lost its power says nothing for minutes, so each is followed for a moment only.
     let mut command = Command::new("timeout");
     command.arg(FOLLOW_S).arg(kubectl);
-    command.args(["logs", "--follow", "--tail=400", pod]);
+    command.args(["logs", "--follow", "--tail=600", pod]);
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

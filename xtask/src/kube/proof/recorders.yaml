@@ -26,7 +26,7 @@ data:
       dd if=/tmp/record of=$file bs=64 seek=$((n - 1)) conv=notrunc,fsync 2> /tmp/said || { echo "error: record $n: $(cat /tmp/said)"; sleep 1; exit 1; }
       read ended _ < /proc/uptime
       echo "wrote $n $began $ended"
-      usleep 20000
+      usleep 100000
     done
   blocks: |
     device=/dev/disk
@@ -41,7 +41,7 @@ data:
       dd if=$device bs=4096 skip=$place count=1 iflag=direct 2> /tmp/said | cmp -s - /tmp/block || { echo "error: block $n reads as something else"; sleep 1; exit 1; }
       read ended _ < /proc/uptime
       echo "wrote $n $began $ended"
-      usleep 20000
+      usleep 100000
     done
 ---
 apiVersion: apps/v1

@@ -41,11 +41,16 @@ pub(super) fn delete(cluster: &Cluster, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits for what takes a while, and leaves the processors to it meanwhile.
-pub(super) fn patiently<T>(what: &str, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
-    wait::until(what, PATIENCE * 5, || {
+/// Waits for something, and leaves the processors to it meanwhile: each probe starts a `kubectl`.
+pub(super) fn calmly<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
+    wait::until(what, limit, || {
         probe().inspect_err(|_| std::thread::sleep(Duration::from_secs(1)))
     })
+}
+
+/// The same for what may take minutes.
+pub(super) fn patiently<T>(what: &str, probe: impl FnMut() -> Result<T>) -> Result<T> {
+    calmly(what, PATIENCE * 5, probe)
 }
 
 /// Fields of `KIND/NAME`, by a JSONPath template.

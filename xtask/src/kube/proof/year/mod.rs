@@ -19,11 +19,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::wait;
 use clap::Args;
 
 use super::super::cluster::Cluster;
 use super::recorders::Recorders;
+use super::typing::calmly;
 use super::{faults, installation, volumes};
 use crate::{image, progress};
 use calendar::Entry;
@@ -177,7 +177,7 @@ fn live(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result
 
 /// Waits until the StorageCluster says that all is as it was wished for last: each upgrade reached every engine.
 pub(super) fn await_ready(cluster: &Cluster) -> Result<()> {
-    wait::until(
+    calmly(
         "the storage cluster is ready, and its engines up to date",
         PATIENCE,
         || {
