@@ -16,24 +16,36 @@ fn volume(cluster: &Cluster) -> Result<String> {
     get(cluster, CLAIM, "{.spec.volumeName}")
 }
 
-/// A filesystem that fills up grows to its class's limit, and what is deleted goes back to the pool.
-pub(super) fn grow(cluster: &Cluster) -> Result<()> {
-    let name: String = volume(cluster)?;
-    let shell = |words: &str| cluster.kubectl().args(["exec", SINGLE, "--", "sh", "-c", words]).ok();
-    let allocated = || {
-        cairn(cluster, &format!("volume show {name}"))?["allocated_bytes"]
-            .as_u64()
-            .context("it has no leader")
-    };
-    shell("dd if=/dev/urandom of=/data/deleted bs=1M count=8 conv=fsync && fallocate -l 200M /data/first")?;
-    let before: u64 = patiently("its space is known", allocated)?;
-    shell("rm /data/deleted && sync")?;
+fn shell(cluster: &Cluster, words: &str) -> Result<()> {
+    cluster.kubectl().args(["exec", SINGLE, "--", "sh", "-c", words]).ok()?;
+    Ok(())
+}
+
+fn allocated_bytes(cluster: &Cluster) -> Result<u64> {
+    let shown: Value = cairn(cluster, &format!("volume show {}", volume(cluster)?))?;
+    shown["allocated_bytes"].as_u64().context("it has no leader")
+}
+
+/// Makes its filesystem nearly full, and deletes a file. Returns what the volume took of the pool with that file.
+pub(super) fn fill(cluster: &Cluster) -> Result<u64> {
+    // Far more than the recorder adds to the filesystem's journal until somebody looks.
+    shell(
+        cluster,
+        "dd if=/dev/urandom of=/data/deleted bs=1M count=32 conv=fsync && fallocate -l 195M /data/first",
+    )?;
+    let before: u64 = patiently("its space is known", || allocated_bytes(cluster))?;
+    shell(cluster, "rm /data/deleted && sync")?;
+    Ok(before)
+}
+
+/// After [`fill`] it grows to its class's limit, and what was deleted goes back to the pool.
+pub(super) fn await_room(cluster: &Cluster, before: u64) -> Result<()> {
     await_fields(cluster, CLAIM, "{.spec.resources.requests.storage}", "512Mi")?;
     patiently("the filesystem is larger", || {
-        shell("test $(($(stat -f -c '%b * %S' /data) >> 20)) -gt 400")
+        shell(cluster, "test $(($(stat -f -c '%b * %S' /data) >> 20)) -gt 400")
     })?;
     patiently("the deleted file's space is back", || {
-        let now: u64 = allocated()?;
+        let now: u64 = allocated_bytes(cluster)?;
         ensure!(now + (4 << 20) < before, "{before} bytes became {now}");
         Ok(())
     })

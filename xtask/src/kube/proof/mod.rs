@@ -44,6 +44,9 @@ pub(super) struct Options {
     /// How many nodes lose their power, one after the other. The middle one of their times is told.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
+    /// How many nodes are emptied and replaced by a new machine, one after the other.
+    #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES)))]
+    replaced: u8,
     /// An image that was written before, instead of a new one.
     #[arg(long, value_name = "FILE")]
     image: Option<PathBuf>,
@@ -63,6 +66,7 @@ impl Options {
     pub(super) const fn short() -> Self {
         Self {
             rounds: 1,
+            replaced: 1,
             image: None,
             json: None,
             upkeep_only: false,
@@ -156,7 +160,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         if !options.upkeep_only {
             mishaps(cluster, &recorders, report)?;
         }
-        upkeep::prove(cluster, &recorders, report)
+        upkeep::prove(cluster, &recorders, options.replaced.into(), report)
     })();
     recorders.count(&mut report.counts);
     result

@@ -62,6 +62,8 @@ impl Report {
         ];
         let mut cells: Vec<Vec<String>> = rows
             .iter()
+            // What did not run has no time.
+            .filter(|(_, seconds, _)| *seconds > 0.0)
             .map(|(what, seconds, goal)| vec![(*what).to_owned(), format!("{seconds:.1} s"), format!("{goal} s")])
             .collect();
         let stalls: [(String, u64); 2] = [

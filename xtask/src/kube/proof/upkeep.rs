@@ -15,22 +15,26 @@ use crate::{image, progress};
 /// Another name of the image that runs.
 const TAG: &str = "winter";
 
-pub(super) fn prove(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result<()> {
-    progress::during("a volume with one replica, which grows by itself", |_| {
+/// Of the nodes, the last `replaced` get a new machine.
+pub(super) fn prove(cluster: &Cluster, recorders: &Recorders, replaced: usize, report: &mut Report) -> Result<()> {
+    let allocated_bytes: u64 = progress::during("a volume with one replica, nearly full", |_| {
         recorders.add_single(cluster)?;
-        mirrors::grow(cluster)
+        mirrors::fill(cluster)
     })?;
     report.drain_stall_ms = progress::during("two nodes drained at once, one after the other", |_| {
         recorders.stall_ms(|| nodes::drain_two(cluster, recorders))
     })?;
     println!("    the longest write took {} ms", report.drain_stall_ms);
+    progress::during("that volume has grown and was trimmed meanwhile", |_| {
+        mirrors::await_room(cluster, allocated_bytes)
+    })?;
     report.upgrade_stall_ms = progress::during("all engines upgraded", |_| {
         let repository: &str = image::NAME.rsplit_once(':').context("the image has no tag")?.0;
         cluster.name_image(image::NAME, &format!("{repository}:{TAG}"))?;
         recorders.stall_ms(|| installation::upgrade_engines(cluster, TAG).and_then(|()| year::await_ready(cluster)))
     })?;
     let nodes: Vec<String> = cluster.nodes();
-    for (turn, node) in nodes.iter().enumerate() {
+    for (turn, node) in nodes.iter().enumerate().skip(nodes.len().saturating_sub(replaced)) {
         let stall_ms: u64 = progress::during(&format!("{node} emptied, and replaced by a new machine"), |_| {
             recorders.stall_ms(|| {
                 retire(cluster, node, turn)?;
