@@ -5,7 +5,8 @@
 //!
 //! - **Who leaves alive leaves last**, so that the group never has fewer live voters than before. Promotion and removal are one command of
 //!   the core: between them one zone may have two of four votes, and that lasts for one round trip.
-//! - **The dead leave first**: beside a dead voter the newcomer's vote would be needed for every majority.
+//! - **The lost leave first**: beside a dead voter the newcomer's vote would be needed for every majority. One that is only silent does not:
+//!   if another voter died before the promotion, its return would not help any more, and one failure would have ended the group.
 //! - **Newcomers that take nobody's place** are promoted when all of them have caught up: two voters stop when either is away.
 //!
 //! # A leader with an old catalogue
@@ -18,6 +19,7 @@ use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_core::event::{Command, GroupStatus, Member, MemberChange};
 use cairn_core::membership::Membership;
 
+use crate::catalogue::Catalogue;
 use crate::group::Group;
 use crate::member_changes::{MoveStep, ReplicaMove};
 use crate::mutation::mutated;
@@ -37,9 +39,9 @@ pub enum Step {
 }
 
 /// The next step for a group that is led by the replica of `status`; none while somebody else has to do something first.
-pub fn next(group: &Group<'_>, status: &GroupStatus) -> Option<Step> {
+pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<Step> {
     let mut moves = group.changes.moves.iter();
-    let step: Option<Step> = moves.find_map(|replica_move| next_of_move(group, status, replica_move));
+    let step: Option<Step> = moves.find_map(|replica_move| next_of_move(view, group, status, replica_move));
     step.or_else(|| {
         group
             .changes
@@ -73,7 +75,7 @@ fn next_of_departure(status: &GroupStatus, member: &Member) -> Step {
     }
 }
 
-fn next_of_move(group: &Group<'_>, status: &GroupStatus, replica_move: &ReplicaMove) -> Option<Step> {
+fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, replica_move: &ReplicaMove) -> Option<Step> {
     let members: &Membership = &status.membership;
     let joining: ReplicaId = replica_move.joining.replica;
     let leaving = replica_move.leaving.iter().map(|member| member.replica);
@@ -98,8 +100,14 @@ fn next_of_move(group: &Group<'_>, status: &GroupStatus, replica_move: &ReplicaM
     if replica_move.step < MoveStep::Switch && !mutated!(SwitchUnannounced) {
         return Some(Step::Report(joining, MoveStep::Switch));
     }
-    if let Some(dead) = leaving.clone().find(|replica| status.silent.contains(replica)) {
-        return Some(change(status, MemberChange::Remove(dead)));
+    let is_lost = |member: &&Member| status.silent.contains(&member.replica) && view.is_given_up(member.disk);
+    if let Some(lost) = replica_move
+        .leaving
+        .iter()
+        .filter(is_lost)
+        .find(|lost| members.is_voter(lost.replica))
+    {
+        return Some(change(status, MemberChange::Remove(lost.replica)));
     }
     Some(match (members.is_voter(joining), leaving.next()) {
         (true, None) => Step::Settle(joining),

@@ -5,7 +5,7 @@ use cairn_core::event::{Command, DamageCounts, GroupSpec, GroupStatus, Member, M
 use cairn_core::map::HeadSpace;
 use cairn_core::membership::Membership;
 
-use crate::samples::{disk, node};
+use crate::samples::{disk, node, run, sample};
 use crate::steps::{Step, is_known, next};
 use crate::{Group, MemberChanges, MoveStep, ReplicaMove};
 
@@ -95,10 +95,15 @@ fn change(members: &mut Membership, change: MemberChange) -> String {
     }
 }
 
-/// The steps until there is none, with everything that is asked for done at once.
+/// The steps until there is none, with everything that is asked for done at once. Disks 3 and 4 are given up.
 fn course(mut status: GroupStatus, mut changes: MemberChanges) -> String {
     let mut course: Vec<String> = Vec::new();
+    let mut view = sample(5);
+    for lost in [3, 4] {
+        run(&mut view, &crate::Command::GiveUpDisk(disk(lost))).unwrap();
+    }
     while let Some(step) = next(
+        &view,
         &Group {
             id: GroupId::META,
             members: members(&[1, 2, 3]),
@@ -131,11 +136,13 @@ fn course(mut status: GroupStatus, mut changes: MemberChanges) -> String {
 }
 
 #[test]
-fn one_that_lives_goes_last_and_one_that_does_not_goes_first() {
+fn one_that_lives_goes_last_and_one_that_is_lost_goes_first() {
     let alive = course(leader(&[1, 2, 3], &[], &[]), moves(&[(&[3], 4)]));
     assert_eq!(alive, "add 4, switch, promote 4 and remove 3, settle");
     let dead = course(leader(&[1, 2, 3], &[], &[3]), moves(&[(&[3], 4)]));
     assert_eq!(dead, "add 4, switch, remove 3, promote 4, settle");
+    let silent = course(leader(&[1, 2, 3], &[], &[2]), moves(&[(&[2], 5)]));
+    assert_eq!(silent, "add 5, switch, promote 5 and remove 2, settle");
     let only = course(leader(&[1], &[], &[]), moves(&[(&[1], 4)]));
     assert_eq!(only, "add 4, switch, promote 4, remove 1, settle");
 }

@@ -45,7 +45,7 @@ impl Task for MoveDriver {
             };
             is_busy = true;
             if status.role == Role::Leader
-                && let Err(problem) = advance(engine, &view, disk, &group, &status).await
+                && let Err(problem) = advance(engine, &view, disk, &group, status).await
                 && self.problems.get(&id) != Some(&problem)
             {
                 tracing::info!(
@@ -60,22 +60,24 @@ impl Task for MoveDriver {
     }
 }
 
+/// Takes the steps that can be taken now, without a pause: between two changes of voters a group bears less.
 async fn advance(
     engine: &Arc<Engine>,
     view: &Catalogue,
     disk: DiskId,
     group: &Group<'_>,
-    status: &GroupStatus,
+    mut status: GroupStatus,
 ) -> Result<(), String> {
     // What the catalogue has taken counts at once: the copy here may take a second to show it.
     let mut changes: MemberChanges = group.changes.clone();
     loop {
         let next: Option<Step> = steps::next(
+            view,
             &Group {
                 changes: &changes,
                 ..group.clone()
             },
-            status,
+            &status,
         );
         match next {
             None => return Ok(()),
@@ -89,9 +91,13 @@ async fn advance(
                     .await
                     .map_err(|error| error.to_string())?;
                 tracing::info!(group = view.group_name(group.id), ?change, "changed members");
-                return Ok(());
+                let mut all = survey::local_groups(engine).await.into_iter().map(|(_, own)| own);
+                match all.find(|own| own.replica == status.replica && own.role == Role::Leader) {
+                    Some(own) if own.membership != status.membership => status = own,
+                    _ => return Ok(()),
+                }
             }
-            Some(Step::Settle(replica)) => return settle(engine, view, status, replica).await,
+            Some(Step::Settle(replica)) => return settle(engine, view, &status, replica).await,
         }
     }
 }
@@ -111,7 +117,7 @@ async fn settle(
     let found = survey::survey_group(engine, view, group, &nodes).await.replicas;
     let revision = |voter: &Member| found.get(&voter.replica).map(|own| LogIndex(own.members_revision));
     if !steps::is_known(members, revision) {
-        return Err("no majority of the voters has heard of the change so far".to_owned());
+        return Ok(());
     }
     report::step(engine, group, replica, MoveStep::Settled, members.revision).await?;
     engine.wake.notify_one();

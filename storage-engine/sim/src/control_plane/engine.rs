@@ -317,7 +317,7 @@ impl World {
                         .durable_revision,
                 )
             };
-            match steps::next(&group, &status) {
+            match steps::next(&view, &group, &status) {
                 Some(Step::Report(replica, step)) => self.send(node, advance(group.id, replica, step, LogIndex(0))),
                 Some(Step::Change(change)) => {
                     self.note("changes of members asked for", (node, &change));
@@ -405,7 +405,9 @@ impl World {
         for (command, reason) in proposals {
             self.note(&format!("planned: {reason}"), &command);
             if let Command::GiveUpDisk(disk) = command {
-                self.check_loss(node, self.cluster.number_of(disk), &seen);
+                let lost: usize = self.cluster.number_of(disk);
+                self.check_loss(node, lost, &seen);
+                self.machines[lost].was_given_up = true;
             }
             self.send(node, command);
         }

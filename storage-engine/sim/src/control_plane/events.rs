@@ -8,7 +8,7 @@ use cairn_catalogue::planner::{self, Permit};
 use cairn_catalogue::{Command, DrainRequest, Group, MaintenanceCommand};
 
 use super::engine::Engine;
-use super::{Machine, TICKS_PER_S, World};
+use super::{Machine, SPARES, TICKS_PER_S, World};
 use crate::cluster::{disk_id, node_id};
 
 const HOLDER: &str = "sim";
@@ -98,6 +98,11 @@ impl World {
             .collect();
         let bears = |group: Group<'_>| {
             let has = |disk: &DiskId| group.changes.has_on(&group.members, *disk);
+            // One that was given up may be removed before its successor votes: until then this would be the second loss.
+            let mut leaving = group.changes.moves.iter().flat_map(|own| &own.leaving);
+            if leaving.any(|old| self.machines[self.number(old.node)].was_given_up) && has(&disk_id(node)) {
+                return false;
+            }
             !has(&disk_id(node)) || group.members.len().min(group.planned().count()) >= 3 && !dead.iter().any(has)
         };
         self.has_spare()
@@ -255,7 +260,10 @@ impl World {
 
     pub(super) fn create_volume(&mut self) -> Option<()> {
         let seen = self.observe(self.leader()?);
-        let wish = Wish::new([1, 3, 3, 3, 3, 3, 3, 5][self.rng.pick(8)], DEFAULT_POOL);
+        let wish = Wish::new(
+            [1, 3, 3, 3, 3, 3, 3, self.replicas_max()][self.rng.pick(8)],
+            DEFAULT_POOL,
+        );
         let places = placement::place(&self.catalogue(), &seen.nodes, &wish).ok()?;
         let name = format!("{}{}", if self.rng.chance(25) { "unused" } else { "v" }, self.tick);
         let size_bytes: u64 = self.rng.between(16, 400) << 20;
@@ -268,6 +276,11 @@ impl World {
             source: None,
         });
         Some(())
+    }
+
+    /// A cluster ends with no fewer nodes than it began with, and may have more for a while.
+    fn replicas_max(&self) -> usize {
+        if self.cluster.nodes.len() - SPARES >= 5 { 5 } else { 3 }
     }
 
     fn any_group(&mut self) -> GroupId {
@@ -294,6 +307,8 @@ impl World {
                 coming: Vec::new(),
                 going: members[..2].iter().map(|member| member.replica).collect(),
             }
+        } else if beside.len() == self.replicas_max() {
+            return None;
         } else {
             let wish = Wish {
                 beside: &beside,
@@ -323,6 +338,10 @@ impl World {
         .ok()?;
         self.note("event: a replica is moved", &command);
         self.request(&command);
+        if let Some(leader) = self.cluster.leader(group).filter(|_| self.rng.chance(30)) {
+            // It may hear of the move only when that is called off.
+            self.machines[leader].stale_until = self.tick + TICKS_PER_S;
+        }
         if self.rng.chance(70) {
             self.later(0, 1, Sequel::Cancel(group));
         }

@@ -47,6 +47,8 @@ struct Machine {
     engine: Option<Engine>,
     /// Its data will never be back.
     is_dead: bool,
+    /// The planner has taken it for lost at some time.
+    was_given_up: bool,
     /// It reaches only those that are cut off, too.
     is_cut_off: bool,
     /// Until this tick it learns nothing new of the catalogue.
