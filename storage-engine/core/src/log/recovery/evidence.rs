@@ -152,7 +152,17 @@ impl Evidence {
                 let then = ScanPhase::Evidence(self);
                 return ScanStep::Read { range, then };
             }
-            if (self.is_last_if_empty && !self.has_found) || !self.begin_candidate(context) {
+            if self.is_last_if_empty && !self.has_found {
+                // The log never came here. If the segment was used for something else, the writer may have passed it over before the last
+                // checkpoint freed it, and gone on in one whose header is lost.
+                let has_header = |segment: &u32| context.headers.all().contains_key(segment);
+                let was_used: bool = self
+                    .stretch
+                    .as_ref()
+                    .is_some_and(|stretch| has_header(&stretch.segment));
+                self.candidates.retain(|segment| was_used && !has_header(segment));
+            }
+            if !self.begin_candidate(context) {
                 return self.conclude(context, sink);
             }
         }

@@ -8,8 +8,8 @@ use cairn_format::segment::{HeadKind, SegmentHeader};
 
 use super::{DISK, Rig, recover_by_rows, recover_with, tail_of};
 use crate::event::DiskFault;
-use crate::log::LogTail;
 use crate::log::recovery::{LogOutcome, Row, Rows};
+use crate::log::{LogTail, LogWriter};
 
 /// A log whose `count` entries of one block are each in a durable frame of its own; gives the frames' offsets.
 fn with_frames(count: usize) -> (Rig, Vec<u64>) {
@@ -221,6 +221,32 @@ fn a_lost_header_of_the_last_segment_is_noticed_by_its_frames() {
     let (sequence, evidence) = lost(&outcome);
     assert_eq!(sequence, 2);
     assert!(evidence.contains("frame"), "{evidence}");
+    assert_eq!(rig.rows(), rows(&[Row::LostSegmentHeader]));
+}
+
+#[test]
+fn a_lost_header_is_noticed_behind_a_segment_that_was_freed_later() {
+    let mut rig = Rig::new(8);
+    let mut tail = LogTail::empty(DISK, &rig.geometry);
+    tail.free.remove(1);
+    rig.writer = LogWriter::with_settings(DISK, rig.geometry, tail, rig.settings);
+    let cold = SegmentHeader {
+        disk: DISK,
+        segment: 1,
+        head: HeadKind::Cold,
+        epoch: 1,
+        incarnation: 1,
+        first_sequence: 1,
+        chain_before: 0,
+        durable_upto: 0,
+    };
+    rig.disk.write(rig.geometry.segment_offset(1), &cold.encode(), |_| true);
+    for blocks in [256, 256, 1] {
+        rig.push_entry(blocks);
+        rig.settle();
+    }
+    rig.disk.flip(rig.geometry.segment_offset(2) + 50, 1);
+    assert_eq!(lost(&rig.recover().0).0, 2);
     assert_eq!(rig.rows(), rows(&[Row::LostSegmentHeader]));
 }
 
