@@ -51,6 +51,8 @@ fn what_failed_once_holds() {
         include_str!("scenarios/answers-before-a-slow-link.json"),
         // An entry that nobody could commit kept a disk's log until the volumes beside it could not write any more.
         include_str!("scenarios/uncommitted-entry-holds-log.json"),
+        // A replica returns to a disk without room for the new state beside its old one.
+        include_str!("scenarios/away-while-rewritten.json"),
     ];
     for text in scenarios {
         let scenario: Scenario = serde_json::from_str(text).unwrap();

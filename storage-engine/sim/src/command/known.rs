@@ -2,6 +2,7 @@
 //! stale, and the hunt goes on from its first seed.
 
 use cairn_core::mutation::Mutation;
+use cairn_sim::scenario::Scenario;
 
 /// The seed that caught a fault last.
 pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
@@ -41,7 +42,6 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::AnchorLandsLate => 1041,
         Mutation::EmptyAppendJoined => 5673,
         Mutation::EdgesBeforeAttachment => 233,
-        Mutation::NeverRenewed => 179,
         Mutation::FreedBeforeDurable => 389,
         Mutation::ReadsBeforeOwnTerm => 2844,
         Mutation::StateForgetsTrims => 4460,
@@ -49,4 +49,12 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         // Most are caught by the first.
         _ => 1,
     }
+}
+
+/// The scenario that was written for a fault which hardly any seed meets.
+pub(crate) fn written_scenario(mutation: Mutation) -> Option<Scenario> {
+    let text: &str = include_str!("../../tests/scenarios/away-while-rewritten.json");
+    serde_json::from_str(text)
+        .ok()
+        .filter(|_| mutation == Mutation::NeverRenewed)
 }

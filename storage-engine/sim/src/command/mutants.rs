@@ -14,7 +14,7 @@ use cairn_sim::run::{Watch, run};
 use cairn_sim::scenario::Scenario;
 
 use crate::args::Arguments;
-use crate::known::known_seed;
+use crate::known::{known_seed, written_scenario};
 
 /// How a seeded fault fared.
 struct Fate {
@@ -87,12 +87,13 @@ fn fate_of(mutation: Mutation, arguments: &Arguments, seeds_max: u64) -> Fate {
         caught: None,
     };
     let known = arguments.known.then(|| known_seed(mutation));
-    let mut seeds = known.into_iter().chain(arguments.start..);
+    let drawn = known.into_iter().chain(arguments.start..).map(Scenario::draw);
+    let mut scenarios = written_scenario(mutation).into_iter().chain(drawn);
     while fate.caught.is_none() && fate.seeds < seeds_max {
-        let Some(seed) = seeds.next() else { break };
-        fate.caught = run(&Scenario::draw(seed), watch)
+        let Some(scenario) = scenarios.next() else { break };
+        fate.caught = run(&scenario, watch)
             .violation
-            .map(|violation| (seed, violation));
+            .map(|violation| (scenario.seed, violation));
         fate.seeds += 1;
     }
     fate.took = began.elapsed();
