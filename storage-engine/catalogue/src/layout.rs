@@ -1,7 +1,7 @@
 //! The disks of a cluster with what is planned on each, and which of them is best for one more replica.
 //!
 //! Best is, in this order: on a node that nobody drains; not nearly full; in a zone, then a rack, with the fewest replicas of the same
-//! group; with the most room, in steps; without new partners beyond [`PARTNERS_MAX`]; with the most room exactly.
+//! group; with the most room, in steps; with new partners, but none beyond [`PARTNERS_MAX`]; with the most room exactly.
 //!
 //! **Partners** are disks that share a group. If every disk were every other's partner, any two failures would take some volume's
 //! majority; with two partners each, a lost disk would be restored from two. This is the idea of copysets (Cidon et al., USENIX ATC 2013).
@@ -167,7 +167,7 @@ pub(crate) fn best<'l, 'a>(candidates: &[&'l Candidate<'a>], beside: &[&Candidat
         );
         let is_nearly_full = own.free_bytes < own.disk.size_bytes / ROOM_STEPS;
         let steps: i128 = (roomiest.room_bytes() - own.room_bytes()) / step_bytes;
-        let exactly = (Reverse(own.room_bytes()), own.replicas, known, own.place());
-        (drain, is_nearly_full, own.shared(beside), steps, beyond, exactly)
+        let exactly = (Reverse(own.room_bytes()), own.replicas, own.place());
+        (drain, is_nearly_full, own.shared(beside), steps, beyond, known, exactly)
     })
 }

@@ -32,9 +32,12 @@ fn what_a_lost_node_had_is_spread_over_the_others_and_the_node_is_forgotten() {
     );
     scene.settle();
     assert!(!scene.catalogue.nodes.contains_key(&node(1)) && scene.catalogue.is_removed(disk(1)));
+    let gained = [(2, 3), (3, 2), (4, 2), (5, 2), (6, 2)]
+        .map(|(number, before)| scene.catalogue.replicas_on(disk(number)).count() - before);
     assert_eq!(
-        [2, 3, 4, 5, 6].map(|number| scene.catalogue.replicas_on(disk(number)).count()),
-        [3; 5]
+        gained.iter().filter(|count| **count == 1).count(),
+        4,
+        "each to another disk: {gained:?}"
     );
     assert!(
         scene
