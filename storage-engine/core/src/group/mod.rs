@@ -280,8 +280,7 @@ fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
 impl Group {
     /// Starts a replica from what its log holds.
     pub(crate) fn start(mut found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
-        let replica = found.replica;
-        let counted_to = found.kept_to();
+        let (replica, counted_to) = (found.replica, found.kept_to());
         found.log.set_members(&found.membership);
         found.map.set_seeded(shared.seeded);
         let config = raft_config(replica, found.applied, shared);
