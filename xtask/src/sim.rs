@@ -31,17 +31,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// What to tell cargo before the simulator's own arguments.
-pub(crate) const SOUND: [&str; 9] = cargo_args("run", "cli");
+pub(crate) const SOUND: [&str; 9] = cargo_args("cli");
 
 /// The same, with the seeded faults of the core built in.
-pub(crate) const MUTANTS: [&str; 9] = cargo_args("run", "cli,mutations");
+pub(crate) const MUTANTS: [&str; 9] = cargo_args("cli,mutations");
 
-/// Only builds what [`MUTANTS`] runs.
-pub(crate) const BUILD_MUTANTS: [&str; 9] = cargo_args("build", "cli,mutations");
-
-const fn cargo_args(command: &'static str, features: &'static str) -> [&'static str; 9] {
+const fn cargo_args(features: &'static str) -> [&'static str; 9] {
     [
-        command,
+        "run",
         "--quiet",
         "--profile",
         "simulator",

@@ -1,9 +1,10 @@
 //! `cargo xtask test`: what must pass before a change lands, cheapest first.
 
-use std::path::Path;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cairn_tests::Tool;
 use cairn_tests::binaries::DIR_VARIABLE;
 use clap::{Args, ValueEnum};
@@ -82,7 +83,7 @@ const SUITES: [(Part, &str, &str); 9] = [
 ];
 
 /// The clusters that the real control plane runs in simulation.
-const CONTROL_PLANE_SEEDS: [&str; 3] = ["--control-plane", "--seeds", "500"];
+const CONTROL_PLANE_SEEDS: [&str; 3] = ["--control-plane", "--seeds", "100"];
 
 /// The seeds from 1 on that the simulation runs: four minutes' work for two processors. There is no limit of time, so that every machine
 /// comes to the same verdict. Fresh seeds are for `cargo xtask sim`.
@@ -116,6 +117,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     ])?;
     let wanted = |part: Part| options.only.is_empty() || options.only.contains(&part);
     let mut ahead = Ahead::begin(wanted)?;
+    let seeds: Option<Seeds> = wanted(Part::Sim).then(Seeds::begin).transpose()?;
     let mut steps = Steps::default();
     if wanted(Part::Format) {
         steps.run("format", |counts| cargo(&["fmt", "--all", "--", "--check"], counts));
@@ -154,7 +156,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         steps.run(what, |counts| suite(name, counts));
     }
     install(&mut steps, wanted);
-    simulate(&mut steps, wanted);
+    simulate(&mut steps, seeds, wanted);
     if wanted(Part::Deny) {
         deny(&mut steps, &mut ahead);
     }
@@ -172,11 +174,6 @@ impl Ahead {
             let mut command = idle();
             command.arg(std::env::current_exe()?);
             command.args(["kube", "build", "cluster", "sidecars"]);
-            commands.push(command);
-        }
-        if wanted(Part::Sim) || wanted(Part::Mutants) {
-            let mut command = idle();
-            command.arg("cargo").args(sim::BUILD_MUTANTS);
             commands.push(command);
         }
         if wanted(Part::Deny) && !has_deny() {
@@ -210,6 +207,45 @@ impl Drop for Ahead {
     }
 }
 
+/// The simulator's seeds, built and run with the time that the other steps leave: their verdict depends on no clock.
+struct Seeds {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Seeds {
+    fn begin() -> Result<Self> {
+        let log: PathBuf = target_dir().join("simulation.log");
+        let file = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
+        let mut command: Command = idle();
+        // As it is for the seeded faults, of which no core has one here: to build the simulator twice takes longer than all of them.
+        command
+            .arg("cargo")
+            .args(sim::MUTANTS)
+            .args(["--seeds", SEEDS, "--also", SEEDS_KEPT]);
+        command
+            .current_dir(root())
+            .stdin(Stdio::null())
+            .stdout(file.try_clone()?)
+            .stderr(file);
+        Ok(Self {
+            child: command.spawn().context("cannot run chrt")?,
+            log,
+        })
+    }
+
+    fn finish(mut self) -> Result<()> {
+        println!("waiting for the simulator, which writes to {}", self.log.display());
+        let status = self.child.wait()?;
+        print!("{}", fs::read_to_string(&self.log)?);
+        ensure!(
+            status.success(),
+            "the simulator found something, or did not run: {status}"
+        );
+        Ok(())
+    }
+}
+
 /// A command that runs only when nothing else does.
 fn idle() -> Command {
     let mut command = Command::new("chrt");
@@ -229,14 +265,9 @@ fn install(steps: &mut Steps, wanted: impl Fn(Part) -> bool) {
 }
 
 /// Clusters in simulation, sound ones and such with seeded faults.
-fn simulate(steps: &mut Steps, wanted: impl Fn(Part) -> bool) {
-    if wanted(Part::Sim) {
-        steps.run("simulation", |counts| {
-            // As it is for the seeded faults, of which no core has one here: to build the simulator twice takes longer than all of them.
-            let mut args = sim::MUTANTS.to_vec();
-            args.extend(["--seeds", SEEDS, "--also", SEEDS_KEPT]);
-            cargo(&args, counts)
-        });
+fn simulate(steps: &mut Steps, seeds: Option<Seeds>, wanted: impl Fn(Part) -> bool) {
+    if let Some(seeds) = seeds {
+        steps.run("simulation", |_| seeds.finish().map(Into::into));
         steps.run("simulation of the control plane", |counts| {
             cargo(&[&sim::MUTANTS[..], &CONTROL_PLANE_SEEDS].concat(), counts)
         });

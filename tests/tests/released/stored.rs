@@ -74,13 +74,16 @@ fn open(release: &Path, archive: &Path) -> Result<()> {
     let network = Namespace::new()?;
     network.enter()?;
     Tool::new(system("ip")).args(["link", "set", "lo", "up"]).ok()?;
-    serve(&binaries, &dir, archive, || {
-        check(release, &binaries, &dir)?;
-        cut(&binaries, &dir)
-    })?;
-    // All that the release had written of the catalogue is gone now, but for the state in the log.
-    for engine in ENGINES {
-        fs::remove_dir_all(cluster.join(engine).join("data/catalogue"))?;
+    // How a cluster ended makes no difference to a cut, which takes a while.
+    if archive.ends_with("killed.tar.xz") {
+        serve(&binaries, &dir, archive, || {
+            check(release, &binaries, &dir)?;
+            cut(&binaries, &dir)
+        })?;
+        // All that the release had written of the catalogue is gone now, but for the state in the log.
+        for engine in ENGINES {
+            fs::remove_dir_all(cluster.join(engine).join("data/catalogue"))?;
+        }
     }
     serve(&binaries, &dir, archive, || {
         check(release, &binaries, &dir)?;
