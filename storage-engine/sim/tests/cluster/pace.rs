@@ -162,7 +162,7 @@ fn idle_disks_rebuild_at_the_rate_that_is_set() {
     let (spec, _) = volume(&mut cluster, 2, 0);
     cluster.run(Duration::from_secs(2));
     let millis: u64 = rebuild(&mut cluster, &spec, &[1], |cluster| {
-        cluster.run(Duration::from_millis(10))
+        cluster.run(Duration::from_millis(10));
     });
     eprintln!("idle: {millis} ms");
     assert!((370..800).contains(&millis), "48 MiB at 128 MiB/s in {millis} ms");
