@@ -1,6 +1,6 @@
 //! `cargo xtask test`: what must pass before a change lands, cheapest first.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -117,7 +117,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     ])?;
     let wanted = |part: Part| options.only.is_empty() || options.only.contains(&part);
     let mut ahead = Ahead::begin(wanted)?;
-    let seeds: Option<Seeds> = wanted(Part::Sim).then(Seeds::begin).transpose()?;
     let mut steps = Steps::default();
     if wanted(Part::Format) {
         steps.run("format", |counts| cargo(&["fmt", "--all", "--", "--check"], counts));
@@ -152,11 +151,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             cargo(&[&["build"][..], &WHOLE].concat(), counts)
         });
     }
+    let simulations: Vec<Simulation> = Simulation::begin_all(wanted)?;
     for (_, name, what) in SUITES.iter().filter(|(part, ..)| wanted(*part)) {
         steps.run(what, |counts| suite(name, counts));
     }
     install(&mut steps, wanted);
-    simulate(&mut steps, seeds, wanted);
+    for simulation in simulations {
+        steps.run(simulation.name, |counts| simulation.finish(counts));
+    }
     if wanted(Part::Deny) {
         deny(&mut steps, &mut ahead);
     }
@@ -207,42 +209,79 @@ impl Drop for Ahead {
     }
 }
 
-/// The simulator's seeds, built and run with the time that the other steps leave: their verdict depends on no clock.
-struct Seeds {
+/// A step in simulated time, which runs with what the suites leave of the processors: its verdict depends on no clock.
+struct Simulation {
+    name: &'static str,
     child: Child,
     log: PathBuf,
 }
 
-impl Seeds {
-    fn begin() -> Result<Self> {
-        let log: PathBuf = target_dir().join("simulation.log");
+impl Simulation {
+    /// Begins those that are wanted.
+    fn begin_all(wanted: impl Fn(Part) -> bool) -> Result<Vec<Self>> {
+        // As it is for the seeded faults, of which no core has one here: to build the simulator twice takes longer than all of them.
+        let simulator = |args: &[&'static str]| [&sim::MUTANTS[..], args].concat();
+        let tests = vec![
+            "test",
+            "--workspace",
+            "--no-fail-fast",
+            "--test",
+            "cluster",
+            "--test",
+            "seeds",
+        ];
+        let all: [(Part, &'static str, Vec<&str>); 5] = [
+            (Part::Unit, "tests of simulated clusters", tests),
+            (
+                Part::Sim,
+                "simulation",
+                simulator(&["--seeds", SEEDS, "--also", SEEDS_KEPT]),
+            ),
+            (
+                Part::Sim,
+                "simulation of the control plane",
+                simulator(&CONTROL_PLANE_SEEDS),
+            ),
+            (
+                Part::Mutants,
+                "seeded faults are caught",
+                simulator(&["--mutants", "--known"]),
+            ),
+            (
+                Part::Mutants,
+                "those of the control plane, too",
+                simulator(&["--mutants", "--known", "--control-plane"]),
+            ),
+        ];
+        all.iter()
+            .filter(|(part, ..)| wanted(*part))
+            .map(|(_, name, args)| Self::begin(name, args))
+            .collect()
+    }
+
+    fn begin(name: &'static str, args: &[&str]) -> Result<Self> {
+        let log: PathBuf = target_dir().join(format!("{}.log", name.replace(' ', "-")));
         let file = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
         let mut command: Command = idle();
-        // As it is for the seeded faults, of which no core has one here: to build the simulator twice takes longer than all of them.
-        command
-            .arg("cargo")
-            .args(sim::MUTANTS)
-            .args(["--seeds", SEEDS, "--also", SEEDS_KEPT]);
-        command
-            .current_dir(root())
-            .stdin(Stdio::null())
-            .stdout(file.try_clone()?)
-            .stderr(file);
+        for (variable, _) in cairn_tests::binaries::cargo().get_envs() {
+            command.env_remove(variable);
+        }
+        command.arg("cargo").args(args).current_dir(root());
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         Ok(Self {
+            name,
             child: command.spawn().context("cannot run chrt")?,
             log,
         })
     }
 
-    fn finish(mut self) -> Result<()> {
-        println!("waiting for the simulator, which writes to {}", self.log.display());
+    /// Waits for its end, and shows and counts what it printed.
+    fn finish(mut self, counts: &mut Counts) -> Result<Report> {
+        println!("it has run beside the suites, and writes to {}", self.log.display());
         let status = self.child.wait()?;
-        print!("{}", fs::read_to_string(&self.log)?);
-        ensure!(
-            status.success(),
-            "the simulator found something, or did not run: {status}"
-        );
-        Ok(())
+        steps::command(root(), "cat", &[&self.log.to_string_lossy()], counts)?;
+        ensure!(status.success(), "it found something, or did not run: {status}");
+        Ok(().into())
     }
 }
 
@@ -261,25 +300,6 @@ fn install(steps: &mut Steps, wanted: impl Fn(Part) -> bool) {
     if wanted(Part::Kubernetes) {
         steps.run("the chart", chart);
         steps.run("Cairn on a real Kubernetes cluster", |_| kube::test().map(Into::into));
-    }
-}
-
-/// Clusters in simulation, sound ones and such with seeded faults.
-fn simulate(steps: &mut Steps, seeds: Option<Seeds>, wanted: impl Fn(Part) -> bool) {
-    if let Some(seeds) = seeds {
-        steps.run("simulation", |_| seeds.finish().map(Into::into));
-        steps.run("simulation of the control plane", |counts| {
-            cargo(&[&sim::MUTANTS[..], &CONTROL_PLANE_SEEDS].concat(), counts)
-        });
-    }
-    if wanted(Part::Mutants) {
-        steps.run("seeded faults are caught", |counts| {
-            let mut args = sim::MUTANTS.to_vec();
-            args.extend(["--mutants", "--known"]);
-            cargo(&args, counts)?;
-            args.push("--control-plane");
-            cargo(&args, counts)
-        });
     }
 }
 

@@ -29,7 +29,6 @@ fn change(cluster: &Cluster, numbers: RangeInclusive<u32>, engines: &[usize]) ->
             let entries: f64 = page.sum("cairn_meta_log_entries").context("no entries")?;
             let applied: f64 = page.sum("cairn_meta_applied_index").context("no revision")?;
             ensure!(entries <= ENTRIES_MAX, "{entries} of {applied} entries");
-            println!("{}: {entries} entries at revision {applied}", config.name);
             Ok(())
         })?;
     }
