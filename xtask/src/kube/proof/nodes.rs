@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cairn_tests::{Tool, wait};
 
 use super::super::cluster::Cluster;
@@ -28,10 +28,11 @@ pub(super) fn drain(cluster: &Cluster, node: &str, timeout: &str) -> Tool {
 
 /// The second of two drains waits until the first node is back, and no pod notices either.
 pub(super) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
-    let first = node_of(cluster, "recorder-0")?;
-    let nodes = cluster.nodes();
-    let second = nodes.iter().find(|node| **node != first).context("there is one node")?;
-    drain(cluster, &first, "180s").ok()?;
+    // Nodes that share no volume may be away together, and a new machine shares none.
+    let [first, second] = &wait::until("two nodes share a volume", PATIENCE, || {
+        super::volumes::majority(cluster)
+    })?;
+    drain(cluster, first, "180s").ok()?;
     let refused = drain(cluster, second, REFUSAL_S).run()?;
     let words = refused.text();
     ensure!(
@@ -39,7 +40,7 @@ pub(super) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
         "{second} was drained while {first} was away: {words}"
     );
     recorders.await_all()?;
-    cluster.kubectl().args(["uncordon", &first]).ok()?;
+    cluster.kubectl().args(["uncordon", first]).ok()?;
     drain(cluster, second, "180s").ok()?;
     cluster.kubectl().args(["uncordon", second]).ok()?;
     recorders.await_all()?;

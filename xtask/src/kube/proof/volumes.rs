@@ -24,3 +24,17 @@ pub(super) fn ill(cluster: &Cluster) -> Result<Vec<String>> {
         .map(|volume| format!("{}: {}", volume["name"], volume["health"]))
         .collect())
 }
+
+/// Two nodes that hold the majority of a volume with three replicas.
+pub(super) fn majority(cluster: &Cluster) -> Result<[String; 2]> {
+    let listed: Value = cairn(cluster, "volume list")?;
+    let pair = |volume: &Value| match &volume["replicas"].as_array()?[..] {
+        [one, other, _] => Some([one["node"].as_str()?, other["node"].as_str()?].map(str::to_owned)),
+        _ => None,
+    };
+    let mut volumes = listed["volumes"].as_array().into_iter().flatten();
+    volumes
+        .find_map(pair)
+        .filter(|pair| pair.iter().all(|node| cluster.nodes().contains(node)))
+        .context("no volume has three replicas on known nodes")
+}
