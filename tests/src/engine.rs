@@ -59,6 +59,24 @@ impl Engine {
         Ok(())
     }
 
+    /// Starts a relay beside it, and returns once that takes connections.
+    pub fn start_relay(&self) -> Result<Self> {
+        let dir: &Path = self.config_path.parent().context("the configuration has no folder")?;
+        let mut relay = Self::new(&self.binaries, dir, self.config.clone());
+        relay.log_path.set_extension("relay.log");
+        let mut command: Command = relay.command(File::create(&relay.log_path)?)?;
+        command.arg("--relay");
+        relay.child = Some(spawn(command)?);
+        wait::until("the relay runs", Duration::from_secs(60), || {
+            relay
+                .log()
+                .contains("the relay runs")
+                .then_some(())
+                .with_context(|| relay.log())
+        })?;
+        Ok(relay)
+    }
+
     /// Writes its configuration file, and says where that is.
     pub fn write_config(&self) -> Result<&Path> {
         fs::create_dir_all(&self.config.data_dir)?;

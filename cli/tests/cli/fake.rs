@@ -543,6 +543,12 @@ impl Control for Service {
         Ok(Response::new(DeleteSnapshotReply {}))
     }
 
+    type OpenNbdStream = tokio_stream::Empty<Result<NbdBytes, Status>>;
+
+    async fn open_nbd(&self, _: Request<tonic::Streaming<NbdBytes>>) -> Answer<Self::OpenNbdStream> {
+        Err(Status::unimplemented("these volumes hold no data"))
+    }
+
     type DiffSnapshotsStream = tokio_stream::Iter<std::vec::IntoIter<Result<DiffSnapshotsReply, Status>>>;
 
     async fn diff_snapshots(&self, request: Request<DiffSnapshotsRequest>) -> Answer<Self::DiffSnapshotsStream> {

@@ -229,4 +229,8 @@ pub trait FrontendSession: Send {
     fn take_output(&mut self, output: &mut Vec<Bytes>);
     /// No request will come any more and no reply is owed; close once the output is sent.
     fn is_finished(&self) -> bool;
+    /// What was received of the next request, with which another process can go on. `None` if the session has more state than that.
+    fn unfinished_request(&self) -> Option<Vec<u8>> {
+        None
+    }
 }

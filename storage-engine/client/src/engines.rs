@@ -220,7 +220,23 @@ impl Engines {
         doing: &str,
         request: impl AsyncFn(&mut Client) -> Result<T, Status>,
     ) -> Result<T, Failure> {
-        self.attempt(address, &request).await.map_err(|failure| match failure {
+        self.attempt(address, &request)
+            .await
+            .map_err(|attempt| Self::failure(address, doing, attempt))
+    }
+
+    /// A connection to the engine at `address`, for calls that outlast the time.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub async fn client(&self, address: &str) -> Result<Client, Failure> {
+        self.connect(address, self.timeout)
+            .await
+            .map_err(|attempt| Self::failure(address, "cannot connect", attempt))
+    }
+
+    fn failure(address: &str, doing: &str, attempt: Attempt) -> Failure {
+        match attempt {
             Attempt::Refused(status) => Failure::of_status(doing, &status),
             Attempt::Silent(reason) => Failure::new(
                 Kind::Unavailable,
@@ -232,7 +248,7 @@ impl Engines {
                 format!("{doing}: {address}: {reason}"),
                 NOT_NOW_REMEDY,
             ),
-        })
+        }
     }
 
     /// Asks the one engine at `address`.

@@ -6,6 +6,8 @@ mod engines;
 mod failure;
 pub mod founding;
 pub mod joining;
+pub mod nbd;
+pub mod tunnel;
 mod waiting;
 
 pub use engines::{Client, Engines};

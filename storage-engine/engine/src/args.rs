@@ -22,6 +22,9 @@ pub struct Args {
     /// Get this engine's certificate with a token of `cairn authority token`, and exit: for every other engine, before it starts.
     #[arg(long, value_name = "TOKEN")]
     pub join: Option<String>,
+    /// Run no engine, but beside it: while it restarts, carry the connections of its `nbd.socket` to other engines.
+    #[arg(long, conflicts_with_all = ["check", "join", "new_authority"])]
+    pub relay: bool,
     /// Print a commented configuration with every key and its default, and exit.
     #[arg(long)]
     pub print_config: bool,

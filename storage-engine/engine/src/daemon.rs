@@ -364,12 +364,8 @@ fn spawn(
     tasks.spawn(certificate::keep(Arc::clone(engine)));
     let keeping = Arc::clone(engine);
     tasks.spawn(async move { keeping.keys.keep_tokens().await });
-    if let Some(listener) = listeners.nbd {
-        tasks.spawn(nbd::serve_tcp(Arc::clone(engine), listener, listeners.nbd_tls));
-    }
-    if let Some((listener, _)) = listeners.nbd_socket {
-        tasks.spawn(nbd::serve_unix(Arc::clone(engine), listener));
-    }
+    let tcp: Option<(TcpListener, NbdTls)> = listeners.nbd.map(|listener| (listener, listeners.nbd_tls));
+    let tunnels = nbd::spawn(engine, &mut tasks, tcp, listeners.nbd_socket);
     if let Some(listener) = listeners.metrics {
         let routes = metrics::router(engine);
         let fatal = fatal.clone();
@@ -379,7 +375,7 @@ fn spawn(
             }
         });
     }
-    let service = ControlServer::new(ControlService::new(Arc::clone(engine)))
+    let service = ControlServer::new(ControlService::new(Arc::clone(engine), tunnels))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let log = engine

@@ -5,7 +5,8 @@
 //!
 //! | modules | what they are |
 //! |---|---|
-//! | `files`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
+//! | `files`, `sockets`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
+//! | [`relay`] | a process beside the engine, which keeps its clients served while it restarts |
 //! | [`disks`] | a thread with a core for each disk |
 //! | [`meta`], [`identity`], [`devices`] | the catalogue's group and store; who this engine is; what could become a disk |
 //! | [`state`] | what all tasks share |
@@ -35,6 +36,8 @@ pub mod logs;
 pub mod meta;
 pub mod metrics;
 pub mod peers;
+pub mod relay;
+mod sockets;
 pub mod state;
 pub mod sysfs;
 pub mod upkeep;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_engine::args::Args;
 use cairn_engine::config::{COMMENTED_DEFAULT, Config};
 use cairn_engine::disks::real::Reactors;
-use cairn_engine::{certificate, check, daemon, logs};
+use cairn_engine::{certificate, check, daemon, logs, relay};
 use clap::{CommandFactory as _, Parser as _};
 
 /// The configuration or the command line is wrong.
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let _traces = logs::start(&config.log);
-    match run(config) {
+    match run(config, args.relay) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
@@ -84,7 +84,7 @@ fn enrol(args: &Args, config: &Config) -> Option<anyhow::Result<String>> {
     })
 }
 
-fn run(config: Config) -> Result<(), daemon::DaemonError> {
+fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("cairn-control")
@@ -93,7 +93,10 @@ fn run(config: Config) -> Result<(), daemon::DaemonError> {
     let disks = Arc::new(Reactors::new(config.nbd.move_leadership, config.full_wait));
     let result = runtime.block_on(async {
         tokio::spawn(daemon::outlive_hangups());
-        daemon::run(config, disks, daemon::signalled()).await
+        if is_relay {
+            return relay::run(&config, daemon::signalled()).await;
+        }
+        Ok(daemon::run(config, disks, daemon::signalled()).await?)
     });
     // What still runs has nothing left to do; waiting for it could only delay the end.
     runtime.shutdown_background();

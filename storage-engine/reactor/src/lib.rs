@@ -38,6 +38,7 @@ pub use error::{DiskError, Failure, HandleError, StartError};
 pub use handle::{Config, MEMORY_DEFAULT, MEMORY_MAX, MEMORY_MIN, Observer, Reactor, ReactorHandle};
 pub use machine::Machine;
 pub use mailbox::Callback;
-pub use opening::Opening;
+pub use opening::{Opening, Successor};
+pub use socket::has_peer_left;
 pub use tls::LinkTls;
 pub use uring::probe;

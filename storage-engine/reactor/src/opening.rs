@@ -1,5 +1,6 @@
 //! A volume as a frontend's connection opens it.
 
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use cairn_api::block::DeviceInfo;
@@ -7,8 +8,10 @@ use cairn_api::client::ClientId;
 use cairn_core::event::GroupSpec;
 use cairn_crypto::VolumeCipher;
 
+/// Takes a connection on which no reply is owed, with the bytes that were received and not carried out. It is called on the disk's thread.
+pub type Successor = Box<dyn FnOnce(OwnedFd, Vec<u8>) + Send>;
+
 /// See the module.
-#[derive(Debug)]
 pub struct Opening {
     /// What the client was told of it.
     pub info: DeviceInfo,
@@ -18,4 +21,6 @@ pub struct Opening {
     pub cipher: Option<Arc<VolumeCipher>>,
     /// Who opens it, if it named itself. Its connections of earlier generations end.
     pub client: Option<ClientId>,
+    /// Who gets the connection when the thread is asked to stop; without one it is closed.
+    pub successor: Option<Successor>,
 }

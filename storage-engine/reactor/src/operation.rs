@@ -350,7 +350,18 @@ impl Receiving {
         self.waiting.len()
     }
 
-    /// Moves them to the landings that there are now. Says how many found a place.
+    /// All that was received and not handed over, in its order.
+    pub(crate) fn unread(&mut self) -> Vec<u8> {
+        let mut bytes: Vec<u8> = Vec::new();
+        for landing in &mut self.landings {
+            let length: usize = landing.len().min(self.filled - bytes.len());
+            bytes.extend_from_slice(&landing.as_mut_slice()[..length]);
+        }
+        bytes.extend_from_slice(&self.ahead[self.waiting.clone()]);
+        bytes
+    }
+
+    /// Moves waiting bytes to the landings that there are now. Says how many found a place.
     pub(crate) fn land_waiting(&mut self) -> u32 {
         let (ahead, mut waiting) = (std::mem::take(&mut self.ahead), self.waiting.clone());
         let moved = self.fill(|place| {

@@ -299,7 +299,7 @@ impl<'a, M: Machine> Turner<'a, M> {
                 }
                 Request::Decrypted { device, tag, result } => self.streams.reply(device, tag, result),
                 Request::Stop => {
-                    self.streams.start_draining();
+                    self.streams.start_draining(&mut self.context);
                     self.stop_at.get_or_insert(self.context.now.after(DRAIN_TIME_MAX));
                 }
             }

@@ -39,7 +39,7 @@ fn notice_the_dead(descriptor: &OwnedFd) -> nix::Result<()> {
 }
 
 /// Whether the other end has closed its side, even if what it sent before has not been read.
-pub(crate) fn has_peer_left(socket: &impl AsFd) -> bool {
+pub fn has_peer_left(socket: &impl AsFd) -> bool {
     let mut asked = [PollFd::new(
         socket.as_fd(),
         PollFlags::from_bits_retain(libc::POLLRDHUP),

@@ -9,10 +9,14 @@
 //! same blocks and been answered. So before requests are given to the core the socket is asked whether the client is still there. If it
 //! is not, they are set aside: they are carried out only if the client has said goodbye properly *and* nothing kept us from reading them
 //! when they came; else they end with the connection. Whatever comes after this question was sent after it, and is begun after it.
+//!
+//! # A thread that stops
+//! It receives nothing more and answers what is in flight. A connection that has a [`Successor`] is then passed on with what was received
+//! beyond the last request: each byte is carried out by one of the two, and the client sees no break.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -25,7 +29,7 @@ use cairn_core::event::{DeviceId, Event};
 use crate::buffers::BufferPurpose;
 use crate::context::{Context, Tag};
 use crate::files::RingFile;
-use crate::opening::Opening;
+use crate::opening::{Opening, Successor};
 use crate::operation::{Landing, Operation, Receiving, Sending};
 use crate::socket;
 
@@ -60,6 +64,7 @@ struct Stream {
     info: DeviceInfo,
     group: GroupId,
     client: Option<ClientId>,
+    successor: Option<Successor>,
     receiver: Receiver,
     output: Vec<Bytes>,
     /// Bytes in `output` and in the send under way.
@@ -121,6 +126,7 @@ impl Streams {
             spec,
             cipher,
             client,
+            successor,
         } = opening;
         if let Err(error) = socket::prepare_adopted(&descriptor) {
             tracing::warn!(volume = info.name, %error, "a frontend's connection could not be taken over");
@@ -139,6 +145,7 @@ impl Streams {
             session,
             group: spec.group,
             client,
+            successor,
             info: info.clone(),
             output: Vec::new(),
             output_bytes: 0,
@@ -216,7 +223,11 @@ impl Streams {
             }
             if stream.is_over() {
                 self.close(context, device);
-            } else if !self.draining && !stream.receive(context, device) {
+            } else if self.draining {
+                if stream.pass_on() {
+                    self.forget(context, device);
+                }
+            } else if !stream.receive(context, device) {
                 self.starved.insert(device);
             }
         }
@@ -244,15 +255,19 @@ impl Streams {
     }
 
     /// Takes no more requests.
-    pub(crate) fn start_draining(&mut self) {
+    pub(crate) fn start_draining(&mut self, context: &mut Context) {
         self.draining = true;
+        self.dirty.extend(self.streams.keys());
+        context
+            .ring
+            .cancel(|tag, operation| matches!((tag, operation), (Tag::Stream(_), Operation::Receive(_))));
     }
 
-    /// Whether every request has been answered and every answer sent.
+    /// Whether every request has been answered and every answer sent, and no connection is left to pass on.
     pub(crate) fn is_drained(&self) -> bool {
         self.streams
             .values()
-            .all(|stream| stream.in_flight.is_empty() && stream.output_bytes == 0)
+            .all(|stream| stream.in_flight.is_empty() && stream.output_bytes == 0 && stream.successor.is_none())
     }
 
     /// Closes everything.
@@ -261,16 +276,42 @@ impl Streams {
     }
 
     fn close(&mut self, context: &mut Context, device: DeviceId) {
-        let Some(stream) = self.streams.remove(&device) else {
-            return;
-        };
-        stream.file.shutdown();
+        if let Some(stream) = self.streams.get(&device) {
+            stream.file.shutdown();
+            self.forget(context, device);
+        }
+    }
+
+    fn forget(&mut self, context: &mut Context, device: DeviceId) {
+        self.streams.remove(&device);
         context.counters.streams_open.fetch_sub(1, Ordering::Relaxed);
         context.events.push(Event::CloseDevice(device));
     }
 }
 
 impl Stream {
+    /// Gives the connection to its successor, once nothing is under way on it. True if it has.
+    fn pass_on(&mut self) -> bool {
+        let Receiver::Idle(receiving) = &mut self.receiver else {
+            return false;
+        };
+        if !self.in_flight.is_empty() || self.output_bytes > 0 {
+            return false;
+        }
+        let Some(successor) = self.successor.take().filter(|_| !self.has_left) else {
+            return false;
+        };
+        let (Some(mut unread), Ok(socket)) = (
+            self.session.unfinished_request(),
+            self.file.as_fd().try_clone_to_owned(),
+        ) else {
+            return false;
+        };
+        unread.extend(receiving.unread());
+        successor(socket, unread);
+        true
+    }
+
     /// Whether nobody waits for anything. Of a client that vanished without a word nothing is finished that was not begun: it may be
     /// started again elsewhere, and what it had asked for here must not come after what it writes there.
     fn is_over(&self) -> bool {
@@ -334,7 +375,9 @@ impl Stream {
                 return false;
             }
             Ok(bytes) => bytes as usize,
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN)) => return true,
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::ECANCELED)) => {
+                return true;
+            }
             Err(error) => {
                 tracing::debug!(volume = self.info.name, %error, "a frontend's connection broke");
                 self.broken = true;

@@ -235,7 +235,16 @@ impl<T> Ring<T> {
             let any = opcode::AsyncCancel2::new(CancelBuilder::any()).build();
             return self.push(any.user_data(NOBODY));
         }
-        let keys: Vec<u64> = self.in_flight.iter().map(|(key, _)| key as u64).collect();
+        self.cancel(|_, _| true);
+    }
+
+    /// Cancels the operations that are meant. Each completes all the same: with `ECANCELED`, or with what it had done by then.
+    pub(crate) fn cancel(&mut self, is_meant: impl Fn(&T, &Operation) -> bool) {
+        let meant = self
+            .in_flight
+            .iter()
+            .filter(|(_, one)| is_meant(&one.tag, &one.operation));
+        let keys: Vec<u64> = meant.map(|(key, _)| key as u64).collect();
         for key in keys {
             self.push(opcode::AsyncCancel::new(key).build().user_data(NOBODY));
         }

@@ -143,6 +143,7 @@ impl Trio {
             spec,
             cipher,
             client: None,
+            successor: None,
         };
         self.reactors[to].adopt_stream(far.into(), session, opening).unwrap();
         near

@@ -83,6 +83,7 @@ fn opening() -> Opening {
         spec: spec(),
         cipher: None,
         client: None,
+        successor: None,
     }
 }
 

@@ -83,10 +83,10 @@ const OPERATOR_ROWS: Rows = &[
 
 const ENGINE: &str = "storage-engine/engine/src";
 const ENGINE_ROWS: Rows = &[
-    &["audit", "files", "metrics", "sysfs"],
+    &["audit", "files", "metrics", "sockets", "sysfs"],
     &["keys"],
     &["config"],
-    &["args", "disks", "limits", "logs"],
+    &["args", "disks", "limits", "logs", "relay"],
     &["fakes", "identity", "meta"],
     &["devices"],
     &["state"],

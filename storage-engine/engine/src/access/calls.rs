@@ -16,8 +16,11 @@ pub(crate) enum Nature {
 use Nature::{Changes, Internal, Reads};
 use Role::{CsiController, CsiNode, Operator};
 
+/// The one call whose request has no end.
+pub(crate) const TUNNEL: &str = "OpenNbd";
+
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 48] = [
+pub(crate) const CALLS: [(&str, Nature); 49] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -51,6 +54,7 @@ pub(crate) const CALLS: [(&str, Nature); 48] = [
     ("LocateNode", Changes(&[Operator])),
     ("MoveVolume", Changes(&[Operator, CsiController])),
     ("OpenDisk", Internal),
+    (TUNNEL, Changes(&[CsiController])),
     ("Ping", Internal),
     ("RegisterNode", Internal),
     ("RemoveNode", Changes(&[Operator])),

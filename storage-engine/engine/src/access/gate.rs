@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tracing::{Instrument as _, Span};
 
 use super::Caller;
-use super::calls::{Nature, nature};
+use super::calls::{Nature, TUNNEL, nature};
 use super::quota::{self, Quotas};
 use crate::audit::{AuditLog, Entry};
 use crate::peers::route;
@@ -97,17 +97,19 @@ where
                 note(&told, &answer);
                 return Ok(quota::counted(answer, permit));
             };
-            let (parts, body) = request.into_parts();
-            let body: Bytes = match Limited::new(body, limit).collect().await {
-                Ok(body) => body.to_bytes(),
-                Err(error) => {
-                    let status = Status::out_of_range(format!("the request cannot be taken: {error}"));
-                    entry.end(Some(&status));
-                    return Ok(status.into_http());
-                }
-            };
-            entry.asked(body.get(FRAME_BYTES..).unwrap_or_default());
-            let request = http::Request::from_parts(parts, Body::new(Full::new(body)));
+            if call != TUNNEL {
+                let (parts, body) = request.into_parts();
+                let body: Bytes = match Limited::new(body, limit).collect().await {
+                    Ok(body) => body.to_bytes(),
+                    Err(error) => {
+                        let status = Status::out_of_range(format!("the request cannot be taken: {error}"));
+                        entry.end(Some(&status));
+                        return Ok(status.into_http());
+                    }
+                };
+                entry.asked(body.get(FRAME_BYTES..).unwrap_or_default());
+                request = http::Request::from_parts(parts, Body::new(Full::new(body)));
+            }
             let answer = service.call(request).await?;
             entry.end(Status::from_header_map(answer.headers()).as_ref());
             note(&told, &answer);

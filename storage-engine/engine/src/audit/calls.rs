@@ -56,13 +56,17 @@ fn is_default(value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::calls::{CALLS, Nature};
+    use crate::access::calls::{CALLS, Nature, TUNNEL};
 
     #[test]
     fn what_every_call_asks_for_can_be_told() {
         for (call, nature) in CALLS {
             let is_told = asked(call, &[]).is_some();
-            assert_eq!(is_told, matches!(nature, Nature::Changes(_)), "{call}");
+            assert_eq!(
+                is_told,
+                matches!(nature, Nature::Changes(_)) && call != TUNNEL,
+                "{call}"
+            );
         }
     }
 

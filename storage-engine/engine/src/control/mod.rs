@@ -19,13 +19,16 @@ mod scrub;
 mod settings;
 pub mod snapshots;
 mod tokens;
+mod tunnel;
 mod volumes;
 
 use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::control::control_server::Control;
-use tonic::{Request, Response, Status};
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
 use crate::peers::{node, on_leader, pools, report, route, survey};
@@ -36,12 +39,13 @@ use crate::upkeep::{hold, init, join, openings, together};
 #[derive(Clone)]
 pub struct ControlService {
     engine: Arc<Engine>,
+    tunnels: mpsc::Sender<UnixStream>,
 }
 
 impl ControlService {
-    /// Of `engine`.
-    pub fn new(engine: Arc<Engine>) -> Self {
-        Self { engine }
+    /// Of `engine`. NBD connections that come as calls go to `tunnels`.
+    pub fn new(engine: Arc<Engine>, tunnels: mpsc::Sender<UnixStream>) -> Self {
+        Self { engine, tunnels }
     }
 }
 
@@ -201,6 +205,14 @@ impl Control for ControlService {
             snapshots::delete(&engine, request).await?;
             Ok(api::DeleteSnapshotReply {})
         })
+    }
+
+    type OpenNbdStream = tunnel::Outgoing;
+
+    async fn open_nbd(&self, request: Request<Streaming<api::NbdBytes>>) -> Reply<tunnel::Outgoing> {
+        tunnel::open(&self.engine.config.nbd, &self.tunnels, request)
+            .await
+            .map(Response::new)
     }
 
     type DiffSnapshotsStream = diff::DiffStream;

@@ -3,11 +3,14 @@
 
 pub mod control;
 pub mod data;
+mod exports;
 mod greetings;
 pub mod metrics;
 pub mod nbd;
 pub mod nbd_tls;
 mod rate;
+mod resume;
+mod successor;
 
 use std::os::fd::OwnedFd;
 

@@ -27,6 +27,11 @@ impl AlignedBuffer {
         self.start + self.length - self.storage.len()
     }
 
+    /// Bytes that have arrived.
+    pub(crate) fn arrived(&self) -> &[u8] {
+        &self.storage[self.start..]
+    }
+
     /// Takes what it needs from the front of `bytes` and says how much that was.
     pub(crate) fn fill(&mut self, bytes: &[u8]) -> usize {
         let count = self.missing().min(bytes.len());

@@ -5,9 +5,10 @@ use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag, Want};
 
 use crate::CloseReason;
 use crate::limits::Limits;
-use crate::negotiation::{ListedExport, LookupRefusal, Negotiation, Question, Step, TlsState};
+use crate::negotiation::{Entry, ListedExport, LookupRefusal, Negotiation, Question, Step, TlsState};
 use crate::output::Output;
 use crate::transmission::Transmission;
+use crate::wire::Dialect;
 
 #[derive(Debug)]
 enum Phase {
@@ -37,6 +38,25 @@ impl Protocol {
             close: None,
             encrypted: false,
             start_tls: false,
+        }
+    }
+
+    /// Begins with the transmission, with simple replies.
+    pub(crate) fn skip_negotiation(&mut self, export: DeviceInfo) {
+        self.output = Output::default();
+        self.step(Step::Enter(Entry {
+            export,
+            dialect: Dialect::Simple,
+            allocation: false,
+        }));
+    }
+
+    pub(crate) fn unfinished_request(&self) -> Option<Vec<u8>> {
+        match &self.phase {
+            Phase::Transmission(transmission) if self.close.is_none() && !self.encrypted && !self.has_output() => {
+                transmission.unfinished_request()
+            }
+            _ => None,
         }
     }
 

@@ -34,6 +34,13 @@ impl Session {
         Self::with_limits(policy, Limits::default())
     }
 
+    /// The session of a connection that another process has served so far: with simple replies, without TLS, between two requests.
+    pub fn resumed(export: DeviceInfo) -> Self {
+        let mut session = Self::new(TlsPolicy::Off);
+        session.protocol.skip_negotiation(export);
+        session
+    }
+
     /// A session with other limits than the default ones.
     pub fn with_limits(policy: TlsPolicy, limits: Limits) -> Self {
         let state = match &policy {
@@ -177,6 +184,10 @@ impl FrontendSession for Session {
             Some(tls) => tls.take_output(&mut self.protocol, output),
             None => self.protocol.take_output(output),
         }
+    }
+
+    fn unfinished_request(&self) -> Option<Vec<u8>> {
+        self.protocol.unfinished_request()
     }
 
     fn is_finished(&self) -> bool {

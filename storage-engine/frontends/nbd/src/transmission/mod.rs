@@ -10,7 +10,7 @@ mod in_flight;
 mod judge;
 mod reply;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag, Want};
 
 use self::in_flight::{InFlight, Slots};
@@ -313,6 +313,21 @@ impl Transmission {
                 self.receiving = other;
                 Ok(())
             }
+        }
+    }
+
+    /// The bytes of a request that has begun, if they are all that this knows beyond a new transmission with simple replies.
+    pub(crate) fn unfinished_request(&self) -> Option<Vec<u8>> {
+        match &self.receiving {
+            _ if self.dialect() != Dialect::Simple || !self.is_idle() => None,
+            Receiving::Header => Some(self.partial[..self.partial_bytes].to_vec()),
+            Receiving::Payload { write, head } => {
+                let mut bytes = BytesMut::new();
+                write.request.encode(Dialect::Simple, &mut bytes);
+                bytes.extend_from_slice(head.as_ref().map_or(&[], AlignedBuffer::arrived));
+                Some(bytes.into())
+            }
+            Receiving::Held(_) | Receiving::Discard { .. } | Receiving::StatusFilter { .. } | Receiving::Ended => None,
         }
     }
 

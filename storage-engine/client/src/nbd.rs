@@ -1,0 +1,110 @@
+//! The client's side of NBD, with simple replies.
+
+use std::io;
+
+use bytes::{BufMut as _, BytesMut};
+use cairn_nbd::wire::{
+    Dialect, GREETING_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC, Request, SIMPLE_REPLY_MAGIC, client_flag, command,
+    option_code, reply_code,
+};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+/// The longest answer to an option, in bytes. Those of engines are texts of a line.
+const ANSWER_BYTES_MAX: u32 = 64 << 10;
+
+/// Negotiates on a new connection, which is then ready for requests to `export`.
+///
+/// # Errors
+/// `PermissionDenied` if the engine refuses, with its reason; else what went wrong with the connection.
+pub async fn enter(stream: &mut UnixStream, export: &str) -> io::Result<()> {
+    if (stream.read_u64().await?, stream.read_u64().await?) != (GREETING_MAGIC, OPTION_MAGIC) {
+        return Err(broken("it does not speak NBD"));
+    }
+    let _flags: u16 = stream.read_u16().await?;
+    let name_bytes: u32 = u16::try_from(export.len()).map_err(io::Error::other)?.into();
+    let mut hello = BytesMut::new();
+    hello.put_u32(client_flag::FIXED_NEWSTYLE | client_flag::NO_ZEROES);
+    hello.put_u64(OPTION_MAGIC);
+    for number in [option_code::GO, 4 + name_bytes + 2, name_bytes] {
+        hello.put_u32(number);
+    }
+    hello.put_slice(export.as_bytes());
+    hello.put_u16(0);
+    stream.write_all(&hello).await?;
+    loop {
+        let (magic, _option): (u64, u32) = (stream.read_u64().await?, stream.read_u32().await?);
+        let (kind, length): (u32, u32) = (stream.read_u32().await?, stream.read_u32().await?);
+        if magic != OPTION_REPLY_MAGIC || length > ANSWER_BYTES_MAX {
+            return Err(broken("no answer to an option"));
+        }
+        let mut data: Vec<u8> = vec![0; length as usize];
+        stream.read_exact(&mut data).await?;
+        if kind == reply_code::ACK {
+            return Ok(());
+        }
+        if kind & reply_code::ERROR != 0 {
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                String::from_utf8_lossy(&data),
+            ));
+        }
+    }
+}
+
+/// Sends the header of a request.
+///
+/// # Errors
+/// If the connection is broken.
+pub async fn send(stream: &mut (impl AsyncWrite + Unpin), request: &Request) -> io::Result<()> {
+    let mut header = BytesMut::new();
+    request.encode(Dialect::Simple, &mut header);
+    stream.write_all(&header).await
+}
+
+/// The header of a reply. The data of a read follows if there is no error.
+#[derive(Clone, Copy, Debug)]
+pub struct Reply {
+    /// 0 for none.
+    pub error: u32,
+    /// The request's.
+    pub cookie: u64,
+}
+
+/// Receives the header of a reply.
+///
+/// # Errors
+/// If the connection is broken.
+pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Reply> {
+    if stream.read_u32().await? != SIMPLE_REPLY_MAGIC {
+        return Err(broken("no reply"));
+    }
+    Ok(Reply {
+        error: stream.read_u32().await?,
+        cookie: stream.read_u64().await?,
+    })
+}
+
+/// Reads the first block, to see that the export serves.
+///
+/// # Errors
+/// If it does not.
+pub async fn probe(stream: &mut UnixStream) -> io::Result<()> {
+    let mut block: Vec<u8> = vec![0; 4096];
+    let read = Request {
+        flags: 0,
+        command: command::READ,
+        cookie: 0,
+        offset: 0,
+        length: block.len() as u64,
+    };
+    send(stream, &read).await?;
+    match receive(stream).await?.error {
+        0 => stream.read_exact(&mut block).await.map(|_| ()),
+        error => Err(io::Error::other(format!("a read failed with error {error}"))),
+    }
+}
+
+fn broken(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}

@@ -1,0 +1,63 @@
+//! NBD inside a call: for the relay of another node, and for backups.
+
+use std::pin::Pin;
+
+use cairn_api::control::NbdBytes;
+use cairn_client::tunnel;
+use cairn_tls::Peer;
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::{Request, Status, Streaming};
+
+use crate::config::NbdConfig;
+
+/// What the engine sends.
+pub(super) type Outgoing = Pin<Box<dyn Stream<Item = Result<NbdBytes, Status>> + Send>>;
+
+/// Makes a connection of the call, and gives it to `listener`.
+pub(super) async fn open(
+    config: &NbdConfig,
+    listener: &mpsc::Sender<UnixStream>,
+    request: Request<Streaming<NbdBytes>>,
+) -> Result<Outgoing, Status> {
+    let is_nbd_open: bool = config.listen.is_some() && config.tls.as_ref().is_none_or(|tls| !tls.required);
+    if !may_have_data(request.extensions().get::<Peer>(), is_nbd_open) {
+        return Err(Status::permission_denied(
+            "the data of volumes is only for callers with a certificate, and for those of control.socket: give the engines [tls], or ask on an engine's machine",
+        ));
+    }
+    let (near, far) = UnixStream::pair()?;
+    listener
+        .send(far)
+        .await
+        .map_err(|_| Status::unavailable("this engine is about to stop"))?;
+    let (reading, writing) = near.into_split();
+    tokio::spawn(tunnel::deliver(request.into_inner(), writing));
+    Ok(Box::pin(tunnel::messages(reading).map(Ok)))
+}
+
+/// A control API that is open to a whole network does not open the data to it. Callers of the unix socket are no `peer`.
+fn may_have_data(peer: Option<&Peer>, is_nbd_open: bool) -> bool {
+    peer.is_none_or(|peer| peer.identity.is_some() || is_nbd_open && peer.address.ip().to_canonical().is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nobody_without_a_certificate_gets_data_that_nbd_would_refuse_him() {
+        let may = |address: &str, identity: Option<&str>, is_nbd_open: bool| {
+            let peer = Peer {
+                address: address.parse().unwrap(),
+                identity: identity.map(|identity| identity.parse().unwrap()),
+            };
+            may_have_data(Some(&peer), is_nbd_open)
+        };
+        assert!(may("192.0.2.1:1", Some("prod/engine/a"), false));
+        assert!(!may("192.0.2.1:1", None, true));
+        assert!(may("127.0.0.1:1", None, true));
+        assert!(!may("127.0.0.1:1", None, false));
+    }
+}

@@ -1,0 +1,41 @@
+//! Connections that the [relay](crate::relay) gives back.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cairn_api::block::DeviceInfo;
+use cairn_nbd::Session;
+
+use super::exports::{LOCAL, Lookups};
+use crate::relay::transfer::{self, Connection, Inbox};
+use crate::state::Engine;
+
+/// Takes them until it is dropped. The engine serves without that, too.
+pub(super) async fn serve(engine: Arc<Engine>, nbd_socket: PathBuf) {
+    let inbox: Inbox = match Inbox::open(transfer::of_engine(&nbd_socket)) {
+        Ok(inbox) => inbox,
+        Err(problem) => return tracing::warn!(problem, "a relay cannot give connections back"),
+    };
+    loop {
+        let (connection, engine) = (inbox.next().await, Arc::clone(&engine));
+        tokio::spawn(async move {
+            if let Err(problem) = resume(&engine, connection).await {
+                tracing::warn!(problem, "a connection that the relay gave back is closed");
+            }
+        });
+    }
+}
+
+/// The export is looked up as for a new client: one that has lost the volume meanwhile does not get it again.
+async fn resume(engine: &Arc<Engine>, connection: Connection) -> Result<(), String> {
+    let export: &str = &connection.route.export;
+    if !connection.unread.is_empty() {
+        return Err(format!("{export}: it is inside a request"));
+    }
+    let mut lookups = Lookups::new(engine);
+    let info: DeviceInfo = lookups
+        .lookup(export)
+        .await
+        .map_err(|refusal| format!("{export}: {refusal:?}"))?;
+    lookups.serve(connection.socket.into(), Session::resumed(info.clone()), info, LOCAL)
+}

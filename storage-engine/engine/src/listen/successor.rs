@@ -1,0 +1,63 @@
+//! An engine that stops gives its local connections to the [relay](crate::relay), if one runs.
+
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Weak};
+
+use cairn_api::ids::GroupId;
+use cairn_catalogue::{Catalogue, NodeRecord};
+use cairn_reactor::Successor;
+
+use crate::relay::transfer::{self, Connection, Route};
+use crate::state::Engine;
+
+/// Engines that the relay is told of: all replicas' of the widest volume.
+const ENGINES_MAX: usize = 5;
+
+/// What becomes of a connection to `export` when the engine stops.
+pub(super) fn relay(engine: &Arc<Engine>, group: GroupId, export: String) -> Successor {
+    let engine: Weak<Engine> = Arc::downgrade(engine);
+    Box::new(move |socket: OwnedFd, unread: Vec<u8>| {
+        let Some(engine) = engine.upgrade() else { return };
+        let Some(path) = &engine.config.nbd.socket else { return };
+        let route = Route {
+            export,
+            engines: others(&engine, group),
+        };
+        let connection = Connection {
+            socket: socket.into(),
+            route,
+            unread,
+        };
+        match connection.send(&transfer::of_relay(path)) {
+            Ok(()) => tracing::info!(export = connection.route.export, "the relay has a connection"),
+            Err(error) => {
+                tracing::debug!(%error, "no relay takes a connection");
+                // It is over already if this fails.
+                let _ = connection.socket.shutdown(Shutdown::Both);
+            }
+        }
+    })
+}
+
+/// Control addresses of other engines: first of those that stay, and of these first who has a replica.
+fn others(engine: &Engine, group: GroupId) -> Vec<String> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let replicas = view.volumes.get(&group).map_or(&[][..], |volume| &volume.replicas);
+    let mut nodes: Vec<&NodeRecord> = view
+        .nodes
+        .values()
+        .filter(|node| node.id != engine.node() && !view.is_gone(node))
+        .collect();
+    nodes.sort_by_key(|node| {
+        (
+            node.drain.is_requested(),
+            !replicas.iter().any(|replica| replica.node == node.id),
+        )
+    });
+    nodes
+        .iter()
+        .take(ENGINES_MAX)
+        .map(|node| node.control_address.clone())
+        .collect()
+}

@@ -1,0 +1,149 @@
+//! `cairn-engine --relay`: keeps a machine's volumes served while its engine is replaced.
+//!
+//! An engine needs seconds to start, and the kernel's NBD client repeats what a broken connection has left only after its time-out. So the
+//! connection does not break. The engine that stops passes the socket itself to the relay (`transfer`), which carries its requests to the
+//! engine of another node (`forward`), and passes it to the new engine once that can read the volume.
+//!
+//! **Why no write comes late or twice.** A connection changes hands only while no request of it is in flight, with every byte that was
+//! received and not carried out. Each engine that serves it renews the client's attachment, as for a new connection, so a client that was
+//! fenced stays so. The relay repeats nothing: whatever fails closes the connection, which is what the client would see without a relay.
+
+mod forward;
+pub(crate) mod transfer;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use cairn_client::{Engines, nbd, tunnel};
+use cairn_tls::{Connector, Credentials};
+use tokio::net::UnixStream;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::config::{Config, Listener};
+use transfer::{Connection, Inbox, Route};
+
+/// How long one engine may take to open an export: an election, and the wait for the catalogue.
+const OPEN_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a connection is kept without any engine.
+const SEARCH_PATIENCE: Duration = Duration::from_secs(30);
+/// The pause between two tries.
+const PAUSE: Duration = Duration::from_millis(250);
+
+struct Relay {
+    nbd_socket: PathBuf,
+    connector: Connector,
+}
+
+/// Takes connections until `stop` ends, and returns when it has given all of them back.
+pub async fn run(config: &Config, stop: impl Future<Output = &'static str>) -> Result<()> {
+    let nbd_socket: PathBuf = config
+        .nbd
+        .socket
+        .clone()
+        .context("--relay is for clients of nbd.socket, which the configuration does not set")?;
+    let credentials: Option<Credentials> = config
+        .tls
+        .as_ref()
+        .map(|tls| Credentials::load(tls.paths.clone()))
+        .transpose()?;
+    let connector = Connector::new(
+        credentials.map(Arc::new),
+        config.unprotected.contains(&Listener::Control),
+    );
+    let inbox = Inbox::open(transfer::of_relay(&nbd_socket)).map_err(|problem| anyhow!(problem))?;
+    let relay = Arc::new(Relay { nbd_socket, connector });
+    tracing::info!("the relay runs");
+    let mut tasks: JoinSet<()> = JoinSet::new();
+    let take = async {
+        loop {
+            let (connection, relay) = (inbox.next().await, Arc::clone(&relay));
+            tasks.spawn(async move {
+                let export: String = connection.route.export.clone();
+                match relay.carry(connection).await {
+                    Ok(()) => tracing::info!(export, "the engine has a connection back"),
+                    Err(error) => tracing::info!(export, reason = format!("{error:#}"), "a connection has ended"),
+                }
+            });
+            while tasks.try_join_next().is_some() {}
+        }
+    };
+    tokio::select! {
+        () = take => {}
+        signal = stop => tracing::info!(signal, "stopping, once the engine has all connections back"),
+    }
+    drop(inbox);
+    tasks.join_all().await;
+    Ok(())
+}
+
+impl Relay {
+    async fn carry(&self, Connection { socket, route, unread }: Connection) -> Result<()> {
+        socket.set_nonblocking(true)?;
+        let mut client = UnixStream::from_std(socket)?;
+        let engine: UnixStream = timeout(SEARCH_PATIENCE, self.find_engine(&route))
+            .await
+            .context("no engine serves it")?;
+        forward::until(&mut client, &unread, engine, self.own_engine_serves(&route.export)).await?;
+        let back = Connection {
+            socket: client.into_std()?,
+            route,
+            unread: Vec::new(),
+        };
+        let to: PathBuf = transfer::of_engine(&self.nbd_socket);
+        Ok(tokio::task::spawn_blocking(move || back.send(&to)).await??)
+    }
+
+    /// A connection to the export at another engine; where none serves, at the next one of this machine.
+    async fn find_engine(&self, route: &Route) -> UnixStream {
+        loop {
+            for address in route
+                .engines
+                .iter()
+                .map(|address| Some(address.as_str()))
+                .chain([None])
+                .collect::<Vec<Option<&str>>>()
+            {
+                match self.open(address, &route.export).await {
+                    Ok(stream) => {
+                        tracing::info!(export = route.export, engine = address, "carrying a connection");
+                        return stream;
+                    }
+                    Err(error) => tracing::info!(export = route.export, engine = address, %error, "not served there"),
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Without an address, at this machine's engine.
+    async fn open(&self, address: Option<&str>, export: &str) -> Result<UnixStream> {
+        let open = async {
+            let mut stream: UnixStream = match address {
+                Some(address) => {
+                    let engines = Engines::new(Vec::new(), SEARCH_PATIENCE).reached_by(self.connector.clone());
+                    tunnel::open(&mut engines.client(address).await?).await?
+                }
+                None => UnixStream::connect(&self.nbd_socket).await?,
+            };
+            nbd::enter(&mut stream, export).await?;
+            Ok(stream)
+        };
+        timeout(OPEN_PATIENCE, open).await?
+    }
+
+    /// Ends when this machine's engine has read from the volume: then its links stand, and it knows the leader.
+    async fn own_engine_serves(&self, export: &str) {
+        let reader: String = format!("{},access=read", export.split(',').next().unwrap_or(export));
+        loop {
+            sleep(PAUSE).await;
+            if let Ok(mut stream) = self.open(None, &reader).await
+                && nbd::probe(&mut stream).await.is_ok()
+            {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! How a client's connection goes from one process to another. Both may be of neighbouring releases.
+//!
+//! On a new connection to the receiver's socket: the version as one byte with the descriptor, then the route as JSON and the unread bytes,
+//! each behind its length (4 bytes, big-endian). What ends early is dropped, which closes the client's connection.
+
+use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cairn_api::block::REQUEST_BYTES_MAX;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+    recvmsg, sendmsg,
+};
+use serde::{Deserialize, Serialize};
+use tokio::net::UnixListener;
+
+use crate::sockets;
+
+const VERSION: u8 = 1;
+/// How long either side waits for the other.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// A request, and what was received ahead.
+const PART_BYTES_MAX: u32 = 2 * REQUEST_BYTES_MAX;
+
+/// Where the relay takes connections.
+pub(crate) fn of_relay(nbd_socket: &Path) -> PathBuf {
+    beside(nbd_socket, ".relay")
+}
+
+/// Where the engine takes them back.
+pub(crate) fn of_engine(nbd_socket: &Path) -> PathBuf {
+    beside(nbd_socket, ".resume")
+}
+
+fn beside(path: &Path, suffix: &str) -> PathBuf {
+    let mut path: PathBuf = path.to_owned();
+    path.as_mut_os_string().push(suffix);
+    path
+}
+
+/// Where a connection's requests go.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Route {
+    pub(crate) export: String,
+    /// Control addresses, the best first.
+    pub(crate) engines: Vec<String>,
+}
+
+/// A client's connection on which no reply is owed.
+pub(crate) struct Connection {
+    pub(crate) socket: UnixStream,
+    pub(crate) route: Route,
+    /// What comes before the bytes in the socket.
+    pub(crate) unread: Vec<u8>,
+}
+
+impl Connection {
+    /// Blocks while the receiver does not read.
+    pub(crate) fn send(&self, to: &Path) -> io::Result<()> {
+        let mut stream = UnixStream::connect(to)?;
+        stream.set_write_timeout(Some(PATIENCE))?;
+        let descriptors: [BorrowedFd<'_>; 1] = [self.socket.as_fd()];
+        let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        control.push(SendAncillaryMessage::ScmRights(&descriptors));
+        sendmsg(&stream, &[IoSlice::new(&[VERSION])], &mut control, SendFlags::NOSIGNAL)?;
+        for part in [&serde_json::to_vec(&self.route)?, &self.unread] {
+            stream.write_all(&u32::try_from(part.len()).map_err(io::Error::other)?.to_be_bytes())?;
+            stream.write_all(part)?;
+        }
+        Ok(())
+    }
+
+    fn receive(stream: &UnixStream) -> io::Result<Self> {
+        stream.set_nonblocking(false)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut version: [u8; 1] = [0];
+        let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(
+            stream,
+            &mut [IoSliceMut::new(&mut version)],
+            &mut control,
+            RecvFlags::CMSG_CLOEXEC,
+        )?;
+        let socket: Option<OwnedFd> = control.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut descriptors) if version == [VERSION] => descriptors.next(),
+            _ => None,
+        });
+        Ok(Self {
+            socket: socket
+                .ok_or_else(|| io::Error::other(format!("no descriptor of version {VERSION}")))?
+                .into(),
+            route: serde_json::from_slice(&part(stream)?)?,
+            unread: part(stream)?,
+        })
+    }
+}
+
+fn part(mut stream: &UnixStream) -> io::Result<Vec<u8>> {
+    let mut length: [u8; 4] = [0; 4];
+    stream.read_exact(&mut length)?;
+    let length = u32::from_be_bytes(length);
+    if length > PART_BYTES_MAX {
+        return Err(io::Error::other(format!("a part of {length} bytes")));
+    }
+    let mut bytes: Vec<u8> = vec![0; length as usize];
+    stream.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// A socket that takes connections, and is removed with this.
+pub(crate) struct Inbox {
+    listener: UnixListener,
+    path: PathBuf,
+}
+
+impl Inbox {
+    pub(crate) fn open(path: PathBuf) -> Result<Self, String> {
+        let listener: UnixListener = sockets::bind(&path).map_err(|reason| format!("{}: {reason}", path.display()))?;
+        Ok(Self { listener, path })
+    }
+
+    /// The next one that arrives whole.
+    pub(crate) async fn next(&self) -> Connection {
+        loop {
+            let received = async {
+                let stream: UnixStream = self.listener.accept().await?.0.into_std()?;
+                tokio::task::spawn_blocking(move || Connection::receive(&stream)).await?
+            };
+            match received.await {
+                Ok(connection) => return connection,
+                Err(error) => tracing::warn!(%error, "a connection was not taken over"),
+            }
+            tokio::time::sleep(PATIENCE / 10).await;
+        }
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        // One that stays is replaced by the next listener.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}

@@ -1,0 +1,107 @@
+//! An engine is restarted beside a relay: its local clients keep their connections, and are served meanwhile.
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::ledger::Ledger;
+use cairn_tests::load::{Load, Outcome, Plan};
+use cairn_tests::nbd::{Client, Command};
+use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
+
+use crate::scene::{self, BLOCKS, PATIENCE, VOLUME};
+
+/// A volume that a client has by its name: returns the export.
+fn attached(cluster: &Cluster) -> Result<String> {
+    cluster.create_volume(VOLUME, BLOCKS * 4096)?;
+    let given = cluster.json(&["volume", "attach", VOLUME, "--client", "db"])?;
+    Ok(given["export"].as_str().context("no export")?.to_owned())
+}
+
+/// Starts the engine, and waits until it has got so many connections back in all.
+fn come_back(cluster: &mut Cluster, relay: &Engine, connections: usize) -> Result<()> {
+    cluster.engines[0].start()?;
+    wait::until("the engine has its connections back", PATIENCE, || {
+        ensure!(
+            relay.log().matches("has a connection back").count() == connections,
+            "{}",
+            relay.log()
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn clients_are_served_while_their_engine_is_away() -> Result<()> {
+    with_fresh(
+        &ClusterOptions {
+            is_certified: true,
+            ..scene::options()
+        },
+        |cluster| {
+            let export: String = attached(cluster)?;
+            let mut relay: Engine = cluster.engines[0].start_relay()?;
+            let start = |half: u64, blocks_max: u64| {
+                let ledger = Ledger::new(half, half * BLOCKS / 2, BLOCKS / 2);
+                Load::start(
+                    &cluster.engines[0].nbd_unix(),
+                    &export,
+                    ledger,
+                    Plan {
+                        blocks_max,
+                        ..scene::plan()
+                    },
+                )
+            };
+            let loads: [Load; 2] = [start(0, 1)?, start(1, 16)?];
+            for round in 1..=3 {
+                loads.iter().try_for_each(scene::progresses)?;
+                cluster.engines[0].terminate(PATIENCE)?;
+                loads
+                    .iter()
+                    .try_for_each(scene::progresses)
+                    .with_context(|| relay.log())?;
+                come_back(cluster, &relay, round * loads.len())?;
+            }
+            ensure!(relay.terminate(PATIENCE)?.0.success(), "{}", relay.log());
+            for load in loads {
+                scene::progresses(&load)?;
+                let mut outcome: Outcome = scene::stop_clean(load)?;
+                println!("the longest request took {:?}", outcome.samples.percentile(100));
+                scene::read_back(cluster, 1, &mut outcome.ledger)?;
+            }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn half_a_request_goes_along_and_a_client_that_is_fenced_meanwhile_stays_so() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        let export: String = attached(cluster)?;
+        let relay: Engine = cluster.engines[0].start_relay()?;
+        let mut client = Client::connect(&cluster.engines[0].nbd_unix(), &export)?;
+        let mut idle = Client::connect(&cluster.engines[0].nbd_unix(), &export)?;
+        client.write(0, &[1; 4096])?;
+        let data: Vec<u8> = (0..1_u32 << 18).flat_map(u32::to_le_bytes).collect();
+        // More than a socket holds: the engine has read a part.
+        let (first, rest) = data.split_at(700_001);
+        client.send(Command::Write, 0, 0, 1 << 20, first)?;
+        cluster.engines[0].terminate(PATIENCE)?;
+        client.send_raw(rest)?;
+        ensure!(
+            client.receive()?.error == 0 && client.read(0, 1 << 20)? == data,
+            "the write is not whole"
+        );
+        idle.read(0, 4096)?;
+
+        cluster
+            .cairn_to(&[1])
+            .args(["volume", "detach", VOLUME, "--force"])
+            .ok()?;
+        ensure!(client.write(0, &[2; 4096]).is_err(), "it writes through the relay");
+        come_back(cluster, &relay, 1)?;
+        ensure!(idle.write(0, &[2; 4096]).is_err(), "it writes through the new engine");
+        let mut reader = Client::connect(&cluster.engines[1].nbd_tcp(), VOLUME)?;
+        ensure!(reader.read(0, 1 << 20)? == data, "a refused write has landed");
+        Ok(())
+    })
+}
