@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_api::control::{ClusterStatus, Health, NodeInfo};
+use cairn_api::control::{ClusterStatus, Health, NodeInfo, NodeState};
 use cairn_client::joining;
 use k8s_openapi::api::core::v1::{Event, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -42,6 +42,14 @@ pub(super) struct ObservedCluster {
 }
 
 impl ObservedCluster {
+    /// The engines that serve. Those whose pods were told to stop are not among them.
+    pub(super) fn serving(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.answers
+            .iter()
+            .map(|(_, engine)| engine)
+            .filter(|engine| engine.state() == NodeState::Ready)
+    }
+
     /// What the engines have decided, unless they are silent or of an earlier release.
     pub(super) fn health(&self) -> Option<&Health> {
         self.heard.as_ref()?.health.as_ref()

@@ -5,7 +5,7 @@
 //! | [`dereference`] | reads what is there: pods, and what their engines say |
 //! | [`validate`] | turns the wish into settings, or says what is wrong with it |
 //! | [`build`] | makes the objects, and decides the next steps ([`placement`], [`formation`], [`replacement`]): computation only |
-//! | [`apply`] | writes the objects, and takes the step; an engine is replaced only where the next one was tried ([`trial`]), under a permit ([`upgrade`]) |
+//! | [`apply`] | writes the objects, and takes the step; an engine is replaced only where the next one was tried ([`trial`]), under a permit ([`upgrade`]), beside a [`relay`] |
 //! | [`report`] | says in the status how it is, and makes an event of what is news |
 
 mod apply;
@@ -14,6 +14,7 @@ mod dereference;
 mod encryption;
 mod formation;
 mod placement;
+mod relay;
 mod replacement;
 mod report;
 mod trial;

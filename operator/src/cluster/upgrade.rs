@@ -1,4 +1,4 @@
-//! Replaces one engine: the trial, the permit, the pod's deletion, and the permit's return once the new engine serves.
+//! Replaces one engine: the trial, the relay, the permit, the pod's deletion, and the permit's return once the new engine serves.
 //!
 //! The trial comes first, so that a mistyped image moves no replica and holds up no drain. Nothing is remembered here: the engines list who
 //! has asked, so another replica of the operator goes on where this one was. The permit may go back before the new engine has caught up,
@@ -6,14 +6,14 @@
 
 use std::collections::BTreeSet;
 
-use cairn_api::control::{Drain, Health, NodeState};
+use cairn_api::control::{Drain, Health};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
 use serde_json::Value;
 
 use super::dereference::ObservedCluster;
 use super::replacement::Replacement;
-use super::trial;
+use super::{relay, trial};
 use crate::context::{Context, Error};
 use crate::engines::{EnginePod, TEMPLATE_ANNOTATION};
 use crate::health::{self, Heard, Holder};
@@ -28,6 +28,7 @@ pub(super) async fn step(
 ) -> Result<Replacement, Error> {
     let Replacement::Replace(pod) = &next else {
         give_back(context, seen, None).await;
+        relay::end_others(context, seen, None).await?;
         if next == Replacement::UpToDate {
             trial::end_all(context).await?;
         }
@@ -39,9 +40,16 @@ pub(super) async fn step(
         && let Some(why) = trial::hinders(context, engines, pod).await?
     {
         give_back(context, seen, None).await;
+        relay::end_others(context, seen, None).await?;
         return Ok(Replacement::Wait { outdated, why });
     }
     give_back(context, seen, Some(&pod.node)).await;
+    if pod.running
+        && seen.cluster.is_some()
+        && let Some(why) = relay::hinders(context, seen, engines, &pod.node).await?
+    {
+        return Ok(Replacement::Wait { outdated, why });
+    }
     let _stopping = context.stopping.lock().await;
     if pod.running
         && let Some(why) = refusal(context, seen, &pod.node).await?
@@ -59,9 +67,7 @@ async fn give_back(context: &Context, seen: &ObservedCluster, turn: Option<&str>
         return;
     };
     for node in health.nodes.iter().filter(|node| Holder::Upgrade.has_asked(node)) {
-        // Pods that were told to stop are not among the answers.
-        let mut answers = seen.answers.iter().map(|(_, engine)| engine);
-        let serves: bool = answers.any(|engine| engine.node_id == node.node_id && engine.state() == NodeState::Ready);
+        let serves: bool = seen.serving().any(|engine| engine.node_id == node.node_id);
         if serves && turn != Some(&node.name) {
             heard.give_back(context, node, Holder::Upgrade).await;
         }

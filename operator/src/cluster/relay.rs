@@ -1,0 +1,156 @@
+//! The pod that keeps a node's volumes served while its engine is replaced: `cairn-engine --relay`.
+//!
+//! It only spares pods a pause, so one that does not start holds nothing up for long. The next engine's turn waits until the last relay has
+//! ended, since that may be using this very engine.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use kube::api::{Api, DeleteParams, ListParams, PostParams};
+use serde_json::{Value, json};
+
+use super::dereference::ObservedCluster;
+use crate::context::{Context, Error};
+use crate::engines::CONFIG_ANNOTATION;
+use crate::hash::hash;
+
+/// How long a relay may take to start or to end.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// What it needs of the engine's volumes.
+const VOLUMES: [&str; 3] = ["config", "certificates", "sockets"];
+
+/// Ends the relays of all nodes whose engine serves, but for the one whose turn it is. Returns all that are there.
+pub(super) async fn end_others(
+    context: &Context,
+    seen: &ObservedCluster,
+    turn: Option<&str>,
+) -> Result<Vec<Pod>, Error> {
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let relays: Vec<Pod> = pods
+        .list(&ListParams::default().labels("app.kubernetes.io/component=relay"))
+        .await?
+        .items;
+    for relay in relays
+        .iter()
+        .filter(|relay| relay.metadata.deletion_timestamp.is_none())
+    {
+        if turn != Some(node(relay)) && seen.serving().any(|engine| engine.name == node(relay)) {
+            pods.delete(&relay.name_any(), &DeleteParams::default()).await?;
+        }
+    }
+    Ok(relays)
+}
+
+/// Starts the node's relay, and returns why its engine should not stop yet. `engines` is the new DaemonSet.
+pub(super) async fn hinders(
+    context: &Context,
+    seen: &ObservedCluster,
+    engines: &Value,
+    name: &str,
+) -> Result<Option<String>, Error> {
+    let relays: Vec<Pod> = end_others(context, seen, Some(name)).await?;
+    if !relays.iter().any(|relay| node(relay) == name) {
+        let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+        return match pods
+            .create(&PostParams::default(), &serde_json::from_value(pod(engines, name))?)
+            .await
+        {
+            Ok(_) => Ok(Some(format!("{name} starts a relay for its volumes"))),
+            Err(kube::Error::Api(refusal)) => {
+                tracing::warn!(
+                    node = name,
+                    reason = refusal.message,
+                    "no relay: the node's pods wait while its engine restarts"
+                );
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        };
+    }
+    Ok(relays.iter().find_map(|relay| awaited(relay, name, Timestamp::now())))
+}
+
+/// What a relay has to do before it is a node's turn.
+fn awaited(relay: &Pod, turn: &str, now: Timestamp) -> Option<String> {
+    let (name, ends) = (node(relay), relay.metadata.deletion_timestamp.as_ref());
+    let since: Timestamp = ends.or(relay.metadata.creation_timestamp.as_ref())?.0;
+    // In both directions: the time is the API server's, and a wrong clock must not hold the upgrade up.
+    if now.duration_since(since).unsigned_abs() > 2 * PATIENCE {
+        return None;
+    }
+    match relay.status.as_ref().and_then(|status| status.phase.as_deref()) {
+        _ if name != turn || ends.is_some() => Some(format!("the relay of {name} gives its volumes back")),
+        None | Some("Pending") => Some(format!("{name} starts a relay for its volumes")),
+        Some(_) => None,
+    }
+}
+
+fn node(relay: &Pod) -> &str {
+    relay
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.node_name.as_deref())
+        .unwrap_or_default()
+}
+
+/// The engine's pod without its disks, keys and requests.
+fn pod(engines: &Value, node: &str) -> Value {
+    let template: &Value = &engines["spec"]["template"];
+    let needed = |all: &Value| -> Value {
+        let all = all.as_array().into_iter().flatten();
+        all.filter(|volume| VOLUMES.iter().any(|name| volume["name"] == *name))
+            .cloned()
+            .collect()
+    };
+    let engine: &Value = &template["spec"]["containers"][0];
+    let mut spec: Value = template["spec"].clone();
+    spec["nodeName"] = json!(node);
+    spec["affinity"] = Value::Null;
+    spec["restartPolicy"] = json!("Never");
+    spec["terminationGracePeriodSeconds"] = json!(PATIENCE.as_secs());
+    spec["volumes"] = needed(&spec["volumes"]);
+    spec["containers"] = json!([{
+        "name": "relay",
+        "image": engine["image"],
+        "command": engine["command"],
+        "args": ["--relay"],
+        "env": engine["env"],
+        // SELinux lets no other container use the engine's sockets.
+        "securityContext": engine["securityContext"],
+        "volumeMounts": needed(&engine["volumeMounts"]),
+    }]);
+    let mut owners: Value = engines["metadata"]["ownerReferences"].clone();
+    if let Some(first) = owners.get_mut(0) {
+        // `kubectl drain` refuses a node with a pod that has no controller.
+        first["controller"] = json!(true);
+    }
+    json!({"apiVersion": "v1", "kind": "Pod", "spec": spec, "metadata": {
+        "name": format!("cairn-relay-{}", hash(node)),
+        "labels": {"app.kubernetes.io/name": "cairn", "app.kubernetes.io/component": "relay"},
+        "annotations": {CONFIG_ANNOTATION: template["metadata"]["annotations"][CONFIG_ANNOTATION]},
+        "ownerReferences": owners,
+    }})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_turn_waits_for_its_own_relay_to_start_and_for_others_to_end_but_not_for_ever() {
+        let waits = |node: &str, phase: &str, age_s: i64| {
+            let relay: Value = json!({"metadata": {"creationTimestamp": Timestamp::UNIX_EPOCH}, "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase}});
+            awaited(
+                &serde_json::from_value(relay).unwrap(),
+                "a",
+                Timestamp::from_second(age_s).unwrap(),
+            )
+            .is_some()
+        };
+        assert!(waits("a", "Pending", 5) && waits("b", "Running", 5));
+        assert!(!waits("a", "Running", 5) && !waits("a", "Failed", 5));
+        assert!(!waits("a", "Pending", 61) && !waits("b", "Running", 61) && !waits("a", "Pending", -3600));
+    }
+}
