@@ -50,6 +50,18 @@ pub(super) fn decide(nodes: &[NodeView]) -> Vec<(String, Decision)> {
         .collect()
 }
 
+/// How long until the first of the silent nodes counts as dead, if nothing changes.
+pub(super) fn next_death(nodes: &[NodeView]) -> Option<Duration> {
+    let left = |node: &NodeView| {
+        Some(
+            SILENCE_MIN
+                .saturating_sub(node.silent_for?)
+                .max(LEASE_AGE_MIN.saturating_sub(node.lease_age)),
+        )
+    };
+    nodes.iter().filter_map(left).filter(|left| !left.is_zero()).min()
+}
+
 fn about(node: &NodeView, is_bearable: bool) -> Decision {
     let is_dead = node.silent_for.is_some_and(|time| time >= SILENCE_MIN) && node.lease_age >= LEASE_AGE_MIN;
     let is_back = node.silent_for.is_none()
@@ -135,6 +147,7 @@ mod tests {
         ] {
             assert_eq!(one(node, &others), decision, "{why}");
         }
+        assert_eq!(next_death(&[silent(7, 9), silent(60, 60), alive("b")]), Some(s(3)));
         let two_silent = [silent(60, 60), alive("c")];
         assert_eq!(
             one(silent(60, 60), &two_silent),

@@ -27,6 +27,8 @@ use crate::context::{Context, Error};
 
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The shortest one, when a node is about to count as dead.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Watches all the time, and acts while this replica leads.
 pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
@@ -34,9 +36,11 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     let looks = async {
         let mut watch = Watch::default();
         let mut failures: u32 = 0;
+        let mut pause: Duration = PAUSE;
         loop {
-            tokio::time::sleep(PAUSE).await;
-            let looked: Result<(), Error> = look(&context, &mut watch, &leases, &leads).await;
+            tokio::time::sleep(pause).await;
+            let looked: Result<Duration, Error> = look(&context, &mut watch, &leases, &leads).await;
+            pause = *looked.as_ref().unwrap_or(&PAUSE);
             failures = if matches!(looked, Err(Error::Kube(_))) {
                 failures.saturating_add(1)
             } else {
@@ -56,17 +60,18 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     tokio::join!(looks, watch::follow(&context, &leases));
 }
 
+/// Returns the pause before the next look.
 async fn look(
     context: &Context,
     watch: &mut Watch,
     leases: &Mutex<Leases>,
     leads: &Receiver<bool>,
-) -> Result<(), Error> {
+) -> Result<Duration, Error> {
     let Some(mut seen) = watch.look(context, leases).await? else {
-        return Ok(());
+        return Ok(PAUSE);
     };
     if !*leads.borrow() {
-        return Ok(());
+        return Ok(PAUSE);
     }
     let decisions = decide::decide(&seen.nodes);
     let needs_volumes = |decision: &Decision| matches!(decision, Decision::Fence | Decision::Release);
@@ -85,5 +90,5 @@ async fn look(
             tracing::warn!(node, %error, "not everything could be done about a node; trying again");
         }
     }
-    Ok(())
+    Ok(decide::next_death(&seen.nodes).map_or(PAUSE, |left| left.clamp(PAUSE_MIN, PAUSE)))
 }
