@@ -166,6 +166,10 @@ impl ScenarioRun<'_> {
     pub(super) fn finish_meta_upkeep(&mut self) {
         let Some(upkeep) = &mut self.meta.upkeep else { return };
         upkeep.is_over = true;
+        if upkeep.replacement.is_some() {
+            // Its next step was dropped with the faults.
+            self.agenda.plan(self.cluster.now, Act::KeepMeta);
+        }
         let is_done = |run: &mut Self| run.meta.upkeep.iter().all(|upkeep| upkeep.replacement.is_none());
         assert!(
             self.run_until(REPLACED_WITHIN, is_done),
