@@ -103,6 +103,15 @@ impl Engines {
         self
     }
 
+    /// The same engines, with the whole time again.
+    #[must_use]
+    pub fn renewed(&self) -> Self {
+        Self {
+            deadline: Instant::now() + self.timeout,
+            ..self.clone()
+        }
+    }
+
     /// Begins to wait for something.
     pub fn begin_waiting(&self) -> Box<dyn Waiting> {
         (self.shown_by)()

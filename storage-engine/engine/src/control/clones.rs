@@ -85,7 +85,7 @@ impl AskedClone {
 pub(super) async fn plan(engine: &Arc<Engine>, request: &api::CreateVolumeRequest) -> Result<Creation, Status> {
     let catalogue = engine.meta.barrier().await?;
     let volume = match request.source_snapshot.as_str() {
-        "" => lookup::volume(&catalogue, &request.source_volume)?,
+        "" => lookup::whole_volume(&catalogue, &request.source_volume)?,
         _ => lookup::volume_or_kept(&catalogue, &request.source_volume)?,
     };
     if volume.deleting {

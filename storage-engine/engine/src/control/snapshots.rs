@@ -35,7 +35,7 @@ pub(super) fn find<'a>(
 pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
     check_snapshot_name(&request.name).map_err(MetaError::from)?;
     let catalogue = engine.meta.barrier().await?;
-    let volume = lookup::volume(&catalogue, &request.volume)?.clone();
+    let volume = lookup::whole_volume(&catalogue, &request.volume)?.clone();
     let command = SnapshotCommand::Create {
         group: volume.group,
         name: request.name.clone(),

@@ -1,11 +1,21 @@
 //! Volumes and nodes by the names that requests give.
 
 use cairn_catalogue::{Catalogue, Group, NodeRecord, VolumeRecord};
+use cairn_client::restoring;
 use tonic::Status;
 
 /// The volume of this name.
 pub(crate) fn volume<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a VolumeRecord, Status> {
     catalogue.volume_by_name(name).ok_or_else(|| unknown(name))
+}
+
+/// A volume that is to be copied, which it cannot be while it is restored.
+pub(crate) fn whole_volume<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a VolumeRecord, Status> {
+    let found: &VolumeRecord = volume(catalogue, name)?;
+    if restoring::is_under_way(&found.policy.labels) {
+        return Err(Status::failed_precondition(restoring::refusal(name)));
+    }
+    Ok(found)
 }
 
 /// A volume whose snapshots are asked for: it may be deleted, and they not.

@@ -85,7 +85,7 @@ async fn attempt(
     let catalogue = engine.meta.barrier().await.map_err(Status::from)?;
     let mut wanted = Vec::new();
     for name in &request.volumes {
-        wanted.push(lookup::volume(&catalogue, name)?.clone());
+        wanted.push(lookup::whole_volume(&catalogue, name)?.clone());
     }
     let groups: Vec<GroupId> = wanted.iter().map(|volume| volume.group).collect();
     let attempt = engine.snapshot_attempts.begin();
