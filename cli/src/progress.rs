@@ -64,6 +64,13 @@ impl ByteBar {
         Self(bar)
     }
 
+    /// So many of so many bytes are done, of this work.
+    pub(crate) fn say(&self, what: &str, done: u64, all: u64) {
+        self.0.set_length(all);
+        self.0.set_position(done);
+        self.0.set_message(what.to_owned());
+    }
+
     /// So many bytes more are done.
     pub(crate) fn advance(&self, bytes: u64) {
         self.0.inc(bytes);

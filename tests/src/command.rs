@@ -82,6 +82,13 @@ impl Tool {
         self
     }
 
+    /// Starts it, for who means to kill it. Its output is not read meanwhile.
+    pub fn start(mut self) -> Result<Child> {
+        self.command
+            .spawn()
+            .with_context(|| format!("cannot start `{}`", describe(&self.command)))
+    }
+
     /// Runs it to its end, whatever its exit code.
     pub fn run(mut self) -> Result<Ran> {
         let line = describe(&self.command);

@@ -109,6 +109,16 @@ pub(crate) const SOCAT: Package = Package {
     name: "socat",
     proof: Proof::Program("socat"),
 };
+/// Asks S3 servers as somebody else than Cairn.
+pub(crate) const CURL: Package = Package {
+    name: "curl",
+    proof: Proof::Program("curl"),
+};
+/// The authorities by which the image knows S3 servers.
+pub(crate) const CA_CERTIFICATES: Package = Package {
+    name: "ca-certificates",
+    proof: Proof::Program("update-ca-certificates"),
+};
 /// A library that Longhorn's engine reads images with.
 pub(crate) const LIBQCOW: Package = Package {
     name: "libqcow-dev",

@@ -10,8 +10,8 @@ use cairn_tests::binaries::DIR_VARIABLE;
 use clap::{Args, ValueEnum};
 
 use crate::packages::{
-    self, BUSYBOX, E2FSPROGS, FIO, GCC, IPROUTE, KMOD, LIBNBD, NFTABLES, OPENSSL, PYTHON_LIBNBD, QEMU, QEMU_SYSTEM,
-    SOCAT, UTIL_LINUX, XFSPROGS, XZ,
+    self, BUSYBOX, CURL, E2FSPROGS, FIO, GCC, IPROUTE, KMOD, LIBNBD, NFTABLES, OPENSSL, PYTHON_LIBNBD, QEMU,
+    QEMU_SYSTEM, SOCAT, UTIL_LINUX, XFSPROGS, XZ,
 };
 use crate::steps::{self, Counts, Report, Steps};
 use crate::{kube, package, proto, root, sim, target_dir, tidy};
@@ -55,6 +55,8 @@ enum Part {
     Encryption,
     /// Snapshots of real volumes, and what is made of them
     Snapshots,
+    /// Backups in a real S3 server, while everything is killed
+    Backups,
     /// Volumes as pods get them, while engines and the CSI driver end and come back
     Csi,
     /// The same with the kernel's NBD client, in a virtual machine
@@ -70,13 +72,14 @@ enum Part {
 }
 
 /// The parts that run engines as processes: the suite of each, and what it is about.
-const SUITES: [(Part, &str, &str); 9] = [
+const SUITES: [(Part, &str, &str); 10] = [
     (Part::Clients, "nbd_clients", "real NBD clients"),
     (Part::BadInput, "bad_input", "bad input"),
     (Part::Released, "released", "what was released"),
     (Part::Faults, "faults", "kill, stop, restart"),
     (Part::Encryption, "encryption", "encrypted volumes"),
     (Part::Snapshots, "snapshots", "snapshots"),
+    (Part::Backups, "backups", "backups"),
     (Part::Csi, "csi", "volumes of pods"),
     (Part::Kernel, "kernel", "volumes of pods, by the kernel's NBD client"),
     (Part::Chaos, "chaos", "every fault at random, three rounds"),
@@ -114,6 +117,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         KMOD,
         XZ,
         SOCAT,
+        CURL,
     ])?;
     let wanted = |part: Part| options.only.is_empty() || options.only.contains(&part);
     let mut ahead = Ahead::begin(wanted)?;

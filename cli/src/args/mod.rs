@@ -1,6 +1,7 @@
 //! The command line: one file a noun, and the values they share.
 
 mod access;
+mod backup;
 mod cluster;
 mod dev;
 mod disk;
@@ -14,6 +15,7 @@ pub use access::{
     AuthorityCommand, AuthorityCreateArgs, AuthorityIssueArgs, AuthorityTokenArgs, ContextCommand, ContextUseArgs,
     LoginArgs,
 };
+pub use backup::{BackupCommand, BackupCreateArgs, RestoreArgs, StoreKind, TargetAddArgs, TargetCommand};
 pub use cluster::{AddArgs, ClusterCommand, InitArgs, RemoveArgs};
 pub use dev::{BASE_PORT_DEFAULT, DISK_SIZE_DEFAULT, DevArgs, ENGINES_DEFAULT};
 pub use disk::{
@@ -194,6 +196,16 @@ pub enum Command {
   cairn snapshot delete data monday"
     )]
     Snapshot(SnapshotCommand),
+    /// Copy volumes to a bucket or a directory, verify the copies, and restore them
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  cairn backup target add vault dir /mnt/backups --recovery-key-file vault.key
+  cairn backup create data --to vault
+  cairn backup verify vault/data
+  cairn backup restore vault/data data-restored"
+    )]
+    Backup(BackupCommand),
     /// Say who is who in a cluster: make its authority, and certificates
     #[command(
         subcommand,

@@ -57,6 +57,14 @@ fn parse_time(text: &str) -> Option<Duration> {
     count.checked_mul(milliseconds).map(Duration::from_millis)
 }
 
+/// Reads a time of up to ten years.
+pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
+    let period: Option<Duration> = parse_time(text).filter(|period| period.as_secs() <= 3660 * 86_400);
+    period.ok_or_else(|| {
+        format!("'{text}' is not a time of at most 3660d: write a whole number and a unit, such as 12h or 30d")
+    })
+}
+
 /// Reads how long a token counts: `90s`, `2h`, `1d`.
 ///
 /// # Errors

@@ -3,6 +3,7 @@
 mod access;
 mod add;
 mod attach;
+mod backup;
 mod cluster;
 mod device;
 mod disk;
@@ -56,6 +57,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Snapshot(SnapshotCommand::Show(args)) => snapshot::show(&context()?, args).await,
         Command::Snapshot(SnapshotCommand::Diff(args)) => snapshot::diff(&context()?, args).await,
         Command::Snapshot(SnapshotCommand::Delete(args)) => snapshot::delete(&context()?, args).await,
+        Command::Backup(command) => backup::run(&cli.global, command),
         Command::Cluster(ClusterCommand::Init(args)) => cluster::init(&context()?, &cli.global, args).await,
         Command::Cluster(ClusterCommand::Add(args)) => add::add(&context()?, args).await,
         Command::Cluster(ClusterCommand::Remove(args)) => cluster::remove(&context()?, args).await,

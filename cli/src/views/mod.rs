@@ -2,6 +2,8 @@
 //! meaning; new ones may appear), and which knows its table for people.
 
 mod access;
+mod backup;
+mod backup_target;
 mod cluster;
 mod device;
 mod diff;
@@ -19,6 +21,8 @@ mod table;
 mod volume;
 
 pub use access::{AuthorityView, ContextListView, ContextView, IssuedView, LoginView, TokenView};
+pub use backup::{BackupListView, BackupView, BackupsMadeView, ListedBackupView, ObjectListView, RestoredView};
+pub use backup_target::{CollectedView, TargetAddedView, TargetListView, TargetView};
 pub use cluster::{AddedView, ClusterView, InitView, NodeView};
 pub use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView, PoolView};
 pub use diff::{ChangedExtentView, SnapshotDiffView};

@@ -60,7 +60,7 @@ impl SnapshotView {
 }
 
 /// A time in seconds since 1970 as `2026-01-31 23:59:59Z`.
-fn utc(unix_s: u64) -> String {
+pub(super) fn utc(unix_s: u64) -> String {
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let (mut days, seconds) = (unix_s / 86_400, unix_s % 86_400);
     let mut year = 1970;

@@ -1,32 +1,14 @@
 //! The specification's own suite, `csi-sanity`, on both modes of the driver.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{ClusterOptions, Controller, Node, Tool};
+use cairn_tests::{ClusterOptions, Controller, Node, go};
 
 /// The suite as a Go module. It is built once a machine.
 const MODULE: &str = "github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity";
 const VERSION: &str = "v5.6.0";
-
-fn program() -> Result<PathBuf> {
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
-    let cache = cache.or_else(home).unwrap_or_else(std::env::temp_dir);
-    let dir = cache.join("cairn").join(format!("csi-sanity-{VERSION}"));
-    let program = dir.join("csi-sanity");
-    if !program.exists() {
-        let install = Tool::new("go").args(["install", "-trimpath", &format!("{MODULE}@{VERSION}")]);
-        let install = install
-            .env("GOBIN", &dir)
-            .env("CGO_ENABLED", "0")
-            .env("GOFLAGS", "-buildvcs=false");
-        install.timeout(Duration::from_secs(600)).ok()?;
-    }
-    Ok(program)
-}
 
 #[test]
 fn the_specification_s_own_suite_passes_for_filesystems() -> Result<()> {
@@ -42,7 +24,7 @@ fn the_specification_s_own_suite_passes_for_devices() -> Result<()> {
 
 /// Runs the suite with volumes that are used this way, and returns how it went.
 fn suite(access: &str) -> Result<String> {
-    let program = program()?;
+    let program = go::program(MODULE, VERSION)?;
     let mut told = String::new();
     with_fresh(&ClusterOptions::default(), |cluster| {
         let dir = cluster.dir().to_owned();

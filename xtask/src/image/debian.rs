@@ -31,3 +31,16 @@ pub(super) fn add_program(layer: &mut Layer, name: &str, libraries: &mut Librari
     }
     Ok(files)
 }
+
+/// Adds the public certificate authorities, not those that somebody has added to this machine, and returns their folder.
+pub(super) fn add_authorities(layer: &mut Layer) -> Result<PathBuf> {
+    let folder = PathBuf::from("/usr/share/ca-certificates/mozilla");
+    let mut files: Vec<PathBuf> = std::fs::read_dir(&folder)?
+        .map(|entry| Ok(entry?.path()))
+        .collect::<Result<_>>()?;
+    files.sort();
+    let texts: Vec<String> = files.iter().map(std::fs::read_to_string).collect::<Result<_, _>>()?;
+    // Beside `/etc/ssl/certs`, where the chart mounts further ones.
+    layer.text("etc/ssl/cert.pem", texts.join("\n"));
+    Ok(folder)
+}

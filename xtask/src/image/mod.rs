@@ -18,7 +18,7 @@ use clap::{Args, ValueEnum};
 
 use crate::kube::programs::{self, Group};
 use crate::oci::{Image, Layer};
-use crate::packages::{self, E2FSPROGS, GCC, MOUNT, UTIL_LINUX, XFSPROGS};
+use crate::packages::{self, CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, UTIL_LINUX, XFSPROGS};
 use crate::test::WHOLE;
 use crate::{progress, root, target_dir};
 use inventory::Inventory;
@@ -123,7 +123,7 @@ fn push(archive: &Path, destination: &str) -> Result<()> {
 
 /// Builds everything that belongs into the image and writes it to `output`.
 pub(crate) fn build(profile: Profile, output: &Path) -> Result<Inventory> {
-    packages::ensure(&[E2FSPROGS, GCC, MOUNT, UTIL_LINUX, XFSPROGS])?;
+    packages::ensure(&[CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, UTIL_LINUX, XFSPROGS])?;
     let sidecars = programs::ensure_built(&[Group::Sidecars])?;
     let own = build_own(profile)?;
     progress::during(&format!("{NAME} in {}", output.display()), |activity| {
@@ -187,6 +187,7 @@ fn assemble(sidecars: &Path, own: &Path) -> Result<(Image, Inventory)> {
         let files = debian::add_program(&mut base, tool, &mut libraries)?;
         inventory.add_debian(&files)?;
     }
+    inventory.add_debian(&[debian::add_authorities(&mut base)?])?;
     for program in programs::sidecars() {
         base.program(Path::new(PROGRAMS).join(program), sidecars.join(program));
         inventory.add_go(&sidecars.join(program))?;

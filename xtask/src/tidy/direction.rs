@@ -4,13 +4,14 @@ use super::Finding;
 use super::source::{Manifest, Tree};
 
 /// The crates from the bottom up. A crate may depend on crates of lower rows only.
-const LAYERS: [&[&str]; 9] = [
+const LAYERS: [&[&str]; 10] = [
     &["cairn-api", "cairn-history"],
     &["cairn-format", "cairn-crypto", "cairn-telemetry", "cairn-tls"],
-    &["cairn-core"],
+    &["cairn-core", "cairn-backup-core"],
     &["cairn-catalogue"],
     &["cairn-reactor", "cairn-nbd", "cairn-ublk", "cairn-sim", "cairn-benches"],
-    &["cairn-client"],
+    &["cairn-client", "cairn-backup-store"],
+    &["cairn-backup"],
     &["cairn-engine", "cairn-cli", "cairn-csi", "cairn-operator"],
     &["cairn-tests", "cairn-push"],
     &["xtask"],

@@ -78,6 +78,7 @@ const OPERATOR_ROWS: Rows = &[
     &["departures", "pool"],
     &["node", "volume"],
     &["run"],
+    &["backups"],
     &["main"],
 ];
 

@@ -4,6 +4,7 @@
 //! real processes it needs and loads them through NBD on loopback, and gives back a [`Report`]: a table for people and the
 //! same figures for programs. Sections know nothing of each other.
 
+mod backups;
 mod beside;
 mod core;
 mod csi;
@@ -40,7 +41,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 12] = [
+const SECTIONS: [Section; 13] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -85,6 +86,11 @@ const SECTIONS: [Section; 12] = [
         name: "snapshots",
         about: "snapshots made and deleted on volumes of 1 GiB and 1 TiB",
         run: snapshots::run,
+    },
+    Section {
+        name: "backups",
+        about: "full and incremental backups into an S3 server, their memory, what a load feels of them, and a long list",
+        run: backups::run,
     },
     Section {
         name: "encryption",

@@ -1,0 +1,91 @@
+//! `cairn backup restore --claims`: a namespace's volumes, and the objects that give them to its pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_backup::{BackupId, Cluster, Error, KUBERNETES_LABEL, Manifest, Repository};
+use serde_json::{Value, json};
+
+use super::job::{Job, told};
+use crate::args::RestoreArgs;
+use crate::error::{CliError, Kind};
+use crate::output::remark;
+use crate::views::ObjectListView;
+
+/// A backup with its claim and its PersistentVolume.
+type Found = (BackupId, [Value; 2]);
+
+pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError> {
+    let [target, namespace] = [&args.from, &args.namespace].map(|name| name.as_deref().unwrap_or_default());
+    let (repository, cluster): (Repository, Cluster) = (job.open(target)?, job.cluster()?);
+    let claims: BTreeMap<String, Found> = newest(&repository, namespace, args.name.as_deref()).map_err(told)?;
+    if claims.is_empty() {
+        return Err(CliError::new(
+            Kind::NotFound,
+            format!("no BackupSchedule has made such a backup of namespace '{namespace}' at target '{target}'"),
+            format!("`cairn backup list {target}` shows what there is"),
+        ));
+    }
+    let mut items: Vec<Value> = Vec::new();
+    for (name, (id, [mut claim, mut volume])) in claims {
+        let new: String = format!("restored-{}", id.session);
+        if cluster
+            .volume(&new)
+            .is_ok_and(|there| Cluster::is_restored(&there, &id))
+        {
+            remark(&format!(
+                "claim {name}: volume {new} was restored before, and keeps what was written to it since"
+            ));
+        } else {
+            super::restore::one(job, &cluster, &repository, (&id, &new), args)?;
+            remark(&format!("claim {name}: restored from {id}"));
+        }
+        claim["spec"]["volumeName"] = json!(new);
+        volume["metadata"]["name"] = json!(new);
+        volume["spec"]["csi"]["volumeHandle"] = json!(new);
+        items.extend([volume, claim]);
+    }
+    job.output.show(&ObjectListView::new(items))
+}
+
+/// For each claim, by its name. A backup of one instant counts only if all of its volumes have it.
+fn newest(repository: &Repository, namespace: &str, name: Option<&str>) -> Result<BTreeMap<String, Found>, Error> {
+    let all: Vec<BackupId> = repository
+        .backups(None)?
+        .into_iter()
+        .filter(|id| name.is_none_or(|name| id.name == name))
+        .collect();
+    let names: BTreeSet<(&str, &str)> = all.iter().map(|id| (id.volume.as_str(), id.name.as_str())).collect();
+    let mut claims: BTreeMap<String, Found> = BTreeMap::new();
+    for of_volume in all.chunk_by(|one, next| one.volume == next.volume) {
+        for id in of_volume.iter().rev() {
+            let Manifest { subject, .. } = match repository.manifest(id) {
+                Err(error @ Error::Damaged { .. }) => {
+                    remark(&format!("warning: {id} is left out: {error}"));
+                    continue;
+                }
+                read => read?,
+            };
+            let objects: Option<[Value; 2]> = subject
+                .labels
+                .get(KUBERNETES_LABEL)
+                .and_then(|text| serde_json::from_str(text).ok());
+            let is_whole: bool = subject
+                .together
+                .iter()
+                .all(|volume| names.contains(&(volume.as_str(), id.name.as_str())));
+            let Some(objects) = objects.filter(|_| is_whole) else {
+                continue;
+            };
+            let claim: String = objects[0]["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+            if objects[0]["metadata"]["namespace"] == namespace
+                && claims
+                    .get(&claim)
+                    .is_none_or(|(other, _)| other.created_unix_s < id.created_unix_s)
+            {
+                claims.insert(claim, (id.clone(), objects));
+            }
+            break;
+        }
+    }
+    Ok(claims)
+}

@@ -1,0 +1,82 @@
+//! `cairn backup create`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_backup::{Error, Made, Order, Repository, check_name, name_at, now_unix_s};
+
+use super::job::{Job, told};
+use crate::args::BackupCreateArgs;
+use crate::error::CliError;
+use crate::output::remark;
+use crate::progress::ByteBar;
+use crate::views::{BackupView, BackupsMadeView};
+
+pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliError> {
+    let repository: Repository = job.open(&args.to)?;
+    if args.lock.is_some() {
+        job.target(&args.to)?
+            .location
+            .require_locks(job.runtime)
+            .map_err(told)?;
+    }
+    let order = Order {
+        volumes: args
+            .volumes
+            .iter()
+            .map(|volume| (volume.clone(), BTreeMap::new()))
+            .collect(),
+        name: args
+            .name
+            .clone()
+            .map_or_else(|| free_name(&repository, &args.volumes), Ok)
+            .map_err(told)?,
+        locked_until_unix_s: args.lock.map(|time| now_unix_s() + time.as_secs()),
+        bytes_per_s: args.rate.map(|rate| rate.0),
+    };
+    let bar = ByteBar::start(0, "making a snapshot");
+    let made: Vec<Made> = job
+        .cluster()?
+        .back_up(&repository, &order, &|what, done, all| bar.say(what, done, all))
+        .map_err(|error| match error {
+            Error::Unavailable(_) => told(error).with_remedy(format!(
+                "the same command with --name {} goes on where this one ended",
+                order.name
+            )),
+            error => told(error),
+        })?;
+    drop(bar);
+    for Made { backup, is_new } in &made {
+        backup
+            .warnings
+            .iter()
+            .for_each(|warning| remark(&format!("warning: {}: {warning}", backup.id)));
+        if !is_new {
+            remark(&format!("{} was there already, and is left as it is", backup.id));
+        }
+    }
+    job.output.show(&BackupsMadeView {
+        backups: made
+            .iter()
+            .map(|made| BackupView::made(&args.to, &made.backup.id, &made.backup.manifest))
+            .collect(),
+    })
+}
+
+/// Of the first second from now on that has no backup yet.
+fn free_name(repository: &Repository, volumes: &[String]) -> Result<String, Error> {
+    let mut taken: BTreeSet<String> = BTreeSet::new();
+    for volume in volumes {
+        check_name("volume", volume)?;
+        taken.extend(
+            repository
+                .unfinished(volume)?
+                .into_iter()
+                .chain(repository.backups(Some(volume))?)
+                .map(|id| id.name),
+        );
+    }
+    Ok((now_unix_s()..u64::MAX)
+        .map(name_at)
+        .find(|name| !taken.contains(name))
+        .unwrap_or_default())
+}

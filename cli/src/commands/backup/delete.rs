@@ -1,0 +1,59 @@
+//! `cairn backup delete` and `collect`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_backup::{BackupId, BackupPath, Cluster, IDLE_MAX, Repository};
+
+use super::job::{Job, told};
+use crate::error::{CliError, Kind};
+use crate::output::remark;
+use crate::progress::Waiting;
+use crate::views::CollectedView;
+
+pub(super) fn delete(job: &Job<'_>, path: &BackupPath, is_forced: bool, collects: bool) -> Result<(), CliError> {
+    let repository: Repository = job.open(&path.target)?;
+    path.find(&repository).map_err(told)?;
+    let mut meant: BTreeSet<BackupId> = repository.backups(path.volume.as_deref()).map_err(told)?;
+    meant.retain(|id| path.name.as_ref().is_none_or(|name| id.name == *name));
+    if path.name.is_none() && !is_forced {
+        return Err(CliError::new(
+            Kind::Refused,
+            format!("{path} means all backups of the volume ({})", meant.len()),
+            format!("name one as {path}@NAME, or add --force"),
+        ));
+    }
+    let mut view = CollectedView::default();
+    for id in &meant {
+        repository.delete(id).map_err(told).map_err(|error| CliError {
+            what: format!("backup {id} is not deleted: {error}"),
+            ..error
+        })?;
+        view.deleted.push(format!("{}/{id}", path.target));
+    }
+    let cluster: Option<Cluster> = job.cluster().ok();
+    // Without the cluster a snapshot stays until a later backup of its volume.
+    let _ = cluster.map(|cluster| {
+        meant
+            .iter()
+            .try_for_each(|id| cluster.forget(&repository, &id.volume, &id.name))
+    });
+    if collects {
+        match cairn_backup::collect(&repository, IDLE_MAX) {
+            Ok(collected) => view.collected = collected,
+            Err(error) => remark(&format!("warning: the space is not free yet: {error}")),
+        }
+    }
+    job.output.show(&view)
+}
+
+pub(super) fn collect(job: &Job<'_>, target: &str, idle_max: Duration) -> Result<(), CliError> {
+    let waiting = Waiting::start();
+    waiting.say("looking for what no backup needs");
+    let collected = cairn_backup::collect(&job.open(target)?, idle_max).map_err(told)?;
+    drop(waiting);
+    job.output.show(&CollectedView {
+        deleted: Vec::new(),
+        collected,
+    })
+}

@@ -1,0 +1,71 @@
+//! What the commands about backups have in common.
+
+use cairn_backup::{Cluster, Credentials, Error, Location, Repository, Target, Targets};
+use tokio::runtime::Handle;
+
+use crate::args::GlobalArgs;
+use crate::context::Context;
+use crate::contexts;
+use crate::error::{CliError, Kind};
+use crate::output::Output;
+
+pub(super) struct Job<'a> {
+    pub(super) global: &'a GlobalArgs,
+    pub(super) runtime: &'a Handle,
+    pub(super) targets: Targets,
+    pub(super) output: Output,
+}
+
+impl<'a> Job<'a> {
+    pub(super) fn new(global: &'a GlobalArgs, runtime: &'a Handle) -> Result<Self, CliError> {
+        Ok(Self {
+            global,
+            runtime,
+            targets: Targets(contexts::path()?.with_file_name("backup-targets")),
+            output: Output(global.output),
+        })
+    }
+
+    pub(super) fn target(&self, name: &str) -> Result<Target, CliError> {
+        let mut target: Target = self
+            .targets
+            .load(name)
+            .map_err(|error| told(error).with_remedy("`cairn backup target add --help` says how to add one"))?;
+        if let (Location::S3(_, kept), Some(given)) = (&mut target.location, credentials()) {
+            *kept = given;
+        }
+        Ok(target)
+    }
+
+    pub(super) fn open(&self, target: &str) -> Result<Repository, CliError> {
+        self.target(target)?
+            .open(self.runtime, self.global.timeout)
+            .map_err(told)
+    }
+
+    pub(super) fn cluster(&self) -> Result<Cluster, CliError> {
+        Cluster::connect(&Context::new(self.global)?.engines, self.runtime).map_err(told)
+    }
+}
+
+/// Those of the environment.
+pub(super) fn credentials() -> Option<Credentials> {
+    Credentials::find(|name| std::env::var(name).ok())
+}
+
+/// With its exit code.
+pub(super) fn told(error: Error) -> CliError {
+    let (kind, what): (Kind, String) = match error {
+        Error::Damaged { .. } => {
+            let remedy: &str = "bring back a copy of that object, or take another backup (`cairn backup list`); the volume's next backup does without it";
+            return CliError::failed(format!("the backup is not whole: {error}"), remedy);
+        }
+        Error::NotFound(what) => (Kind::NotFound, what),
+        Error::Invalid(what) => (Kind::Usage, what),
+        Error::Conflict(what) => (Kind::Conflict, what),
+        Error::Locked(what) => (Kind::Refused, what),
+        Error::Unavailable(what) => (Kind::Unavailable, what),
+        Error::Failed(what) => (Kind::Failed, what),
+    };
+    CliError::new(kind, what, "")
+}

@@ -1,0 +1,51 @@
+//! `cairn backup …`: this process is the worker.
+
+mod claims;
+mod create;
+mod delete;
+mod inspect;
+mod job;
+mod restore;
+mod targets;
+
+use crate::args::{BackupCommand, GlobalArgs, TargetCommand};
+use crate::error::CliError;
+use job::Job;
+
+/// On a thread of its own, since the worker blocks.
+pub(super) fn run(global: &GlobalArgs, command: &BackupCommand) -> Result<(), CliError> {
+    let work = || {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build();
+        let runtime = runtime.map_err(|error| CliError::failed(format!("cannot start threads: {error}"), ""))?;
+        let result: Result<(), CliError> = Job::new(global, runtime.handle()).and_then(|job| carry_out(&job, command));
+        // After a failure, requests may still wait for who is away.
+        runtime.shutdown_background();
+        result
+    };
+    std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
+    match command {
+        BackupCommand::Target(TargetCommand::Add(args)) => targets::add(job, args),
+        BackupCommand::Target(TargetCommand::List) => targets::list(job),
+        BackupCommand::Target(TargetCommand::Remove { name }) => targets::remove(job, name),
+        BackupCommand::Create(args) => create::create(job, args),
+        BackupCommand::List { path } => inspect::list(job, path.as_ref()),
+        BackupCommand::Show { path } => inspect::show(job, path),
+        BackupCommand::Verify { path, restore } => inspect::verify(job, path, *restore),
+        BackupCommand::Delete {
+            path,
+            force,
+            no_collect,
+        } => delete::delete(job, path, *force, !no_collect),
+        BackupCommand::Collect { target, give_up_after } => delete::collect(job, target, *give_up_after),
+        BackupCommand::Restore(args) => match args.path.as_ref().zip(args.new.as_ref()) {
+            Some((path, new)) => restore::restore(job, path, new, args),
+            None => claims::restore(job, args),
+        },
+    }
+}

@@ -1,0 +1,231 @@
+//! Backups.
+
+use std::collections::BTreeMap;
+
+use cairn_api::units::ByteSize;
+use cairn_backup::{BackupId, Figures, Listed, Manifest};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::snapshot::utc;
+use super::table::{Column, layout, properties};
+use super::{View, or_nothing};
+
+/// What a list says of one.
+#[derive(Serialize, Clone, Debug)]
+pub struct ListedBackupView {
+    /// Where it is.
+    pub target: String,
+    /// What it is of.
+    pub volume: String,
+    /// Its name.
+    pub name: String,
+    /// The instant that it holds.
+    pub created_unix_s: u64,
+    /// The volume's size.
+    pub size_bytes: u64,
+    /// When all of it was last read and found right.
+    pub verified_unix_s: Option<u64>,
+    /// Whether it needs something that was found damaged.
+    pub damaged: bool,
+}
+
+impl ListedBackupView {
+    /// Of a target.
+    pub fn new(
+        target: &str,
+        Listed {
+            id,
+            verified_unix_s,
+            is_damaged,
+        }: &Listed,
+    ) -> Self {
+        Self {
+            target: target.to_owned(),
+            volume: id.volume.clone(),
+            name: id.name.clone(),
+            created_unix_s: id.created_unix_s,
+            size_bytes: id.size_bytes,
+            verified_unix_s: *verified_unix_s,
+            damaged: *is_damaged,
+        }
+    }
+
+    fn path(&self) -> String {
+        format!("{}/{}@{}", self.target, self.volume, self.name)
+    }
+
+    fn verified(&self) -> String {
+        self.verified_unix_s
+            .map_or_else(|| if self.damaged { "DAMAGED" } else { "never" }.to_owned(), utc)
+    }
+}
+
+/// Many.
+#[derive(Serialize, Clone, Debug)]
+pub struct BackupListView {
+    /// By target and volume, the oldest first.
+    pub backups: Vec<ListedBackupView>,
+}
+
+impl View for BackupListView {
+    fn table(&self) -> String {
+        if self.backups.is_empty() {
+            return "There is no such backup. `cairn backup create VOLUME --to TARGET` makes one.".to_owned();
+        }
+        let row = |backup: &ListedBackupView| {
+            vec![
+                backup.path(),
+                ByteSize(backup.size_bytes).to_string(),
+                utc(backup.created_unix_s),
+                backup.verified(),
+            ]
+        };
+        layout(
+            &[
+                Column::Words("BACKUP"),
+                Column::Number("SIZE"),
+                Column::Words("CREATED"),
+                Column::Words("VERIFIED"),
+            ],
+            self.backups.iter().map(row).collect(),
+        )
+    }
+}
+
+/// One.
+#[derive(Serialize, Clone, Debug)]
+pub struct BackupView {
+    /// As in a list.
+    #[serde(flatten)]
+    pub listed: ListedBackupView,
+    /// What a restore writes.
+    pub data_bytes: u64,
+    /// What it cost.
+    #[serde(flatten)]
+    pub figures: Figures,
+    /// The same for backups of one repository with the same content.
+    pub digest: String,
+    /// Before this nobody can delete it.
+    pub locked_until_unix_s: Option<u64>,
+    /// The volumes of the same instant.
+    pub together: Vec<String>,
+    /// The volume's, and a schedule's.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl BackupView {
+    /// One of whose health nothing is known.
+    pub fn made(target: &str, id: &BackupId, manifest: &Manifest) -> Self {
+        Self {
+            listed: ListedBackupView::new(
+                target,
+                &Listed {
+                    id: id.clone(),
+                    verified_unix_s: None,
+                    is_damaged: false,
+                },
+            ),
+            data_bytes: manifest.data_bytes(),
+            figures: manifest.figures,
+            digest: manifest.digest.0.to_string(),
+            locked_until_unix_s: Some(manifest.locked_until_unix_s).filter(|until| *until > 0),
+            together: manifest.subject.together.clone(),
+            labels: manifest.subject.labels.clone(),
+        }
+    }
+
+    /// Data, changed, read and stored.
+    fn sizes(&self) -> [String; 4] {
+        let Figures {
+            changed_bytes,
+            read_bytes,
+            stored_bytes,
+            ..
+        } = self.figures;
+        [self.data_bytes, changed_bytes, read_bytes, stored_bytes].map(|bytes| ByteSize(bytes).to_string())
+    }
+}
+
+impl View for BackupView {
+    fn table(&self) -> String {
+        let [data, changed, read, stored] = self.sizes();
+        properties(&[
+            ("Backup", self.listed.path()),
+            ("Created", utc(self.listed.created_unix_s)),
+            ("Verified", self.listed.verified()),
+            (
+                "Size",
+                format!("{}, of which {data} are data", ByteSize(self.listed.size_bytes)),
+            ),
+            ("Cost", format!("{changed} changed, {read} read, {stored} stored")),
+            ("Same instant", self.together.join(", ")),
+            ("Locked until", or_nothing(self.locked_until_unix_s.map(utc).as_deref())),
+            ("Digest", self.digest.clone()),
+        ])
+    }
+}
+
+/// Those that one command has made.
+#[derive(Serialize, Clone, Debug)]
+pub struct BackupsMadeView {
+    /// By volume.
+    pub backups: Vec<BackupView>,
+}
+
+impl View for BackupsMadeView {
+    fn table(&self) -> String {
+        let columns: Vec<Column> = [Column::Words("BACKUP")]
+            .into_iter()
+            .chain(["DATA", "CHANGED", "READ", "STORED"].map(Column::Number))
+            .collect();
+        layout(
+            &columns,
+            self.backups
+                .iter()
+                .map(|backup| [backup.listed.path()].into_iter().chain(backup.sizes()).collect())
+                .collect(),
+        )
+    }
+}
+
+/// One that was restored.
+#[derive(Serialize, Clone, Debug)]
+pub struct RestoredView {
+    /// Which.
+    pub backup: String,
+    /// The new volume.
+    pub volume: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// What was written to it.
+    pub data_bytes: u64,
+}
+
+impl View for RestoredView {
+    fn table(&self) -> String {
+        format!(
+            "Volume '{}' holds {}: {} of data, whose digest is that of the backup.",
+            self.volume,
+            self.backup,
+            ByteSize(self.data_bytes)
+        )
+    }
+}
+
+/// Objects for `kubectl apply`, in either format.
+#[derive(Serialize, Clone, Debug)]
+pub struct ObjectListView(Value);
+
+impl ObjectListView {
+    /// In this order.
+    pub fn new(items: Vec<Value>) -> Self {
+        Self(json!({"apiVersion": "v1", "kind": "List", "items": Value::Array(items)}))
+    }
+}
+
+impl View for ObjectListView {
+    fn table(&self) -> String {
+        format!("{:#}", self.0)
+    }
+}

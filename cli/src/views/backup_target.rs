@@ -1,0 +1,115 @@
+//! Targets of backups, and their space.
+
+use cairn_api::units::ByteSize;
+use cairn_backup::{Collected, Target};
+use serde::Serialize;
+
+use super::View;
+use super::table::{Column, layout};
+
+/// A target.
+#[derive(Serialize, Clone, Debug)]
+pub struct TargetView {
+    /// Its name.
+    pub name: String,
+    /// Its URL or path.
+    pub location: String,
+    /// The id of what is there.
+    pub repository: String,
+}
+
+impl TargetView {
+    /// Without its secrets.
+    pub fn new(name: &str, target: &Target) -> Self {
+        Self {
+            name: name.to_owned(),
+            location: target.location.to_string(),
+            repository: target.id(),
+        }
+    }
+}
+
+/// One that was added.
+#[derive(Serialize, Clone, Debug)]
+pub struct TargetAddedView {
+    /// Which.
+    #[serde(flatten)]
+    pub target: TargetView,
+    /// Whether its repository is new.
+    pub created: bool,
+    /// What opens it.
+    pub recovery_key_file: String,
+}
+
+impl View for TargetAddedView {
+    fn table(&self) -> String {
+        let (TargetView { name, location, .. }, file) = (&self.target, &self.recovery_key_file);
+        match self.created {
+            true => format!(
+                "Target '{name}' is a new repository at {location}.\nKeep {file} away from this cluster and this machine: without it nobody can read the backups once they are lost."
+            ),
+            false => format!(
+                "Target '{name}' is the repository at {location}. `cairn backup list {name}` shows what it has."
+            ),
+        }
+    }
+}
+
+/// All of them.
+#[derive(Serialize, Clone, Debug)]
+pub struct TargetListView {
+    /// By name.
+    pub targets: Vec<TargetView>,
+}
+
+impl View for TargetListView {
+    fn table(&self) -> String {
+        if self.targets.is_empty() {
+            return "There is no target. `cairn backup target add` adds one.".to_owned();
+        }
+        let rows = self
+            .targets
+            .iter()
+            .cloned()
+            .map(|target| vec![target.name, target.location, target.repository]);
+        layout(&["NAME", "LOCATION", "REPOSITORY"].map(Column::Words), rows.collect())
+    }
+}
+
+/// What was deleted and freed.
+#[derive(Serialize, Clone, Default, Debug)]
+pub struct CollectedView {
+    /// Backups.
+    pub deleted: Vec<String>,
+    /// Space.
+    #[serde(flatten)]
+    pub collected: Collected,
+}
+
+impl View for CollectedView {
+    fn table(&self) -> String {
+        let Collected {
+            freed_bytes,
+            locked_bytes,
+            waiting_bytes,
+            unfinished,
+            given_up,
+        } = &self.collected;
+        let mut lines: Vec<String> = self.deleted.iter().map(|backup| format!("Deleted {backup}.")).collect();
+        lines.extend(
+            given_up
+                .iter()
+                .map(|backup| format!("Gave up the unfinished backup {backup}.")),
+        );
+        lines.push(format!("Freed {}.", ByteSize(*freed_bytes)));
+        lines.extend((*locked_bytes > 0).then(|| format!("{} stay until their locks end.", ByteSize(*locked_bytes))));
+        lines.extend((*waiting_bytes > 0).then(|| {
+            format!(
+                "{} stay until unfinished backups have ended: `cairn backup collect` frees them then.",
+                ByteSize(*waiting_bytes)
+            )
+        }));
+        lines.extend(unfinished.iter().map(|backup| format!("Unfinished: {backup}")));
+        lines.join("\n")
+    }
+}

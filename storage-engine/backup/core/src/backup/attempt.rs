@@ -1,0 +1,243 @@
+//! One session: from what can be built on to the manifest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::known::Known;
+use super::packer::Packer;
+use super::plan::{Job, Plan};
+use super::source::{Side, Source};
+use super::survey::Survey;
+use super::{Request, Reuse};
+use crate::error::{Error, Result, if_intact};
+use crate::format::{BLOCK, BackupId, CHUNK_BLOCKS, Footer, Generation, Layer, Manifest, ObjectId, PackUse, Run, runs};
+use crate::layers::View;
+use crate::mutation::Mutation;
+use crate::repository::Repository;
+use crate::store::Pending;
+
+/// Blocks that are read from the volume while as many are packed: 4 MiB.
+const BATCH_BLOCKS: u32 = if cfg!(test) { 16 } else { 1024 };
+/// The backups of so many other volumes are searched for the content of a new one.
+const NEIGHBOURS_MAX: usize = 32;
+/// A pack of which less than a quarter is still needed is stored anew, unless it never had so many blocks in use.
+const SPARSE_BLOCKS_MIN: u64 = if cfg!(test) { 8 } else { 1024 };
+
+pub(super) struct Attempt<'a> {
+    repository: &'a Repository,
+    request: &'a Request,
+    id: &'a BackupId,
+    reuse: Reuse,
+    avoided: Generation,
+    /// The backup that is built on.
+    pub(super) base: Option<Manifest>,
+}
+
+/// Chunks whose blocks are being read.
+struct Batch {
+    jobs: Vec<Job>,
+    new: Pending<Bytes>,
+    old: Pending<Bytes>,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) fn begin(
+        repository: &'a Repository,
+        request: &'a Request,
+        id: &'a BackupId,
+        reuse: Reuse,
+    ) -> Result<Self> {
+        let mut attempt = Self {
+            repository,
+            request,
+            id,
+            reuse,
+            avoided: repository.begin(id)?,
+            base: None,
+        };
+        if let Some((base, snapshot)) = request.base.as_ref().filter(|_| reuse == Reuse::Base) {
+            attempt.base = attempt
+                .usable(base)?
+                .filter(|manifest| manifest.subject.snapshot == *snapshot);
+        }
+        Ok(attempt)
+    }
+
+    /// A backup whose layers stay while this session is open.
+    fn usable(&self, id: &BackupId) -> Result<Option<Manifest>> {
+        let found: Option<Manifest> = if_intact(self.repository.manifest(id))?;
+        Ok(found.filter(|manifest| manifest.layer_ids().all(|part| !self.avoided.layers.contains(&part))))
+    }
+
+    /// Stores all data and layers. `None` if the result is not what the volume holds.
+    pub(super) fn store(&self, source: &dyn Source) -> Result<Option<Manifest>> {
+        let used: &[PackUse] = self.base.as_ref().map_or(&[], |base| &base.packs);
+        let sparse = used
+            .iter()
+            .filter(|PackUse(_, now, most)| *most >= SPARSE_BLOCKS_MIN && now * 4 < *most);
+        let replaced: BTreeSet<ObjectId> = sparse
+            .map(|used| used.0)
+            .chain(self.avoided.packs.iter().copied())
+            .collect();
+        let footer = Footer {
+            snapshot: self.request.subject.snapshot.clone(),
+            base: self
+                .base
+                .as_ref()
+                .and(self.request.base.as_ref())
+                .map(|(id, _)| id.session),
+            digest: self.base.as_ref().map(|base| base.digest).unwrap_or_default(),
+            ..Footer::default()
+        };
+        let mut packer = Packer::new(self.repository, self.id.session, Known::new(&replaced), footer)?;
+        let mut earlier: Vec<Layer> = Vec::new();
+        if self.reuse != Reuse::Nothing {
+            self.resume(&mut packer)?;
+            earlier = self.learn(&mut packer.known)?;
+        }
+        let (is_incremental, next_chunk): (bool, u64) = (self.base.is_some(), packer.footer.chunks.end);
+        let plan = Plan {
+            changes: Box::new(source.changes(is_incremental, next_chunk * CHUNK_BLOCKS).fuse()),
+            change: None,
+            earlier: View::new(self.repository, &earlier),
+            is_incremental,
+            replaced: &replaced,
+            next_chunk,
+        };
+        copy(plan, source, &mut packer)?;
+        let layers: Vec<Layer> = packer.layer.finish(if is_incremental { &earlier } else { &[] })?;
+        let survey = Survey::of(self.repository, self.id, &layers)?;
+        if !Mutation::NoSample.is_on() && !survey.agrees_with(self.repository, source)? {
+            return Ok(None);
+        }
+        let Footer {
+            digest, mut figures, ..
+        } = packer.footer;
+        figures.stored_bytes += packer.layer.stored_bytes;
+        figures.sampled_bytes = survey.sampled_bytes();
+        let most = |pack: ObjectId| {
+            used.binary_search_by_key(&pack, |used| used.0)
+                .map_or(0, |index| used[index].2)
+        };
+        Ok(Some(Manifest {
+            subject: self.request.subject.clone(),
+            digest,
+            figures,
+            locked_until_unix_s: 0,
+            data_locked_until_unix_s: 0,
+            layers,
+            packs: survey
+                .packs
+                .into_iter()
+                .map(|(pack, blocks)| PackUse(pack, blocks, most(pack).max(blocks)))
+                .collect(),
+        }))
+    }
+
+    /// Takes over the packs of the volume's unfinished backups.
+    fn resume(&self, packer: &mut Packer<'_>) -> Result<()> {
+        // An earlier attempt may have kept what this one has to store anew.
+        let may_skip: bool = self.base.as_ref().is_none_or(|base| !self.avoided.touches(base));
+        let mut sessions: Vec<(u64, BackupId)> = Vec::new();
+        for id in self
+            .repository
+            .unfinished(&self.id.volume)?
+            .into_iter()
+            .filter(|id| id != self.id)
+        {
+            sessions.extend(
+                if_intact(self.repository.footer(ObjectId(id.session, 0)))?.map(|first| (first.chunks.start, id)),
+            );
+        }
+        sessions.sort();
+        for (_, id) in sessions {
+            for number in 0..u32::MAX {
+                let Some(footer) = if_intact(self.repository.footer(ObjectId(id.session, number)))? else {
+                    break;
+                };
+                if may_skip
+                    && !footer
+                        .extents
+                        .iter()
+                        .filter_map(|extent| extent.pack())
+                        .any(|pack| self.avoided.packs.contains(&pack))
+                {
+                    packer.resume(footer)?;
+                } else {
+                    packer.known.learn(&footer.extents);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills the table from the base, or from the newest backups of this volume and others. Returns the layers of the most similar one.
+    fn learn(&self, known: &mut Known<'_>) -> Result<Vec<Layer>> {
+        if let Some(base) = &self.base {
+            return known
+                .learn_all(View::new(self.repository, &base.layers))
+                .map(|()| base.layers.clone());
+        }
+        let all: BTreeSet<BackupId> = self.repository.backups(None)?;
+        let newest: BTreeMap<&str, &BackupId> = all.iter().map(|id| (id.volume.as_str(), id)).collect();
+        let mut newest: Vec<&BackupId> = newest.into_values().collect();
+        newest.sort_by_key(|id| {
+            (
+                id.volume == self.id.volume,
+                Some(&id.volume) == self.request.origin.as_ref(),
+                id.created_unix_s,
+            )
+        });
+        let mut first: Option<Vec<Layer>> = None;
+        for id in newest.into_iter().rev().take(NEIGHBOURS_MAX) {
+            if let Some(manifest) = self.usable(id)? {
+                known.learn_all(View::new(self.repository, &manifest.layers))?;
+                first.get_or_insert(manifest.layers);
+            }
+        }
+        Ok(first.unwrap_or_default())
+    }
+}
+
+fn copy(mut plan: Plan<'_>, source: &dyn Source, packer: &mut Packer<'_>) -> Result<()> {
+    let mut next: Batch = begin_batch(&mut plan, source)?;
+    while !next.jobs.is_empty() {
+        let Batch { jobs, new, old } = std::mem::replace(&mut next, begin_batch(&mut plan, source)?);
+        let (new, old): (Bytes, Bytes) = (new.wait()?, old.wait()?);
+        let bytes_of = |mask: fn(&Job) -> u64| {
+            jobs.iter()
+                .map(|job| mask(job).count_ones() as usize * BLOCK)
+                .sum::<usize>()
+        };
+        if (new.len(), old.len()) != (bytes_of(|job| job.new), bytes_of(|job| job.old)) {
+            return Err(Error::internal(
+                "the volume gave another number of bytes than was asked for",
+            ));
+        }
+        let (mut new, mut old): (&[u8], &[u8]) = (&new, &old);
+        jobs.iter().try_for_each(|job| packer.add(job, &mut new, &mut old))?;
+        source.progress(packer.footer.figures.changed_bytes);
+    }
+    packer.finish()
+}
+
+fn begin_batch(plan: &mut Plan<'_>, source: &dyn Source) -> Result<Batch> {
+    let (mut jobs, mut blocks): (Vec<Job>, u32) = (Vec::new(), 0);
+    while blocks < BATCH_BLOCKS
+        && let Some(job) = plan.next()?
+    {
+        blocks += (job.changed | job.forced).count_ones();
+        jobs.push(job);
+    }
+    let runs_of = |mask: fn(&Job) -> u64| {
+        jobs.iter()
+            .flat_map(|job| runs(job.chunk, mask(job)))
+            .collect::<Vec<Run>>()
+    };
+    Ok(Batch {
+        new: source.read(Side::New, runs_of(|job| job.new)),
+        old: source.read(Side::Base, runs_of(|job| job.old)),
+        jobs,
+    })
+}

@@ -1,0 +1,64 @@
+//! Content that is stored already, by its hash. The table has a fixed size: what it misses costs only space.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::error::Result;
+use crate::format::{Extent, Hash, ObjectId, Place};
+use crate::layers::View;
+
+/// Some 40 MiB, for 128 GiB in whole chunks.
+const ENTRIES_MAX: usize = 512 << 10;
+/// Shorter runs are many, and seldom found elsewhere.
+const BLOCKS_MIN: u8 = if cfg!(test) { 1 } else { 4 };
+
+pub(super) struct Known<'a> {
+    places: BTreeMap<Hash, Place>,
+    replaced: &'a BTreeSet<ObjectId>,
+}
+
+impl<'a> Known<'a> {
+    /// It never names one of these packs.
+    pub(super) const fn new(replaced: &'a BTreeSet<ObjectId>) -> Self {
+        Self {
+            places: BTreeMap::new(),
+            replaced,
+        }
+    }
+
+    fn usable(&self, extent: &Extent) -> Option<(Hash, Place)> {
+        extent
+            .hash
+            .zip(extent.place)
+            .filter(|(_, place)| !self.replaced.contains(&place.frame.pack))
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.places.len() >= ENTRIES_MAX
+    }
+
+    pub(super) fn learn(&mut self, extents: &[Extent]) {
+        for extent in extents.iter().filter(|extent| extent.run.blocks >= BLOCKS_MIN) {
+            if let Some((hash, place)) = self.usable(extent).filter(|_| !self.is_full()) {
+                self.places.insert(hash, place);
+            }
+        }
+    }
+
+    pub(super) fn learn_all(&mut self, mut view: View<'_>) -> Result<()> {
+        while !self.is_full()
+            && let Some(extents) = view.next()?
+        {
+            self.learn(&extents);
+        }
+        Ok(())
+    }
+
+    /// Looks among `nearby` first.
+    pub(super) fn find(&self, hash: &Hash, nearby: &[Extent]) -> Option<Place> {
+        let near = nearby
+            .iter()
+            .filter_map(|extent| self.usable(extent))
+            .find(|(own, _)| own == hash);
+        near.map(|(_, place)| place).or_else(|| self.places.get(hash).copied())
+    }
+}

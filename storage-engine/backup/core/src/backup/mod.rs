@@ -1,0 +1,167 @@
+//! Makes a backup: packs and layers first, a look at the result, locks, and last the manifest, whose creation is the commit.
+//!
+//! With the snapshot of an earlier backup at hand, changed blocks are read from both snapshots: what is equal is not stored, and the digest
+//! follows from the difference. An attempt that finds something wrong with what it built on is given up, and the next one relies on less.
+
+mod attempt;
+mod known;
+mod packer;
+mod plan;
+mod source;
+mod survey;
+
+use std::collections::BTreeSet;
+
+use crate::error::{Error, Result};
+use crate::format::{BackupId, HEADER, Id, Manifest, Subject, check_name};
+use crate::mutation::Mutation;
+use crate::repository::Repository;
+use crate::store::{AHEAD, pipelined};
+use attempt::Attempt;
+pub use source::{Change, Changes, Side, Source};
+
+/// Data is locked for up to so much longer than its backup, so that the next backups need not extend its locks.
+const LOCK_STEP_S: u64 = 30 * 86_400;
+
+/// What is to be backed up.
+#[derive(Clone, Default, Debug)]
+pub struct Request {
+    /// The volume's name.
+    pub volume: String,
+    /// The backup's.
+    pub name: String,
+    /// The snapshot's size.
+    pub size_bytes: u64,
+    /// When it was made.
+    pub created_unix_s: u64,
+    /// For the manifest.
+    pub subject: Subject,
+    /// The backup of [`Side::Base`], with the [`Subject::snapshot`] of that.
+    pub base: Option<(BackupId, String)>,
+    /// The volume that this one is a clone of.
+    pub origin: Option<String>,
+    /// Until when nobody is to be able to delete it.
+    pub locked_until_unix_s: Option<u64>,
+}
+
+/// A backup that is committed.
+#[derive(Clone, Debug)]
+pub struct Committed {
+    /// Which.
+    pub id: BackupId,
+    /// What it consists of.
+    pub manifest: Manifest,
+    /// What was found wrong on the way, and made good for this backup.
+    pub warnings: Vec<String>,
+}
+
+/// What an attempt takes from the repository.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reuse {
+    /// All that did not change.
+    Base,
+    /// What has the hash of something that it has read.
+    Content,
+    Nothing,
+}
+
+impl Repository {
+    /// See the module. `new_id` gives random ids.
+    pub fn back_up(
+        &self,
+        request: &Request,
+        source: &dyn Source,
+        new_id: &mut dyn FnMut() -> Result<Id>,
+    ) -> Result<Committed> {
+        check_name("volume", &request.volume).and(check_name("backup", &request.name))?;
+        let sequence: u64 = self
+            .backups(Some(&request.volume))?
+            .last()
+            .map_or(1, |newest| newest.sequence.saturating_add(1));
+        let mut warnings: Vec<String> = Vec::new();
+        let mut ways = [Reuse::Base, Reuse::Base, Reuse::Content, Reuse::Nothing]
+            .into_iter()
+            .peekable();
+        while let Some(reuse) = ways.next() {
+            let id = BackupId {
+                volume: request.volume.clone(),
+                sequence,
+                created_unix_s: request.created_unix_s,
+                name: request.name.clone(),
+                size_bytes: request.size_bytes,
+                session: new_id()?,
+            };
+            let attempt = Attempt::begin(self, request, &id, reuse)?;
+            let locked = |mut manifest: Manifest| {
+                self.lock_data(request, attempt.base.as_ref(), &mut manifest)
+                    .map(|()| manifest)
+            };
+            match attempt.store(source).and_then(|stored| stored.map(locked).transpose()) {
+                Ok(Some(manifest)) => return self.commit(Committed { id, manifest, warnings }),
+                Ok(None) => {
+                    warnings.push("blocks differ that the volume did not report as changed".to_owned());
+                    // Another sample might miss them.
+                    ways.next_if_eq(&Reuse::Base);
+                }
+                Err(Error::Damaged { .. }) if self.is_given_up(&id)? => return Err(given_up(&id)),
+                Err(error @ Error::Damaged { .. }) => {
+                    self.note_damage(&error, id.session)?;
+                    warnings.push(format!("{error}; earlier backups that need it cannot be restored"));
+                }
+                Err(error) => return Err(error),
+            }
+            self.give_up(&id)?;
+        }
+        Err(Error::Failed(format!(
+            "no backup of volume '{}' was made: {}",
+            request.volume,
+            warnings.join("; ")
+        )))
+    }
+
+    fn lock_data(&self, request: &Request, base: Option<&Manifest>, manifest: &mut Manifest) -> Result<()> {
+        let Some(until) = request.locked_until_unix_s else {
+            return Ok(());
+        };
+        let lasting: Option<&Manifest> =
+            base.filter(|base| base.data_locked_until_unix_s >= until || Mutation::LockNotExtended.is_on());
+        let step: u64 = (until.saturating_sub(request.created_unix_s) / 4).min(LOCK_STEP_S);
+        manifest.locked_until_unix_s = until;
+        manifest.data_locked_until_unix_s = lasting
+            .map_or(u64::MAX, |base| base.data_locked_until_unix_s)
+            .min(until + step);
+        let done: BTreeSet<String> = lasting.into_iter().flat_map(Manifest::keys).collect();
+        let keys = manifest
+            .keys()
+            .filter(|key| !done.contains(key))
+            .chain([HEADER.to_owned()]);
+        pipelined(keys.map(|key| ((), self.store.lock(&key, until + step))), AHEAD).try_for_each(|((), locked)| locked)
+    }
+
+    fn commit(&self, backup: Committed) -> Result<Committed> {
+        let Committed { id, manifest, .. } = &backup;
+        if !self.create_record(
+            &id.manifest(),
+            manifest,
+            Some(manifest.locked_until_unix_s).filter(|until| *until > 0),
+        )? {
+            return Err(given_up(id));
+        }
+        for earlier in self
+            .unfinished(&id.volume)
+            .into_iter()
+            .flatten()
+            .filter(|other| other.name == id.name)
+        {
+            // It only spares collection the wait.
+            let _ = self.give_up(&earlier);
+        }
+        Ok(backup)
+    }
+}
+
+fn given_up(id: &BackupId) -> Error {
+    Error::Conflict(format!(
+        "backup {id} was given up meanwhile, by a collection or by another worker that made it: ask for it again"
+    ))
+}

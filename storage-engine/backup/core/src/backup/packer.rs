@@ -1,0 +1,210 @@
+//! Turns blocks into frames, packs and a layer.
+
+use std::collections::VecDeque;
+
+use zstd::bulk::Compressor;
+
+use super::known::Known;
+use super::plan::Job;
+use crate::error::{Error, Result};
+use crate::format::{BLOCK, BLOCK_BYTES, Extent, Footer, Frame, Hash, Id, ObjectId, Place, Run, runs};
+use crate::layers::LayerWriter;
+use crate::mutation::Mutation;
+use crate::repository::Repository;
+use crate::store::Pending;
+
+/// A pack is closed when its frames have so many bytes, or its footer so many extents.
+const PACK_BYTES: usize = if cfg!(test) { 200 } else { 30 << 20 };
+const PACK_EXTENTS: usize = 16 << 10;
+/// Room for the last frames and the footer.
+const PACK_SLACK_BYTES: usize = PACK_BYTES / 15;
+const FRAME_BYTES: usize = if cfg!(test) { 8 } else { 64 } * BLOCK;
+/// Packs on their way to the store while the next one is filled.
+const UPLOADS_MAX: usize = 2;
+
+pub(super) struct Packer<'a> {
+    repository: &'a Repository,
+    pub(super) known: Known<'a>,
+    pub(super) layer: LayerWriter<'a>,
+    /// That of the open pack, as far as it goes.
+    pub(super) footer: Footer,
+    id: ObjectId,
+    pack: Vec<u8>,
+    frame: Vec<u8>,
+    /// Which of the footer's extents are in the open frame.
+    framed: Vec<usize>,
+    compressor: Compressor<'static>,
+    uploads: VecDeque<Pending<bool>>,
+}
+
+/// Takes the blocks of a mask from the front of `data`, each to its place in the chunk.
+fn spread<'d>(mask: u64, data: &mut &'d [u8]) -> [&'d [u8]; 64] {
+    std::array::from_fn(|index| {
+        (mask >> index & 1 == 1)
+            .then(|| data.split_off(..BLOCK))
+            .flatten()
+            .unwrap_or(&[0; BLOCK])
+    })
+}
+
+impl<'a> Packer<'a> {
+    pub(super) fn new(repository: &'a Repository, session: Id, known: Known<'a>, footer: Footer) -> Result<Self> {
+        Ok(Self {
+            repository,
+            known,
+            layer: LayerWriter::new(repository, ObjectId(session, 0)),
+            footer,
+            id: ObjectId(session, 0),
+            pack: Vec::with_capacity(PACK_BYTES + PACK_SLACK_BYTES),
+            frame: Vec::new(),
+            framed: Vec::new(),
+            compressor: Compressor::new(1).map_err(Error::internal)?,
+            uploads: VecDeque::new(),
+        })
+    }
+
+    /// Goes on behind a pack of an earlier attempt, if that begins where this one is. Else its content is known at least.
+    pub(super) fn resume(&mut self, mut earlier: Footer) -> Result<()> {
+        self.known.learn(&earlier.extents);
+        let own: &Footer = &self.footer;
+        if (&earlier.snapshot, earlier.base, earlier.chunks.start) == (&own.snapshot, own.base, own.chunks.end) {
+            self.layer.extend(&std::mem::take(&mut earlier.extents))?;
+            earlier.chunks.start = earlier.chunks.end;
+            earlier.figures.resumed_bytes = earlier.figures.stored_bytes;
+            self.footer = earlier;
+        }
+        Ok(())
+    }
+
+    /// Stores what differs in a chunk, whose blocks are taken from the front of `new` and `old`.
+    pub(super) fn add(&mut self, job: &Job, new: &mut &[u8], old: &mut &[u8]) -> Result<()> {
+        let key = &self.repository.key;
+        let (new, old): ([&[u8]; 64], [&[u8]; 64]) = (spread(job.new, new), spread(job.old, old));
+        let (mut hashes, mut stored, mut zeros): ([Hash; 64], u64, u64) = ([Hash::default(); 64], 0, 0);
+        for (index, block) in runs(job.chunk, job.changed | job.forced).flat_map(|run| run.indices().zip(run.block..)) {
+            let bit: u64 = 1 << index;
+            let differs: bool = job.changed & bit != 0 && new[index] != old[index];
+            if differs || job.forced & bit != 0 {
+                hashes[index] = key.block_hash(new[index]);
+                *if hashes[index] == Hash::default() {
+                    &mut zeros
+                } else {
+                    &mut stored
+                } |= bit;
+            }
+            if differs {
+                self.footer.digest.add(key.term(block, &hashes[index]));
+                self.footer
+                    .digest
+                    .subtract(key.term(block, &key.block_hash(old[index])));
+            }
+        }
+        self.footer.extents.extend(runs(job.chunk, zeros).map(Extent::zeros));
+        for run in runs(job.chunk, stored) {
+            let hash: Hash = key.hash(hashes[run.indices()].as_flattened());
+            let place: Place = match self.known.find(&hash, &job.earlier) {
+                Some(place) => place,
+                None => self.append(run, &new[run.indices()])?,
+            };
+            self.footer.extents.push(Extent {
+                run,
+                place: Some(place),
+                hash: Some(hash),
+            });
+            if self.frame.len() >= FRAME_BYTES {
+                self.close_frame()?;
+            }
+        }
+        self.footer.figures.changed_bytes += u64::from(job.changed.count_ones()) * BLOCK_BYTES;
+        self.footer.figures.read_bytes += u64::from(job.new.count_ones() + job.old.count_ones()) * BLOCK_BYTES;
+        self.footer.chunks.end = job.chunk + 1;
+        if self.pack.len() >= PACK_BYTES || self.footer.extents.len() >= PACK_EXTENTS {
+            self.close_pack()?;
+        }
+        Ok(())
+    }
+
+    /// Puts the next extent's blocks into the open frame, whose place is known when it is closed.
+    fn append(&mut self, run: Run, blocks: &[&[u8]]) -> Result<Place> {
+        if self.frame.len() + run.bytes() > FRAME_BYTES {
+            self.close_frame()?;
+        }
+        let skip: u8 = u8::try_from(self.frame.len() / BLOCK).map_err(Error::internal)?;
+        blocks.iter().for_each(|block| self.frame.extend_from_slice(block));
+        self.framed.push(self.footer.extents.len());
+        Ok(Place {
+            frame: Frame::default(),
+            skip,
+        })
+    }
+
+    fn close_frame(&mut self) -> Result<()> {
+        if self.frame.is_empty() {
+            return Ok(());
+        }
+        let offset: u32 = length(&self.pack)?;
+        let mut sealed: Vec<u8> = self.compressor.compress(&self.frame).map_err(Error::internal)?;
+        self.repository
+            .key
+            .pack_cipher(&self.id.pack())?
+            .seal(offset, &mut sealed)?;
+        let frame = Frame {
+            pack: self.id,
+            offset,
+            bytes: length(&sealed)?,
+        };
+        for index in self.framed.drain(..) {
+            let extent: &mut Extent = &mut self.footer.extents[index];
+            extent.place = extent.place.map(|place| Place { frame, ..place });
+            self.known.learn(&[*extent]);
+        }
+        self.pack.extend_from_slice(&sealed);
+        self.frame.clear();
+        Ok(())
+    }
+
+    fn close_pack(&mut self) -> Result<()> {
+        self.close_frame()?;
+        self.footer.extents.sort_unstable_by_key(|extent| extent.run.block);
+        self.footer.figures.stored_bytes += self.pack.len() as u64;
+        let key: String = self.id.pack();
+        let footer: Vec<u8> = self
+            .repository
+            .key
+            .seal(&key, &self.footer.encode().map_err(Error::internal)?)?;
+        self.footer.figures.stored_bytes += footer.len() as u64 + 4;
+        self.pack.extend_from_slice(&footer);
+        self.pack.extend_from_slice(&length(&footer)?.to_le_bytes());
+        self.await_uploads(UPLOADS_MAX - 1)?;
+        let pack: Vec<u8> = std::mem::replace(&mut self.pack, Vec::with_capacity(PACK_BYTES + PACK_SLACK_BYTES));
+        self.uploads
+            .push_back(self.repository.store.create(&key, pack.into(), None));
+        self.id.1 += 1;
+        self.footer.chunks.start = self.footer.chunks.end;
+        self.layer.extend(&std::mem::take(&mut self.footer.extents))
+    }
+
+    fn await_uploads(&mut self, left: usize) -> Result<()> {
+        let count: usize = self.uploads.len().saturating_sub(left);
+        // Nobody else writes these keys: one that is there already is from a request that was repeated.
+        self.uploads
+            .drain(..count)
+            .try_for_each(|upload| upload.wait().map(|_| ()))
+    }
+
+    /// Returns once all packs are in the store.
+    pub(super) fn finish(&mut self) -> Result<()> {
+        if !self.footer.extents.is_empty() {
+            self.close_pack()?;
+        }
+        self.await_uploads(if Mutation::CommitBeforeUploads.is_on() {
+            UPLOADS_MAX
+        } else {
+            0
+        })
+    }
+}
+
+fn length(bytes: &[u8]) -> Result<u32> {
+    u32::try_from(bytes.len()).map_err(Error::internal)
+}

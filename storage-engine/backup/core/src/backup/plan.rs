@@ -1,0 +1,90 @@
+//! Which blocks a backup has to look at, chunk by chunk.
+
+use std::collections::BTreeSet;
+
+use super::source::{Change, Changes};
+use crate::error::Result;
+use crate::format::{CHUNK_BLOCKS, Extent, ObjectId};
+use crate::layers::View;
+
+/// A chunk. The numbers have a bit for each of its blocks.
+#[derive(Default)]
+pub(super) struct Job {
+    pub(super) chunk: u64,
+    /// What the volume says has changed.
+    pub(super) changed: u64,
+    /// What has to be stored again, changed or not.
+    pub(super) forced: u64,
+    /// Of these two, what is to be read from the snapshot and from the base. The rest is zeros.
+    pub(super) new: u64,
+    pub(super) old: u64,
+    /// What the backup before had here.
+    pub(super) earlier: Vec<Extent>,
+}
+
+pub(super) struct Plan<'a> {
+    pub(super) changes: Changes<'a>,
+    /// What is left of the last change.
+    pub(super) change: Option<Change>,
+    pub(super) earlier: View<'a>,
+    /// Whether the earlier backup is built on, or only a hint for what is stored already.
+    pub(super) is_incremental: bool,
+    /// Packs that the backup is to do without.
+    pub(super) replaced: &'a BTreeSet<ObjectId>,
+    pub(super) next_chunk: u64,
+}
+
+impl Plan<'_> {
+    pub(super) fn next(&mut self) -> Result<Option<Job>> {
+        loop {
+            let changed: Option<u64> = self.peek()?.map(|change| change.blocks.start / CHUNK_BLOCKS);
+            let kept: Option<u64> = if self.is_incremental && !self.replaced.is_empty() {
+                self.earlier.peek()?
+            } else {
+                None
+            };
+            let Some(chunk) = changed.into_iter().chain(kept).min() else {
+                return Ok(None);
+            };
+            let job: Job = self.job(chunk.max(self.next_chunk))?;
+            self.next_chunk = job.chunk + 1;
+            if job.changed | job.forced != 0 {
+                return Ok(Some(job));
+            }
+        }
+    }
+
+    fn peek(&mut self) -> Result<Option<&mut Change>> {
+        while self.change.as_ref().is_none_or(|change| change.blocks.is_empty()) {
+            self.change = self.changes.next().transpose()?;
+            if self.change.is_none() {
+                break;
+            }
+        }
+        Ok(self.change.as_mut())
+    }
+
+    fn job(&mut self, chunk: u64) -> Result<Job> {
+        let mut job = Job {
+            chunk,
+            earlier: self.earlier.take(chunk)?,
+            ..Job::default()
+        };
+        let (end, mut zeros): (u64, u64) = ((chunk + 1) * CHUNK_BLOCKS, 0);
+        while let Some(Change { blocks, is_zero }) = self.peek()?.filter(|change| change.blocks.start < end) {
+            let count: u64 = blocks.end.min(end) - blocks.start;
+            let mask: u64 = u64::MAX >> (CHUNK_BLOCKS - count) << (blocks.start % CHUNK_BLOCKS);
+            job.changed |= mask;
+            zeros |= if *is_zero { mask } else { 0 };
+            blocks.start += count;
+        }
+        for extent in job.earlier.iter().filter(|_| self.is_incremental) {
+            job.old |= extent.run.mask() & job.changed;
+            if extent.pack().is_some_and(|pack| self.replaced.contains(&pack)) {
+                job.forced |= extent.run.mask();
+            }
+        }
+        job.new = (job.changed | job.forced) & !zeros;
+        Ok(job)
+    }
+}

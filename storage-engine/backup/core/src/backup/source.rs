@@ -1,0 +1,38 @@
+//! What a backup asks of the volume.
+
+use bytes::Bytes;
+
+use crate::error::Result;
+use crate::format::Run;
+use crate::store::Pending;
+
+/// Blocks that differ between two snapshots.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    /// Which.
+    pub blocks: std::ops::Range<u64>,
+    /// They were trimmed or zeroed.
+    pub is_zero: bool,
+}
+
+/// Changes in the order of their blocks.
+pub type Changes<'a> = Box<dyn Iterator<Item = Result<Change>> + 'a>;
+
+/// Which snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    /// That of the backup that is built on.
+    Base,
+    /// The one that is backed up.
+    New,
+}
+
+/// A snapshot of a volume, and perhaps an earlier one.
+pub trait Source {
+    /// From a block on: what changed since the base, or all that the snapshot holds.
+    fn changes(&self, is_since_base: bool, first: u64) -> Changes<'_>;
+    /// The data of these runs, one behind the other.
+    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes>;
+    /// So many bytes of the changes are done.
+    fn progress(&self, changed_bytes: u64);
+}

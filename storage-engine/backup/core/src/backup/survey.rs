@@ -1,0 +1,82 @@
+//! A backup is looked at before its commit as a restore will see it: which packs it needs, and whether a sample of what it did not copy is what
+//! the volume holds. Changes that were not reported show here, and so do old packs that have gone bad.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::source::{Side, Source};
+use crate::error::Result;
+use crate::fetch::fetch;
+use crate::format::{BLOCK, BLOCK_BYTES, BackupId, CHUNK_BLOCKS, Extent, Layer, ObjectId, Run, is_zero, runs};
+use crate::layers::View;
+use crate::repository::Repository;
+
+/// Extents that are compared, and chunks whose holes are: at most 12 MiB.
+const EXTENTS: usize = 32;
+const CHUNKS: usize = 16;
+
+pub(super) struct Survey {
+    /// How many blocks of each pack are needed.
+    pub(super) packs: BTreeMap<ObjectId, u64>,
+    extents: Vec<Extent>,
+    holes: Vec<Run>,
+}
+
+impl Survey {
+    pub(super) fn of(repository: &Repository, id: &BackupId, layers: &[Layer]) -> Result<Self> {
+        let mut random = blake3::Hasher::new().update(&id.session.0).finalize_xof();
+        let mut draw = || {
+            let mut bytes: [u8; 8] = [0; 8];
+            random.fill(&mut bytes);
+            u64::from_le_bytes(bytes)
+        };
+        let chunks: u64 = id.size_bytes / BLOCK_BYTES / CHUNK_BLOCKS;
+        let mut holes: BTreeMap<u64, u64> = (0..CHUNKS)
+            .filter_map(|_| Some((draw().checked_rem(chunks)?, u64::MAX)))
+            .collect();
+        // Those with the lowest lots.
+        let mut sample: BTreeMap<u64, Extent> = BTreeMap::new();
+        let mut packs: BTreeMap<ObjectId, u64> = BTreeMap::new();
+        let mut view = View::new(repository, layers);
+        while let Some(extents) = view.next()? {
+            for (pack, extent) in extents.into_iter().filter_map(|extent| Some((extent.pack()?, extent))) {
+                *packs.entry(pack).or_default() += u64::from(extent.run.blocks);
+                if let Some(mask) = holes.get_mut(&extent.run.chunk()) {
+                    *mask &= !extent.run.mask();
+                }
+                if pack.0 != id.session && sample.insert(draw(), extent).is_none() && sample.len() > EXTENTS {
+                    sample.pop_last();
+                }
+            }
+        }
+        Ok(Self {
+            packs,
+            extents: sample.into_values().collect(),
+            holes: holes.into_iter().flat_map(|(chunk, mask)| runs(chunk, mask)).collect(),
+        })
+    }
+
+    pub(super) fn sampled_bytes(&self) -> u64 {
+        self.extents
+            .iter()
+            .map(|extent| &extent.run)
+            .chain(&self.holes)
+            .map(|run| run.bytes() as u64)
+            .sum()
+    }
+
+    /// Whether the sample is what the snapshot holds.
+    pub(super) fn agrees_with(&self, repository: &Repository, source: &dyn Source) -> Result<bool> {
+        let mut agrees: bool = source
+            .read(Side::New, self.holes.clone())
+            .wait()?
+            .chunks(BLOCK)
+            .all(is_zero);
+        fetch(repository, &self.extents, |run: Run, stored: Bytes| {
+            agrees &= source.read(Side::New, vec![run]).wait()? == stored;
+            Ok(())
+        })?;
+        Ok(agrees)
+    }
+}

@@ -1,0 +1,75 @@
+//! Reads the data of extents: in the order of the packs, each frame once, and neighbours in one request.
+
+use bytes::Bytes;
+use zstd::bulk::Decompressor;
+
+use crate::error::{Error, Result};
+use crate::format::{BLOCK, Cipher, Extent, Frame, Place, Run};
+use crate::repository::Repository;
+use crate::store::{Span, pipelined};
+
+/// The longest request, and how many are under way beside the one that is decoded.
+const REQUEST_BYTES: u32 = 4 << 20;
+const REQUESTS_AHEAD: usize = 6;
+/// To read so much in vain is cheaper than another request.
+const GAP_BYTES_MAX: u32 = 512 << 10;
+
+/// Gives the data of each extent that has any to `visit`.
+pub(crate) fn fetch(
+    repository: &Repository,
+    extents: &[Extent],
+    mut visit: impl FnMut(Run, Bytes) -> Result<()>,
+) -> Result<()> {
+    let mut wanted: Vec<(Place, Run)> = extents
+        .iter()
+        .filter_map(|extent| Some((extent.place?, extent.run)))
+        .collect();
+    wanted.sort_unstable_by_key(|(place, run)| (*place, run.block));
+    let are_near = |before: Frame, after: Frame| {
+        before.pack == after.pack
+            && before.offset / REQUEST_BYTES == after.offset / REQUEST_BYTES
+            && after.offset <= before.offset + before.bytes + GAP_BYTES_MAX
+    };
+    let requests = wanted
+        .chunk_by(|before, after| are_near(before.0.frame, after.0.frame))
+        .map(|group| {
+            let (first, last): (Frame, Frame) = (group[0].0.frame, group[group.len() - 1].0.frame);
+            let span = Span::At(first.offset.into(), (last.offset + last.bytes - first.offset).into());
+            (group, repository.store.read(&first.pack.pack(), span))
+        });
+    let mut decompressor = Decompressor::new().map_err(Error::internal)?;
+    for (group, read) in pipelined(requests, REQUESTS_AHEAD) {
+        let first: Frame = group[0].0.frame;
+        let key: String = first.pack.pack();
+        let bytes: Bytes = read?.ok_or_else(|| Error::missing(&key))?;
+        let cipher: Cipher = repository.key.pack_cipher(&key)?;
+        for users in group.chunk_by(|before, after| before.0.frame == after.0.frame) {
+            let frame: Frame = users[0].0.frame;
+            let mut decode = || {
+                let sealed: &[u8] = bytes
+                    .get((frame.offset - first.offset) as usize..)?
+                    .get(..frame.bytes as usize)?;
+                decompressor
+                    .decompress(&cipher.open(frame.offset, sealed)?, 64 * BLOCK)
+                    .ok()
+            };
+            let plain: Bytes = decode().ok_or_else(|| Error::altered(&key))?.into();
+            for (place, run) in users {
+                let start: usize = usize::from(place.skip) * BLOCK;
+                let data: &[u8] = plain
+                    .get(start..start + run.bytes())
+                    .ok_or_else(|| Error::altered(&key))?;
+                // Who keeps a few blocks must not keep their whole frame.
+                visit(
+                    *run,
+                    if data.len() == plain.len() {
+                        plain.clone()
+                    } else {
+                        Bytes::copy_from_slice(data)
+                    },
+                )?;
+            }
+        }
+    }
+    Ok(())
+}

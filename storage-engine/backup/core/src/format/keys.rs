@@ -1,0 +1,237 @@
+//! Keys, hashes and encryption.
+//!
+//! No pair of key and nonce is used twice. A pack's key is derived from its name, which no second writer has, and a frame's nonce is its
+//! offset. Every other object's key is derived from its name and a keyed hash of its content. So an object opens under its own name only.
+
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::VERSION;
+use super::extent::{Hash, is_zero};
+use super::names::{Id, from_hex, to_hex};
+use crate::error::{Error, Result};
+use crate::store::OBJECT_BYTES_MAX;
+
+const MAGIC: &[u8; 7] = b"cairnbk";
+const FORMAT: &str = "cairn-backup";
+const RECOVERY_PREFIX: &str = "cairn-recovery-1-";
+
+/// AES-256-GCM under one key.
+pub(crate) struct Cipher(LessSafeKey);
+
+impl Cipher {
+    fn derive(context: &str, parts: &[&[u8]]) -> Result<Self> {
+        let key: Zeroizing<[u8; 32]> = Zeroizing::new(blake3::derive_key(context, &Zeroizing::new(parts.concat())));
+        UnboundKey::new(&AES_256_GCM, &*key)
+            .map(|key| Self(LessSafeKey::new(key)))
+            .map_err(Error::internal)
+    }
+
+    fn nonce(number: u32) -> Nonce {
+        let mut nonce: [u8; 12] = [0; 12];
+        nonce[..4].copy_from_slice(&number.to_le_bytes());
+        Nonce::assume_unique_for_key(nonce)
+    }
+
+    pub(crate) fn seal(&self, nonce: u32, bytes: &mut Vec<u8>) -> Result<()> {
+        self.0
+            .seal_in_place_append_tag(Self::nonce(nonce), Aad::empty(), bytes)
+            .map_err(Error::internal)
+    }
+
+    pub(crate) fn open(&self, nonce: u32, sealed: &[u8]) -> Option<Vec<u8>> {
+        let mut bytes: Vec<u8> = sealed.to_vec();
+        let length: usize = self
+            .0
+            .open_in_place(Self::nonce(nonce), Aad::empty(), &mut bytes)
+            .ok()?
+            .len();
+        bytes.truncate(length);
+        Some(bytes)
+    }
+}
+
+/// What people keep outside the cluster: it opens the [`RepositoryKey`].
+pub struct RecoveryKey(Zeroizing<[u8; 32]>);
+
+impl RecoveryKey {
+    /// Of random bytes.
+    pub fn new(random: [u8; 32]) -> Self {
+        Self(Zeroizing::new(random))
+    }
+
+    /// One line.
+    pub fn to_text(&self) -> String {
+        format!("{RECOVERY_PREFIX}{}\n", to_hex(&*self.0))
+    }
+
+    /// From a file as editors save it: any case, line ends and blanks, UTF-8 or UTF-16, with comments behind `#`.
+    pub fn parse(file: &[u8]) -> Option<Self> {
+        let lines = file.split(|byte| b"\r\n".contains(byte));
+        let uncommented = lines.flat_map(|line| line.iter().take_while(|byte| **byte != b'#'));
+        let text: String = uncommented
+            .filter(|byte| byte.is_ascii_graphic())
+            .map(|byte| char::from(byte.to_ascii_lowercase()))
+            .collect();
+        from_hex(text.strip_prefix(RECOVERY_PREFIX)?).map(Self::new)
+    }
+
+    fn cipher(&self, repository: Id) -> Result<Cipher> {
+        Cipher::derive("cairn backup 1 recovery", &[&*self.0, &repository.0])
+    }
+}
+
+/// What everything in a repository is encrypted and hashed with.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct RepositoryKey {
+    secret: Zeroizing<[u8; 32]>,
+    hashing: Zeroizing<[u8; 32]>,
+}
+
+impl RepositoryKey {
+    /// Of random bytes.
+    pub fn new(random: [u8; 32]) -> Self {
+        Self {
+            secret: Zeroizing::new(random),
+            hashing: Zeroizing::new(blake3::derive_key("cairn backup 1 hash", &random)),
+        }
+    }
+
+    /// The id of the repository that has this key.
+    pub fn id(&self) -> Id {
+        Id(self.hash(b"repository"))
+    }
+
+    /// A hash that tells nothing to who lacks the key.
+    pub fn hash(&self, bytes: &[u8]) -> [u8; 16] {
+        let whole: blake3::Hash = blake3::keyed_hash(&self.hashing, bytes);
+        whole.as_bytes().first_chunk().copied().unwrap_or_default()
+    }
+
+    /// All zeros for a block of zeros.
+    pub(crate) fn block_hash(&self, block: &[u8]) -> Hash {
+        if is_zero(block) {
+            Hash::default()
+        } else {
+            self.hash(block)
+        }
+    }
+
+    /// What a block with this hash adds to its volume's digest.
+    pub(crate) fn term(&self, block: u64, hash: &Hash) -> Digest {
+        if *hash == Hash::default() {
+            return Digest::default();
+        }
+        let mut bytes: [u8; 24] = [0; 24];
+        bytes[..8].copy_from_slice(&block.to_le_bytes());
+        bytes[8..].copy_from_slice(hash);
+        Digest(Id(self.hash(&bytes)))
+    }
+
+    pub(crate) fn pack_cipher(&self, key: &str) -> Result<Cipher> {
+        Cipher::derive("cairn backup 1 pack", &[&*self.secret, key.as_bytes()])
+    }
+
+    fn envelope_cipher(&self, key: &str, salt: &Hash) -> Result<Cipher> {
+        Cipher::derive("cairn backup 1 envelope", &[&*self.secret, salt, key.as_bytes()])
+    }
+
+    /// Compresses and encrypts what is to be stored under `key`.
+    pub(crate) fn seal(&self, key: &str, plain: &[u8]) -> Result<Vec<u8>> {
+        if plain.len() > OBJECT_BYTES_MAX {
+            return Err(Error::Failed(format!(
+                "object {key} would have {} bytes, and {OBJECT_BYTES_MAX} is the most",
+                plain.len()
+            )));
+        }
+        let mut body: Vec<u8> = zstd::bulk::compress(plain, 1).map_err(Error::internal)?;
+        let salt: Hash = self.hash(&body);
+        self.envelope_cipher(key, &salt)?.seal(0, &mut body)?;
+        Ok([&MAGIC[..], &[VERSION], &salt, &body].concat())
+    }
+
+    pub(crate) fn open(&self, key: &str, envelope: &[u8]) -> Result<Vec<u8>> {
+        let open = || {
+            let (salt, body) = envelope
+                .strip_prefix(MAGIC)?
+                .strip_prefix(&[VERSION])?
+                .split_first_chunk()?;
+            zstd::decode_all(&*self.envelope_cipher(key, salt).ok()?.open(0, body)?).ok()
+        };
+        open().ok_or_else(|| Error::altered(key))
+    }
+}
+
+impl From<RepositoryKey> for String {
+    fn from(key: RepositoryKey) -> Self {
+        to_hex(&*key.secret)
+    }
+}
+
+impl TryFrom<String> for RepositoryKey {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> std::result::Result<Self, Self::Error> {
+        from_hex(&text).map(Self::new).ok_or("a key has 64 hexadecimal digits")
+    }
+}
+
+/// A hash of a volume's whole content: the sum of a keyed hash of each block that is not zero, with its number. It follows from the last one
+/// and what changed, and is checked in any order. It knows nothing of extents, so their mistakes show in it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Digest(pub Id);
+
+impl Digest {
+    pub(crate) const fn add(&mut self, term: Self) {
+        self.0.0 = u128::from_be_bytes(self.0.0)
+            .wrapping_add(u128::from_be_bytes(term.0.0))
+            .to_be_bytes();
+    }
+
+    pub(crate) const fn subtract(&mut self, term: Self) {
+        self.0.0 = u128::from_be_bytes(self.0.0)
+            .wrapping_sub(u128::from_be_bytes(term.0.0))
+            .to_be_bytes();
+    }
+}
+
+/// `cairn.json`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Header {
+    format: String,
+    pub(crate) version: u32,
+    #[serde(default)]
+    pub(crate) id: Id,
+    #[serde(default)]
+    wrapped_key: String,
+}
+
+impl Header {
+    pub(crate) fn new(key: &RepositoryKey, recovery: &RecoveryKey) -> Result<Self> {
+        let mut wrapped: Vec<u8> = key.secret.to_vec();
+        recovery.cipher(key.id())?.seal(0, &mut wrapped)?;
+        Ok(Self {
+            format: FORMAT.to_owned(),
+            version: VERSION.into(),
+            id: key.id(),
+            wrapped_key: to_hex(&wrapped),
+        })
+    }
+
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let json: &[u8] = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        serde_json::from_slice(json)
+            .ok()
+            .filter(|header: &Self| header.format == FORMAT)
+    }
+
+    pub(crate) fn key(&self, recovery: &RecoveryKey) -> Option<RepositoryKey> {
+        let secret: Vec<u8> = recovery
+            .cipher(self.id)
+            .ok()?
+            .open(0, &from_hex::<48>(&self.wrapped_key)?)?;
+        secret.try_into().ok().map(RepositoryKey::new)
+    }
+}

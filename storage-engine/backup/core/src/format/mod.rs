@@ -1,0 +1,18 @@
+//! Names and bytes of a repository's objects.
+
+mod extent;
+mod keys;
+mod names;
+mod records;
+
+pub(crate) use extent::{BLOCK, CHUNK_BLOCKS, Extent, Frame, Hash, Place, is_zero, runs};
+pub use extent::{BLOCK_BYTES, Run};
+pub(crate) use keys::{Cipher, Header};
+pub use keys::{Digest, RecoveryKey, RepositoryKey};
+pub(crate) use names::ObjectId;
+pub use names::{BackupId, HEADER, Id, check_name};
+pub use records::{Figures, Manifest, Subject};
+pub(crate) use records::{Footer, Generation, Layer, PackUse, SessionRecord, TOMBSTONE};
+
+/// The format that is written, and the newest that is read.
+pub const VERSION: u8 = 1;

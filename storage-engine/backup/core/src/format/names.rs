@@ -1,0 +1,148 @@
+//! The keys of objects.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+
+/// The object that makes a place a repository.
+pub const HEADER: &str = "cairn.json";
+/// As for volumes.
+const NAME_BYTES_MAX: usize = 128;
+
+/// Refuses what cannot be a part of a key in every store. `what` says whose name it is.
+pub fn check_name(what: &str, name: &str) -> Result<()> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-._".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('.') {
+        return Ok(());
+    }
+    let shown: String = name.escape_debug().take(NAME_BYTES_MAX + 1).collect();
+    Err(Error::Invalid(format!(
+        "'{shown}' cannot be the name of a {what}: use 1 to {NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.', not beginning with '.'"
+    )))
+}
+
+pub(super) fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(super) fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(&pair[0])? << 4 | digit(pair.get(1)?)?).ok();
+    text.as_bytes()
+        .chunks(2)
+        .map(byte)
+        .collect::<Option<Vec<u8>>>()?
+        .try_into()
+        .ok()
+}
+
+/// A random number that names a repository, a session or a generation. None may be used twice: keys are derived from it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Id(pub [u8; 16]);
+
+impl Id {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        from_hex(text).map(Self)
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+impl From<Id> for String {
+    fn from(id: Id) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for Id {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> std::result::Result<Self, Self::Error> {
+        Self::parse(&text).ok_or("an id has 32 hexadecimal digits")
+    }
+}
+
+/// A pack or a part of a layer: its session, and its number among those of its kind.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct ObjectId(pub(crate) Id, pub(crate) u32);
+
+impl ObjectId {
+    pub(crate) fn pack(self) -> String {
+        format!("packs/{}/{}", self.0, self.1)
+    }
+
+    pub(crate) fn layer(self) -> String {
+        format!("layers/{}/{}", self.0, self.1)
+    }
+
+    /// Of the end of a key.
+    pub(crate) fn parse(key: &str) -> Option<Self> {
+        let mut parts = key.rsplit('/');
+        let number: u32 = parts.next()?.parse().ok()?;
+        Some(Self(Id::parse(parts.next()?)?, number))
+    }
+}
+
+/// A backup. All of it stands in its key, so that a listing reads no object. They sort by volume, the oldest first.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct BackupId {
+    /// The volume's name.
+    pub volume: String,
+    /// Higher than those of the volume's backups before it, whatever clocks say.
+    pub sequence: u64,
+    /// When its snapshot was made.
+    pub created_unix_s: u64,
+    /// Its name.
+    pub name: String,
+    /// The volume's size.
+    pub size_bytes: u64,
+    /// Who wrote it.
+    pub session: Id,
+}
+
+impl BackupId {
+    pub(crate) fn key(&self, folder: &str) -> String {
+        let Self {
+            volume,
+            sequence,
+            created_unix_s,
+            name,
+            size_bytes,
+            session,
+        } = self;
+        format!("{folder}/{volume}/{name}-{sequence}-{created_unix_s}-{size_bytes}-{session}")
+    }
+
+    pub(crate) fn manifest(&self) -> String {
+        self.key("backups")
+    }
+
+    pub(crate) fn parse(key: &str) -> Option<Self> {
+        let (folder, rest) = key.split_once('/')?;
+        let (volume, rest) = rest.split_once('/')?;
+        let mut parts = rest.rsplitn(5, '-');
+        let id = Self {
+            session: Id::parse(parts.next()?)?,
+            size_bytes: parts.next()?.parse().ok()?,
+            created_unix_s: parts.next()?.parse().ok()?,
+            sequence: parts.next()?.parse().ok()?,
+            name: parts.next()?.to_owned(),
+            volume: volume.to_owned(),
+        };
+        check_name("volume", volume).and(check_name("backup", &id.name)).ok()?;
+        (id.key(folder) == key).then_some(id)
+    }
+}
+
+impl fmt::Display for BackupId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}@{}", self.volume, self.name)
+    }
+}

@@ -1,0 +1,158 @@
+//! What objects hold, inside their envelopes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::extent::Extent;
+use super::keys::Digest;
+use super::names::{Id, ObjectId};
+
+/// Stands under a manifest's key, so that its session can never commit. Shorter than any envelope.
+pub(crate) const TOMBSTONE: &[u8] = b"cairn: given up\n";
+
+/// What is backed up.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Subject {
+    /// The id of its cluster.
+    pub cluster: String,
+    /// Tells its snapshot from all others of all clusters.
+    pub snapshot: String,
+    /// How many replicas the volume had.
+    pub replicas: u32,
+    /// Whether it was encrypted.
+    pub encrypted: bool,
+    /// The volumes that were backed up at the same instant, under the same name.
+    pub together: Vec<String>,
+    /// What programs have noted, such as the claim.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// What a backup cost.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Figures {
+    /// Written or trimmed since the backup that it builds on; without one, all data.
+    pub changed_bytes: u64,
+    /// Read from the volume's snapshots.
+    pub read_bytes: u64,
+    /// Added to the store.
+    pub stored_bytes: u64,
+    /// Of that, what an earlier attempt had stored.
+    pub resumed_bytes: u64,
+    /// Compared between store and volume before the commit.
+    pub sampled_bytes: u64,
+}
+
+/// Extents in the order of their blocks, in objects with consecutive numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Layer {
+    pub(crate) first: ObjectId,
+    pub(crate) parts: u32,
+    pub(crate) extents: u64,
+}
+
+impl Layer {
+    pub(crate) fn objects(self) -> impl Iterator<Item = ObjectId> {
+        (0..self.parts).map(move |part| ObjectId(self.first.0, self.first.1 + part))
+    }
+}
+
+/// A pack, how many of its blocks a backup needs, and the most that one before it did.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct PackUse(pub(crate) ObjectId, pub(crate) u64, pub(crate) u64);
+
+/// A backup. It names all that it needs, and no other manifest.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    /// What it is of.
+    pub subject: Subject,
+    /// Of the whole content.
+    pub digest: Digest,
+    /// What it cost.
+    pub figures: Figures,
+    /// Before this nobody can delete it; 0 without a lock.
+    pub locked_until_unix_s: u64,
+    /// The same for its packs and layers, at least.
+    pub(crate) data_locked_until_unix_s: u64,
+    /// The newest first.
+    pub(crate) layers: Vec<Layer>,
+    /// In their order.
+    pub(crate) packs: Vec<PackUse>,
+}
+
+impl Manifest {
+    /// What a restore writes.
+    pub fn data_bytes(&self) -> u64 {
+        self.packs
+            .iter()
+            .map(|PackUse(_, blocks, _)| blocks * super::BLOCK_BYTES)
+            .sum()
+    }
+
+    pub(crate) fn pack_ids(&self) -> impl Iterator<Item = ObjectId> {
+        self.packs.iter().map(|used| used.0)
+    }
+
+    pub(crate) fn layer_ids(&self) -> impl Iterator<Item = ObjectId> {
+        self.layers.iter().flat_map(|layer| layer.objects())
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = String> {
+        self.pack_ids()
+            .map(ObjectId::pack)
+            .chain(self.layer_ids().map(ObjectId::layer))
+    }
+}
+
+/// A backup that has begun.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SessionRecord {
+    /// It uses nothing that these condemn.
+    pub(crate) generations: BTreeSet<Id>,
+}
+
+/// Objects that no backup needed when a collector looked.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Generation {
+    pub(crate) packs: BTreeSet<ObjectId>,
+    pub(crate) layers: BTreeSet<ObjectId>,
+}
+
+impl Generation {
+    pub(crate) fn touches(&self, manifest: &Manifest) -> bool {
+        manifest.pack_ids().any(|pack| self.packs.contains(&pack))
+            || manifest.layer_ids().any(|part| self.layers.contains(&part))
+    }
+}
+
+/// The end of a pack: all that its backup found in some chunks, so that another attempt can go on behind them.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Footer {
+    pub(crate) snapshot: String,
+    /// The session of the backup that it builds on.
+    pub(crate) base: Option<Id>,
+    pub(crate) chunks: std::ops::Range<u64>,
+    /// These two from the volume's beginning to the end of the chunks.
+    pub(crate) digest: Digest,
+    pub(crate) figures: Figures,
+    #[serde(skip)]
+    pub(crate) extents: Vec<Extent>,
+}
+
+impl Footer {
+    /// A line of JSON, then the extents.
+    pub(crate) fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        let mut bytes: Vec<u8> = serde_json::to_vec(self)?;
+        bytes.push(b'\n');
+        Extent::encode_all(&self.extents, &mut bytes);
+        Ok(bytes)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (line, extents) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n')? + 1);
+        Some(Self {
+            extents: Extent::decode_all(extents)?,
+            ..serde_json::from_slice(line).ok()?
+        })
+    }
+}

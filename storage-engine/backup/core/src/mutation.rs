@@ -1,0 +1,30 @@
+//! Seeded mistakes, which the simulation has to catch. Outside of tests there are none.
+
+/// One mistake.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Mutation {
+    SessionNotAwaited,
+    CondemnedReused,
+    NothingPardoned,
+    NoTombstone,
+    LockNotExtended,
+    CommitBeforeUploads,
+    NoSample,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static SEEDED: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
+}
+
+impl Mutation {
+    #[cfg(test)]
+    pub(crate) fn is_on(self) -> bool {
+        SEEDED.get() == Some(self)
+    }
+
+    #[cfg(not(test))]
+    pub(crate) const fn is_on(self) -> bool {
+        false
+    }
+}

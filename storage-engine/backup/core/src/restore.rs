@@ -1,0 +1,118 @@
+//! Reads a backup, to restore or to verify it. Each frame is authenticated, and the whole is compared with the manifest's digest.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+use crate::fetch::fetch;
+use crate::format::{BLOCK, BackupId, Digest, Extent, Manifest, Run};
+use crate::layers::View;
+use crate::repository::Repository;
+
+/// What is fetched between two checkpoints: 1 GiB, whose extents take at most 35 MiB.
+const WINDOW_BLOCKS: u64 = if cfg!(test) { 40 } else { 256 << 10 };
+
+/// How far a restore is.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Checkpoint {
+    chunk: u64,
+    digest: Digest,
+    /// What has been written.
+    pub bytes: u64,
+}
+
+/// An empty volume.
+pub trait Sink {
+    /// Begins to write. No block is written twice.
+    fn write(&mut self, run: Run, data: Bytes) -> Result<()>;
+    /// Waits for all writes. After a crash the restore can go on from here.
+    fn checkpoint(&mut self, checkpoint: Checkpoint) -> Result<()>;
+}
+
+impl Repository {
+    /// Writes a backup's data from a checkpoint on. What is found damaged is not used by later backups.
+    pub fn restore(&self, id: &BackupId, manifest: &Manifest, from: Checkpoint, sink: &mut dyn Sink) -> Result<()> {
+        self.copy(id, manifest, from, sink)
+            .map_err(|error| self.explain(id, error))
+    }
+
+    /// Reads all that a backup needs, and tells `progress` of the bytes.
+    pub fn verify(&self, id: &BackupId, manifest: &Manifest, progress: &dyn Fn(u64)) -> Result<()> {
+        self.restore(id, manifest, Checkpoint::default(), &mut Counter(progress))?;
+        manifest
+            .pack_ids()
+            .try_for_each(|pack| self.footer(pack).map(|_| ()))
+            .map_err(|error| self.explain(id, error))
+    }
+
+    /// Adds blocks of a volume to its digest.
+    pub fn digest(&self, digest: &mut Digest, first: u64, data: &[u8]) {
+        for (number, block) in (first..).zip(data.chunks(BLOCK)) {
+            digest.add(self.key.term(number, &self.key.block_hash(block)));
+        }
+    }
+
+    fn copy(&self, id: &BackupId, manifest: &Manifest, mut done: Checkpoint, sink: &mut dyn Sink) -> Result<()> {
+        let mut view = View::new(self, &manifest.layers);
+        while view.peek()?.is_some() {
+            let (mut window, mut blocks): (Vec<Extent>, u64) = (Vec::new(), 0);
+            while blocks < WINDOW_BLOCKS
+                && let Some(next) = view.peek()?
+            {
+                let chunk: u64 = next.max(done.chunk);
+                window.extend(
+                    view.take(chunk)?
+                        .into_iter()
+                        .inspect(|extent| blocks += u64::from(extent.run.blocks)),
+                );
+                done.chunk = chunk + 1;
+            }
+            fetch(self, &window, |run: Run, data: Bytes| {
+                self.digest(&mut done.digest, run.block, &data);
+                done.bytes += data.len() as u64;
+                sink.write(run, data)
+            })?;
+            sink.checkpoint(done)?;
+        }
+        if done.digest == manifest.digest {
+            return Ok(());
+        }
+        // No later backup may build on its top layer.
+        let key: String = manifest
+            .layers
+            .first()
+            .map_or_else(|| id.manifest(), |layer| layer.first.layer());
+        Err(Error::Damaged {
+            key,
+            how: "describes other content than was backed up",
+        })
+    }
+
+    fn explain(&self, id: &BackupId, error: Error) -> Error {
+        if !matches!(error, Error::Damaged { .. }) {
+            return error;
+        }
+        match self.backups(Some(&id.volume)) {
+            Ok(backups) if backups.contains(id) => {
+                // Who may only read learns of the damage all the same.
+                let _ = self.note_damage(&error, id.session);
+                error
+            }
+            Ok(_) => Error::NotFound(format!("backup {id} was deleted while it was read")),
+            Err(absence) => absence,
+        }
+    }
+}
+
+struct Counter<'a>(&'a dyn Fn(u64));
+
+impl Sink for Counter<'_> {
+    fn write(&mut self, _: Run, data: Bytes) -> Result<()> {
+        (self.0)(data.len() as u64);
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, _: Checkpoint) -> Result<()> {
+        Ok(())
+    }
+}

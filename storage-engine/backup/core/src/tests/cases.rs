@@ -1,0 +1,203 @@
+//! One worker, and one thing that is special.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::volume::{Pair, Volume, restore};
+use super::world::World;
+use crate::backup::Committed;
+use crate::format::{BLOCK_BYTES, BackupId, RecoveryKey};
+use crate::mutation::{Mutation, SEEDED};
+use crate::{Error, Repository, Result};
+
+struct Scene {
+    world: Arc<World>,
+    repository: Repository,
+    volume: Volume,
+    base: Option<(BackupId, Volume)>,
+}
+
+impl Scene {
+    /// A volume of eight chunks, no two blocks of which are the same.
+    fn new() -> Self {
+        let (world, mut volume) = (World::new(1), Volume::new("data"));
+        (0..512_u16).for_each(|block| volume.write(block.into()..usize::from(block) + 1, block + 1));
+        Self {
+            repository: world.repository(0),
+            world,
+            volume,
+            base: None,
+        }
+    }
+
+    fn back_up(&mut self) -> Result<Committed> {
+        let source = Pair(&self.volume, self.base.as_ref());
+        let made: Committed = self
+            .repository
+            .back_up(&source.request(), &source, &mut || Ok(self.world.new_id()))?;
+        self.base = Some((made.id.clone(), self.volume.clone()));
+        self.volume.write(0..0, 0);
+        Ok(made)
+    }
+
+    fn holds_volume(&self, made: &Committed) -> bool {
+        restore(&self.repository, &made.id).as_ref() == Ok(&self.volume.values)
+    }
+}
+
+#[test]
+fn what_is_there_is_not_stored_again() {
+    let mut scene = Scene::new();
+    let first: Committed = scene.back_up().unwrap();
+    scene.volume.write(7..8, 8);
+    let figures = scene.back_up().unwrap().manifest.figures;
+    assert_eq!((figures.changed_bytes, figures.stored_bytes), (BLOCK_BYTES, 0));
+    (scene.volume.name, scene.base) = ("clone".to_owned(), None);
+    let clone: Committed = scene.back_up().unwrap();
+    assert_eq!(
+        (clone.manifest.packs, clone.manifest.digest),
+        (first.manifest.packs, first.manifest.digest)
+    );
+}
+
+#[test]
+fn a_worker_that_is_killed_at_any_request_goes_on_behind_its_packs() {
+    let mut resumed: usize = 0;
+    for life in 1_u64.. {
+        let mut scene = Scene::new();
+        scene.world.state().lives.insert(0, life);
+        if scene.back_up().is_ok() {
+            break;
+        }
+        scene.world.state().lives.clear();
+        let made: Committed = scene.back_up().unwrap();
+        assert!(
+            scene.holds_volume(&made) && made.manifest.figures.read_bytes == 512 * BLOCK_BYTES,
+            "{life}"
+        );
+        resumed += usize::from(made.manifest.figures.resumed_bytes > 0);
+    }
+    assert!(resumed >= 7, "{resumed}");
+}
+
+#[test]
+fn a_long_row_of_backups_keeps_few_layers_and_lets_sparse_packs_go() {
+    let mut scene = Scene::new();
+    let first: Committed = scene.back_up().unwrap();
+    for round in 0..60_u16 {
+        for block in (usize::from(round)..512).step_by(64) {
+            scene.volume.write(block..block + 1, round % 3 * (1000 + round));
+        }
+        let made: Committed = scene.back_up().unwrap();
+        assert!(scene.holds_volume(&made) && made.manifest.layers.len() <= 3);
+        assert_eq!(
+            made.manifest.pack_ids().any(|pack| pack.0 == first.id.session),
+            round <= 48,
+            "{round}"
+        );
+    }
+}
+
+#[test]
+fn a_change_that_the_volume_does_not_report_shows_in_the_sample() {
+    for mutation in [None, Some(Mutation::NoSample)] {
+        SEEDED.set(mutation);
+        let mut scene = Scene::new();
+        scene.back_up().unwrap();
+        scene.volume.values[100] = 9999;
+        let made: Committed = scene.back_up().unwrap();
+        assert_eq!(
+            (scene.holds_volume(&made), made.warnings.len()),
+            (mutation.is_none(), usize::from(mutation.is_none()))
+        );
+    }
+}
+
+#[test]
+fn any_damage_is_named_and_the_next_backup_is_whole() {
+    let flip = |bytes: &[u8], at: usize| Some([&bytes[..at], &[!bytes[at]], &bytes[at + 1..]].concat());
+    for (kind, harm) in ["packs/", "layers/"]
+        .into_iter()
+        .flat_map(|kind| (0..5).map(move |harm| (kind, harm)))
+    {
+        let mut scene = Scene::new();
+        let first: Committed = scene.back_up().unwrap();
+        let key: String = first.manifest.keys().find(|key| key.starts_with(kind)).unwrap();
+        let (bytes, _): (Bytes, u64) = scene.world.state().objects.remove(&key).unwrap();
+        let last: usize = bytes.len() - 1;
+        let left: Option<Vec<u8>> = [
+            None,
+            Some(Vec::new()),
+            Some(bytes[..last].to_vec()),
+            flip(&bytes, 0),
+            flip(&bytes, last),
+        ][harm]
+            .take();
+        scene
+            .world
+            .state()
+            .objects
+            .extend(left.map(|left| (key.clone(), (left.into(), 0))));
+        let found: Result<()> = scene.repository.verify(&first.id, &first.manifest, &|_| {});
+        assert!(
+            matches!(&found, Err(Error::Damaged { key: named, .. }) if *named == key),
+            "{key}, {harm}: {found:?}"
+        );
+        let scrubbed: Vec<Error> = (0..3)
+            .flat_map(|share| scene.repository.scrub(share, 3).unwrap())
+            .collect();
+        assert_eq!(scrubbed, [found.unwrap_err()]);
+        let next: Committed = scene.back_up().unwrap();
+        assert!(scene.holds_volume(&next));
+        let damaged = |scene: &Scene| {
+            scene
+                .repository
+                .list(None)
+                .unwrap()
+                .iter()
+                .map(|listed| listed.is_damaged)
+                .collect::<Vec<bool>>()
+        };
+        assert_eq!(damaged(&scene), [true, false]);
+        scene.world.state().objects.insert(key, (bytes, 0));
+        scene.repository.note_verified(&first.id, &first.manifest, 1).unwrap();
+        assert_eq!(damaged(&scene), [false, false]);
+    }
+}
+
+#[test]
+fn nothing_is_collected_beside_a_manifest_that_was_cut_short() {
+    for length in [0, 16, 100] {
+        let mut scene = Scene::new();
+        let id: BackupId = scene.back_up().unwrap().id;
+        scene
+            .world
+            .state()
+            .objects
+            .get_mut(&id.manifest())
+            .unwrap()
+            .0
+            .truncate(length);
+        let refusal: Error = scene.repository.collect(scene.world.new_id(), 1).unwrap_err();
+        assert!(refusal.to_string().contains(&id.manifest()) && scene.world.state().violations.is_empty());
+    }
+}
+
+#[test]
+fn a_recovery_key_is_read_as_editors_save_it() {
+    let text: String = RecoveryKey::new([0xab; 32]).to_text();
+    let noted: String = format!("\u{feff}# für prod\r\n  {} \r\n", text.trim().to_uppercase());
+    for file in [
+        text.trim().into(),
+        noted.clone().into_bytes(),
+        noted.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    ] {
+        assert_eq!(RecoveryKey::parse(&file).unwrap().to_text(), text);
+    }
+    assert!(
+        [&text[..80], &text.repeat(2), ""]
+            .iter()
+            .all(|file| RecoveryKey::parse(file.as_bytes()).is_none())
+    );
+}

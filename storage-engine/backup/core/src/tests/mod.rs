@@ -1,0 +1,6 @@
+//! Workers and collectors over a simulated store. Packs, layers and windows are tiny here, so that little data crosses all their borders.
+
+mod cases;
+mod simulation;
+mod volume;
+mod world;

@@ -1,0 +1,226 @@
+//! A directory, local or on NFS. An object is written under a temporary name, flushed, and linked to its key, which fails if that exists.
+
+use std::fs::{self, DirEntry, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cairn_backup_core::format::Id;
+use cairn_backup_core::store::{OBJECT_BYTES_MAX, Object, Span};
+use cairn_backup_core::{Error, Pending, Result, Store};
+use tokio::runtime::Handle;
+
+use crate::task::{now_unix_s, random, spawn, unix_s};
+
+/// The folder of objects that are being written.
+pub(crate) const INCOMING: &str = ".incoming";
+/// What is there for longer was left by a crash.
+const INCOMING_AGE_MAX_S: u64 = 3600;
+
+/// Collection has to write before it can delete. This file holds room for that, and goes when the directory is full.
+const RESERVE: &str = ".reserve";
+const RESERVE_BYTES: usize = 1 << 20;
+
+/// See the module.
+pub struct Directory {
+    root: PathBuf,
+    runtime: Handle,
+}
+
+impl Directory {
+    /// The directory itself is never made here: its mount may be missing.
+    pub fn new(root: PathBuf, runtime: Handle) -> Self {
+        let is_stale = |entry: &DirEntry| {
+            entry
+                .metadata()
+                .and_then(|known| known.modified())
+                .is_ok_and(|time| unix_s(time) + INCOMING_AGE_MAX_S < now_unix_s())
+        };
+        for entry in fs::read_dir(root.join(INCOMING))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(is_stale)
+        {
+            // Who may not write leaves it to the next one.
+            let _ = fs::remove_file(entry.path());
+        }
+        Self { root, runtime }
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        key: &str,
+        work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Pending<T> {
+        let (root, path): (PathBuf, PathBuf) = (self.root.clone(), self.root.join(key));
+        let task = self
+            .runtime
+            .spawn_blocking(move || work(&root, &path).map_err(|error| explain(&root, &path, &error)));
+        spawn(&self.runtime, async {
+            task.await.map_err(|error| Error::Failed(error.to_string()))?
+        })
+    }
+
+    fn cannot_lock<T>(&self) -> Pending<T> {
+        let reason: String = format!(
+            "{} cannot lock backups, being a directory: use a bucket that was made with object lock",
+            self.location()
+        );
+        Pending::new(|| Err(Error::Invalid(reason)))
+    }
+}
+
+impl Store for Directory {
+    fn location(&self) -> String {
+        self.root.display().to_string()
+    }
+
+    fn create(&self, key: &str, content: Bytes, locked_until_unix_s: Option<u64>) -> Pending<bool> {
+        if locked_until_unix_s.is_some() {
+            return self.cannot_lock();
+        }
+        let (is_pack, may_free): (bool, bool) = (
+            key.starts_with("packs/"),
+            key.starts_with("generations/") || key.starts_with("backups/"),
+        );
+        self.run(key, move |root, path| {
+            let reserve: PathBuf = root.join(RESERVE);
+            if is_pack && !reserve.exists() {
+                create(root, &reserve, &vec![u8::MAX; RESERVE_BYTES])?;
+            }
+            match create(root, path, &content) {
+                Err(error) if may_free && is_full(&error) && fs::remove_file(reserve).is_ok() => {
+                    create(root, path, &content)
+                }
+                created => created,
+            }
+        })
+    }
+
+    fn read(&self, key: &str, span: Span) -> Pending<Option<Bytes>> {
+        self.run(key, move |_, path| {
+            let Some(file) = found(File::open(path))? else {
+                return Ok(None);
+            };
+            let range: std::ops::Range<u64> = span.within(file.metadata()?.len());
+            let length: usize = usize::try_from(range.end - range.start)
+                .unwrap_or(usize::MAX)
+                .min(OBJECT_BYTES_MAX);
+            let mut bytes: Vec<u8> = vec![0; length];
+            file.read_exact_at(&mut bytes, range.start)?;
+            Ok(Some(bytes.into()))
+        })
+    }
+
+    fn list(&self, folder: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<()> {
+        let path: PathBuf = self.root.join(folder);
+        let failed = |error: io::Error| explain(&self.root, &path, &error);
+        for entry in found(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
+            let entry: DirEntry = entry.map_err(failed)?;
+            let key: String = format!("{folder}{}", entry.file_name().to_string_lossy());
+            match found(fs::metadata(entry.path())).map_err(failed)? {
+                Some(_) if key == "lost+found" => {}
+                Some(known) if known.is_dir() => self.list(&format!("{key}/"), visit)?,
+                Some(known) => visit(Object {
+                    key,
+                    bytes: known.len(),
+                    written_unix_s: unix_s(known.modified().map_err(failed)?),
+                })?,
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn delete(&self, key: &str) -> Pending<()> {
+        // Only a session's own folders go when they are empty: somebody may be about to write to the others.
+        let is_of_session: bool = key.starts_with("packs/") || key.starts_with("layers/");
+        self.run(key, move |root, path| {
+            let folder: &Path = path.parent().unwrap_or(root);
+            found(fs::remove_file(path))?;
+            found(flush(folder))?;
+            if is_of_session {
+                // It is not empty yet.
+                let _ = fs::remove_dir(folder);
+            }
+            Ok(())
+        })
+    }
+
+    fn lock(&self, _: &str, _: u64) -> Pending<()> {
+        self.cannot_lock()
+    }
+}
+
+fn create(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
+    let temporary: PathBuf = root
+        .join(INCOMING)
+        .join(Id(random().map_err(io::Error::other)?).to_string());
+    let created: io::Result<bool> = write_and_link(root, &temporary, path, content);
+    // One that stays is removed later.
+    let _ = fs::remove_file(temporary);
+    created
+}
+
+fn write_and_link(root: &Path, temporary: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
+    make_parents(root, temporary)?;
+    let mut file = File::create_new(temporary)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    make_parents(root, path)?;
+    let is_new: bool = made(fs::hard_link(temporary, path))?;
+    // All of them: who has made one may not have flushed it yet.
+    path.ancestors()
+        .skip(1)
+        .take_while(|folder| folder.starts_with(root))
+        .try_for_each(flush)?;
+    Ok(is_new)
+}
+
+fn make_parents(root: &Path, path: &Path) -> io::Result<()> {
+    match path.parent().filter(|folder| *folder != root) {
+        Some(folder) => make_parents(root, folder)
+            .and_then(|()| made(fs::create_dir(folder)))
+            .map(|_| ()),
+        None => Ok(()),
+    }
+}
+
+fn flush(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+fn made(result: io::Result<()>) -> io::Result<bool> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        result => result.map(|()| true),
+    }
+}
+
+fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
+fn explain(root: &Path, path: &Path, error: &io::Error) -> Error {
+    Error::Failed(match is_full(error) {
+        true => {
+            format!(
+                "the directory {} is full ({error}): make room, and ask again; or delete backups, and collect with --give-up-after 0",
+                root.display()
+            )
+        }
+        false => format!(
+            "cannot use {}: {error}; a repository needs a writable directory with hard links",
+            path.display()
+        ),
+    })
+}

@@ -1,0 +1,91 @@
+//! Lists a bucket, page by page: its objects, or their versions.
+
+use cairn_backup_core::store::Object;
+use cairn_backup_core::{Error, Result};
+use roxmltree::Node;
+use rusty_s3::Method;
+
+use super::client::{Call, Client};
+use super::reply::{Reply, text, unix_s};
+
+/// An object or one version of it. Those of a key come one after the other, the newest first.
+pub(super) struct Entry {
+    pub(super) object: Object,
+    pub(super) version: Option<String>,
+    pub(super) is_delete_marker: bool,
+}
+
+pub(super) struct Listing<'a> {
+    client: &'a Client,
+    next: Option<Call>,
+}
+
+impl<'a> Listing<'a> {
+    pub(super) fn new(client: &'a Client, prefix: &str, with_versions: bool) -> Self {
+        let call = Call::new(Method::Get, None).with("prefix", &format!("{}{prefix}", client.bucket.prefix));
+        Self {
+            client,
+            next: Some(if with_versions {
+                call.with("versions", "")
+            } else {
+                call.with("list-type", "2")
+            }),
+        }
+    }
+
+    pub(super) async fn page(&mut self) -> Result<Option<Vec<Entry>>> {
+        let Some(call) = self.next.take() else { return Ok(None) };
+        let reply: Reply = self
+            .client
+            .ask(&call)
+            .await?
+            .accepted(&self.client.bucket, "list objects")?;
+        // What is not understood must not pass for "nothing there".
+        let entries: Option<Vec<Entry>> = self.read(&reply, call);
+        entries.map(Some).ok_or_else(|| {
+            Error::Failed(format!(
+                "{} answers with something that is no list of objects: see that the URL is that of an S3 API",
+                self.client.bucket
+            ))
+        })
+    }
+
+    fn read(&mut self, reply: &Reply, mut call: Call) -> Option<Vec<Entry>> {
+        let document = reply.document()?;
+        let root: Node<'_, '_> = document.root_element();
+        if text(root, "IsTruncated")?.parse().ok()? {
+            let before = call.query.clone();
+            for (told, asked) in [
+                ("NextContinuationToken", "continuation-token"),
+                ("NextKeyMarker", "key-marker"),
+                ("NextVersionIdMarker", "version-id-marker"),
+            ] {
+                call.query.remove(asked);
+                call.query
+                    .extend(text(root, told).map(|marker| (asked, marker.to_owned())));
+            }
+            self.next = Some((call.query != before).then_some(call)?);
+        }
+        let entry = |node: Node<'_, '_>| {
+            let is_delete_marker: bool = node.has_tag_name("DeleteMarker");
+            let object = Object {
+                key: text(node, "Key")?.strip_prefix(&self.client.bucket.prefix)?.to_owned(),
+                bytes: if is_delete_marker {
+                    0
+                } else {
+                    text(node, "Size")?.parse().ok()?
+                },
+                written_unix_s: unix_s(text(node, "LastModified")?)?,
+            };
+            Some(Entry {
+                object,
+                version: text(node, "VersionId").map(str::to_owned),
+                is_delete_marker,
+            })
+        };
+        root.children()
+            .filter(|node| ["Contents", "Version", "DeleteMarker"].contains(&node.tag_name().name()))
+            .map(entry)
+            .collect()
+    }
+}

@@ -1,0 +1,270 @@
+//! An S3 bucket.
+//!
+//! Where it keeps versions, an object is its *first* version. A lock protects a version only: whoever has credentials can put another one over
+//! it, or a delete marker, and that must hide nothing. To delete is then to delete every version, so that space comes back.
+
+mod client;
+mod listing;
+mod reply;
+mod settings;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_backup_core::store::{Object, Span};
+use cairn_backup_core::{Error, Pending, Result, Store};
+use jiff::Timestamp;
+use rusty_s3::Method;
+use tokio::runtime::Handle;
+
+use crate::task::{now_unix_s, spawn};
+use client::{Call, Client};
+use listing::{Entry, Listing};
+use reply::Reply;
+pub use settings::{Bucket, Credentials};
+
+/// First versions that are remembered.
+const VERSIONS_MAX: usize = 16 << 10;
+
+/// See the module.
+pub struct S3 {
+    objects: Arc<Objects>,
+    runtime: Handle,
+}
+
+struct Objects {
+    client: Client,
+    is_versioned: bool,
+    first_versions: Mutex<BTreeMap<String, String>>,
+}
+
+impl S3 {
+    /// Asks the store once. From then on one that does not answer is waited for as long as `patience` says.
+    pub fn open(bucket: Bucket, credentials: Credentials, patience: Duration, runtime: Handle) -> Result<Self> {
+        let mut client = Client::new(bucket, credentials)?;
+        let reply: Reply = runtime.block_on(client.ask(&Call::new(Method::Get, None).with("versioning", "")))?;
+        reply.check_clock(&client.bucket)?;
+        let knows_versions: bool =
+            !matches!(reply.status, 405 | 501) && reply.field("Code") != "VersioningNotConfigured";
+        let is_versioned: bool = knows_versions
+            && !reply
+                .accepted(&client.bucket, "say whether the bucket keeps versions")?
+                .field("Status")
+                .is_empty();
+        client.patience = patience;
+        Ok(Self {
+            objects: Arc::new(Objects {
+                client,
+                is_versioned,
+                first_versions: Mutex::default(),
+            }),
+            runtime,
+        })
+    }
+
+    /// Whether the bucket was made with object lock.
+    pub fn can_lock(&self) -> Result<bool> {
+        let reply: Reply = self.runtime.block_on(
+            self.objects
+                .client
+                .ask(&Call::new(Method::Get, None).with("object-lock", "")),
+        )?;
+        Ok(reply.field("ObjectLockEnabled") == "Enabled")
+    }
+
+    fn run<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+        &self,
+        key: &str,
+        work: impl FnOnce(Arc<Objects>, String) -> F,
+    ) -> Pending<T> {
+        spawn(&self.runtime, work(Arc::clone(&self.objects), key.to_owned()))
+    }
+}
+
+impl Store for S3 {
+    fn location(&self) -> String {
+        self.objects.client.bucket.to_string()
+    }
+
+    fn create(&self, key: &str, content: Bytes, lock: Option<u64>) -> Pending<bool> {
+        self.run(
+            key,
+            |objects, key| async move { objects.create(&key, content, lock).await },
+        )
+    }
+
+    fn read(&self, key: &str, span: Span) -> Pending<Option<Bytes>> {
+        self.run(key, |objects, key| async move { objects.read(&key, span).await })
+    }
+
+    fn list(&self, folder: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<()> {
+        let mut listing = Listing::new(&self.objects.client, folder, self.objects.is_versioned);
+        let mut tell = |first: Entry| {
+            self.objects.remember(&first);
+            visit(first.object)
+        };
+        let mut last: Option<Entry> = None;
+        while let Some(page) = self.runtime.block_on(listing.page())? {
+            for entry in page.into_iter().filter(|entry| !entry.is_delete_marker) {
+                last.take()
+                    .filter(|last| last.object.key != entry.object.key)
+                    .map(&mut tell)
+                    .transpose()?;
+                last = Some(entry);
+            }
+        }
+        last.map_or(Ok(()), tell)
+    }
+
+    fn delete(&self, key: &str) -> Pending<()> {
+        self.run(key, |objects, key| async move { objects.delete(&key).await })
+    }
+
+    fn lock(&self, key: &str, until_unix_s: u64) -> Pending<()> {
+        self.run(
+            key,
+            |objects, key| async move { objects.lock(&key, until_unix_s).await },
+        )
+    }
+}
+
+impl Objects {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.first_versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remember(&self, first: &Entry) {
+        let mut known = self.known();
+        if known.len() >= VERSIONS_MAX {
+            known.pop_first();
+        }
+        known.extend(first.version.clone().map(|version| (first.object.key.clone(), version)));
+    }
+
+    async fn versions(&self, key: &str) -> Result<Vec<Entry>> {
+        let (mut listing, mut found) = (Listing::new(&self.client, key, true), Vec::<Entry>::new());
+        while let Some(page) = listing.page().await? {
+            found.extend(page.into_iter().filter(|entry| entry.object.key == key));
+        }
+        Ok(found)
+    }
+
+    /// Asks about an object's first version. `None` without such an object.
+    async fn ask(&self, key: &str, mut call: Call) -> Result<Option<Reply>> {
+        if self.is_versioned {
+            let mut version: Option<String> = self.known().get(key).cloned();
+            if version.is_none() {
+                let first: Option<Entry> = self
+                    .versions(key)
+                    .await?
+                    .into_iter()
+                    .rfind(|entry| !entry.is_delete_marker);
+                version = first
+                    .inspect(|first| self.remember(first))
+                    .and_then(|first| first.version);
+            }
+            let Some(version) = version else { return Ok(None) };
+            call = call.with("versionId", &version);
+        }
+        Ok(Some(self.client.ask(&call).await?).filter(|reply| !reply.is_absent()))
+    }
+
+    async fn create(&self, key: &str, content: Bytes, lock: Option<u64>) -> Result<bool> {
+        let mut call = Call::put(key, content);
+        call.headers.insert("if-none-match", "*".to_owned());
+        if let Some(until) = lock {
+            call.headers.extend([
+                ("x-amz-object-lock-mode", "COMPLIANCE".to_owned()),
+                ("x-amz-object-lock-retain-until-date", date(until)?),
+            ]);
+        }
+        match self.client.ask(&call).await? {
+            Reply { status: 412, .. } => Ok(false),
+            reply => reply
+                .accepted(
+                    &self.client.bucket,
+                    &format!("create {key} if it is not there (If-None-Match)"),
+                )
+                .map(|_| true),
+        }
+    }
+
+    async fn read(&self, key: &str, span: Span) -> Result<Option<Bytes>> {
+        let mut call = Call::new(Method::Get, Some(key));
+        call.headers.extend(match span {
+            Span::Whole => None,
+            Span::At(offset, bytes) => Some(("range", format!("bytes={offset}-{}", offset + bytes - 1))),
+            Span::Last(bytes) => Some(("range", format!("bytes=-{bytes}"))),
+        });
+        match self.ask(key, call).await? {
+            None => Ok(None),
+            Some(Reply { status: 416, .. }) => Ok(Some(Bytes::new())),
+            Some(reply) => Ok(Some(reply.accepted(&self.client.bucket, &format!("read {key}"))?.body)),
+        }
+    }
+
+    async fn delete(&self, key: &str) -> Result<()> {
+        let versions: Vec<Option<String>> = match self.is_versioned {
+            true => self
+                .versions(key)
+                .await?
+                .into_iter()
+                .map(|entry| entry.version)
+                .collect(),
+            false => vec![None],
+        };
+        for version in versions {
+            let mut call = Call::new(Method::Delete, Some(key));
+            call.query.extend(version.map(|version| ("versionId", version)));
+            let reply: Reply = self.client.ask(&call).await?;
+            if reply.is_ok() || reply.is_absent() {
+                continue;
+            }
+            if let Some(until) = self.locked_until(key).await?.filter(|until| *until + 1 >= now_unix_s()) {
+                return Err(Error::Locked(format!(
+                    "it is locked until {}, and nobody can delete it before",
+                    date(until)?
+                )));
+            }
+            reply.accepted(&self.client.bucket, &format!("delete {key}"))?;
+        }
+        self.known().remove(key);
+        Ok(())
+    }
+
+    async fn locked_until(&self, key: &str) -> Result<Option<u64>> {
+        let reply: Option<Reply> = self
+            .ask(key, Call::new(Method::Get, Some(key)).with("retention", ""))
+            .await?;
+        Ok(reply
+            .filter(|reply| reply.field("Mode") == "COMPLIANCE")
+            .and_then(|reply| reply::unix_s(&reply.field("RetainUntilDate"))))
+    }
+
+    async fn lock(&self, key: &str, until: u64) -> Result<()> {
+        let body: String = format!(
+            "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>",
+            date(until)?
+        );
+        let reply: Option<Reply> = self.ask(key, Call::put(key, body.into()).with("retention", "")).await?;
+        let reply: Reply = reply.ok_or_else(|| Error::Damaged {
+            key: key.to_owned(),
+            how: "is missing",
+        })?;
+        // To shorten a lock is refused.
+        if !reply.is_ok() && self.locked_until(key).await? >= Some(until) {
+            return Ok(());
+        }
+        reply.accepted(&self.client.bucket, &format!("lock {key}")).map(|_| ())
+    }
+}
+
+fn date(unix_s: u64) -> Result<String> {
+    let time: Option<Timestamp> = i64::try_from(unix_s)
+        .ok()
+        .and_then(|second| Timestamp::from_second(second).ok());
+    time.map(|time| time.to_string())
+        .ok_or_else(|| Error::Invalid(format!("{unix_s} s after 1970 is no date")))
+}

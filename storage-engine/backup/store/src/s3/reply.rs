@@ -1,0 +1,108 @@
+//! What a store answers, and what people are told of its refusals.
+
+use bytes::Bytes;
+use cairn_backup_core::{Error, Result};
+use hyper::HeaderMap;
+use jiff::Timestamp;
+use roxmltree::{Document, Node};
+
+use super::settings::Bucket;
+
+/// By how much the clock here may differ from the store's. A lock cannot be taken back, so its date had better be right.
+const SKEW_MAX_S: u64 = 600;
+
+pub(super) struct Reply {
+    pub(super) status: u16,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+}
+
+/// The text of a child.
+pub(super) fn text<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
+    node.children().find(|child| child.has_tag_name(name))?.text()
+}
+
+pub(super) fn unix_s(time: &str) -> Option<u64> {
+    time.parse::<Timestamp>().ok()?.as_second().try_into().ok()
+}
+
+impl Reply {
+    pub(super) fn document(&self) -> Option<Document<'_>> {
+        Document::parse(str::from_utf8(&self.body).ok()?).ok()
+    }
+
+    /// Empty if there is none.
+    pub(super) fn field(&self, name: &str) -> String {
+        self.document()
+            .and_then(|document| text(document.root_element(), name).map(str::to_owned))
+            .unwrap_or_default()
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub(super) const fn is_ok(&self) -> bool {
+        self.status / 100 == 2
+    }
+
+    /// A 404 of a proxy, or about the bucket, says nothing of an object.
+    pub(super) fn is_absent(&self) -> bool {
+        self.status == 404 && ["NoSuchKey", "NoSuchVersion"].contains(&self.field("Code").as_str())
+    }
+
+    /// Whether the same request may succeed later.
+    pub(super) fn may_pass(&self) -> bool {
+        match self.status {
+            400 | 409 => ["RequestTimeout", "ConditionalRequestConflict", "OperationAborted"]
+                .contains(&self.field("Code").as_str()),
+            status => matches!(status, 408 | 429 | 500 | 502..=504),
+        }
+    }
+
+    pub(super) fn words(&self) -> String {
+        let all: String = format!("{} {} {}", self.status, self.field("Code"), self.field("Message"));
+        all.trim()
+            .chars()
+            .filter(|character| !character.is_control())
+            .take(300)
+            .collect()
+    }
+
+    pub(super) fn check_clock(&self, bucket: &Bucket) -> Result<()> {
+        let theirs: Option<Timestamp> = self
+            .header("date")
+            .and_then(|date| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok());
+        let ours = Timestamp::now();
+        match theirs.filter(|theirs| theirs.as_second().abs_diff(ours.as_second()) > SKEW_MAX_S) {
+            Some(theirs) => Err(Error::Failed(format!(
+                "the clock here says {ours:.0}, and that of the store at {bucket} {theirs}: set the one that is wrong (NTP)"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Itself if it is a success. `doing` is what was asked for.
+    pub(super) fn accepted(self, bucket: &Bucket, doing: &str) -> Result<Self> {
+        if self.is_ok() {
+            return Ok(self);
+        }
+        self.check_clock(bucket)?;
+        let remedy: String = match (self.field("Code").as_str(), self.header("x-amz-bucket-region")) {
+            ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => "the credentials have expired: give new ones as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN".to_owned(),
+            ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => "the credentials are wrong or were withdrawn: give others as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
+            ("NoSuchBucket", _) => "make the bucket first".to_owned(),
+            ("RequestTimeTooSkewed", _) => "set the clock that is wrong (NTP)".to_owned(),
+            (_, Some(region)) if region != bucket.region => format!("give the target the region {region}"),
+            ("PermanentRedirect" | "AuthorizationQueryParametersError", _) => format!("see that the bucket is in region {}", bucket.region),
+            ("AccessDenied", _) => "give the credentials that right".to_owned(),
+            _ if self.status == 507 => "the store is full: make room, or delete backups".to_owned(),
+            ("", _) => "see that the URL is that of an S3 API".to_owned(),
+            _ => "see the store's log".to_owned(),
+        };
+        Err(Error::Failed(format!(
+            "the store at {bucket} refuses to {doing} ({}): {remedy}",
+            self.words()
+        )))
+    }
+}

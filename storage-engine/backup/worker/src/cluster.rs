@@ -1,0 +1,111 @@
+//! The engines as a long job asks them: each call has the whole time, and outlasts their restarts.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_api::control as api;
+use cairn_backup_core::{Error, Result};
+use cairn_client::{Client, Engines, Failure, Kind};
+use tokio::runtime::Handle;
+use tonic::{Code, Response, Status};
+
+/// The pause before engines are asked again.
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// Is told what is being done, and how many of how many bytes are done.
+pub type Progress<'a> = &'a dyn Fn(&str, u64, u64);
+
+/// See the module.
+#[derive(Clone)]
+pub struct Cluster {
+    pub(crate) engines: Arc<Engines>,
+    pub(crate) runtime: Handle,
+    id: String,
+}
+
+fn error_of(failure: Failure) -> Error {
+    let what: String = if failure.remedy.is_empty() {
+        failure.what
+    } else {
+        format!("{}; {}", failure.what, failure.remedy)
+    };
+    match (failure.kind, failure.code) {
+        // The second is a connection that broke during the call.
+        (Kind::Unavailable, _) | (_, Some(Code::Unknown)) => Error::Unavailable(what),
+        (Kind::NotFound, _) => Error::NotFound(what),
+        (Kind::Usage, _) => Error::Invalid(what),
+        (Kind::Conflict, _) => Error::Conflict(what),
+        _ => Error::Failed(what),
+    }
+}
+
+/// `None` for what is not there.
+pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::NotFound(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl Cluster {
+    /// Fails at once if no engine is there.
+    pub fn connect(engines: &Engines, runtime: &Handle) -> Result<Self> {
+        let mut cluster = Self {
+            engines: Arc::new(engines.clone()),
+            runtime: runtime.clone(),
+            id: String::new(),
+        };
+        cluster.id = cluster
+            .call_once("cannot reach the cluster", async |client| {
+                client.get_node(api::GetNodeRequest {}).await
+            })?
+            .cluster_id;
+        Ok(cluster)
+    }
+
+    /// The cluster's id.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    pub(crate) fn call_once<T>(
+        &self,
+        doing: &str,
+        request: impl AsyncFn(&mut Client) -> std::result::Result<Response<T>, Status>,
+    ) -> Result<T> {
+        self.runtime
+            .block_on(self.engines.renewed().call(doing, request))
+            .map(Response::into_inner)
+            .map_err(error_of)
+    }
+
+    pub(crate) fn call<T>(
+        &self,
+        doing: &str,
+        request: impl AsyncFn(&mut Client) -> std::result::Result<Response<T>, Status>,
+    ) -> Result<T> {
+        self.persist(move || self.call_once(doing, &request))
+    }
+
+    /// Tries again while the cluster is unavailable, for the engines' time from the first failure on.
+    pub(crate) fn persist<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
+        let mut failing: Option<Instant> = None;
+        loop {
+            match work() {
+                Err(Error::Unavailable(_))
+                    if failing.get_or_insert_with(Instant::now).elapsed() < self.engines.timeout() =>
+                {
+                    std::thread::sleep(PAUSE);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// The volume of that name.
+    pub fn volume(&self, name: &str) -> Result<api::Volume> {
+        self.call(&format!("cannot use volume '{name}'"), async |client| {
+            client.get_volume(api::GetVolumeRequest { name: name.to_owned() }).await
+        })
+    }
+}

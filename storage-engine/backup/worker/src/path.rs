@@ -1,0 +1,79 @@
+//! How people and programs name backups.
+
+use std::fmt;
+use std::str::FromStr;
+
+use cairn_backup_core::format::{BackupId, check_name};
+use cairn_backup_core::{Error, Repository, Result};
+
+/// `TARGET[/VOLUME[@NAME]]`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupPath {
+    /// The target's name.
+    pub target: String,
+    /// The volume's.
+    pub volume: Option<String>,
+    /// The backup's.
+    pub name: Option<String>,
+}
+
+impl BackupPath {
+    /// The backup that it names; without a name the volume's newest.
+    pub fn find(&self, repository: &Repository) -> Result<BackupId> {
+        let volume: &str = self
+            .volume
+            .as_deref()
+            .ok_or_else(|| Error::Invalid(format!("'{self}' names no volume: write TARGET/VOLUME[@NAME]")))?;
+        repository.find(volume, self.name.as_deref())
+    }
+}
+
+impl FromStr for BackupPath {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let checked = |what: &str, name: &str| check_name(what, name).map(|()| name.to_owned());
+        let (target, rest) = text.split_once('/').unwrap_or((text, ""));
+        let mut parts = rest.splitn(2, '@').filter(|_| !rest.is_empty());
+        Ok(Self {
+            target: checked("target", target)?,
+            volume: parts.next().map(|volume| checked("volume", volume)).transpose()?,
+            name: parts.next().map(|name| checked("backup", name)).transpose()?,
+        })
+    }
+}
+
+impl fmt::Display for BackupPath {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.target)?;
+        self.volume
+            .iter()
+            .try_for_each(|volume| write!(formatter, "/{volume}"))?;
+        self.name.iter().try_for_each(|name| write!(formatter, "@{name}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_reads_as_it_is_written_and_leads_out_of_no_folder() {
+        for text in ["s3", "s3/data", "s3/data@monday"] {
+            assert_eq!(text.parse::<BackupPath>().unwrap().to_string(), text);
+        }
+        for text in [
+            "",
+            "/data",
+            "s3/@a",
+            "s3/data@",
+            "s3/a/b",
+            "../x",
+            "s3/..",
+            "s3/a@b@c",
+            "data@monday",
+        ] {
+            assert!(text.parse::<BackupPath>().is_err(), "{text}");
+        }
+    }
+}

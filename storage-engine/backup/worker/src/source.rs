@@ -1,0 +1,137 @@
+//! Snapshots of a cluster's volume, as a backup reads them.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_api::control as api;
+use cairn_backup_core::backup::{Change, Changes, Side, Source};
+use cairn_backup_core::format::{BLOCK_BYTES, Run};
+use cairn_backup_core::{Error, Pending, Result};
+use tonic::Streaming;
+
+use crate::cluster::{Cluster, Progress};
+use crate::export::Export;
+
+pub(crate) struct Snapshots<'a> {
+    cluster: &'a Cluster,
+    snapshot: &'a api::Snapshot,
+    /// Empty for none.
+    base: &'a str,
+    exports: [Arc<Export>; 2],
+    progress: Progress<'a>,
+    changed_bytes: Cell<u64>,
+    pub(crate) bytes_per_s: Option<u64>,
+    /// When the rate allows the next read.
+    due: Cell<Instant>,
+}
+
+impl<'a> Snapshots<'a> {
+    pub(crate) fn new(
+        cluster: &'a Cluster,
+        snapshot: &'a api::Snapshot,
+        base: &'a str,
+        progress: Progress<'a>,
+    ) -> Self {
+        let exports: [Arc<Export>; 2] =
+            [base, &snapshot.name].map(|name| Export::new(cluster, format!("{}@{name}", snapshot.volume)));
+        Self {
+            cluster,
+            snapshot,
+            base,
+            exports,
+            progress,
+            changed_bytes: Cell::new(0),
+            bytes_per_s: None,
+            due: Cell::new(Instant::now()),
+        }
+    }
+
+    fn difference(&self, is_since_base: bool, first: u64) -> impl Iterator<Item = Result<Change>> {
+        let request = api::DiffSnapshotsRequest {
+            volume: self.snapshot.volume.clone(),
+            from: if is_since_base {
+                self.base.to_owned()
+            } else {
+                String::new()
+            },
+            to: self.snapshot.name.clone(),
+            first_byte: (first * BLOCK_BYTES).min(self.snapshot.size_bytes),
+        };
+        let mut difference = Difference {
+            request,
+            size_bytes: self.snapshot.size_bytes,
+            stream: None,
+            part: Vec::new().into_iter(),
+        };
+        std::iter::from_fn(move || self.cluster.persist(|| difference.next(self.cluster)).transpose())
+    }
+}
+
+impl Source for Snapshots<'_> {
+    fn changes(&self, is_since_base: bool, first: u64) -> Changes<'_> {
+        let all: Result<u64> = self
+            .difference(is_since_base, 0)
+            .map(|change| change.map(|Change { blocks, .. }| blocks.end - blocks.start))
+            .sum();
+        match all {
+            Ok(blocks) => self.changed_bytes.set(blocks * BLOCK_BYTES),
+            Err(error) => return Box::new(std::iter::once(Err(error))),
+        }
+        Box::new(self.difference(is_since_base, first))
+    }
+
+    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes> {
+        if let Some(rate) = self.bytes_per_s {
+            std::thread::sleep(self.due.get().saturating_duration_since(Instant::now()));
+            let bytes: u64 = runs.iter().map(|run| run.bytes() as u64).sum();
+            self.due
+                .set(Instant::now() + Duration::from_micros(bytes * 1_000_000 / rate.max(1)));
+        }
+        self.exports[usize::from(side == Side::New)].begin(runs.into_iter().map(|run| (run, None)).collect())
+    }
+
+    fn progress(&self, changed_bytes: u64) {
+        (self.progress)(
+            &format!("backing up {}", self.snapshot.volume),
+            changed_bytes,
+            self.changed_bytes.get(),
+        );
+    }
+}
+
+/// A stream of changes that is asked for again where it broke off. It is over when the engine has come to the volume's end, not when it is silent.
+struct Difference {
+    request: api::DiffSnapshotsRequest,
+    size_bytes: u64,
+    stream: Option<Streaming<api::DiffSnapshotsReply>>,
+    part: std::vec::IntoIter<api::ChangedExtent>,
+}
+
+impl Difference {
+    fn next(&mut self, cluster: &Cluster) -> Result<Option<Change>> {
+        while self.part.len() == 0 && self.request.first_byte < self.size_bytes {
+            let doing: String = format!("cannot tell what has changed in volume '{}'", self.request.volume);
+            let mut stream = match self.stream.take() {
+                Some(stream) => stream,
+                // The snapshots are there: an engine that has just started may say otherwise, by an old catalogue.
+                None => cluster
+                    .call_once(&doing, async |client| client.diff_snapshots(self.request.clone()).await)
+                    .map_err(|error| Error::Unavailable(error.to_string()))?,
+            };
+            let broken = |why: &str| Error::Unavailable(format!("{doing}: {why}"));
+            let reply = cluster
+                .runtime
+                .block_on(stream.message())
+                .map_err(|status| broken(status.message()))?
+                .ok_or_else(|| broken("the answer ended early"))?;
+            (self.request.first_byte, self.part, self.stream) =
+                (reply.next_byte, reply.extents.into_iter(), Some(stream));
+        }
+        Ok(self.part.next().map(|extent| Change {
+            blocks: extent.offset / BLOCK_BYTES..(extent.offset + extent.length) / BLOCK_BYTES,
+            is_zero: extent.zero,
+        }))
+    }
+}

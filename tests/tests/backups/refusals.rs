@@ -1,0 +1,166 @@
+//! Bad input is refused by name, and costs no backup.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::s3::{self, Server};
+use cairn_tests::{Cluster, ClusterOptions, Tool};
+
+use crate::gate::Gate;
+use crate::user::{MIB, backup, files, json, noisy, read, refused, restores};
+
+fn alone() -> ClusterOptions {
+    ClusterOptions {
+        engines: 1,
+        ..ClusterOptions::default()
+    }
+}
+
+fn wrong_names(cluster: &Cluster) -> Result<()> {
+    cluster.create_volume("empty", MIB)?;
+    for (words, code, told) in [
+        ("create nothing --to s3", 3, "'nothing'"),
+        ("create data --to nowhere", 3, "other, s3"),
+        ("create data --to s3 --name ../up", 2, "../up"),
+        ("show s3/data@never", 3, "'never'"),
+        ("delete s3/data", 6, "--force"),
+        ("delete s3 --force", 2, "names no volume"),
+        ("restore s3/data empty", 4, "'empty' exists"),
+    ] {
+        refused(backup(cluster, words), code, &[told])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn wrong_buckets_keys_credentials_and_clocks() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let server = Server::new(cluster.dir())?;
+        let gate = Gate::before(server.port)?;
+        let add = |name: &str, place: &str, key: &str| {
+            backup(
+                cluster,
+                &format!("target add {name} s3 {}/{place} --recovery-key-file {key}", gate.url),
+            )
+        };
+        refused(add("s3", "bucket", "key"), 1, &["NoSuchBucket", "make the bucket"])?;
+        server.create_bucket("bucket", false)?;
+        server
+            .request("PUT", "bucket/photos/cat.jpg")
+            .args(["--data", "cat"])
+            .ok()?;
+        refused(add("s3", "bucket", "key"), 4, &["photos/cat.jpg", "empty"])?;
+        ensure!(!cluster.dir().join("key").exists(), "a key was written for nothing");
+        add("s3", "bucket/one", "key").ok()?;
+        add("other", "bucket/two", "other-key").ok()?;
+        refused(add("s3", "bucket/two", "other-key"), 4, &["there already"])?;
+        refused(
+            add("again", "bucket/one", "other-key"),
+            2,
+            &["recovery key is not that of"],
+        )?;
+        refused(add("again", "bucket/one", "lost-key"), 3, &["lost-key"])?;
+        refused(
+            add("again", "bucket/three", "a.toml"),
+            2,
+            &["a.toml holds no recovery key"],
+        )?;
+
+        let data: Vec<u8> = noisy(cluster, "data", MIB)?;
+        let create = || backup(cluster, "create data --to s3");
+        create().ok()?;
+        refused(
+            create().env("AWS_SECRET_ACCESS_KEY", "wrong"),
+            1,
+            &["credentials are wrong"],
+        )?;
+        for (head, code, words) in [
+            ("400 Bad Request", "ExpiredToken", "credentials have expired"),
+            (
+                "403 Forbidden\r\nDate: Sat, 01 Jan 2000 00:00:00 GMT",
+                "AccessDenied",
+                "the clock here",
+            ),
+            ("404 Not Found", "", "S3 API"),
+        ] {
+            gate.rules().answer = Some(format!(
+                "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n<Error><Code>{code}</Code></Error>"
+            ));
+            refused(create(), 1, &[words])?;
+        }
+        gate.rules().answer = None;
+        wrong_names(cluster)?;
+        restores(cluster, "s3/data", &data)
+    })
+}
+
+#[test]
+fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let data: Vec<u8> = noisy(cluster, "data", 2 * MIB)?;
+        json(cluster, "target add nas dir nas --recovery-key-file key")?;
+        json(cluster, "create data --to nas --name first")?;
+        let pack: PathBuf = files(&cluster.dir().join("nas/packs")).remove(0);
+        let mut bytes: Vec<u8> = fs::read(&pack)?;
+        ensure!(
+            !bytes.windows(32).any(|window| window == &data[5000..5032]),
+            "the pack holds plaintext"
+        );
+        fs::write(&pack, &bytes[..bytes.len() / 2])?;
+        refused(
+            backup(cluster, "verify nas/data"),
+            1,
+            &["packs/", "cut short or changed"],
+        )?;
+        bytes[70_000] ^= 1;
+        fs::write(&pack, bytes)?;
+        refused(
+            backup(cluster, "restore nas/data broken"),
+            1,
+            &["packs/", "'broken' is not whole"],
+        )?;
+        ensure!(read(cluster, "broken").is_err() && json(cluster, "show nas/data")?["damaged"] == true);
+        json(cluster, "create data --to nas --name second")?;
+
+        let [mounted, away] = ["nas", "away"].map(|name| cluster.dir().join(name));
+        fs::rename(&mounted, &away)?;
+        fs::create_dir(&mounted)?;
+        for words in ["list nas", "collect nas", "create data --to nas"] {
+            refused(backup(cluster, words), 5, &["not there", "mounted"])?;
+        }
+        fs::rename(away, mounted)?;
+        json(cluster, "delete nas/data@first")?;
+        restores(cluster, "nas/data@second", &data)
+    })
+}
+
+#[test]
+fn a_full_directory_keeps_its_backups_and_can_be_emptied() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "old", 3 * MIB)?;
+        let data: Vec<u8> = noisy(cluster, "new", 2 * MIB)?;
+        let script: &str = r#"set -e; mkdir small; mount -t tmpfs -o size=4500k none small
+            backup() { "$0" backup "$@"; }
+            backup target add small dir small --recovery-key-file key
+            backup create old --to small
+            if backup create new --to small --name again; then exit 9; fi
+            cat /dev/zero >small/filler || true
+            backup verify small/old
+            backup delete small/old --force
+            backup collect small --give-up-after 0
+            backup create new --to small --name again
+            backup restore small/new back"#;
+        let shell = Tool::new("unshare")
+            .args(["--mount", "sh", "-c", script])
+            .arg(&cluster.binaries().cli);
+        refused(
+            s3::as_user(shell, cluster.dir()).env("CAIRN_ENGINE", cluster.engines[0].control_address()),
+            0,
+            &["small is full"],
+        )?;
+        ensure!(read(cluster, "back")? == data);
+        Ok(())
+    })
+}

@@ -1,0 +1,83 @@
+//! What the user of these tests does.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use cairn_history::rng::Rng;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, Tool, s3};
+use serde_json::Value;
+
+pub(crate) const MIB: u64 = 1 << 20;
+
+/// `cairn backup WORDS`, in the cluster's folder.
+pub(crate) fn backup(cluster: &Cluster, words: &str) -> Tool {
+    s3::as_user(cluster.cairn(), cluster.dir())
+        .args(["--timeout", "90s", "-o", "json", "backup"])
+        .args(words.split(' '))
+}
+
+pub(crate) fn json(cluster: &Cluster, words: &str) -> Result<Value> {
+    backup(cluster, words).ok()?.json()
+}
+
+/// It must end with this code, and say all of these.
+pub(crate) fn refused(command: Tool, code: i32, words: &[&str]) -> Result<()> {
+    let ran = command.run()?;
+    ensure!(
+        ran.code == Some(code) && words.iter().all(|word| ran.stderr.contains(word)),
+        "`{}` should say {words:?}; {:?}: {}",
+        ran.line,
+        ran.code,
+        ran.text()
+    );
+    Ok(())
+}
+
+/// Makes a volume that is full of noise, and returns that.
+pub(crate) fn noisy(cluster: &Cluster, name: &str, bytes: u64) -> Result<Vec<u8>> {
+    cluster.create_volume(name, bytes)?;
+    let mut rng = Rng::new(bytes);
+    let data: Vec<u8> = (0..bytes / 8).flat_map(|_| rng.draw().to_le_bytes()).collect();
+    let mut client = Client::connect(&cluster.engines[0].nbd_unix(), name)?;
+    (0..)
+        .zip(data.chunks(1 << 20))
+        .try_for_each(|(number, part)| client.write(number * MIB, part))?;
+    client.disconnect().map(|()| data)
+}
+
+pub(crate) fn read(cluster: &Cluster, export: &str) -> Result<Vec<u8>> {
+    let mut client = Client::connect(&cluster.engines[0].nbd_unix(), export)?;
+    let parts: Vec<Vec<u8>> = (0..client.size / MIB)
+        .map(|number| client.read(number * MIB, 1 << 20))
+        .collect::<Result<_>>()?;
+    Ok(parts.concat())
+}
+
+/// Restores a backup, compares it, and deletes the new volume.
+pub(crate) fn restores(cluster: &Cluster, path: &str, expected: &[u8]) -> Result<()> {
+    let new: String = path.replace(['/', '@'], "-");
+    json(cluster, &format!("restore {path} {new} --replicas 1"))?;
+    ensure!(read(cluster, &new)? == expected, "{path} holds something else");
+    cluster.json(&["volume", "delete", &new]).map(drop)
+}
+
+/// As `VOLUME@NAME`.
+pub(crate) fn listed(cluster: &Cluster, path: &str) -> Result<Vec<String>> {
+    let name = |backup: &Value| Some(format!("{}@{}", backup["volume"].as_str()?, backup["name"].as_str()?));
+    json(cluster, &format!("list {path}"))?["backups"]
+        .as_array()
+        .and_then(|all| all.iter().map(name).collect())
+        .context("no list of backups")
+}
+
+/// All files below a folder.
+pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
+    let below = fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .flat_map(|entry| files(&entry.path()));
+    below.chain(path.is_file().then(|| path.to_owned())).collect()
+}
