@@ -55,6 +55,11 @@ impl Engines {
         &self.addresses
     }
 
+    /// The same engines, as the worker of backups asks them.
+    pub(crate) fn for_worker(&self, patience: Duration) -> cairn_client::Engines {
+        cairn_client::Engines::new(self.addresses.clone(), patience).reached_by(self.connector.clone())
+    }
+
     /// The same engines, asked again for another time.
     pub(crate) fn with_patience(&self, patience: Duration) -> Self {
         Self {

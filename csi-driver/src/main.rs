@@ -123,7 +123,7 @@ async fn run_controller(settings: settings::Controller) -> Result<()> {
         .map(|dir| Credentials::load(Paths::in_folder(dir)));
     let engines = Engines::new(&settings.engines, PATIENCE).known_by(credentials.transpose()?);
     tracing::info!(engines = ?engines.addresses(), "controller");
-    let controller = controller::ControllerService::new(engines.clone(), settings.volumes_max);
+    let controller = controller::ControllerService::new(engines.clone(), settings.volumes_max, settings.backup_targets);
     let calls = Calls::default();
     let router = Server::builder()
         .add_service(calls.of(IdentityServer::new(IdentityService::new(&engines))))

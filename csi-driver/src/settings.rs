@@ -45,6 +45,14 @@ pub(crate) struct Controller {
     /// The folder with certificate.pem, key.pem and authority.pem, for engines that ask who somebody is.
     #[arg(long, env = "CAIRN_IDENTITY", value_name = "DIR")]
     pub(crate) identity: Option<PathBuf>,
+    /// The folder with a file for each backup target, as `cairn backup target add` writes them.
+    #[arg(
+        long,
+        env = "CAIRN_BACKUP_TARGETS",
+        default_value = "/etc/cairn-backup-targets",
+        value_name = "DIR"
+    )]
+    pub(crate) backup_targets: PathBuf,
     /// How many volumes a node may have at a time; any number if 0.
     #[arg(long, env = "CAIRN_VOLUMES_MAX", default_value_t = 0, value_name = "COUNT")]
     pub(crate) volumes_max: u32,

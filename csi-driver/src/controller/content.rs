@@ -1,14 +1,15 @@
-//! What a new volume begins with: nothing, a snapshot, or another volume as it is now.
+//! What a new volume begins with: nothing, a snapshot, a backup, or another volume as it is now.
 
 use std::fmt;
 
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
+use cairn_backup::{BackupId, BackupPath};
 use tonic::Status;
 
 use super::size::Range;
 use super::snapshots::SnapshotId;
-use super::{ControllerService, required};
+use super::{ControllerService, backups, required};
 use crate::capability::Use;
 use crate::protocol::csi::VolumeContentSource;
 use crate::protocol::csi::volume_content_source::Type;
@@ -26,6 +27,10 @@ pub(super) struct Source {
     pub(super) size_bytes: u64,
     /// The nodes that have its data.
     pub(super) nodes: Vec<String>,
+    /// What is restored, if it is no clone.
+    pub(super) backup: Option<(BackupPath, BackupId)>,
+    /// Whether the volume of that backup was encrypted: then this one is, as a clone would be.
+    pub(super) was_encrypted: bool,
 }
 
 /// Refuses a volume that nobody could ever put anything into.
@@ -58,6 +63,16 @@ impl Source {
         let Some(source) = source else { return Ok(None) };
         match &source.r#type {
             Some(Type::Snapshot(source)) => {
+                if let Some(path) = backups::path(&source.snapshot_id) {
+                    let (id, was_encrypted) = service.backups.find(&path).await?;
+                    return Ok(Some(Self {
+                        name: path.to_string(),
+                        size_bytes: id.size_bytes,
+                        backup: Some((path, id)),
+                        was_encrypted,
+                        ..Self::default()
+                    }));
+                }
                 let id: SnapshotId = required("snapshot id", &source.snapshot_id)?.parse()?;
                 let snapshot = service.snapshot(&id).await?;
                 Ok(Some(Self {
@@ -66,6 +81,7 @@ impl Source {
                     snapshot: id.name,
                     size_bytes: snapshot.size_bytes,
                     nodes: snapshot.nodes,
+                    ..Self::default()
                 }))
             }
             Some(Type::Volume(source)) => {
@@ -77,8 +93,8 @@ impl Source {
                     nodes: topology::with_data(&volume).cloned().collect(),
                     name: volume.name.clone(),
                     volume: volume.name,
-                    snapshot: String::new(),
                     size_bytes: volume.size_bytes,
+                    ..Self::default()
                 }))
             }
             None => Err(Status::invalid_argument(
@@ -106,6 +122,6 @@ impl Source {
     /// Whether a volume was made of this.
     pub(super) fn is_of(&self, volume: &api::Volume) -> bool {
         let origin = volume.origin.as_ref();
-        origin.is_some_and(|origin| origin.name == self.name)
+        origin.map_or(self.backup.is_some(), |origin| origin.name == self.name)
     }
 }

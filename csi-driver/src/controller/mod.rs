@@ -4,8 +4,10 @@
 //! Codes are chosen by what the sidecars make of them. `UNAVAILABLE`, `ABORTED` and `DEADLINE_EXCEEDED` mean "it may be going on"; to
 //! all but the provisioner `RESOURCE_EXHAUSTED` does, too, so that a lack of room is `OUT_OF_RANGE` where a volume grows.
 
+mod backups;
 mod content;
 mod group;
+mod jobs;
 mod metadata;
 mod modify;
 mod pages;
@@ -16,6 +18,7 @@ pub(crate) mod size;
 mod snapshots;
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
@@ -30,6 +33,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::controller_server::Controller;
 use crate::protocol::csi::controller_service_capability::{Rpc, Type, rpc};
 use crate::topology;
+use backups::Backups;
 use content::Source;
 use pages::page;
 use parameters::Parameters;
@@ -46,12 +50,14 @@ pub(crate) struct ControllerService {
     /// How many volumes a node may have at a time; 0 for any number.
     volumes_max: u32,
     readers: Readers,
+    backups: Backups,
 }
 
 impl ControllerService {
     /// A controller of the cluster to which `engines` belong. A node gets at most `volumes_max` volumes, or any number if that is 0.
-    pub(crate) fn new(engines: Engines, volumes_max: u32) -> Self {
+    pub(crate) fn new(engines: Engines, volumes_max: u32, backup_targets: PathBuf) -> Self {
         Self {
+            backups: Backups::new(&engines, backup_targets),
             engines,
             volumes_max,
             readers: Readers::default(),
@@ -72,15 +78,16 @@ impl ControllerService {
         let source = Source::find(self, request.volume_content_source.as_ref()).await?;
         content::check(source.as_ref(), &uses)?;
         let is_local = parameters.is_local;
-        let near = place::near(request.accessibility_requirements.as_ref(), is_local, source.as_ref())?;
+        let cloned: Option<&Source> = source.as_ref().filter(|source| source.backup.is_none());
+        let near = place::near(request.accessibility_requirements.as_ref(), is_local, cloned)?;
         let size_bytes = match &source {
             Some(source) => source.size(&range)?,
             None => range.smallest()?,
         };
         let of = source.clone().unwrap_or_default();
-        let name = names::volume(given);
+        parameters.encrypted |= of.was_encrypted;
         let wanted = api::CreateVolumeRequest {
-            name: name.clone(),
+            name: names::volume(given),
             size_bytes,
             replicas: parameters.replicas,
             limits: Some(parameters.limits(size_bytes)),
@@ -93,21 +100,45 @@ impl ControllerService {
             strict_spread: parameters.strict_spread,
             ..api::CreateVolumeRequest::default()
         };
+        let volume: api::Volume = self.make_volume(wanted, &range, source.as_ref(), &parameters).await?;
+        if let Some((path, id)) = &of.backup {
+            self.backups.restore(path, id, &volume).await?;
+        }
+        self.complete(&volume, &parameters).await?;
+        tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
+        Ok(csi::Volume {
+            capacity_bytes: signed(volume.size_bytes),
+            accessible_topology: place::accessible(&volume, is_local, request.accessibility_requirements.as_ref()),
+            volume_id: volume.name,
+            content_source: request.volume_content_source.clone(),
+            volume_context: context(&parameters),
+        })
+    }
+
+    /// Makes it, or finds that it is there.
+    async fn make_volume(
+        &self,
+        wanted: api::CreateVolumeRequest,
+        range: &Range,
+        source: Option<&Source>,
+        parameters: &Parameters,
+    ) -> Result<api::Volume, Status> {
+        let (name, size_bytes): (String, u64) = (wanted.name.clone(), wanted.size_bytes);
         let made = self
             .engines
             .call(wanted, |mut client, request| async move {
                 client.create_volume(request).await
             })
             .await;
-        let volume = match made {
+        Ok(match made {
             // One of another size will do if it is within the range: it may have grown since.
             Err(status) if status.code() == Code::AlreadyExists => {
                 let there = self.engines.volume(&name).await?;
-                let is_of = match &source {
+                let is_of = match source {
                     Some(source) => source.is_of(&there),
                     None => there.origin.is_none(),
                 };
-                if !range.has(there.size_bytes) || !is_of || !is_same(&there, &parameters, size_bytes) {
+                if !range.has(there.size_bytes) || !is_of || !is_same(&there, parameters, size_bytes) {
                     return Err(status);
                 }
                 there
@@ -117,15 +148,6 @@ impl ControllerService {
                 return Err(Status::resource_exhausted(status.message()));
             }
             made => made?,
-        };
-        self.complete(&volume, &parameters).await?;
-        tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
-        Ok(csi::Volume {
-            capacity_bytes: signed(volume.size_bytes),
-            accessible_topology: place::accessible(&volume, is_local, request.accessibility_requirements.as_ref()),
-            volume_id: volume.name,
-            content_source: request.volume_content_source.clone(),
-            volume_context: context(&parameters),
         })
     }
 
@@ -340,6 +362,7 @@ impl Controller for ControllerService {
                     })
                     .await,
             )?;
+            gone_is_fine(self.drop_snapshots_of_backups(&name).await)?;
             self.readers.remove(&name, "");
             tracing::info!(volume = %name, "deleted");
         }

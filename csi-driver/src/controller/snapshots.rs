@@ -7,6 +7,7 @@ use cairn_api::control as api;
 use cairn_api::control::SnapshotState;
 use tonic::{Code, Status};
 
+use super::backups::{self, TARGET};
 use super::pages::page;
 use super::parameters::SIDECARS;
 use super::size::signed;
@@ -105,9 +106,16 @@ impl ControllerService {
     pub(super) async fn make_snapshot(&self, request: &csi::CreateSnapshotRequest) -> Result<csi::Snapshot, Status> {
         let volume = required("source volume id", &request.source_volume_id)?;
         let name = names::volume(required("snapshot's name", &request.name)?);
-        if let Some(parameter) = request.parameters.keys().find(|name| !name.starts_with(SIDECARS)) {
-            let reason = format!("the snapshot class has a parameter '{parameter}': there are none");
+        if let Some(parameter) = request
+            .parameters
+            .keys()
+            .find(|name| !name.starts_with(SIDECARS) && *name != TARGET)
+        {
+            let reason = format!("the snapshot class has a parameter '{parameter}': there is only '{TARGET}'");
             return Err(Status::invalid_argument(reason));
+        }
+        if let Some(target) = request.parameters.get(TARGET) {
+            return self.backups.make(target, volume, &name).await;
         }
         let id = SnapshotId {
             volume: self.engines.volume(volume).await?.name,
@@ -141,7 +149,20 @@ impl ControllerService {
         Ok(told(&made))
     }
 
+    /// They are kept for a next backup only, and would keep a deleted volume's space for ever.
+    pub(super) async fn drop_snapshots_of_backups(&self, volume: &str) -> Result<(), Status> {
+        for snapshot in self.snapshots(volume, "").await? {
+            if cairn_backup::is_for_backup(&snapshot.name) {
+                self.drop_snapshot(&told(&snapshot).snapshot_id).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn drop_snapshot(&self, id: &str) -> Result<(), Status> {
+        if let Some(path) = backups::path(id) {
+            return self.backups.delete(&path).await;
+        }
         // None has a name that none can have.
         let Ok(id) = required("snapshot id", id)?.parse::<SnapshotId>() else {
             return Ok(());
@@ -165,10 +186,14 @@ impl ControllerService {
         &self,
         request: &csi::ListSnapshotsRequest,
     ) -> Result<csi::ListSnapshotsResponse, Status> {
-        let found = match (request.snapshot_id.as_str(), request.source_volume_id.as_str()) {
-            ("", volume) => self.snapshots(volume, "").await,
-            (id, _) => match id.parse::<SnapshotId>() {
-                Ok(id) => self.snapshot(&id).await.map(|snapshot| vec![snapshot]),
+        let found = match (request.snapshot_id.as_str(), backups::path(&request.snapshot_id)) {
+            (_, Some(path)) => self.backups.describe(&path).await.map(|backup| vec![backup]),
+            ("", None) => self
+                .snapshots(&request.source_volume_id, "")
+                .await
+                .map(|all| all.iter().map(told).collect()),
+            (id, None) => match id.parse::<SnapshotId>() {
+                Ok(id) => self.snapshot(&id).await.map(|snapshot| vec![told(&snapshot)]),
                 Err(status) => Err(status),
             },
         };
@@ -180,7 +205,7 @@ impl ControllerService {
         let is_wanted = |snapshot: &csi::Snapshot| {
             request.source_volume_id.is_empty() || snapshot.source_volume_id == request.source_volume_id
         };
-        let told = found.iter().map(told).filter(is_wanted).collect();
+        let told = found.into_iter().filter(is_wanted).collect();
         let (shown, next_token) = page(
             told,
             |snapshot: &csi::Snapshot| &snapshot.snapshot_id,

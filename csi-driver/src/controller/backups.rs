@@ -1,0 +1,194 @@
+//! Snapshots that are backups: those of a class with the parameter `target`. Their id is `TARGET/VOLUME@NAME`, which means the same in every
+//! cluster that has the target. One is ready when it is committed, and a volume made of one is there when it is whole.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Order, Repository, Targets};
+use tokio::runtime::Handle;
+use tonic::{Code, Status};
+
+use super::jobs::Jobs;
+use super::size::signed;
+use crate::engine::Engines;
+use crate::protocol::csi;
+
+/// The parameter of a snapshot class.
+pub(super) const TARGET: &str = "target";
+/// How long engines and store may be away: within the sidecars' time-out.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The backup that a snapshot's id names, if it is one's.
+pub(super) fn path(id: &str) -> Option<BackupPath> {
+    id.parse().ok().filter(|path: &BackupPath| path.name.is_some())
+}
+
+/// Nothing is final to a sidecar that may have left something behind.
+fn status(error: &Error) -> Status {
+    let code: Code = match error {
+        Error::NotFound(_) => Code::NotFound,
+        Error::Invalid(_) => Code::InvalidArgument,
+        Error::Locked(_) => Code::FailedPrecondition,
+        Error::Damaged { .. } => Code::DataLoss,
+        Error::Conflict(_) | Error::Unavailable(_) | Error::Failed(_) => Code::Unavailable,
+    };
+    Status::new(code, error.to_string())
+}
+
+fn told(path: &BackupPath, size_bytes: u64, created_unix_s: u64, ready_to_use: bool) -> csi::Snapshot {
+    csi::Snapshot {
+        size_bytes: signed(size_bytes),
+        snapshot_id: path.to_string(),
+        source_volume_id: path.volume.clone().unwrap_or_default(),
+        creation_time: Some(prost_types::Timestamp {
+            seconds: signed(created_unix_s),
+            nanos: 0,
+        }),
+        ready_to_use,
+        ..csi::Snapshot::default()
+    }
+}
+
+/// What is done with a backup.
+trait Work<T>: FnOnce(&Cluster, &Repository, &BackupPath) -> Result<T, Error> + Send + 'static {}
+
+impl<T, F: FnOnce(&Cluster, &Repository, &BackupPath) -> Result<T, Error> + Send + 'static> Work<T> for F {}
+
+#[derive(Debug, Clone)]
+pub(super) struct Backups {
+    targets: Targets,
+    engines: cairn_client::Engines,
+    jobs: Arc<Jobs>,
+}
+
+impl Backups {
+    pub(super) fn new(engines: &Engines, targets: PathBuf) -> Self {
+        Self {
+            targets: Targets(targets),
+            engines: engines.for_worker(PATIENCE),
+            jobs: Arc::default(),
+        }
+    }
+
+    fn job<T, W: Work<T>>(&self, path: &BackupPath, work: W) -> impl FnOnce() -> Result<T, Status> + Send + use<T, W> {
+        let (own, path, runtime): (Self, BackupPath, Handle) = (self.clone(), path.clone(), Handle::current());
+        move || {
+            // It does not say that the backup is gone.
+            let target = own.targets.load(&path.target).map_err(|error| {
+                Status::failed_precondition(format!(
+                    "{error} (a new BackupTarget takes a minute or two to get here)"
+                ))
+            })?;
+            let run = || {
+                work(
+                    &Cluster::connect(&own.engines, &runtime)?,
+                    &target.open(&runtime, PATIENCE)?,
+                    &path,
+                )
+            };
+            run().map_err(|error| status(&error))
+        }
+    }
+
+    async fn ask<T: Send + 'static>(&self, path: &BackupPath, work: impl Work<T>) -> Result<T, Status> {
+        tokio::task::spawn_blocking(self.job(path, work))
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    /// A backup, and whether its volume was encrypted.
+    pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool), Status> {
+        self.ask(path, |_, repository, path| {
+            let id: BackupId = path.find(repository)?;
+            repository
+                .manifest(&id)
+                .map(|manifest| (id, manifest.subject.encrypted))
+        })
+        .await
+    }
+
+    pub(super) async fn describe(&self, path: &BackupPath) -> Result<csi::Snapshot, Status> {
+        self.find(path)
+            .await
+            .map(|(id, _)| told(path, id.size_bytes, id.created_unix_s, true))
+    }
+
+    pub(super) async fn make(&self, target: &str, volume: &str, name: &str) -> Result<csi::Snapshot, Status> {
+        let path: BackupPath = format!("{target}/{volume}@{name}")
+            .parse()
+            .map_err(|error| status(&error))?;
+        match self.describe(&path).await {
+            Err(missing) if missing.code() == Code::NotFound => {}
+            known => return known,
+        }
+        let (volume, name): (String, String) = (volume.to_owned(), name.to_owned());
+        let order = Order {
+            volumes: [(volume.clone(), BTreeMap::new())].into(),
+            name: name.clone(),
+            ..Order::default()
+        };
+        let snapshot: api::Snapshot = self
+            .ask(&path, move |cluster, repository, _| {
+                cluster.cut_for(repository, &volume, &name)
+            })
+            .await?;
+        let (size_bytes, created_unix_s): (u64, u64) = (snapshot.size_bytes, snapshot.created_unix_s);
+        let copy = self.job(&path, move |cluster, repository, path| {
+            if path.find(repository).is_err() {
+                let made = cluster.copy(repository, &order, &snapshot, &|_, _, _| {})?;
+                tracing::info!(backup = %path, figures = ?made.manifest.figures, warnings = ?made.warnings, "made");
+            }
+            Ok(())
+        });
+        Ok(told(
+            &path,
+            size_bytes,
+            created_unix_s,
+            self.jobs.pursue(&path.to_string(), copy).await?,
+        ))
+    }
+
+    /// Its space comes back with the next collection.
+    pub(super) async fn delete(&self, path: &BackupPath) -> Result<(), Status> {
+        if self.jobs.is_running(&path.to_string()).await {
+            return Err(Status::aborted(format!(
+                "backup {path} is being made, and is deleted after that"
+            )));
+        }
+        self.ask(path, |cluster, repository, path| {
+            let [volume, name] = [&path.volume, &path.name].map(|part| part.as_deref().unwrap_or_default());
+            let is_meant = |id: &&BackupId| id.name == name;
+            repository
+                .unfinished(volume)?
+                .iter()
+                .filter(is_meant)
+                .try_for_each(|id| repository.give_up(id))?;
+            repository
+                .backups(Some(volume))?
+                .iter()
+                .filter(is_meant)
+                .try_for_each(|id| repository.delete(id))?;
+            cluster.forget(repository, volume, name)
+        })
+        .await
+    }
+
+    /// Fills a new volume. `ABORTED` until it is whole.
+    pub(super) async fn restore(&self, path: &BackupPath, id: &BackupId, volume: &api::Volume) -> Result<(), Status> {
+        let (wanted, name): (BackupId, String) = (id.clone(), volume.name.clone());
+        let fill = self.job(path, move |cluster, repository, _| {
+            match Cluster::is_restored(&cluster.volume(&name)?, &wanted) {
+                true => Ok(()),
+                false => cluster.restore(repository, &wanted, &name, &|_, _, _| {}),
+            }
+        });
+        if Cluster::is_restored(volume, id) || self.jobs.pursue(&volume.volume_id.to_string(), fill).await? {
+            return Ok(());
+        }
+        let done = cairn_api::units::ByteSize(Cluster::checkpoint(volume, id).map_or(0, |checkpoint| checkpoint.bytes));
+        Err(Status::aborted(format!("{path} is being restored: {done} so far")))
+    }
+}

@@ -1,0 +1,68 @@
+//! Work that takes longer than a sidecar waits. It goes on between the calls that ask for it, one job at a time, which bounds the memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, watch};
+use tonic::Status;
+
+/// How long a call waits for its job: most small ones end within their first call.
+const WAIT: Duration = Duration::from_secs(8);
+
+type Outcome = Option<Result<(), Status>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Jobs {
+    outcomes: Mutex<BTreeMap<String, watch::Receiver<Outcome>>>,
+    turn: Arc<Mutex<()>>,
+}
+
+impl Jobs {
+    /// Begins the job of that name unless it is begun, and says whether it is done. A failure is told once; the next call tries again.
+    pub(super) async fn pursue(
+        &self,
+        name: &str,
+        work: impl FnOnce() -> Result<(), Status> + Send + 'static,
+    ) -> Result<bool, Status> {
+        let begin = || {
+            let ((sender, receiver), turn) = (watch::channel::<Outcome>(None), Arc::clone(&self.turn));
+            tokio::spawn(async move {
+                let turn = turn.lock_owned().await;
+                // Not a thread of the runtime, for which the end of the program would wait.
+                std::thread::spawn(move || {
+                    sender.send_replace(Some(work()));
+                    drop(turn);
+                });
+            });
+            receiver
+        };
+        let mut outcomes = self.outcomes.lock().await;
+        // Who asks for these again finds their result in the cluster or the repository.
+        outcomes.retain(|other, outcome| other == name || !matches!(*outcome.borrow(), Some(Ok(()))));
+        let mut outcome: watch::Receiver<Outcome> = outcomes.entry(name.to_owned()).or_insert_with(begin).clone();
+        drop(outcomes);
+        let ended = async {
+            outcome
+                .wait_for(Option::is_some)
+                .await
+                .ok()
+                .and_then(|ended| ended.clone())
+        };
+        let Ok(ended) = tokio::time::timeout(WAIT, ended).await else {
+            return Ok(false);
+        };
+        self.outcomes.lock().await.remove(name);
+        ended
+            .unwrap_or_else(|| Err(Status::unavailable("the worker failed")))
+            .map(|()| true)
+    }
+
+    pub(super) async fn is_running(&self, name: &str) -> bool {
+        self.outcomes
+            .lock()
+            .await
+            .get(name)
+            .is_some_and(|outcome| outcome.has_changed().is_ok() && outcome.borrow().is_none())
+    }
+}
