@@ -18,6 +18,19 @@ spec:
       - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
 
 ---
+# Source: cairn/templates/backups/account.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: cairn-backup
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+
+---
 # Source: cairn/templates/csi/account.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -72,6 +85,20 @@ metadata:
 automountServiceAccountToken: false
 
 ---
+# Source: cairn/templates/backups/deployment.yaml
+# The pod below fills it: each target with its credentials and its key.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: cairn-backup-targets
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+
+---
 # Source: cairn/templates/operator/deployment.yaml
 # The objects that the operator makes when it starts. They are not part of the release, so that they outlive it.
 apiVersion: v1
@@ -107,6 +134,38 @@ parameters:
   csi.storage.k8s.io/fstype: "ext4"
   pool: "default"
   replicas: "3"
+
+---
+# Source: cairn/templates/backups/account.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: cairn-backup
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+rules:
+  - apiGroups: [cairn.storage]
+    resources: [backuptargets, backupschedules]
+    verbs: [list]
+  - apiGroups: [cairn.storage]
+    resources: [backuptargets/status, backupschedules/status]
+    verbs: [patch]
+  - apiGroups: [cairn.storage]
+    resources: [backups]
+    verbs: [list, create, patch, delete]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [get]
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
 
 ---
 # Source: cairn/templates/csi/account.yaml
@@ -261,6 +320,22 @@ rules:
     verbs: [get, list, watch]
 
 ---
+# Source: cairn/templates/backups/account.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: cairn-backup
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-backup}
+subjects:
+  - {kind: ServiceAccount, name: cairn-backup, namespace: cairn-system}
+
+---
 # Source: cairn/templates/csi/account.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -291,6 +366,24 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-operator}
 subjects:
   - {kind: ServiceAccount, name: cairn-operator, namespace: cairn-system}
+
+---
+# Source: cairn/templates/backups/account.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: cairn-backup
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: ["cairn-backup","cairn-backup-targets"]
+    verbs: [get, patch]
 
 ---
 # Source: cairn/templates/csi/account.yaml
@@ -383,6 +476,22 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, create, patch, update]
+
+---
+# Source: cairn/templates/backups/account.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: cairn-backup
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: cairn-backup}
+subjects:
+  - {kind: ServiceAccount, name: cairn-backup, namespace: cairn-system}
 
 ---
 # Source: cairn/templates/csi/account.yaml
@@ -508,6 +617,75 @@ spec:
           hostPath: {path: /run/cairn, type: DirectoryOrCreate}
 
 ---
+# Source: cairn/templates/backups/deployment.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: cairn-backup
+  labels:
+    app.kubernetes.io/name: cairn
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: cairn
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: cairn
+      app.kubernetes.io/component: backup
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: cairn
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: cairn
+        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/managed-by: Helm
+    spec:
+      serviceAccountName: cairn-backup
+      
+      nodeSelector: {kubernetes.io/os: linux}
+      tolerations:
+        - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+      securityContext: {fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
+      containers:
+        - name: backup
+          image: localhost/cairn:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [/usr/local/bin/cairn-operator, backups]
+          env:
+            - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: CAIRN_CONFIG, value: /run/cairn-backup/config.toml}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+          terminationMessagePolicy: FallbackToLogsOnError
+          ports:
+            - {name: metrics, containerPort: 7413}
+          livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 20, timeoutSeconds: 5, initialDelaySeconds: 20}
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          volumeMounts:
+            - {name: config, mountPath: /run/cairn-backup}
+            - {name: identity, mountPath: /etc/cairn-tls, readOnly: true}
+      volumes:
+        - name: config
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        # It asks engines for the same as the CSI controller does.
+        - name: identity
+          secret: {secretName: cairn-csi-controller, defaultMode: 0440}
+
+---
 # Source: cairn/templates/csi/controller.yaml
 apiVersion: apps/v1
 kind: Deployment
@@ -579,6 +757,7 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: identity, mountPath: /etc/cairn-tls, readOnly: true}
+            - {name: targets, mountPath: /etc/cairn-backup-targets, readOnly: true}
         - name: csi-provisioner
           image: localhost/cairn:0.1.0
           imagePullPolicy: IfNotPresent
@@ -651,6 +830,8 @@ spec:
         # Made by the operator.
         - name: identity
           secret: {secretName: cairn-csi-controller, defaultMode: 0440}
+        - name: targets
+          secret: {secretName: cairn-backup-targets, optional: true, defaultMode: 0440}
 
 ---
 # Source: cairn/templates/operator/deployment.yaml

@@ -66,6 +66,20 @@ csi:
 snapshots:
   enabled: true
 
+# The pod that carries out BackupTargets and BackupSchedules (docs/backups-on-kubernetes.md).
+backups:
+  enabled: true
+  # The Secrets of the release's namespace that targets may name. It can read no others.
+  secrets: [cairn-backup]
+  # For targets that are directories: a volume that all nodes share, mounted at /backups, such as {nfs: {server: nas, path: /cairn}}.
+  volume: {}
+  # A ConfigMap of the release's namespace with the certificates of further authorities, for S3 servers that have their own.
+  authorities: ""
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    # 256 MiB for its job, and as much for a `cairn backup` that somebody runs in the pod.
+    limits: {memory: 512Mi}
+
 # The OpenTelemetry collector that the CSI driver and the engines send traces of calls to, such as http://collector.monitoring:4317. None are made if empty.
 tracing:
   endpoint: ""
@@ -78,6 +92,6 @@ operator:
   resources:
     requests: {cpu: 20m, memory: 32Mi}
 
-# The definitions of StorageCluster, StoragePool, StorageNode, Volume and SnapshotSchedule. `helm uninstall` leaves them, and with them every object of theirs.
+# The definitions of Cairn's custom resources. `helm uninstall` leaves them, and with them every object of theirs.
 crds:
   install: true

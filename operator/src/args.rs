@@ -26,3 +26,23 @@ pub(crate) struct OperatorArgs {
     #[arg(long, env = "CAIRN_WISHES")]
     pub(crate) wishes: Option<std::path::PathBuf>,
 }
+
+/// Where the pod for backups runs, and with what.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct BackupArgs {
+    /// The namespace of the targets' secrets.
+    #[arg(long, env = "CAIRN_NAMESPACE")]
+    pub(crate) namespace: String,
+    /// The engines' Service.
+    #[arg(long, default_value = "cairn-engines:7400", value_name = "HOST:PORT")]
+    pub(crate) engines: String,
+    /// The folder with its certificate.
+    #[arg(long, default_value = "/etc/cairn-tls", value_name = "DIR")]
+    pub(crate) identity: std::path::PathBuf,
+    /// Where it writes a configuration for `cairn`, so that people can run that in this pod.
+    #[arg(long, env = "CAIRN_CONFIG", value_name = "FILE")]
+    pub(crate) config: std::path::PathBuf,
+    /// Where /metrics and /healthz are.
+    #[arg(long, default_value = "[::]:7413", value_name = "ADDRESS")]
+    pub(crate) metrics: std::net::SocketAddr,
+}

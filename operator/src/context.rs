@@ -72,52 +72,56 @@ impl Context {
             .await?)
     }
 
-    /// Writes a status, if it is another one than `old`. `api` is where the object lives.
-    pub(crate) async fn report<K, S>(
-        &self,
-        api: &Api<K>,
-        manager: &str,
-        object: &K,
-        old: Option<&S>,
-        new: &S,
-    ) -> Result<(), Error>
-    where
-        K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
-        S: Serialize + PartialEq + Sync,
-    {
-        if old == Some(new) {
-            return Ok(());
-        }
-        let patch = json!({
-            "apiVersion": K::api_version(&()),
-            "kind": K::kind(&()),
-            "metadata": { "name": object.name_any() },
-            "status": new,
-        });
-        let params = PatchParams::apply(manager).force();
-        api.patch_status(&object.name_any(), &params, &Patch::Apply(&patch))
-            .await?;
-        Ok(())
-    }
-
-    /// Makes an event of each finding. What cannot be told is logged: the conditions say it, too.
+    /// Makes an event of each finding.
     pub(crate) async fn tell<K: Resource<DynamicType = ()>>(&self, object: &K, news: &[&Finding]) {
-        for finding in news {
-            let note = shortened(&finding.message, NOTE_BYTES_MAX);
-            tracing::info!(object = object.name_any(), reason = finding.reason, note);
-            let event = Event {
-                type_: match finding.state {
-                    State::Good | State::Underway => EventType::Normal,
-                    State::Bad => EventType::Warning,
-                },
-                reason: finding.reason.to_owned(),
-                note: Some(note),
-                action: finding.about.to_owned(),
-                secondary: None,
-            };
-            if let Err(error) = self.recorder.publish(&event, &object.object_ref(&())).await {
-                tracing::warn!(%error, "an event could not be written");
-            }
+        tell(&self.recorder, object, news).await;
+    }
+}
+
+/// Writes a status, if it is another one than `old`. `api` is where the object lives.
+pub(crate) async fn write_status<K, S>(
+    api: &Api<K>,
+    manager: &str,
+    object: &K,
+    old: Option<&S>,
+    new: &S,
+) -> Result<(), Error>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
+    S: Serialize + PartialEq + Sync,
+{
+    if old == Some(new) {
+        return Ok(());
+    }
+    let patch = json!({
+        "apiVersion": K::api_version(&()),
+        "kind": K::kind(&()),
+        "metadata": { "name": object.name_any() },
+        "status": new,
+    });
+    let params = PatchParams::apply(manager).force();
+    api.patch_status(&object.name_any(), &params, &Patch::Apply(&patch))
+        .await?;
+    Ok(())
+}
+
+/// Makes an event of each finding. What cannot be told is logged: the conditions say it, too.
+pub(crate) async fn tell<K: Resource<DynamicType = ()>>(recorder: &Recorder, object: &K, news: &[&Finding]) {
+    for finding in news {
+        let note = shortened(&finding.message, NOTE_BYTES_MAX);
+        tracing::info!(object = object.name_any(), reason = finding.reason, note);
+        let event = Event {
+            type_: match finding.state {
+                State::Good | State::Underway => EventType::Normal,
+                State::Bad => EventType::Warning,
+            },
+            reason: finding.reason.to_owned(),
+            note: Some(note),
+            action: finding.about.to_owned(),
+            secondary: None,
+        };
+        if let Err(error) = recorder.publish(&event, &object.object_ref(&())).await {
+            tracing::warn!(%error, "an event could not be written");
         }
     }
 }

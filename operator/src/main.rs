@@ -5,6 +5,7 @@
 //! | [`definitions`] | the custom resources |
 //! | [`cluster`], [`node`], [`pool`] | a controller for each |
 //! | [`schedule`] | the same for snapshots at certain times |
+//! | [`backups`] | targets and schedules of backups, in a pod of their own |
 //! | [`certificates`] | who is who between engines and those who ask them |
 //! | [`deaths`] | gives free what a dead node held |
 //! | [`departures`] | holds back nodes that volumes need, and has made anew what was on those that are gone |
@@ -13,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod backups;
 mod budgets;
 mod certificates;
 mod cluster;
@@ -54,6 +56,8 @@ struct Arguments {
 enum Command {
     /// Look after the cluster's objects until a signal ends it.
     Run(args::OperatorArgs),
+    /// Carry out BackupTarget and BackupSchedule objects until a signal ends it.
+    Backups(args::BackupArgs),
     /// Wait for a signal: what runs in the pods that keep nodes with replicas from being drained too early.
     Guard,
     /// Write the definitions of the custom resources, a file each.
@@ -77,6 +81,7 @@ fn main() -> anyhow::Result<()> {
             .enable_all()
             .build()?
             .block_on(run::run(args)),
+        Command::Backups(args) => backups::run(args),
         Command::Guard => tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?

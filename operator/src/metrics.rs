@@ -47,7 +47,7 @@ impl Metrics {
         ScheduleMetrics(self)
     }
 
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner).clone();
         text(&schedules.map(|schedules| schedules.state()).unwrap_or_default())
     }
@@ -81,8 +81,11 @@ fn text(schedules: &[Arc<SnapshotSchedule>]) -> String {
 ///
 /// # Errors
 /// If the address cannot be had.
-pub(crate) async fn serve(address: SocketAddr, metrics: Metrics) -> anyhow::Result<()> {
-    let told = move || async move { ([(header::CONTENT_TYPE, OPENMETRICS)], metrics.text()) };
+pub(crate) async fn serve(
+    address: SocketAddr,
+    text: impl Fn() -> String + Clone + Send + Sync + 'static,
+) -> anyhow::Result<()> {
+    let told = move || async move { ([(header::CONTENT_TYPE, OPENMETRICS)], text()) };
     let router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(told));

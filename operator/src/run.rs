@@ -24,7 +24,7 @@ const WATCH_SILENCE_MAX: Duration = Duration::from_secs(150);
 const AUTHORITY_PAUSE: Duration = Duration::from_secs(30);
 
 /// A client that gives up a connection which is silent for so long.
-fn client(config: &Config, silence_max: Duration) -> anyhow::Result<Client> {
+pub(crate) fn client(config: &Config, silence_max: Duration) -> anyhow::Result<Client> {
     let mut config = config.clone();
     config.connect_timeout = Some(CONNECT_TIME_MAX);
     config.read_timeout = Some(silence_max);
@@ -74,11 +74,12 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
     }
     let (leads, lease) = leader::lease(&context);
     *holder = Some(lease);
+    let told: metrics::Metrics = context.metrics.clone();
     tokio::select! {
         () = deaths::run(context.clone(), leads.clone()) => {}
         () = control(&context, leads) => {}
         () = refresh(&context) => {}
-        served = metrics::serve(context.args.metrics, context.metrics.clone()) => served?,
+        served = metrics::serve(context.args.metrics, move || told.text()) => served?,
     }
     Ok(())
 }

@@ -60,7 +60,7 @@ fn pods_go_to_linux_nodes_only() {
         .split("\n---\n")
         .filter(|object| object.contains("\n      containers:\n"));
     let workloads: Vec<&str> = workloads.collect();
-    assert_eq!(workloads.len(), 3);
+    assert_eq!(workloads.len(), 4);
     for workload in workloads {
         assert!(
             workload.contains("nodeSelector: {kubernetes.io/os: linux}"),

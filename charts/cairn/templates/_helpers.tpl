@@ -56,3 +56,22 @@ tolerations:
   - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
   - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
 {{- end }}
+
+{{/* What a pod needs to reach the targets of backups. `--reuse-values` of an earlier release has no `backups`. */}}
+{{- define "cairn.backupMounts" -}}
+{{- if (.Values.backups).volume }}
+            - {name: backups, mountPath: /backups}
+{{- end }}
+{{- if (.Values.backups).authorities }}
+            - {name: authorities, mountPath: /etc/ssl/certs, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "cairn.backupVolumes" -}}
+{{- with (.Values.backups).volume }}
+        - {{ merge (dict "name" "backups") . | toJson }}
+{{- end }}
+{{- with (.Values.backups).authorities }}
+        - {name: authorities, configMap: {name: {{ . | quote }}}}
+{{- end }}
+{{- end }}

@@ -12,7 +12,7 @@ use super::formation::Formation;
 use super::replacement::Replacement;
 use super::volumes::{self, VOLUMES_WHOLE};
 use crate::conditions::{Finding, State, conditions, news, ready};
-use crate::context::{Context, Error};
+use crate::context::{Context, Error, write_status};
 use crate::definitions::{StorageCluster, StorageClusterStatus};
 
 /// Writes the status; returns whether all is well.
@@ -50,15 +50,14 @@ pub(super) async fn report(
             object.metadata.generation.unwrap_or_default(),
         ),
     };
-    context
-        .report(
-            &Api::all(context.client.clone()),
-            MANAGER,
-            object,
-            object.status.as_ref(),
-            &status,
-        )
-        .await?;
+    write_status(
+        &Api::all(context.client.clone()),
+        MANAGER,
+        object,
+        object.status.as_ref(),
+        &status,
+    )
+    .await?;
     context.tell(object, &news(&old.conditions, &findings)).await;
     tracing::debug!(
         cluster = object.name_any(),

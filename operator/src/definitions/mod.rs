@@ -1,10 +1,11 @@
-//! The custom resources: wishes (`StorageCluster`, `StoragePool`, `SnapshotSchedule`) and what is there (`StorageNode`, `Volume`). What the API server can check
-//! by itself is a rule in the definition, so that a wrong wish is refused where it is made.
+//! The custom resources: wishes (`StorageCluster`, `StoragePool`, `BackupTarget`, the schedules) and what is there (`StorageNode`, `Volume`, `Backup`).
+//! What the API server can check by itself is a rule in the definition, so that a wrong wish is refused where it is made.
 #![allow(
     clippy::duplicated_attributes,
     reason = "each printer column has a name, a type and a path"
 )]
 
+mod backup;
 mod cluster;
 mod node;
 mod pool;
@@ -19,6 +20,9 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt;
 use serde_json::Value;
 
+pub(crate) use backup::{
+    Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, BackupTarget, BackupTargetStatus, Frequency,
+};
 #[cfg(test)]
 pub(crate) use cluster::StorageClusterSpec;
 #[cfg(test)]
@@ -34,8 +38,11 @@ pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
 pub(crate) use volume::{ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
-fn all() -> [(&'static str, CustomResourceDefinition); 5] {
+fn all() -> [(&'static str, CustomResourceDefinition); 8] {
     [
+        ("backups.yaml", Backup::crd()),
+        ("backupschedules.yaml", BackupSchedule::crd()),
+        ("backuptargets.yaml", BackupTarget::crd()),
         ("snapshotschedules.yaml", SnapshotSchedule::crd()),
         ("storageclusters.yaml", StorageCluster::crd()),
         ("storagenodes.yaml", StorageNode::crd()),

@@ -20,7 +20,7 @@ use kube::runtime::watcher;
 
 use self::volumes::Volumes;
 use crate::conditions::{State, news};
-use crate::context::{Context, Error, RETRY_PAUSE};
+use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::deaths::is_fenced;
 use crate::definitions::{StorageNode, StoragePool};
 use crate::engines::{self, ENGINE_LABELS, EnginePod};
@@ -118,15 +118,14 @@ async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> R
     // Its event was made when it was decided.
     shown.extend(context.leaving.lock().await.get(&node.name_any()).cloned());
     let new = status::status(&old, seen, &shown, node.metadata.generation.unwrap_or_default());
-    context
-        .report(
-            &Api::all(context.client.clone()),
-            MANAGER,
-            node,
-            node.status.as_ref(),
-            &new,
-        )
-        .await?;
+    write_status(
+        &Api::all(context.client.clone()),
+        MANAGER,
+        node,
+        node.status.as_ref(),
+        &new,
+    )
+    .await?;
     context.tell(node, &news(&old.conditions, &findings)).await;
     Ok(shown.iter().all(|finding| finding.state == State::Good))
 }

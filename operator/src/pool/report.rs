@@ -8,7 +8,7 @@ use kube::api::Api;
 use super::plan::Plan;
 use super::{Applied, MANAGER, ObservedPool};
 use crate::conditions::{Finding, State, conditions, news, ready};
-use crate::context::{Context, Error};
+use crate::context::{Context, Error, write_status};
 use crate::definitions::{StoragePool, StoragePoolStatus};
 
 /// Writes the status; returns whether all is well.
@@ -37,15 +37,14 @@ pub(super) async fn report(
             object.metadata.generation.unwrap_or_default(),
         ),
     };
-    context
-        .report(
-            &Api::all(context.client.clone()),
-            MANAGER,
-            object,
-            object.status.as_ref(),
-            &status,
-        )
-        .await?;
+    write_status(
+        &Api::all(context.client.clone()),
+        MANAGER,
+        object,
+        object.status.as_ref(),
+        &status,
+    )
+    .await?;
     context.tell(object, &news(&old.conditions, &findings)).await;
     Ok(findings.iter().all(|finding| finding.state == State::Good))
 }

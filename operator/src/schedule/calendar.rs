@@ -25,7 +25,7 @@ type Period = fn(&Zoned) -> [i16; 4];
 
 /// A schedule in its time zone.
 #[derive(Debug)]
-pub(super) struct Calendar {
+pub(crate) struct Calendar {
     times: Crontab,
     zone: TimeZone,
 }
@@ -35,7 +35,7 @@ impl Calendar {
     ///
     /// # Errors
     /// What is wrong with it, for people.
-    pub(super) fn new(schedule: &str, zone: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn new(schedule: &str, zone: Option<&str>) -> Result<Self, String> {
         let name = zone.filter(|name| !name.is_empty()).unwrap_or("UTC");
         let zone = TimeZone::get(name)
             .map_err(|_| format!("there is no time zone \"{name}\": write it as Europe/Berlin or Etc/UTC"))?;
@@ -53,7 +53,7 @@ impl Calendar {
     }
 
     /// The last time after `since` that it was time, up to `now`.
-    pub(super) fn due(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn due(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // After a long pause only the last day is looked at, unless it was never time then.
         let yesterday = now.checked_sub(DAY).unwrap_or(since);
         [since.max(yesterday), since].into_iter().find_map(|begin| {
@@ -63,7 +63,7 @@ impl Calendar {
     }
 
     /// The next time after `now`.
-    pub(super) fn next(&self, now: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn next(&self, now: Timestamp) -> Option<Timestamp> {
         let found = self.times.find_next(MakeTimestamp(now));
         found.ok().map(|time| time.timestamp())
     }
@@ -74,7 +74,7 @@ impl Calendar {
 
     /// The snapshots of one claim that nothing asks to be kept. Those that are not good yet, or never become so, count for nothing, and
     /// go when there is a newer good one.
-    pub(super) fn expired<'a>(
+    pub(crate) fn expired<'a>(
         &self,
         mut snapshots: Vec<&'a ScheduledSnapshot>,
         keep: &Keep,

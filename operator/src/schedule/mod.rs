@@ -19,11 +19,11 @@ use kube::api::Api;
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::watcher;
 
-use self::calendar::Calendar;
+pub(crate) use self::calendar::Calendar;
 use self::claims::Claim;
-use self::snapshot::ScheduledSnapshot;
+pub(crate) use self::snapshot::ScheduledSnapshot;
 use crate::conditions::{Finding, State, conditions, news, ready};
-use crate::context::{Context, Error, RETRY_PAUSE};
+use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::definitions::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
 
 /// The manager of the fields that this controller writes.
@@ -65,9 +65,7 @@ async fn reconcile(schedule: Arc<SnapshotSchedule>, context: Arc<Context>) -> Re
     new.conditions = conditions(&old.conditions, &findings, new.observed_generation);
     let namespace = schedule.namespace().unwrap_or_default();
     let api = Api::namespaced(context.client.clone(), &namespace);
-    context
-        .report(&api, MANAGER, &*schedule, schedule.status.as_ref(), &new)
-        .await?;
+    write_status(&api, MANAGER, &*schedule, schedule.status.as_ref(), &new).await?;
     context.tell(&*schedule, &news(&old.conditions, &findings)).await;
     Ok(Action::requeue(pause))
 }

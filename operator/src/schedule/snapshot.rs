@@ -4,11 +4,11 @@ use jiff::Timestamp;
 
 /// A snapshot that a schedule has made.
 #[derive(Debug, Clone)]
-pub(super) struct ScheduledSnapshot {
-    pub(super) name: String,
-    pub(super) claim: String,
-    pub(super) at: Timestamp,
-    pub(super) is_good: bool,
+pub(crate) struct ScheduledSnapshot {
+    pub(crate) name: String,
+    pub(crate) claim: String,
+    pub(crate) at: Timestamp,
+    pub(crate) is_good: bool,
     /// Why it is not, if the snapshotter says so.
-    pub(super) problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }

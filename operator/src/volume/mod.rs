@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 
 use self::claims::Claims;
 use crate::conditions::{Finding, news};
-use crate::context::{Context, Error};
+use crate::context::{Context, Error, write_status};
 use crate::definitions::{Volume, VolumeSpec, VolumeStatus};
 use crate::engines;
 use crate::health::{self, Heard};
@@ -141,9 +141,7 @@ async fn look_at(
     ];
     let generation: i64 = mirror.metadata.generation.unwrap_or_default();
     let new: VolumeStatus = status::status(&old, volume, claims.name(volume), &findings, generation);
-    context
-        .report(&mirrors, MANAGER, &*mirror, mirror.status.as_ref(), &new)
-        .await?;
+    write_status(&mirrors, MANAGER, &*mirror, mirror.status.as_ref(), &new).await?;
     let news: Vec<&Finding> = news(&old.conditions, &findings);
     // Who has a claim may not see more than its namespace.
     match claims.bound(volume) {

@@ -65,6 +65,8 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: identity, mountPath: /etc/cairn-tls, readOnly: true}
+            - {name: targets, mountPath: /etc/cairn-backup-targets, readOnly: true}
+            {{- include "cairn.backupMounts" . }}
         {{- range $sidecars }}
         - name: {{ .name }}
           image: {{ include "cairn.image" $ }}
@@ -100,3 +102,6 @@ spec:
         # Made by the operator.
         - name: identity
           secret: {secretName: cairn-csi-controller, defaultMode: 0440}
+        - name: targets
+          secret: {secretName: cairn-backup-targets, optional: true, defaultMode: 0440}
+        {{- include "cairn.backupVolumes" . }}

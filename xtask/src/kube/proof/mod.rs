@@ -3,6 +3,7 @@
 //! Pods write numbered records, each made durable before it is told of, and read all of them again whenever they start. A record that
 //! was told of and is not there is lost, whatever happened in between. What is timed is printed; only what may never happen fails.
 
+mod backups;
 mod claims;
 mod copies;
 mod faults;
@@ -56,6 +57,9 @@ pub(super) struct Options {
     /// Only what nodes go through in maintenance, after the losses of power: drains, an upgrade, and new machines.
     #[arg(long)]
     upkeep_only: bool,
+    /// Only backups.
+    #[arg(long, conflicts_with = "upkeep_only")]
+    backups_only: bool,
     /// Leaves the cluster up.
     #[arg(long)]
     keep: bool,
@@ -70,6 +74,7 @@ impl Options {
             image: None,
             json: None,
             upkeep_only: false,
+            backups_only: false,
             keep: false,
         }
     }
@@ -134,10 +139,20 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
     report.install_s = progress::during("helm install, until the pool is ready", |_| {
         installation::install(cluster, &[TRIMS])
     })?;
+    let backups = || {
+        progress::during(
+            "backups, scheduled and as snapshots, restored with the recovery key",
+            |_| backups::prove(cluster),
+        )
+    };
+    if options.backups_only {
+        return backups();
+    }
     if !options.upkeep_only {
         progress::during("claims and pods with new volumes", |_| claims::measure(cluster, report))?;
         progress::during("a hundred claims at once", |_| claims::measure_many(cluster, report))?;
         progress::during("snapshots, restored and cloned", |_| snapshots::prove(cluster))?;
+        backups()?;
     }
     let recorders = progress::during("three recorders and a raw block device", |_| Recorders::start(cluster))?;
     let result = (|| {

@@ -1,0 +1,67 @@
+{{- if (.Values.backups).enabled }}
+{{- $this := list . "backup" }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: cairn-backup
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: cairn-backup
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+rules:
+  - apiGroups: [cairn.storage]
+    resources: [backuptargets, backupschedules]
+    verbs: [list]
+  - apiGroups: [cairn.storage]
+    resources: [backuptargets/status, backupschedules/status]
+    verbs: [patch]
+  - apiGroups: [cairn.storage]
+    resources: [backups]
+    verbs: [list, create, patch, delete]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [get]
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: cairn-backup
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-backup}
+subjects:
+  - {kind: ServiceAccount, name: cairn-backup, namespace: {{ .Release.Namespace }}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: cairn-backup
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: {{ append (.Values.backups.secrets | default list) "cairn-backup-targets" | toJson }}
+    verbs: [get, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: cairn-backup
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: cairn-backup}
+subjects:
+  - {kind: ServiceAccount, name: cairn-backup, namespace: {{ .Release.Namespace }}}
+{{- end }}

@@ -1,0 +1,83 @@
+//! The claims of a schedule, and what another cluster needs to have them again.
+
+use anyhow::Result;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::api::{Api, ListParams};
+use kube::core::Selector;
+use kube::{Client, ResourceExt as _};
+use serde_json::{Value, json};
+
+use crate::definitions::BackupSchedule;
+
+const DRIVER: &str = "csi.cairn.storage";
+
+#[derive(Clone, Default)]
+pub(super) struct Claim {
+    pub(super) name: String,
+    pub(super) volume: String,
+    /// When it got its volume.
+    pub(super) since: Timestamp,
+    /// See [`cairn_backup::KUBERNETES_LABEL`].
+    pub(super) objects: Value,
+}
+
+pub(super) async fn find(client: &Client, schedule: &BackupSchedule) -> Result<Vec<Claim>> {
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &schedule.namespace().unwrap_or_default());
+    let selected: ListParams = ListParams::default().labels_from(&Selector::try_from(schedule.spec.claims.clone())?);
+    let mut found: Vec<Claim> = Vec::new();
+    for claim in claims.list(&selected).await? {
+        if let Some(name) = claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.volume_name.as_deref())
+            .filter(|name| !name.is_empty())
+        {
+            let volume: Option<PersistentVolume> = Api::all(client.clone()).get_opt(name).await?;
+            found.extend(volume.and_then(|volume| describe(&claim, &volume)));
+        }
+    }
+    Ok(found)
+}
+
+/// Without what holds in this cluster only: ids, nodes, sources.
+fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Claim> {
+    // Anybody can write another's volume into a claim.
+    let spec = volume
+        .spec
+        .as_ref()
+        .filter(|spec| spec.claim_ref.as_ref().is_some_and(|bound| bound.uid == claim.uid()))?;
+    let source = spec.csi.as_ref().filter(|source| source.driver == DRIVER)?;
+    let class: &str = spec.storage_class_name.as_deref().unwrap_or_default();
+    let mut annotations = claim.annotations().clone();
+    annotations.retain(|key, _| !key.contains("kubernetes.io/"));
+    let objects: Value = json!([
+        {
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": claim.name_any(), "namespace": claim.namespace(), "labels": claim.labels(), "annotations": annotations},
+            "spec": {"storageClassName": class, "accessModes": spec.access_modes, "volumeMode": spec.volume_mode, "resources": {"requests": spec.capacity}},
+        },
+        {
+            "apiVersion": "v1",
+            "kind": "PersistentVolume",
+            "metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": DRIVER}},
+            "spec": {
+                "storageClassName": class,
+                "accessModes": spec.access_modes,
+                "volumeMode": spec.volume_mode,
+                "capacity": spec.capacity,
+                "mountOptions": spec.mount_options,
+                "persistentVolumeReclaimPolicy": spec.persistent_volume_reclaim_policy,
+                "claimRef": {"name": claim.name_any(), "namespace": claim.namespace()},
+                "csi": source,
+            },
+        },
+    ]);
+    Some(Claim {
+        name: claim.name_any(),
+        volume: source.volume_handle.clone(),
+        since: volume.creation_timestamp()?.0,
+        objects,
+    })
+}

@@ -1,0 +1,66 @@
+//! What the pod for backups tells Prometheus. A schedule without any backup says 0, so that an alert on the age is not silent then.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use kube::ResourceExt as _;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::definitions::{BackupSchedule, BackupScheduleStatus, BackupTarget};
+
+type Labels = Vec<(&'static str, String)>;
+
+#[derive(Clone, Default)]
+pub(super) struct Metrics(Arc<Mutex<Registry>>);
+
+impl Metrics {
+    pub(super) fn set(&self, targets: &[BackupTarget], schedules: &[BackupSchedule]) {
+        let [success, verified, ready]: [Family<Labels, Gauge>; 3] = Default::default();
+        for schedule in schedules {
+            let labels: Labels = vec![
+                ("namespace", schedule.namespace().unwrap_or_default()),
+                ("schedule", schedule.name_any()),
+            ];
+            let status: BackupScheduleStatus = schedule.status.clone().unwrap_or_default();
+            for (family, last) in [(&success, status.last_success), (&verified, status.last_verified)] {
+                family
+                    .get_or_create(&labels)
+                    .set(last.map_or(0, |last| last.0.as_second()));
+            }
+        }
+        for target in targets {
+            let mut conditions = target.status.iter().flat_map(|status| &status.conditions);
+            ready.get_or_create(&vec![("target", target.name_any())]).set(
+                conditions
+                    .any(|condition| condition.type_ == "Ready" && condition.status == "True")
+                    .into(),
+            );
+        }
+        let mut registry = Registry::default();
+        registry.register(
+            "cairn_backup_last_success_timestamp_seconds",
+            "The instant of the newest backup of the claim whose newest one is the oldest",
+            success,
+        );
+        registry.register(
+            "cairn_backup_last_verified_timestamp_seconds",
+            "The same of backups that were verified",
+            verified,
+        );
+        registry.register(
+            "cairn_backup_target_ready",
+            "Whether a target answers and has no damaged backup",
+            ready,
+        );
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = registry;
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut text = String::new();
+        // A string takes everything.
+        let _ = encode(&mut text, &self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        text
+    }
+}

@@ -1,0 +1,61 @@
+//! A `Backup` object for each backup of a schedule.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use cairn_backup::{Listed, name_at};
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
+use kube::{Resource as _, ResourceExt as _};
+
+use super::plan::Plan;
+use super::pod::{MANAGER, Pod, time};
+use crate::definitions::{Backup, BackupSpec};
+
+const LABEL: &str = "cairn.storage/schedule";
+
+pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
+    let schedule: String = plan.schedule.name_any();
+    let api: Api<Backup> = Api::namespaced(pod.client.clone(), &plan.schedule.namespace().unwrap_or_default());
+    let shown = api
+        .list(&ListParams::default().labels(&format!("{LABEL}={schedule}")))
+        .await?;
+    let mut shown: BTreeMap<String, BackupSpec> = shown
+        .into_iter()
+        .map(|backup| (backup.name_any(), backup.spec))
+        .collect();
+    for Listed {
+        id,
+        verified_unix_s,
+        is_damaged,
+    } in plan.own(all)
+    {
+        let name: String = format!(
+            "{schedule}-{}-{:.8}",
+            name_at(id.created_unix_s),
+            id.session.to_string()
+        );
+        let spec = BackupSpec {
+            handle: format!("{}/{id}", plan.schedule.spec.target),
+            claim: plan
+                .claims
+                .iter()
+                .find(|claim| claim.volume == id.volume)
+                .map(|claim| claim.name.clone()),
+            size_bytes: id.size_bytes.cast_signed(),
+            created: Some(time(id.created_unix_s)),
+            verified: verified_unix_s.map(time),
+            damaged: *is_damaged,
+        };
+        if shown.remove(&name).as_ref() != Some(&spec) {
+            let mut backup = Backup::new(&name, spec);
+            backup.labels_mut().insert(LABEL.to_owned(), schedule.clone());
+            backup.owner_references_mut().extend(plan.schedule.owner_ref(&()));
+            api.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&backup))
+                .await?;
+        }
+    }
+    for gone in shown.keys() {
+        api.delete(gone, &DeleteParams::default()).await?;
+    }
+    Ok(())
+}

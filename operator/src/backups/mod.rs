@@ -1,0 +1,82 @@
+//! The pod for backups. It has an account and a memory limit of its own, so that nothing in a bucket can hold up a fail-over.
+//!
+//! One loop looks at all [`targets`] and [`schedules`], and says how they are. Beside it the [`worker`] does one job at a time. What is to be
+//! done follows from the names of the backups that are there ([`plan`]), so a new pod goes on where the last one was, and two do no harm.
+
+mod claims;
+mod metrics;
+mod mirrors;
+mod plan;
+mod pod;
+mod round;
+mod schedules;
+mod secrets;
+mod targets;
+mod worker;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use kube::api::{Api, ListParams};
+use kube::{Client, Config};
+
+use crate::args::BackupArgs;
+use crate::definitions::{BackupSchedule, BackupTarget};
+use crate::run;
+use metrics::Metrics;
+use pod::Pod;
+use targets::Targets;
+use worker::Worker;
+
+/// The pause between two looks, unless a job ends.
+const PAUSE: Duration = Duration::from_secs(10);
+/// How long the API server may be silent.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Runs until a signal ends it.
+pub(crate) fn run(args: BackupArgs) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
+    let (metrics, address) = (Metrics::default(), args.metrics);
+    let told: Metrics = metrics.clone();
+    let result: Result<()> = runtime.block_on(async {
+        tokio::select! {
+            ended = run::until_ended() => ended,
+            served = crate::metrics::serve(address, move || told.text()) => served,
+            failed = Box::pin(live(args, &metrics)) => failed,
+        }
+    });
+    // A job is not waited for: the next pod goes on with it.
+    runtime.shutdown_background();
+    result
+}
+
+async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
+    let client: Client = run::client(&Config::infer().await?, ANSWER_TIME_MAX)?;
+    let (pod, mut targets, mut worker) = (Pod::new(client, args)?, Targets::default(), Worker::default());
+    loop {
+        if let Err(error) = look(&pod, &mut targets, &mut worker, metrics).await {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "backups could not be looked after; trying again"
+            );
+        }
+        if let Some(target) = worker.work_for(PAUSE).await {
+            targets.outdate(&target);
+        }
+    }
+}
+
+async fn look(pod: &Pod, targets: &mut Targets, worker: &mut Worker, metrics: &Metrics) -> Result<()> {
+    let wished: Vec<BackupTarget> = Api::all(pod.client.clone()).list(&ListParams::default()).await?.items;
+    let schedules: Vec<BackupSchedule> = Api::all(pod.client.clone()).list(&ListParams::default()).await?.items;
+    metrics.set(&wished, &schedules);
+    targets.look(pod, &wished, worker).await?;
+    let mut result: Result<()> = Ok(());
+    for schedule in &schedules {
+        result = result.and(schedules::look(pod, schedule, targets, worker).await);
+    }
+    result
+}

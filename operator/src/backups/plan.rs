@@ -1,0 +1,226 @@
+//! What a schedule has to do, by the backups that are there. Its own are called `SCHEDULE-HASH-TIME`; the hash is of cluster and namespace,
+//! so that it never expires another's.
+
+use std::collections::BTreeSet;
+
+use cairn_backup::{BackupId, Listed, name_at};
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+
+use super::claims::Claim;
+use super::pod::time;
+use crate::definitions::{BackupSchedule, Frequency};
+use crate::hash::hash;
+use crate::schedule::{Calendar, ScheduledSnapshot};
+
+const DAY_S: u64 = 86_400;
+/// Backups of a week are not exactly a week apart.
+const SLACK_S: u64 = 1800;
+
+pub(super) struct Plan {
+    pub(super) schedule: BackupSchedule,
+    pub(super) calendar: Calendar,
+    pub(super) claims: Vec<Claim>,
+    /// The last time that it was time.
+    pub(super) due: Timestamp,
+    prefix: String,
+}
+
+impl Plan {
+    pub(super) fn new(
+        schedule: &BackupSchedule,
+        calendar: Calendar,
+        claims: Vec<Claim>,
+        cluster: &str,
+        now: Timestamp,
+    ) -> Self {
+        let made: Timestamp = schedule.creation_timestamp().map_or(now, |time| time.0);
+        // A new member of a group needs a new instant for all.
+        let joined = claims
+            .iter()
+            .filter(|_| schedule.spec.together)
+            .map(|claim| claim.since);
+        Self {
+            due: joined.chain(calendar.due(made, now)).fold(made, Timestamp::max),
+            prefix: format!(
+                "{}-{}-",
+                schedule.name_any(),
+                hash(&format!("{cluster}/{}", schedule.namespace().unwrap_or_default()))
+            ),
+            schedule: schedule.clone(),
+            calendar,
+            claims,
+        }
+    }
+
+    /// That of the backups that are due.
+    pub(super) fn name(&self) -> String {
+        format!("{}{}", self.prefix, name_at(self.due.as_second().cast_unsigned()))
+    }
+
+    pub(super) fn own<'a>(&self, all: &'a [Listed]) -> Vec<&'a Listed> {
+        all.iter()
+            .filter(|backup| backup.id.name.starts_with(&self.prefix))
+            .collect()
+    }
+
+    /// A volume's, the oldest first.
+    fn of<'a>(&self, all: &'a [Listed], volume: &str) -> Vec<&'a Listed> {
+        let rest: &[Listed] = &all[all.partition_point(|backup| backup.id.volume.as_str() < volume)..];
+        self.own(&rest[..rest.partition_point(|backup| backup.id.volume == volume)])
+    }
+
+    pub(super) fn newest<'a>(&self, all: &'a [Listed], volume: &str, must_be_verified: bool) -> Option<&'a BackupId> {
+        let is_good = |backup: &&Listed| !backup.is_damaged && (!must_be_verified || backup.verified_unix_s.is_some());
+        self.of(all, volume).into_iter().rfind(is_good).map(|backup| &backup.id)
+    }
+
+    /// The claims without the backup that is due.
+    pub(super) fn lacking(&self, all: &[Listed]) -> Vec<&Claim> {
+        let name: String = self.name();
+        self.claims
+            .iter()
+            .filter(|claim| self.of(all, &claim.volume).iter().all(|backup| backup.id.name != name))
+            .collect()
+    }
+
+    /// The claims whose last backup is damaged.
+    pub(super) fn damaged(&self, all: &[Listed]) -> Vec<&Claim> {
+        self.claims
+            .iter()
+            .filter(|claim| {
+                self.of(all, &claim.volume)
+                    .last()
+                    .is_some_and(|backup| backup.is_damaged)
+            })
+            .collect()
+    }
+
+    /// The backups that are to be restored for a proof.
+    pub(super) fn unproved<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
+        let days: u64 = match self.schedule.spec.verify.restore {
+            Frequency::Always => 0,
+            Frequency::Daily => 1,
+            Frequency::Weekly => 7,
+            Frequency::Monthly => 30,
+            Frequency::Never => return Vec::new(),
+        };
+        let is_due = |newest: &&BackupId| {
+            let proved: Option<&BackupId> = self.newest(all, &newest.volume, true);
+            proved.is_none_or(|proved| {
+                proved != *newest && proved.created_unix_s.abs_diff(newest.created_unix_s) + SLACK_S >= days * DAY_S
+            })
+        };
+        self.claims
+            .iter()
+            .filter_map(|claim| self.newest(all, &claim.volume, false))
+            .filter(is_due)
+            .collect()
+    }
+
+    /// Those that nothing asks to keep. Of a group, nothing goes before the next instant is whole.
+    pub(super) fn expired<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
+        if self.schedule.spec.together && !self.lacking(all).is_empty() {
+            return Vec::new();
+        }
+        let dated = |backup: &&Listed| ScheduledSnapshot {
+            name: backup.id.name.clone(),
+            claim: String::new(),
+            at: time(backup.id.created_unix_s).0,
+            is_good: !backup.is_damaged,
+            problem: None,
+        };
+        let mut expired: Vec<&BackupId> = Vec::new();
+        for backups in self.own(all).chunk_by(|one, next| one.id.volume == next.id.volume) {
+            let dates: Vec<ScheduledSnapshot> = backups.iter().map(dated).collect();
+            let names: BTreeSet<&String> = self
+                .calendar
+                .expired(dates.iter().collect(), &self.schedule.spec.keep)
+                .into_iter()
+                .map(|gone| &gone.name)
+                .collect();
+            let spared: [Option<&BackupId>; 2] =
+                [false, true].map(|verified| self.newest(all, &backups[0].id.volume, verified));
+            expired.extend(
+                backups
+                    .iter()
+                    .map(|backup| &backup.id)
+                    .filter(|id| names.contains(&id.name) && !spared.contains(&Some(id))),
+            );
+        }
+        expired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// A nightly schedule for two claims together, on a day after its creation.
+    fn plan(cluster: &str, day: u64) -> Plan {
+        let schedule = json!({"metadata": {"name": "nightly", "creationTimestamp": time(0)}, "spec": {"schedule": "", "target": "s3", "together": true, "keep": {"latest": 2}}});
+        let claims: [Claim; 2] = ["a", "b"].map(|volume| Claim {
+            volume: volume.to_owned(),
+            ..Claim::default()
+        });
+        Plan::new(
+            &serde_json::from_value(schedule).unwrap(),
+            Calendar::new("@daily", None).unwrap(),
+            claims.into(),
+            cluster,
+            time(day * DAY_S + 60).0,
+        )
+    }
+
+    /// Those of all days up to one, of which the first was verified.
+    fn backups(volume: &str, last: u64) -> Vec<Listed> {
+        let id = |day: u64| BackupId {
+            volume: volume.to_owned(),
+            sequence: day,
+            created_unix_s: day * DAY_S,
+            name: plan("here", day).name(),
+            size_bytes: 0,
+            session: Default::default(),
+        };
+        (0..=last)
+            .map(|day| Listed {
+                id: id(day),
+                verified_unix_s: (day == 0).then_some(1),
+                is_damaged: false,
+            })
+            .collect()
+    }
+
+    fn days(ids: &[&BackupId]) -> Vec<u64> {
+        ids.iter().map(|id| id.sequence).collect()
+    }
+
+    #[test]
+    fn only_its_own_expire_and_neither_the_last_verified_one_nor_half_a_group() {
+        let mut all: Vec<Listed> = [backups("a", 4), backups("b", 4)].concat();
+        assert_eq!(days(&plan("here", 4).expired(&all)), [1, 2, 1, 2]);
+        assert!(plan("elsewhere", 4).own(&all).is_empty());
+        all[4].is_damaged = true;
+        assert_eq!(
+            days(&plan("here", 4).expired(&all)),
+            [1, 1, 2],
+            "a damaged one does not count"
+        );
+        all.pop();
+        assert_eq!(
+            (plan("here", 4).lacking(&all).len(), plan("here", 4).expired(&all).len()),
+            (1, 0)
+        );
+    }
+
+    #[test]
+    fn a_restore_is_due_a_week_after_the_last_one() {
+        assert_eq!(
+            days(&plan("here", 7).unproved(&[backups("a", 6), backups("b", 7)].concat())),
+            [7]
+        );
+        assert_eq!(days(&plan("here", 1).unproved(&backups("a", 1)[1..])), [1]);
+    }
+}

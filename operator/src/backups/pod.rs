@@ -1,0 +1,78 @@
+//! What all parts of the pod for backups have.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use anyhow::Result;
+use cairn_backup::Cluster;
+use cairn_client::Engines;
+use cairn_tls::{Credentials, Paths};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use kube::runtime::events::Recorder;
+use kube::{Client, Resource};
+use serde_json::json;
+use tokio::runtime::Handle;
+
+use crate::args::BackupArgs;
+use crate::conditions::{Finding, conditions, news};
+use crate::context::tell;
+
+/// The manager of the fields that it writes.
+pub(super) const MANAGER: &str = "cairn-backup";
+/// How long a job waits for engines or a store that are away.
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+
+pub(super) struct Pod {
+    pub(super) client: Client,
+    pub(super) namespace: String,
+    /// Those that `cairn` finds in this pod.
+    pub(super) files: cairn_backup::Targets,
+    engines: Engines,
+    recorder: Recorder,
+}
+
+impl Pod {
+    pub(super) fn new(client: Client, args: BackupArgs) -> Result<Self> {
+        let context: String = format!(
+            "current = \"here\"\n[contexts.here]\nengines = {}\nidentity = {}\n",
+            json!([args.engines]),
+            json!(args.identity)
+        );
+        std::fs::write(&args.config, context)?;
+        Ok(Self {
+            recorder: Recorder::new(client.clone(), MANAGER.into()),
+            client,
+            namespace: args.namespace,
+            files: cairn_backup::Targets(args.config.with_file_name("backup-targets")),
+            engines: Engines::new(vec![args.engines], PATIENCE)
+                .known_by(Some(Credentials::load(Paths::in_folder(&args.identity))?)),
+        })
+    }
+
+    pub(super) async fn cluster(&self) -> Result<Cluster> {
+        let engines: Engines = self.engines.clone();
+        blocking(move |runtime| Cluster::connect(&engines, runtime)).await
+    }
+
+    /// The conditions to write, after an event for each that is news.
+    pub(super) async fn judge<K: Resource<DynamicType = ()> + Debug>(
+        &self,
+        object: &K,
+        old: &[Condition],
+        findings: &[Finding],
+    ) -> Vec<Condition> {
+        tell(&self.recorder, object, &news(old, findings)).await;
+        conditions(old, findings, object.meta().generation.unwrap_or_default())
+    }
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce(&Handle) -> cairn_backup::Result<T> + Send + 'static,
+) -> Result<T> {
+    Ok(tokio::task::spawn_blocking(|| work(&Handle::current())).await??)
+}
+
+pub(super) fn time(unix_s: u64) -> Time {
+    Time(Timestamp::from_second(unix_s.cast_signed()).unwrap_or_default())
+}

@@ -1,0 +1,66 @@
+//! A schedule's job: backups, their proof, and then what may go. What fails for one claim does not hold up the others.
+
+use anyhow::{Context as _, Result};
+use cairn_backup::{BackupId, Cluster, Error, KUBERNETES_LABEL, Made, Order, Repository, Target, now_unix_s};
+use tokio::runtime::Handle;
+
+use super::claims::Claim;
+use super::plan::Plan;
+use super::pod::PATIENCE;
+
+pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Handle) -> Result<()> {
+    let repository: Repository = target.open(runtime, PATIENCE)?;
+    if plan.schedule.spec.lock_days > 0 {
+        target.location.require_locks(runtime)?;
+    }
+    let lacking: Vec<&Claim> = plan.lacking(&repository.list(None)?);
+    let groups: Vec<&[Claim]> = match plan.schedule.spec.together && !lacking.is_empty() {
+        true => vec![&plan.claims],
+        false => lacking.into_iter().map(std::slice::from_ref).collect(),
+    };
+    let mut results: Vec<Result<()>> = groups
+        .into_iter()
+        .map(|claims| back_up(plan, cluster, &repository, claims))
+        .collect();
+    for id in plan.unproved(&repository.list(None)?) {
+        results.push(prove(cluster, &repository, id).with_context(|| format!("backup {id} is not verified")));
+    }
+    for id in plan.expired(&repository.list(None)?) {
+        match repository.delete(id) {
+            Ok(()) | Err(Error::Locked(_)) => {}
+            failed => results.push(failed.with_context(|| format!("backup {id} is not deleted"))),
+        }
+    }
+    results.into_iter().collect()
+}
+
+fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Claim]) -> Result<()> {
+    let spec = &plan.schedule.spec;
+    let order = Order {
+        volumes: claims
+            .iter()
+            .map(|claim| {
+                (
+                    claim.volume.clone(),
+                    [(KUBERNETES_LABEL.to_owned(), claim.objects.to_string())].into(),
+                )
+            })
+            .collect(),
+        name: plan.name(),
+        locked_until_unix_s: (spec.lock_days > 0).then(|| now_unix_s() + u64::from(spec.lock_days) * 86_400),
+        bytes_per_s: spec.mib_per_second.map(|mib| u64::from(mib) << 20),
+    };
+    let names: Vec<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
+    for Made { backup, .. } in cluster
+        .back_up(repository, &order, &|_, _, _| {})
+        .with_context(|| format!("no backup of {}", names.join(", ")))?
+    {
+        tracing::info!(backup = %backup.id, figures = ?backup.manifest.figures, warnings = ?backup.warnings, "made");
+    }
+    Ok(())
+}
+
+fn prove(cluster: &Cluster, repository: &Repository, id: &BackupId) -> Result<(), Error> {
+    cluster.rehearse(repository, id, &|_, _, _| {})?;
+    repository.note_verified(id, &repository.manifest(id)?, now_unix_s())
+}

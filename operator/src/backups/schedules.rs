@@ -1,0 +1,170 @@
+//! `BackupSchedule`s: offers the worker what is due, and says how old the backups are.
+
+use anyhow::Result;
+use cairn_backup::{Cluster, Listed, Target};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt as _;
+use kube::api::Api;
+
+use super::plan::Plan;
+use super::pod::{MANAGER, Pod, time};
+use super::targets::{Open, Targets};
+use super::worker::{Job, Worker};
+use super::{claims, mirrors, round};
+use crate::conditions::{Finding, State, ready};
+use crate::context::write_status;
+use crate::definitions::{BackupSchedule, BackupScheduleStatus};
+use crate::schedule::Calendar;
+
+fn bad(reason: &'static str, message: impl Into<String>) -> Finding {
+    Finding::new("Ready", State::Bad, reason, message)
+}
+
+pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets, worker: &mut Worker) -> Result<()> {
+    let (spec, mut status) = (&schedule.spec, schedule.status.clone().unwrap_or_default());
+    let findings: Vec<Finding> = match (
+        Calendar::new(&spec.schedule, spec.time_zone.as_deref()),
+        targets.get(&spec.target),
+    ) {
+        (Err(problem), _) => vec![bad("ScheduleInvalid", problem)],
+        (_, None) => vec![bad(
+            "NoTarget",
+            format!(
+                "the BackupTarget {0} is not there, or unusable: `kubectl describe backuptarget {0}`",
+                spec.target
+            ),
+        )],
+        (Ok(calendar), Some(open)) => follow(pod, schedule, calendar, open, worker, &mut status)
+            .await
+            .unwrap_or_else(|error| vec![bad("Failed", format!("{error:#}"))]),
+    };
+    status.conditions = pod.judge(schedule, &status.conditions, &findings).await;
+    let api: Api<BackupSchedule> = Api::namespaced(pod.client.clone(), &schedule.namespace().unwrap_or_default());
+    Ok(write_status(&api, MANAGER, schedule, schedule.status.as_ref(), &status).await?)
+}
+
+async fn follow(
+    pod: &Pod,
+    schedule: &BackupSchedule,
+    calendar: Calendar,
+    open: &Open,
+    worker: &mut Worker,
+    status: &mut BackupScheduleStatus,
+) -> Result<Vec<Finding>> {
+    let (cluster, now): (Cluster, Timestamp) = (pod.cluster().await?, Timestamp::now());
+    let plan = Plan::new(
+        schedule,
+        calendar,
+        claims::find(&pod.client, schedule).await?,
+        cluster.id(),
+        now,
+    );
+    let oldest = |verified: bool| {
+        plan.claims
+            .iter()
+            .map(|claim| {
+                plan.newest(&open.backups, &claim.volume, verified)
+                    .map(|id| id.created_unix_s)
+            })
+            .min()?
+            .map(time)
+    };
+    (status.last_success, status.last_verified) = (oldest(false), oldest(true));
+    status.next = plan.calendar.next(now).filter(|_| !schedule.spec.suspend).map(Time);
+    if open.is_fresh
+        && let Err(error) = mirrors::show(pod, &plan, &open.backups).await
+    {
+        tracing::warn!(%error, "backups are not shown");
+    }
+    let owner: String = schedule.uid().unwrap_or_default();
+    let failure: Option<&str> = worker.failure(&owner);
+    let findings: Vec<Finding> = judge(&plan, &open.backups, status, failure);
+    let is_due: bool =
+        failure.is_some() || !plan.lacking(&open.backups).is_empty() || !plan.unproved(&open.backups).is_empty();
+    if is_due && !schedule.spec.suspend {
+        let (target, occasion): (Target, String) = (
+            open.target.clone(),
+            format!("{} {} {:?}", plan.due, plan.claims.len(), schedule.metadata.generation),
+        );
+        worker.offer(Job {
+            owner,
+            occasion,
+            target: schedule.spec.target.clone(),
+            work: Box::new(move |runtime| round::run(&plan, &cluster, &target, runtime)),
+        });
+    }
+    Ok(findings)
+}
+
+/// `Ready`, `Recent` and `Verified`.
+fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Option<&str>) -> Vec<Finding> {
+    let recent: Finding = match (plan.damaged(all).first(), plan.lacking(all).len()) {
+        _ if plan.claims.is_empty() => bad("NoClaims", "no claim with a volume of Cairn matches spec.claims"),
+        (Some(claim), _) => bad(
+            "Damaged",
+            format!(
+                "the last backup of claim {} is damaged; the next one does without what is",
+                claim.name
+            ),
+        ),
+        (None, 0) => Finding::new(
+            "",
+            State::Good,
+            "AsScheduled",
+            format!("every claim has its backup of {}", plan.due),
+        ),
+        (None, count) => Finding::new(
+            "",
+            State::Underway,
+            "BackingUp",
+            format!(
+                "the backup of {} is not there yet for {count} of {} claims",
+                plan.due,
+                plan.claims.len()
+            ),
+        ),
+    };
+    let is_verifying: bool = !plan.unproved(all).is_empty();
+    let verified: Finding = match &status.last_verified {
+        _ if is_verifying => Finding::new(
+            "Verified",
+            State::Underway,
+            "Verifying",
+            "backups are to be restored and compared",
+        ),
+        Some(last) => Finding::new(
+            "Verified",
+            State::Good,
+            "Restored",
+            format!("every claim has a verified backup of {} or later", last.0),
+        ),
+        None => Finding::new(
+            "Verified",
+            State::Underway,
+            "Unverified",
+            "not every claim has a verified backup",
+        ),
+    };
+    let parts: [Finding; 2] = [recent.about("Recent"), verified];
+    let overall: Finding = match (failure, &status.next) {
+        _ if plan.schedule.spec.suspend => Finding::new(
+            "Ready",
+            State::Underway,
+            "Suspended",
+            "no backups are made while spec.suspend is true",
+        ),
+        (Some(failure), _) => bad("Failed", failure),
+        (None, None) => bad("NeverDue", "there is no day and time that the schedule matches"),
+        (None, Some(next)) => ready(
+            &parts[..=usize::from(is_verifying)],
+            Finding::new(
+                "Ready",
+                State::Good,
+                "Scheduled",
+                format!("the next backups are made at {}", next.0),
+            ),
+        ),
+    };
+    [overall].into_iter().chain(parts).collect()
+}

@@ -1,0 +1,150 @@
+//! The Secret that people give a target, and the one in which all targets are kept with their keys, for the next pod and the CSI controller.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use cairn_backup::{Bucket, Credentials, Error, KeyKeeper, Location, Target};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt as _;
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+
+use super::pod::{Pod, blocking};
+use crate::definitions::BackupTarget;
+
+const TARGETS: &str = "cairn-backup-targets";
+const DEFAULT: &str = "cairn-backup";
+const RECOVERY_KEY: &str = "recoveryKey";
+/// How long a look waits for a store that stops answering.
+pub(super) const LOOK_PATIENCE: Duration = Duration::from_secs(5);
+
+struct Given(Api<Secret>, Secret);
+
+impl Given {
+    fn value(&self, key: &str) -> Option<Vec<u8>> {
+        Some(self.1.data.as_ref()?.get(key)?.0.clone())
+    }
+
+    fn location(&self, wished: &BackupTarget) -> Result<Location> {
+        let Some(url) = &wished.spec.url else {
+            return Ok(Location::Dir(wished.spec.directory.clone().unwrap_or_default().into()));
+        };
+        let credentials = Credentials::find(|key| String::from_utf8(self.value(key)?).ok());
+        let credentials = credentials.with_context(|| {
+            format!(
+                "the Secret {} lacks AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY",
+                self.1.name_any()
+            )
+        })?;
+        Ok(Location::S3(
+            Bucket::parse(url, wished.spec.region.as_deref().unwrap_or("us-east-1"), None)?,
+            credentials,
+        ))
+    }
+}
+
+impl fmt::Display for Given {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{RECOVERY_KEY} in the Secret {}", self.1.name_any())
+    }
+}
+
+impl KeyKeeper for Given {
+    fn read(&self) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.value(RECOVERY_KEY).filter(|key| !key.is_empty()))
+    }
+
+    fn write(&self, text: &str) -> Result<(), Error> {
+        let patch = Patch::Merge(
+            json!({"metadata": {"resourceVersion": self.1.resource_version()}, "stringData": {RECOVERY_KEY: text}}),
+        );
+        let written = Handle::current().block_on(self.0.patch(&self.1.name_any(), &PatchParams::default(), &patch));
+        written
+            .map(|_| ())
+            .map_err(|error| Error::Failed(format!("cannot write {self}: {error}")))
+    }
+}
+
+pub(super) fn name_of(wished: &BackupTarget) -> &str {
+    wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
+}
+
+/// The targets that were opened before.
+pub(super) struct Kept(Api<Secret>, BTreeMap<String, ByteString>);
+
+impl Kept {
+    /// Forgets those that nobody wishes for any more.
+    pub(super) async fn read(pod: &Pod, wished: &[BackupTarget]) -> Result<Self> {
+        let api: Api<Secret> = Api::namespaced(pod.client.clone(), &pod.namespace);
+        let kept = Self(api.clone(), api.get(TARGETS).await?.data.unwrap_or_default());
+        let is_gone = |name: &str| wished.iter().all(|target| target.name_any() != name);
+        for file in kept
+            .1
+            .keys()
+            .filter(|file| file.strip_suffix(".json").is_some_and(is_gone))
+        {
+            kept.set(file, Value::Null).await?;
+        }
+        pod.files
+            .names()
+            .iter()
+            .filter(|name| is_gone(name))
+            .try_for_each(|name| pod.files.remove(name))?;
+        Ok(kept)
+    }
+
+    async fn set(&self, file: &str, content: Value) -> Result<()> {
+        self.0
+            .patch(
+                TARGETS,
+                &PatchParams::default(),
+                &Patch::Merge(json!({"data": {file: content}})),
+            )
+            .await?;
+        Ok(())
+    }
+
+    /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository.
+    pub(super) async fn open(&self, pod: &Pod, wished: &BackupTarget) -> Result<Target> {
+        let (name, secret): (String, &str) = (wished.name_any(), name_of(wished));
+        let given: Given = match self.0.get(secret).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => bail!(
+                "there is no Secret {secret}: create it in namespace {}, empty if the target is a directory",
+                pod.namespace
+            ),
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                bail!("the Secret {secret} may not be read: add it to the chart's value backups.secrets")
+            }
+            read => Given(self.0.clone(), read?),
+        };
+        let (location, file): (Location, String) = (given.location(wished)?, format!("{name}.json"));
+        let known: Option<Target> = self
+            .1
+            .get(&file)
+            .and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
+        let target: Target = match known.filter(|known| known.location.to_string() == location.to_string()) {
+            Some(mut known) => {
+                known.location = location;
+                known
+            }
+            None => {
+                if let Location::Dir(path) = &location {
+                    std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
+                }
+                blocking(move |runtime| Target::add(location, &given, runtime, LOOK_PATIENCE))
+                    .await?
+                    .0
+            }
+        };
+        let bytes = ByteString(serde_json::to_vec(&target)?);
+        if self.1.get(&file) != Some(&bytes) {
+            self.set(&file, json!(bytes)).await?;
+        }
+        pod.files.save(&name, &target)?;
+        Ok(target)
+    }
+}
