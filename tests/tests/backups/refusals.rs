@@ -127,7 +127,12 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
         let [mounted, away] = ["nas", "away"].map(|name| cluster.dir().join(name));
         fs::rename(&mounted, &away)?;
         fs::create_dir(&mounted)?;
-        for words in ["list nas", "collect nas", "create data --to nas"] {
+        for words in [
+            "list nas",
+            "collect nas",
+            "create data --to nas",
+            "target add nas dir nas --recovery-key-file key",
+        ] {
             refused(backup(cluster, words), 5, &["not there", "mounted"])?;
         }
         fs::rename(away, mounted)?;

@@ -1,8 +1,9 @@
 //! What the commands about backups have in common.
 
-use cairn_backup::{Cluster, Credentials, Error, Location, Repository, Target, Targets};
+use cairn_backup::{Cluster, Credentials, Error, Location, Repository, Target};
 use tokio::runtime::Handle;
 
+use super::known::KnownTargets;
 use crate::args::GlobalArgs;
 use crate::context::Context;
 use crate::contexts;
@@ -12,16 +13,25 @@ use crate::output::Output;
 pub(super) struct Job<'a> {
     pub(super) global: &'a GlobalArgs,
     pub(super) runtime: &'a Handle,
-    pub(super) targets: Targets,
+    pub(super) targets: KnownTargets,
+    /// Or why it does not answer: not all commands need it.
+    cluster: Result<Cluster, CliError>,
     pub(super) output: Output,
 }
 
 impl<'a> Job<'a> {
     pub(super) fn new(global: &'a GlobalArgs, runtime: &'a Handle) -> Result<Self, CliError> {
+        let cluster: Result<Cluster, CliError> =
+            Cluster::connect(&Context::new(global)?.engines, runtime).map_err(told);
+        let targets = KnownTargets::new(
+            contexts::path()?.with_file_name("backup-targets"),
+            cluster.as_ref().ok().map(Cluster::id),
+        );
         Ok(Self {
             global,
             runtime,
-            targets: Targets(contexts::path()?.with_file_name("backup-targets")),
+            targets,
+            cluster,
             output: Output(global.output),
         })
     }
@@ -29,7 +39,8 @@ impl<'a> Job<'a> {
     pub(super) fn target(&self, name: &str) -> Result<Target, CliError> {
         let mut target: Target = self
             .targets
-            .load(name)
+            .holder(name)
+            .and_then(|holder| holder.load(name))
             .map_err(|error| told(error).with_remedy("`cairn backup target add --help` says how to add one"))?;
         if let (Location::S3(_, kept), Some(given)) = (&mut target.location, credentials()) {
             *kept = given;
@@ -44,7 +55,7 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn cluster(&self) -> Result<Cluster, CliError> {
-        Cluster::connect(&Context::new(self.global)?.engines, self.runtime).map_err(told)
+        self.cluster.clone()
     }
 }
 

@@ -5,6 +5,7 @@ mod create;
 mod delete;
 mod inspect;
 mod job;
+mod known;
 mod restore;
 mod targets;
 

@@ -40,10 +40,8 @@ pub(super) fn one(
     check_name("volume", new).map_err(told)?;
     let manifest: Manifest = repository.manifest(id).map_err(told)?;
     // Says that the volume is this restore's, from before it is made until it has its label.
-    let intent: PathBuf = job
-        .targets
-        .0
-        .join(format!(".restore-{}-{}-{new}", cluster.id(), id.session));
+    let folder: &PathBuf = &job.targets.own.0;
+    let intent: PathBuf = folder.join(format!(".restore-{}-{new}", id.session));
     match cluster.volume(new) {
         Ok(there) if Cluster::is_restored(&there, id) => {
             return Err(CliError::new(
@@ -67,7 +65,7 @@ pub(super) fn one(
                 args.encrypted.unwrap_or(like.encrypted),
             );
             // Without it, an empty volume may have to be deleted by hand after a crash.
-            let _ = fs::write(&intent, "");
+            let _ = fs::create_dir_all(folder).and_then(|()| fs::write(&intent, ""));
             let made = cluster.create(&CreateVolumeRequest {
                 replicas,
                 encrypted,

@@ -92,7 +92,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     let name: &str = &args.name;
     check_name("target", name).map_err(told)?;
     let location: Location = location(args)?;
-    match (job.targets.load(name), &location) {
+    match (job.targets.own.load(name), &location) {
         (Ok(known), _) if known.location != location && known.location.to_string() != location.to_string() => {
             let remedy: String = format!("choose another name, or `cairn backup target remove {name}` first");
             return Err(CliError::new(
@@ -100,6 +100,13 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
                 format!("target '{name}' is there already, at {}", known.location),
                 remedy,
             ));
+        }
+        (Ok(known), Location::Dir(_)) => {
+            if let Err(absent @ Error::Unavailable(_)) = known.open(job.runtime, job.global.timeout) {
+                return Err(told(absent).with_remedy(format!(
+                    "for a new repository there, `cairn backup target remove {name}` first"
+                )));
+            }
         }
         (_, Location::Dir(path)) => contexts::make_folder(path)?,
         _ => {}
@@ -111,7 +118,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         job.global.timeout,
     )
     .map_err(told)?;
-    job.targets.save(name, &target).map_err(told)?;
+    job.targets.own.save(name, &target).map_err(told)?;
     job.output.show(&TargetAddedView {
         target: TargetView::new(name, &target),
         created,
@@ -132,6 +139,9 @@ pub(super) fn list(job: &Job<'_>) -> Result<(), CliError> {
 }
 
 pub(super) fn remove(job: &Job<'_>, name: &str) -> Result<(), CliError> {
-    job.targets.remove(name).map_err(told)?;
+    job.targets
+        .holder(name)
+        .and_then(|holder| holder.remove(name))
+        .map_err(told)?;
     list(job)
 }

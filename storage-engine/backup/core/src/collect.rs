@@ -19,7 +19,6 @@ use crate::error::{Error, Result};
 use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, TOMBSTONE};
 use crate::mutation::Mutation;
 use crate::repository::Repository;
-use crate::sessions::Session;
 use crate::store::{AHEAD, Object, pipelined};
 
 /// Objects of each kind in one generation, which every session holds in memory: 6 TiB of packs.
@@ -56,18 +55,13 @@ impl Repository {
     }
 
     fn end_sessions(&self, idle_since_unix_s: u64, report: &mut Collected) -> Result<()> {
-        let (open, mut ended) = self.sessions(None)?;
-        for Session { id, begun_unix_s, .. } in open {
-            let times: BTreeSet<u64> =
-                self.scan(&format!("packs/{}/", id.session), |object| Some(object.written_unix_s))?;
-            if *times.last().unwrap_or(&begun_unix_s) > idle_since_unix_s {
-                report.unfinished.push(id.to_string());
-                continue;
-            }
-            self.give_up(&id)?;
-            report.given_up.push(id.to_string());
-            ended.push(id);
-        }
+        report.given_up = self
+            .give_up_idle(None, idle_since_unix_s)?
+            .iter()
+            .map(BackupId::to_string)
+            .collect();
+        let (open, ended) = self.sessions(None)?;
+        report.unfinished = open.iter().map(|session| session.id.to_string()).collect();
         self.delete_all(ended.iter().map(|id| id.key("sessions")))
     }
 

@@ -13,7 +13,7 @@ use crate::store::{Object, Span};
 /// A session that had not ended a moment ago.
 pub(crate) struct Session {
     pub(crate) id: BackupId,
-    pub(crate) begun_unix_s: u64,
+    begun_unix_s: u64,
     /// It uses nothing that these condemn.
     pub(crate) generations: BTreeSet<Id>,
 }
@@ -108,6 +108,20 @@ impl Repository {
             .create(&id.manifest(), Bytes::from_static(TOMBSTONE), None)
             .wait()
             .map(|_| ())
+    }
+
+    /// Gives up those of a volume, or of all, that have written nothing after a time, and returns them.
+    pub fn give_up_idle(&self, volume: Option<&str>, since_unix_s: u64) -> Result<Vec<BackupId>> {
+        let mut idle: Vec<BackupId> = Vec::new();
+        for Session { id, begun_unix_s, .. } in self.sessions(volume)?.0 {
+            let times: BTreeSet<u64> =
+                self.scan(&format!("packs/{}/", id.session), |object| Some(object.written_unix_s))?;
+            if *times.last().unwrap_or(&begun_unix_s) <= since_unix_s {
+                self.give_up(&id)?;
+                idle.push(id);
+            }
+        }
+        Ok(idle)
     }
 
     pub(crate) fn is_given_up(&self, id: &BackupId) -> Result<bool> {

@@ -3,18 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control as api;
+use cairn_api::units::ByteSize;
 use cairn_backup_core::backup::{Committed, Request};
 use cairn_backup_core::format::{BackupId, Id, Subject, check_name};
 use cairn_backup_core::{Error, Repository, Result};
-use cairn_backup_store::random;
+use cairn_backup_store::{now_unix_s, random};
 use jiff::Timestamp;
 
 use crate::cluster::{Cluster, Progress, if_found};
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
+use crate::target::IDLE_MAX;
 
 /// The label of a backup that holds its PersistentVolumeClaim and PersistentVolume, as a JSON array.
 pub const KUBERNETES_LABEL: &str = "cairn.storage/objects";
+
+/// A manifest names every pack, and a worker holds two in memory.
+const DATA_MAX: ByteSize = ByteSize(8 << 40);
 
 /// What is to be backed up.
 #[derive(Clone, Default, Debug)]
@@ -47,6 +52,22 @@ pub fn name_at(unix_s: u64) -> String {
 }
 
 impl Cluster {
+    /// Refuses a volume that cannot be backed up, before it gets a snapshot.
+    fn source(&self, name: &str) -> Result<api::Volume> {
+        check_name("volume", name)?;
+        let volume: api::Volume = self.volume(name)?;
+        let mut held = volume
+            .replicas
+            .iter()
+            .filter_map(|replica| Some(ByteSize(replica.status.as_ref()?.allocated_bytes)));
+        match held.find(|data| *data > DATA_MAX) {
+            Some(data) => Err(Error::Invalid(format!(
+                "volume '{name}' holds {data}, and a backup at most {DATA_MAX}: trim it, or copy a snapshot with another tool"
+            ))),
+            None => Ok(volume),
+        }
+    }
+
     /// See the module.
     pub fn back_up(&self, repository: &Repository, order: &Order, progress: Progress<'_>) -> Result<Vec<Made>> {
         let snapshots: Vec<api::Snapshot> = self.prepare(repository, order)?;
@@ -76,8 +97,7 @@ impl Cluster {
         let (mut lacking, mut there, mut is_begun): (Vec<String>, Vec<api::Snapshot>, bool) =
             (Vec::new(), Vec::new(), false);
         for volume in order.volumes.keys() {
-            check_name("volume", volume)?;
-            if self.is_done(repository, order, &self.volume(volume)?)? {
+            if self.is_done(repository, order, &self.source(volume)?)? {
                 is_begun = true;
                 continue;
             }
@@ -141,7 +161,9 @@ impl Cluster {
 
     /// Makes the snapshot for one volume's backup, unless it is there. For who never uses a name twice, and has to answer before the copy.
     pub fn cut_for(&self, repository: &Repository, volume: &str, backup: &str) -> Result<api::Snapshot> {
-        Ok(self.cut(&[volume.to_owned()], &name_for(repository, backup))?.remove(0))
+        Ok(self
+            .cut(&[self.source(volume)?.name], &name_for(repository, backup))?
+            .remove(0))
     }
 
     /// Backs up a snapshot that was made for an order.
@@ -194,8 +216,10 @@ impl Cluster {
                 Err(error) => return Err(error),
             }
         };
+        let ended = repository.give_up_idle(Some(&snapshot.volume), now_unix_s().saturating_sub(IDLE_MAX.as_secs()));
         made.warnings.extend(
-            self.prune(repository, snapshot)
+            ended
+                .and_then(|_| self.prune(repository, snapshot))
                 .err()
                 .map(|error| format!("earlier snapshots stay until the next backup: {error}")),
         );

@@ -195,7 +195,7 @@ impl Targets {
         let known: Vec<String> = self.names().into_iter().collect();
         match error.kind() {
             ErrorKind::NotFound if known.is_empty() => Error::NotFound(format!(
-                "there is no backup target '{name}', nor any other: add it first"
+                "there is no backup target '{name}' for this cluster: add it first"
             )),
             ErrorKind::NotFound => Error::NotFound(format!(
                 "there is no backup target '{name}': there are {}",

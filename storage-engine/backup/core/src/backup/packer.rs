@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::{Bytes, BytesMut};
 use zstd::bulk::Compressor;
 
 use super::known::Known;
@@ -29,12 +30,12 @@ pub(super) struct Packer<'a> {
     /// That of the open pack, as far as it goes.
     pub(super) footer: Footer,
     id: ObjectId,
-    pack: Vec<u8>,
+    pack: BytesMut,
     frame: Vec<u8>,
     /// Which of the footer's extents are in the open frame.
     framed: Vec<usize>,
     compressor: Compressor<'static>,
-    uploads: VecDeque<Pending<bool>>,
+    uploads: VecDeque<(Pending<bool>, Bytes)>,
 }
 
 /// Takes the blocks of a mask from the front of `data`, each to its place in the chunk.
@@ -55,7 +56,7 @@ impl<'a> Packer<'a> {
             layer: LayerWriter::new(repository, ObjectId(session, 0)),
             footer,
             id: ObjectId(session, 0),
-            pack: Vec::with_capacity(PACK_BYTES + PACK_SLACK_BYTES),
+            pack: BytesMut::new(),
             frame: Vec::new(),
             framed: Vec::new(),
             compressor: Compressor::new(1).map_err(Error::internal)?,
@@ -142,6 +143,9 @@ impl<'a> Packer<'a> {
         if self.frame.is_empty() {
             return Ok(());
         }
+        if self.pack.is_empty() {
+            self.pack.reserve(PACK_BYTES + PACK_SLACK_BYTES);
+        }
         let offset: u32 = length(&self.pack)?;
         let mut sealed: Vec<u8> = self.compressor.compress(&self.frame).map_err(Error::internal)?;
         self.repository
@@ -175,21 +179,25 @@ impl<'a> Packer<'a> {
         self.footer.figures.stored_bytes += footer.len() as u64 + 4;
         self.pack.extend_from_slice(&footer);
         self.pack.extend_from_slice(&length(&footer)?.to_le_bytes());
+        let pack: Bytes = std::mem::take(&mut self.pack).freeze();
         self.await_uploads(UPLOADS_MAX - 1)?;
-        let pack: Vec<u8> = std::mem::replace(&mut self.pack, Vec::with_capacity(PACK_BYTES + PACK_SLACK_BYTES));
         self.uploads
-            .push_back(self.repository.store.create(&key, pack.into(), None));
+            .push_back((self.repository.store.create(&key, pack.clone(), None), pack));
         self.id.1 += 1;
         self.footer.chunks.start = self.footer.chunks.end;
         self.layer.extend(&std::mem::take(&mut self.footer.extents))
     }
 
+    /// Between two packs. The next one gets the memory of one that is stored: fresh pages cost a third of a backup's processor time.
     fn await_uploads(&mut self, left: usize) -> Result<()> {
         let count: usize = self.uploads.len().saturating_sub(left);
-        // Nobody else writes these keys: one that is there already is from a request that was repeated.
-        self.uploads
-            .drain(..count)
-            .try_for_each(|upload| upload.wait().map(|_| ()))
+        for (upload, pack) in self.uploads.drain(..count) {
+            // Nobody else writes these keys: one that is there already is from a request that was repeated.
+            upload.wait()?;
+            self.pack = pack.try_into_mut().unwrap_or_default();
+            self.pack.clear();
+        }
+        Ok(())
     }
 
     /// Returns once all packs are in the store.

@@ -1,0 +1,93 @@
+//! The targets that a user knows. Each belongs to the cluster that answered when it was added, so that `vault` may be another bucket for `lab`
+//! than for `prod`. One that was added without a cluster is for all; and without a cluster, a name counts that is not ambiguous.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use cairn_backup::{Error, Target, Targets};
+
+pub(super) struct KnownTargets {
+    /// Where new ones go.
+    pub(super) own: Targets,
+    /// Where else to look.
+    others: Vec<Targets>,
+}
+
+impl KnownTargets {
+    pub(super) fn new(folder: PathBuf, cluster: Option<&str>) -> Self {
+        let Some(cluster) = cluster.filter(|id| cairn_backup::check_name("cluster", id).is_ok()) else {
+            let entries = folder.read_dir().into_iter().flatten().flatten();
+            return Self {
+                others: entries.map(|entry| Targets(entry.path())).collect(),
+                own: Targets(folder),
+            };
+        };
+        Self {
+            own: Targets(folder.join(cluster)),
+            others: vec![Targets(folder)],
+        }
+    }
+
+    pub(super) fn names(&self) -> BTreeSet<String> {
+        self.others.iter().chain([&self.own]).flat_map(Targets::names).collect()
+    }
+
+    /// The folder that has a target, or that would.
+    pub(super) fn holder(&self, name: &str) -> Result<&Targets, Error> {
+        if self.own.names().contains(name) {
+            return Ok(&self.own);
+        }
+        let found: Vec<(&Targets, Target)> = self
+            .others
+            .iter()
+            .filter_map(|other| Some((other, other.load(name).ok()?)))
+            .collect();
+        match found.iter().find(|(_, target)| target.id() != found[0].1.id()) {
+            Some((_, other)) => Err(Error::Conflict(format!(
+                "target '{name}' is {} for one cluster and {} for another, and no cluster answers: add the one that you mean again",
+                found[0].1.location, other.location
+            ))),
+            None => Ok(found.first().map_or(&self.own, |(holder, _)| holder)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_name_is_another_place_for_each_cluster() {
+        let folder = tempfile::tempdir().unwrap();
+        let known = |cluster: Option<&str>| KnownTargets::new(folder.path().to_owned(), cluster);
+        let add = |cluster: Option<&str>, digit: &str| {
+            let target = serde_json::json!({"location": {"dir": digit}, "key": digit.repeat(64)});
+            known(cluster)
+                .own
+                .save("vault", &serde_json::from_value(target).unwrap())
+                .unwrap();
+        };
+        let place = |cluster: Option<&str>| {
+            Some(
+                known(cluster)
+                    .holder("vault")
+                    .ok()?
+                    .load("vault")
+                    .ok()?
+                    .location
+                    .to_string(),
+            )
+        };
+        let places = || {
+            [Some("prod"), Some("lab"), Some("new"), None]
+                .map(|cluster| place(cluster).unwrap_or_else(|| "-".to_owned()))
+                .concat()
+        };
+        add(Some("prod"), "1");
+        assert_eq!(places(), "1--1");
+        add(Some("lab"), "2");
+        assert_eq!(places(), "12--");
+        add(None, "3");
+        assert_eq!(places(), "1233");
+    }
+}
