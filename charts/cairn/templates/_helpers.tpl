@@ -75,3 +75,8 @@ tolerations:
         - {name: authorities, configMap: {name: {{ . | quote }}}}
 {{- end }}
 {{- end }}
+
+{{/* Not empty where the cluster has the definition by which backup tools find changed blocks. */}}
+{{- define "cairn.changedBlocks" -}}
+{{- if and .Values.snapshots.enabled (.Capabilities.APIVersions.Has "cbt.storage.k8s.io/v1beta1/SnapshotMetadataService") }}true{{ end }}
+{{- end }}

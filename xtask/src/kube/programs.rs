@@ -71,6 +71,7 @@ const CLUSTER: [Batch; 2] = [
     Batch {
         module: "kubernetes",
         programs: &[
+            program("changed-blocks", "./changed-blocks"),
             program("dns", "./dns"),
             program("etcd", "go.etcd.io/etcd/server/v3"),
             program("helm", "helm.sh/helm/v4/cmd/helm"),
@@ -105,6 +106,10 @@ const SIDECARS: [Batch; 1] = [Batch {
         program(
             "csi-resizer",
             "github.com/kubernetes-csi/external-resizer/v2/cmd/csi-resizer",
+        ),
+        program(
+            "csi-snapshot-metadata",
+            "github.com/kubernetes-csi/external-snapshot-metadata/cmd/csi-snapshot-metadata",
         ),
         program(
             "csi-snapshotter",
@@ -154,13 +159,21 @@ impl Group {
 /// The definitions of snapshots, which a cluster has to be given, in the folder of its programs.
 pub(super) const DEFINITIONS: &str = "definitions";
 
-/// Takes them from the module that the snapshot controller is built with.
+/// Takes them from the modules that the snapshot controller and the sidecars are built with.
 fn copy_definitions(dir: &Path) -> Result<()> {
     let to = dir.join(DEFINITIONS);
     if to.exists() {
         return Ok(());
     }
-    let module = "github.com/kubernetes-csi/external-snapshotter/client/v8";
+    let partial: PathBuf = dir.join("definitions.partial");
+    fs::create_dir_all(&partial)?;
+    for module in ["external-snapshotter/client/v8", "external-snapshot-metadata/client"] {
+        copy_definitions_of(&format!("github.com/kubernetes-csi/{module}"), &partial)?;
+    }
+    Ok(fs::rename(&partial, &to)?)
+}
+
+fn copy_definitions_of(module: &str, partial: &Path) -> Result<()> {
     let listed = go("kubernetes")
         .args(["list", "-m", "-f", "{{.Dir}}", module])
         .output()?;
@@ -170,8 +183,6 @@ fn copy_definitions(dir: &Path) -> Result<()> {
         String::from_utf8_lossy(&listed.stderr)
     );
     let from = Path::new(String::from_utf8(listed.stdout)?.trim()).join("config/crd");
-    let partial = dir.join("definitions.partial");
-    fs::create_dir_all(&partial)?;
     for entry in fs::read_dir(&from).with_context(|| format!("no definitions in {}", from.display()))? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default();
@@ -180,7 +191,7 @@ fn copy_definitions(dir: &Path) -> Result<()> {
             fs::write(partial.join(name), fs::read(&path)?)?;
         }
     }
-    Ok(fs::rename(&partial, &to)?)
+    Ok(())
 }
 
 /// The names of the storage sidecars.

@@ -36,6 +36,18 @@ rules:
     resources: [volumeattachments, volumeattachments/status]
     verbs: [patch]
   {{- end }}
+  {{- if include "cairn.changedBlocks" . }}
+  # Who asks for changed blocks must be allowed to read the snapshots.
+  - apiGroups: [cbt.storage.k8s.io]
+    resources: [snapshotmetadataservices]
+    verbs: [get]
+  - apiGroups: [authentication.k8s.io]
+    resources: [tokenreviews]
+    verbs: [create]
+  - apiGroups: [authorization.k8s.io]
+    resources: [subjectaccessreviews]
+    verbs: [create]
+  {{- end }}
   {{- if .Values.snapshots.enabled }}
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]

@@ -96,7 +96,29 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
         {{- end }}
+        {{- if include "cairn.changedBlocks" . }}
+        - name: csi-snapshot-metadata
+          image: {{ include "cairn.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command:
+            - /usr/local/bin/csi-snapshot-metadata
+            - --csi-address=/csi/csi.sock
+            - --port=7425
+            - --http-endpoint=:7426
+            - --tls-cert=/etc/changed-blocks/tls.crt
+            - --tls-key=/etc/changed-blocks/tls.key
+          securityContext:
+            {{- include "cairn.confined" . | nindent 12 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: changed-blocks, mountPath: /etc/changed-blocks, readOnly: true}
+        {{- end }}
       volumes:
+        {{- if include "cairn.changedBlocks" . }}
+        - name: changed-blocks
+          secret: {secretName: cairn-changed-blocks, defaultMode: 0440}
+        {{- end }}
         - name: socket
           emptyDir: {}
         # Made by the operator.

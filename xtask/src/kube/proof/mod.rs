@@ -4,6 +4,7 @@
 //! was told of and is not there is lost, whatever happened in between. What is timed is printed; only what may never happen fails.
 
 mod backups;
+mod changed_blocks;
 mod claims;
 mod copies;
 mod faults;

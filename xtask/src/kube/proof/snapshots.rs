@@ -4,10 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
 use super::claims::claim;
+use super::typing::calmly;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -70,12 +70,14 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         "the copies hold {found:?}"
     );
 
+    super::changed_blocks::prove(cluster)?;
+
     // A volume whose snapshots are there still goes when they do.
     for file in ["copies.yaml", "original.yaml", "snapshots.yaml"] {
         let delete = ["delete", "--wait=false", "--grace-period=1", "-f"];
         cluster.kubectl().args(delete).arg(cluster.commands().join(file)).ok()?;
     }
-    wait::until("all volumes and snapshots are gone", PATIENCE * 3, || {
+    calmly("all volumes and snapshots are gone", PATIENCE * 3, || {
         let left = "persistentvolumes,volumesnapshotcontents,volumegroupsnapshotcontents";
         let left = cluster.kubectl().args(["get", left, "-o", "name"]).ok()?.stdout;
         ensure!(left.trim().is_empty(), "there are {}", left.trim());
