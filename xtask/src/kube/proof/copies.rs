@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
 use super::mistakes::await_gone;
 use super::recorders::Recorders;
-use super::typing::{apply, delete, kubectl};
+use super::typing::{apply, calmly, delete, kubectl};
 
 const PATIENCE: Duration = Duration::from_secs(240);
 
@@ -36,7 +35,7 @@ pub(super) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
     let size = kubectl(cluster, &["get", "pvc", &claim, "-o", size])?;
     let copy = copy(&name, &source, &size);
     apply(cluster, &name, &copy)?;
-    wait::until(&format!("{name} has the records of {pod}"), PATIENCE, || {
+    calmly(&format!("{name} has the records of {pod}"), PATIENCE, || {
         // Nobody makes this pod again when its node is drained.
         apply(cluster, &name, &copy)?;
         let said = cluster.kubectl().args(["logs", &name]).ok()?.stdout;

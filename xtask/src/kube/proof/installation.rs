@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
-use super::typing::{kubectl, patiently};
+use super::typing::{calmly, kubectl, patiently};
 use crate::root;
 
 pub(super) const NAMESPACE: &str = "cairn-system";
@@ -99,7 +99,7 @@ pub(super) fn uninstall(cluster: &Cluster) -> Result<()> {
         "3m",
     ];
     cluster.helm().args(args).timeout(PATIENCE).ok()?;
-    wait::until("all its pods are gone", PATIENCE, || {
+    calmly("all its pods are gone", PATIENCE, || {
         let pods = cluster
             .kubectl()
             .args(["get", "pods", "-n", NAMESPACE, "-o", "name"])

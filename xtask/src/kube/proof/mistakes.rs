@@ -4,11 +4,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
 use super::installation::{self, NAMESPACE};
-use super::typing::{apply, delete, kubectl};
+use super::typing::{apply, calmly, delete, kubectl};
 
 const PATIENCE: Duration = Duration::from_secs(240);
 /// How long a mistake has to do harm before it is taken back.
@@ -147,7 +146,7 @@ fn mistype_option(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
     apply(cluster, "typo", TYPO)?;
     let nodes = cluster.nodes();
     apply(cluster, "typo-first", &pod_with_typo(&nodes[0]))?;
-    wait::until("the pod says why it does not start", PATIENCE, || {
+    calmly("the pod says why it does not start", PATIENCE, || {
         let of = "--field-selector=involvedObject.name=typo,reason=FailedMount";
         let events = kubectl(cluster, &["get", "events", of, "-o", "name"])?;
         ensure!(!events.is_empty(), "it has no such event");
@@ -206,7 +205,7 @@ fn claim_too_much(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
 
 /// Waits until a volume is deleted.
 pub(super) fn await_gone(cluster: &Cluster, volume: &str) -> Result<()> {
-    wait::until(&format!("{volume} is gone"), PATIENCE, || {
+    calmly(&format!("{volume} is gone"), PATIENCE, || {
         let left = kubectl(cluster, &["get", "pv", volume, "--ignore-not-found", "-o", "name"])?;
         ensure!(left.is_empty(), "it is there");
         Ok(())

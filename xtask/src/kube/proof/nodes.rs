@@ -9,6 +9,7 @@ use super::super::cluster::Cluster;
 use super::super::faults::Fault;
 use super::faults::{all_is_well, node_of, takes_pods};
 use super::recorders::Recorders;
+use super::typing::calmly;
 
 const PATIENCE: Duration = Duration::from_secs(240);
 /// Longer than the operator needs to let a node go that may.
@@ -65,7 +66,7 @@ pub(super) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     all_is_well(cluster)?;
     let took = start.elapsed().as_secs_f64();
     recorders.await_all()?;
-    wait::until("the storage cluster is ready", PATIENCE, || {
+    calmly("the storage cluster is ready", PATIENCE, || {
         let reason = ready(cluster)?;
         ensure!(reason.starts_with("True"), "it says {reason}");
         Ok(())
@@ -74,7 +75,7 @@ pub(super) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     cluster.inflict(Fault::Move, &node)?;
     cluster.inflict(Fault::PowerOn, &node)?;
     takes_pods(cluster, &node)?;
-    wait::until("the new machine's disk is in the pool", PATIENCE, || {
+    calmly("the new machine's disk is in the pool", PATIENCE, || {
         let nodes = ["get", "storagepool", "default", "-o", "jsonpath={.status.nodes}"];
         let nodes = cluster.kubectl().args(nodes).ok()?.stdout;
         ensure!(

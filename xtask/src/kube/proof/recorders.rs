@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::wait;
 
 use super::super::cluster::Cluster;
-use super::typing::{apply, kubectl};
+use super::typing::{apply, calmly, kubectl};
 
 const MANIFEST: &str = include_str!("recorders.yaml");
 /// All of them: the last one writes a block device.
@@ -190,7 +190,7 @@ impl Recorders {
             mebibytes + 192
         );
         kubectl(cluster, &["patch", "pvc", &claim, "--patch", &larger])?;
-        wait::until("the filesystem is larger", PATIENCE, || {
+        calmly("the filesystem is larger", PATIENCE, || {
             // The kubelet looks at a pod's volumes about once a minute, or when the pod changes.
             let note = format!("test-grown={mebibytes}");
             let changed = ["annotate", "pod", pod, "--overwrite", &note];
@@ -205,7 +205,7 @@ impl Recorders {
     /// Ends the pods, and keeps their volumes.
     pub(super) fn stop(&self, cluster: &Cluster) -> Result<()> {
         scale(cluster, 0, 0)?;
-        wait::until("the recorders are gone", PATIENCE, || {
+        calmly("the recorders are gone", PATIENCE, || {
             let pods = ["get", "pods", "-l", "test=records", "-o", "name"];
             let pods = cluster.kubectl().args(pods).ok()?;
             ensure!(pods.stdout.trim().is_empty(), "there are {}", pods.stdout.trim());

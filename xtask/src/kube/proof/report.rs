@@ -76,7 +76,12 @@ impl Report {
                 self.upgrade_stall_ms,
             ),
         ];
-        cells.extend(stalls.map(|(what, ms)| vec![what, format!("{ms} ms"), "1000 ms".to_owned()]));
+        cells.extend(
+            stalls
+                .into_iter()
+                .filter(|(_, ms)| *ms > 0)
+                .map(|(what, ms)| vec![what, format!("{ms} ms"), "1000 ms".to_owned()]),
+        );
         let counts = [
             (
                 format!("records lost, of {}", self.counts.records),

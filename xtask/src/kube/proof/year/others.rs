@@ -10,7 +10,7 @@ use super::super::super::faults::Fault;
 use super::super::faults::{kill_on, node_of};
 use super::super::installation::{self, NAMESPACE};
 use super::super::recorders::{FILES, Recorders};
-use super::super::typing::kubectl;
+use super::super::typing::{calmly, kubectl};
 use super::super::{copies, mistakes};
 use super::TAGS;
 use super::calendar::{Entry, Other};
@@ -73,10 +73,10 @@ fn kill_somewhere(cluster: &Cluster, program: &str, draw: usize) -> Result<Strin
 }
 
 fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
-    let node = wait::until(&format!("{pod} runs"), PATIENCE, || node_of(cluster, pod))?;
+    let node = calmly(&format!("{pod} runs"), PATIENCE, || node_of(cluster, pod))?;
     kubectl(cluster, &["taint", "node", &node, "--overwrite", ELSEWHERE])?;
     let moved = kubectl(cluster, &["delete", "pod", pod, "--ignore-not-found"]).and_then(|_| {
-        wait::until(&format!("{pod} is elsewhere"), PATIENCE, || {
+        calmly(&format!("{pod} is elsewhere"), PATIENCE, || {
             let now = node_of(cluster, pod)?;
             ensure!(now != node, "it is on {now}");
             Ok(format!("{pod}, {node} to {now}"))
