@@ -99,10 +99,20 @@ impl Backups {
             .map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// A backup, and whether its volume was encrypted.
+    /// A backup that can be restored, and whether its volume was encrypted.
     pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool), Status> {
         self.ask(path, |_, repository, path| {
             let id: BackupId = path.find(repository)?;
+            // Else each try of the provisioner would fetch all that comes before the damage.
+            if repository
+                .list(Some(&id.volume))?
+                .iter()
+                .any(|listed| listed.id == id && listed.is_damaged)
+            {
+                return Err(Error::Invalid(format!(
+                    "backup {path} is damaged: `cairn backup verify` says where; take another one"
+                )));
+            }
             repository
                 .manifest(&id)
                 .map(|manifest| (id, manifest.subject.encrypted))
@@ -111,9 +121,8 @@ impl Backups {
     }
 
     pub(super) async fn describe(&self, path: &BackupPath) -> Result<csi::Snapshot, Status> {
-        self.find(path)
-            .await
-            .map(|(id, _)| told(path, id.size_bytes, id.created_unix_s, true))
+        let id: BackupId = self.ask(path, |_, repository, path| path.find(repository)).await?;
+        Ok(told(path, id.size_bytes, id.created_unix_s, true))
     }
 
     pub(super) async fn make(&self, target: &str, volume: &str, name: &str) -> Result<csi::Snapshot, Status> {
@@ -180,9 +189,17 @@ impl Backups {
     pub(super) async fn restore(&self, path: &BackupPath, id: &BackupId, volume: &api::Volume) -> Result<(), Status> {
         let (wanted, name): (BackupId, String) = (id.clone(), volume.name.clone());
         let fill = self.job(path, move |cluster, repository, _| {
-            match Cluster::is_restored(&cluster.volume(&name)?, &wanted) {
-                true => Ok(()),
-                false => cluster.restore(repository, &wanted, &name, &|_, _, _| {}),
+            if Cluster::is_restored(&cluster.volume(&name)?, &wanted) {
+                return Ok(());
+            }
+            match cluster.restore(repository, &wanted, &name, &|_, _, _| {}) {
+                // To the provisioner these say that no volume is left behind.
+                Err(error @ (Error::Damaged { .. } | Error::NotFound(_)))
+                    if Cluster::checkpoint(&cluster.volume(&name)?, &wanted).is_some() =>
+                {
+                    cluster.discard(&name).and(Err(error))
+                }
+                result => result,
             }
         });
         if Cluster::is_restored(volume, id) || self.jobs.pursue(&volume.volume_id.to_string(), fill).await? {

@@ -135,23 +135,26 @@ impl Cluster {
         .map(|_| ())
     }
 
+    /// Deletes a volume that was made for a restore and given to nobody, if it is there.
+    pub fn discard(&self, name: &str) -> Result<()> {
+        let request = api::DeleteVolumeRequest {
+            name: name.to_owned(),
+            force: true,
+            snapshots: true,
+            keep_snapshots: false,
+        };
+        if_found(self.call(&format!("cannot delete volume '{name}'"), async |client| {
+            client.delete_volume(request.clone()).await
+        }))
+        .map(|_| ())
+    }
+
     /// Restores a backup into a scratch volume with one replica, compares what that then holds with the digest, and deletes it.
     pub fn rehearse(&self, repository: &Repository, id: &BackupId, progress: Progress<'_>) -> Result<()> {
         let manifest: Manifest = repository.manifest(id)?;
         // One name for each volume, so that what a crash leaves goes with the next rehearsal.
         let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
-        let request = api::DeleteVolumeRequest {
-            name: name.clone(),
-            force: true,
-            snapshots: true,
-            keep_snapshots: false,
-        };
-        let delete = || {
-            if_found(self.call(&format!("cannot delete volume '{name}'"), async |client| {
-                client.delete_volume(request.clone()).await
-            }))
-        };
-        delete()?;
+        self.discard(&name)?;
         let pool: String = if_found(self.volume(&id.volume))?
             .map(|volume| volume.pool)
             .unwrap_or_default();
@@ -163,13 +166,13 @@ impl Cluster {
         let found: Result<Digest> = self
             .restore(repository, id, &name, progress)
             .and_then(|()| self.digest(repository, &name));
-        let deleted = delete();
+        let deleted = self.discard(&name);
         if found? != manifest.digest {
             return Err(Error::Failed(format!(
                 "backup {id} was read whole, but the volume that it was restored to holds something else"
             )));
         }
-        deleted.map(|_| ())
+        deleted
     }
 
     fn digest(&self, repository: &Repository, volume: &str) -> Result<Digest> {
