@@ -278,11 +278,16 @@ pub(super) async fn show(context: &Context, name: &str) -> Result<(), CliError> 
 /// `cairn volume delete`.
 pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     let name = &args.name;
+    let of_backups: Vec<String> = if args.snapshots || args.keep_snapshots {
+        Vec::new()
+    } else {
+        kept_for_backups(context, name).await
+    };
     let request = control::DeleteVolumeRequest {
         name: name.clone(),
         force: args.force,
         snapshots: args.snapshots,
-        keep_snapshots: args.keep_snapshots,
+        keep_snapshots: args.keep_snapshots || !of_backups.is_empty(),
     };
     let deleted = context
         .engines
@@ -300,6 +305,21 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         let remedy = format!("disconnect its clients and `cairn volume detach {name}`, or delete it with --force");
         return Err(explain(context, error, name, args.force, &remedy).await);
     }
+    for snapshot in of_backups {
+        let doing: String = format!("volume '{name}' is deleted, but not its snapshot '{snapshot}'");
+        let request = control::DeleteSnapshotRequest {
+            volume: name.clone(),
+            name: snapshot,
+        };
+        match context
+            .engines
+            .call(&doing, async |client| client.delete_snapshot(request.clone()).await)
+            .await
+        {
+            Err(error) if error.kind != Kind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
     if !args.no_wait {
         wait_until_gone(context, name).await?;
     }
@@ -307,6 +327,25 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         name: name.clone(),
         complete: !args.no_wait,
     })
+}
+
+/// A volume's snapshots, if all of them are only kept for its next backups: nobody has asked for those.
+async fn kept_for_backups(context: &Context, volume: &str) -> Vec<String> {
+    let request = control::ListSnapshotsRequest {
+        volume: volume.to_owned(),
+        name: String::new(),
+        without_space: true,
+    };
+    let listed = context
+        .engines
+        .glance(async |client| client.list_snapshots(request.clone()).await.map(Response::into_inner))
+        .await;
+    let names = listed
+        .unwrap_or_default()
+        .snapshots
+        .into_iter()
+        .map(|snapshot| cairn_backup::is_for_backup(&snapshot.name).then_some(snapshot.name));
+    names.collect::<Option<Vec<String>>>().unwrap_or_default()
 }
 
 /// Says of a refused deletion or detachment whether force would help: if the volume is there, it is the volume's state that

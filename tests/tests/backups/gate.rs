@@ -10,10 +10,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cairn_tests::{Tool, wait};
 
+/// Which requests count, by their first line.
+type Filter = fn(&str) -> bool;
+
 #[derive(Default)]
 pub(crate) struct Rules {
-    /// Which requests count, by their first line, and how many more of them pass.
-    trap: Option<(fn(&str) -> bool, usize)>,
+    /// With how many more of them pass.
+    trap: Option<(Filter, usize)>,
     is_holding: bool,
     /// What is held goes on to the server.
     passes: bool,
@@ -51,7 +54,7 @@ impl Gate {
     }
 
     /// Runs a command until it waits for the request that counts after so many others. `None` if it has succeeded with fewer.
-    pub(crate) fn stop_at(&self, command: Tool, counts: fn(&str) -> bool, passing: usize) -> Result<Option<Child>> {
+    pub(crate) fn stop_at(&self, command: Tool, counts: Filter, passing: usize) -> Result<Option<Child>> {
         self.rules().trap = Some((counts, passing));
         let mut child: Child = command.start()?;
         wait::until("the worker comes to its step", Duration::from_secs(180), || {

@@ -1,9 +1,12 @@
 //! Backups of real volumes in a real S3 server and in directories, by the commands that people type.
 #![forbid(unsafe_code)]
 
+mod csi;
 mod gate;
 mod kills;
 mod locks;
+#[path = "../../../csi-driver/src/protocol/mod.rs"]
+mod protocol;
 mod refusals;
 mod stored;
 mod user;

@@ -1,4 +1,4 @@
-//! A repository of each format is kept in `released/`, and every later version restores from it and adds to it.
+//! A repository of each format is kept beside this file, and every later version restores from it and adds to it.
 
 use std::path::Path;
 
@@ -6,10 +6,13 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::{ClusterOptions, Tool};
 
-use crate::user::{json, listed, restores};
+use crate::user::{json, listed, read, restores};
 
-/// What was written to a volume of 4 MiB before each backup: first and last KiB, and the byte.
-const WRITES: [(&str, &[(usize, usize, u8)]); 3] = [
+/// From which KiB up to which, and the byte.
+type Write = (usize, usize, u8);
+
+/// What was written to a volume of 4 MiB before each backup.
+const WRITES: [(&str, &[Write]); 3] = [
     ("monday", &[(0, 1024, 1), (2000, 2100, 2)]),
     ("tuesday", &[(4, 8, 3), (500, 600, 0), (4092, 4096, 4)]),
     ("wednesday", &[(0, 4, 5), (3072, 3328, 1)]),
@@ -23,7 +26,7 @@ fn format_1_restores_and_goes_on() -> Result<()> {
             ..ClusterOptions::default()
         },
         |cluster| {
-            let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/backups-1.tar.xz");
+            let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups/format-1.tar.xz");
             Tool::new("tar")
                 .args(["--extract", "--file"])
                 .arg(archive)
@@ -44,7 +47,10 @@ fn format_1_restores_and_goes_on() -> Result<()> {
                     == json(cluster, "verify old/data")?["digest"]
             );
             json(cluster, "delete old/data --force")?;
-            restores(cluster, "old/copy", &expected)
+            cluster.json(&["volume", "delete", "copy"])?;
+            json(cluster, "restore old/copy copy")?;
+            ensure!(read(cluster, "copy")? == expected);
+            Ok(())
         },
     )
 }

@@ -1,7 +1,5 @@
 //! The specification's own suite, `csi-sanity`, on both modes of the driver.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::{ClusterOptions, Controller, Node, go};

@@ -114,8 +114,12 @@ impl Client {
                     .unwrap_or_default(),
             };
             if failing.get_or_insert_with(Instant::now).elapsed() >= self.patience {
+                let remedy: &str = match reason.contains("certificate") {
+                    true => "name its authority by SSL_CERT_FILE, or by the chart's value backups.authorities",
+                    false => "see that it runs and can be reached, and ask again",
+                };
                 return Err(Error::Unavailable(format!(
-                    "the store at {} does not serve: {reason}; see that it runs and can be reached, and ask again",
+                    "the store at {} does not serve: {reason}; {remedy}",
                     self.bucket
                 )));
             }

@@ -90,11 +90,11 @@ impl Reply {
         self.check_clock(bucket)?;
         let remedy: String = match (self.field("Code").as_str(), self.header("x-amz-bucket-region")) {
             ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => "the credentials have expired: give new ones as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN".to_owned(),
-            ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => "the credentials are wrong or were withdrawn: give others as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
+            ("InvalidAccessKeyId" | "XAdminUserNotFound" | "SignatureDoesNotMatch", _) => "the credentials are wrong or were withdrawn: give others as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
             ("NoSuchBucket", _) => "make the bucket first".to_owned(),
             ("RequestTimeTooSkewed", _) => "set the clock that is wrong (NTP)".to_owned(),
             (_, Some(region)) if region != bucket.region => format!("give the target the region {region}"),
-            ("PermanentRedirect" | "AuthorizationQueryParametersError", _) => format!("see that the bucket is in region {}", bucket.region),
+            ("PermanentRedirect" | "AuthorizationQueryParametersError", _) => format!("give the target the bucket's region instead of {}", bucket.region),
             ("AccessDenied", _) => "give the credentials that right".to_owned(),
             _ if self.status == 507 => "the store is full: make room, or delete backups".to_owned(),
             ("", _) => "see that the URL is that of an S3 API".to_owned(),

@@ -1,0 +1,107 @@
+//! Snapshots that are backups, as the sidecars ask for them: of an encrypted volume, and when one is damaged.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, Controller, keys, wait};
+use tonic::Code;
+
+use crate::protocol::csi;
+use crate::protocol::csi::controller_client::ControllerClient;
+use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
+use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
+use crate::user::{MIB, files, json, listed, read};
+
+const PATIENCE: Duration = Duration::from_secs(180);
+const HANDLE: &str = "nas/secret@monday";
+
+fn volume_of_backup(name: &str) -> csi::CreateVolumeRequest {
+    let access_mode = Some(AccessMode {
+        mode: access_mode::Mode::SingleNodeWriter.into(),
+    });
+    csi::CreateVolumeRequest {
+        name: name.to_owned(),
+        capacity_range: Some(csi::CapacityRange {
+            required_bytes: 16 << 20,
+            limit_bytes: 0,
+        }),
+        volume_capabilities: vec![csi::VolumeCapability {
+            access_mode,
+            access_type: Some(AccessType::Block(BlockVolume {})),
+        }],
+        volume_content_source: Some(csi::VolumeContentSource {
+            r#type: Some(Type::Snapshot(SnapshotSource {
+                snapshot_id: HANDLE.to_owned(),
+            })),
+        }),
+        ..csi::CreateVolumeRequest::default()
+    }
+}
+
+#[test]
+fn encrypted_stays_encrypted_and_a_damaged_backup_leaves_no_volume() -> Result<()> {
+    let cluster: &Cluster = &keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
+    keys::create_encrypted(cluster, "secret", 16 * MIB)?;
+    Client::connect(&cluster.engines[0].nbd_unix(), "secret")?.write(MIB, &[7; 8192])?;
+    json(cluster, "target add nas dir nas --recovery-key-file key")?;
+    let targets: PathBuf = files(&cluster.dir().join("backup-targets"))[0].with_file_name("");
+    let controller = Controller::start(
+        cluster.binaries(),
+        &cluster.engines[1],
+        cluster.dir(),
+        &[("CAIRN_BACKUP_TARGETS", &targets.to_string_lossy())],
+    )?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
+    let client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
+    let snapshot = csi::CreateSnapshotRequest {
+        source_volume_id: "secret".to_owned(),
+        name: "monday".to_owned(),
+        parameters: [("target".to_owned(), "nas".to_owned())].into(),
+        ..csi::CreateSnapshotRequest::default()
+    };
+    wait::until("the backup is ready", PATIENCE, || {
+        let made = runtime
+            .block_on(client.clone().create_snapshot(snapshot.clone()))?
+            .into_inner()
+            .snapshot;
+        made.filter(|made| made.ready_to_use && made.snapshot_id == HANDLE)
+            .context("it is not")
+    })?;
+    let restore = |name: &str| {
+        wait::until("the restore ends", PATIENCE, || {
+            match runtime.block_on(client.clone().create_volume(volume_of_backup(name))) {
+                Err(status) if status.code() == Code::Aborted => Err(status.into()),
+                ended => Ok(ended.map_or_else(|status| status.code(), |_| Code::Ok)),
+            }
+        })
+    };
+    ensure!([restore("claim")?, restore("claim")?] == [Code::Ok; 2]);
+    json(cluster, &format!("restore {HANDLE} typed"))?;
+    for name in ["claim", "typed"] {
+        ensure!(
+            cluster.volume(name)?["encryption"].is_object() && read(cluster, name)? == read(cluster, "secret")?,
+            "{name}"
+        );
+    }
+
+    fs::remove_dir_all(cluster.dir().join("nas/packs"))?;
+    ensure!([restore("broken")?, restore("broken")?] == [Code::DataLoss, Code::InvalidArgument]);
+    wait::until("the half volume is gone", PATIENCE, || {
+        cluster.volume("broken").err().context("it is there")
+    })?;
+    let delete = csi::DeleteSnapshotRequest {
+        snapshot_id: HANDLE.to_owned(),
+        ..csi::DeleteSnapshotRequest::default()
+    };
+    (0..2).try_for_each(|_| {
+        runtime
+            .block_on(client.clone().delete_snapshot(delete.clone()))
+            .map(drop)
+    })?;
+    ensure!(listed(cluster, "nas")?.is_empty());
+    Ok(())
+}
