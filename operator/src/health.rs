@@ -164,6 +164,7 @@ impl Heard {
         let mut all: Vec<api::Volume> = Vec::new();
         loop {
             let request = api::ListVolumesRequest {
+                restoring: false,
                 after: all.last().map(|last| last.name.clone()).unwrap_or_default(),
                 entries_max: PAGE_VOLUMES_MAX,
             };

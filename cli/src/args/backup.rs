@@ -167,7 +167,7 @@ pub struct BackupCreateArgs {
     /// For so long nobody can delete it, and this cannot be taken back; needs a bucket with object lock
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub lock: Option<Duration>,
-    /// Bytes a second to read at most
+    /// Bytes a second to read at most. Above 128MiB more is read at once, which clients may feel
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub rate: Option<ByteSize>,
 }
@@ -202,4 +202,10 @@ pub struct RestoreArgs {
     /// Whether the new volume is encrypted [default: as the volume was]
     #[arg(long, value_name = "BOOL")]
     pub encrypted: Option<bool>,
+    /// Only create the volume. On Kubernetes, Cairn's pods fetch its data; elsewhere its reads wait until this is run without the flag
+    #[arg(long)]
+    pub no_wait: bool,
+    /// If the backup is damaged, go on serving what is intact until interrupted; reads of the rest fail
+    #[arg(long, conflicts_with_all = ["no_wait", "claims"])]
+    pub salvage: bool,
 }

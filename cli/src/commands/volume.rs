@@ -20,6 +20,7 @@ use crate::views::{
 /// `cairn volume create`.
 pub(super) async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
     let request = control::CreateVolumeRequest {
+        source_backup: String::new(),
         source_volume: String::new(),
         source_snapshot: String::new(),
         name: args.name.clone(),

@@ -198,12 +198,22 @@ pub struct RestoredView {
     pub volume: String,
     /// Its size.
     pub size_bytes: u64,
-    /// What was written to it.
+    /// The backup's data.
     pub data_bytes: u64,
+    /// Whether all of that is there.
+    pub whole: bool,
 }
 
 impl View for RestoredView {
     fn table(&self) -> String {
+        if !self.whole {
+            return format!(
+                "Volume '{}' is made of {}: {} are still to be fetched.",
+                self.volume,
+                self.backup,
+                ByteSize(self.data_bytes)
+            );
+        }
         format!(
             "Volume '{}' holds {}: {} of data, whose digest is that of the backup.",
             self.volume,

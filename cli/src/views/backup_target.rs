@@ -94,6 +94,7 @@ impl View for CollectedView {
             waiting_bytes,
             unfinished,
             given_up,
+            holds,
         } = &self.collected;
         let mut lines: Vec<String> = self.deleted.iter().map(|backup| format!("Deleted {backup}.")).collect();
         lines.extend(
@@ -110,6 +111,7 @@ impl View for CollectedView {
             )
         }));
         lines.extend(unfinished.iter().map(|backup| format!("Unfinished: {backup}")));
+        lines.extend(holds.iter().map(|hold| format!("Kept for a restore: {hold}")));
         lines.join("\n")
     }
 }

@@ -71,6 +71,9 @@ pub struct VolumeView {
 pub struct OriginView {
     /// `VOLUME` or `VOLUME@SNAPSHOT`, as it was called then.
     pub name: String,
+    /// Whether that is a backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub backup: bool,
     /// Whether it needs that no more.
     pub whole: bool,
     /// So much of it was its source's.
@@ -83,6 +86,7 @@ impl OriginView {
     fn new(origin: &control::VolumeOrigin, has_leader: bool) -> Self {
         Self {
             name: origin.name.clone(),
+            backup: !origin.backup.is_empty(),
             whole: origin.whole,
             size_bytes: origin.size_bytes,
             filled_bytes: (origin.whole || has_leader).then_some(origin.filled_bytes),
@@ -362,7 +366,10 @@ impl View for VolumeView {
             ),
         ];
         if let Some(origin) = &self.origin {
-            pairs.push(("Clone of", format!("{}, {}", origin.name, origin.progress())));
+            pairs.push((
+                if origin.backup { "Restored from" } else { "Clone of" },
+                format!("{}, {}", origin.name, origin.progress()),
+            ));
         }
         if let Some(pool) = &self.pool {
             let moving: &str = if self.changing_pool { " (moving there)" } else { "" };

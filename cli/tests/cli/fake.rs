@@ -329,6 +329,7 @@ impl Control for Service {
             }
             request.replicas = 3;
             origin = Some(VolumeOrigin {
+                backup: String::new(),
                 name: match request.source_snapshot.as_str() {
                     "" => request.source_volume.clone(),
                     snapshot => format!("{}@{snapshot}", request.source_volume),
@@ -541,6 +542,12 @@ impl Control for Service {
         let gone = self.enter()?.snapshots.remove(&(volume.clone(), name.clone()));
         gone.ok_or_else(|| no_snapshot(&volume, &name))?;
         Ok(Response::new(DeleteSnapshotReply {}))
+    }
+
+    type RestoreVolumeStream = tokio_stream::Empty<Result<RestoreReply, Status>>;
+
+    async fn restore_volume(&self, _: Request<tonic::Streaming<RestoreRequest>>) -> Answer<Self::RestoreVolumeStream> {
+        Err(Status::unimplemented("it has no data"))
     }
 
     type OpenNbdStream = tokio_stream::Empty<Result<NbdBytes, Status>>;

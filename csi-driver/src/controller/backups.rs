@@ -1,13 +1,14 @@
 //! Snapshots that are backups: those of a class with the parameter `target`. Their id is `TARGET/VOLUME@NAME`, which means the same in every
-//! cluster that has the target. One is ready when it is committed, and a volume made of one is there when it is whole.
+//! cluster that has the target. One is ready when it is committed, and a volume made of one can be used at once.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_backup::{BackupId, BackupPath, Cluster, Error, Order, Repository, Targets};
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Order, Repository, Targets, restore};
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
@@ -62,11 +63,17 @@ pub(super) struct Backups {
     targets: Targets,
     engines: cairn_client::Engines,
     jobs: Arc<Jobs>,
+    restorer: SyncSender<()>,
 }
 
 impl Backups {
     pub(super) fn new(engines: &Engines, targets: PathBuf) -> Self {
         Self {
+            restorer: restore::attend(
+                engines.for_worker(PATIENCE),
+                Targets(targets.clone()),
+                Handle::current(),
+            ),
             targets: Targets(targets),
             engines: engines.for_worker(PATIENCE),
             jobs: Arc::default(),
@@ -103,7 +110,6 @@ impl Backups {
     pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool), Status> {
         self.ask(path, |_, repository, path| {
             let id: BackupId = path.find(repository)?;
-            // Else each try of the provisioner would fetch all that comes before the damage.
             if repository
                 .list(Some(&id.volume))?
                 .iter()
@@ -185,27 +191,40 @@ impl Backups {
         .await
     }
 
-    /// Fills a new volume. `ABORTED` until it is whole.
-    pub(super) async fn restore(&self, path: &BackupPath, id: &BackupId, volume: &api::Volume) -> Result<(), Status> {
-        let (wanted, name): (BackupId, String) = (id.clone(), volume.name.clone());
-        let fill = self.job(path, move |cluster, repository, _| {
-            if Cluster::is_restored(&cluster.volume(&name)?, &wanted) {
-                return Ok(());
-            }
-            match cluster.restore(repository, &wanted, &name, &|_, _, _| {}) {
-                // To the provisioner these say that no volume is left behind.
-                Err(error @ (Error::Damaged { .. } | Error::NotFound(_)))
-                    if Cluster::checkpoint(&cluster.volume(&name)?, &wanted).is_some() =>
-                {
-                    cluster.discard(&name).and(Err(error))
-                }
-                result => result,
-            }
-        });
-        if Cluster::is_restored(volume, id) || self.jobs.pursue(&volume.volume_id.to_string(), fill).await? {
-            return Ok(());
+    /// Holds a backup, has a volume made of it, and sees to it that this is filled.
+    pub(super) async fn restore<F: Future<Output = Result<api::Volume, Status>>>(
+        &self,
+        (path, id): (BackupPath, BackupId),
+        like: api::CreateVolumeRequest,
+        make: impl FnOnce(api::CreateVolumeRequest) -> F,
+    ) -> Result<api::Volume, Status> {
+        let (hold, warning): (Hold, Option<String>) = self
+            .ask(&path, move |_, repository, _| restore::hold(repository, &id))
+            .await?;
+        warning.inspect(|warning| tracing::warn!(volume = like.name, warning));
+        let made = make(api::CreateVolumeRequest {
+            source_snapshot: path.to_string(),
+            source_backup: hold.to_string(),
+            ..like
+        })
+        .await;
+        // If it has been called already, it looks anyway.
+        let _ = self.restorer.try_send(());
+        let is_unused: bool = match &made {
+            Ok(volume) => restore::origin_of(volume).as_ref() != Some(&hold),
+            Err(status) => matches!(
+                status.code(),
+                Code::AlreadyExists
+                    | Code::FailedPrecondition
+                    | Code::InvalidArgument
+                    | Code::NotFound
+                    | Code::Unimplemented
+            ),
+        };
+        if is_unused {
+            // It expires otherwise.
+            let _ = self.ask(&path, move |_, repository, _| repository.release(&hold)).await;
         }
-        let done = cairn_api::units::ByteSize(Cluster::checkpoint(volume, id).map_or(0, |checkpoint| checkpoint.bytes));
-        Err(Status::aborted(format!("{path} is being restored: {done} so far")))
+        made
     }
 }

@@ -122,6 +122,6 @@ impl Source {
     /// Whether a volume was made of this.
     pub(super) fn is_of(&self, volume: &api::Volume) -> bool {
         let origin = volume.origin.as_ref();
-        origin.map_or(self.backup.is_some(), |origin| origin.name == self.name)
+        origin.is_some_and(|origin| origin.name == self.name)
     }
 }

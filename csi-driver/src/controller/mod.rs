@@ -100,10 +100,11 @@ impl ControllerService {
             strict_spread: parameters.strict_spread,
             ..api::CreateVolumeRequest::default()
         };
-        let volume: api::Volume = self.make_volume(wanted, &range, source.as_ref(), &parameters).await?;
-        if let Some((path, id)) = &of.backup {
-            self.backups.restore(path, id, &volume).await?;
-        }
+        let make = |wanted| self.make_volume(wanted, &range, source.as_ref(), &parameters);
+        let volume: api::Volume = match of.backup {
+            Some(backup) => self.backups.restore(backup, wanted, make).await?,
+            None => make(wanted).await?,
+        };
         self.complete(&volume, &parameters).await?;
         tracing::info!(volume = %volume.name, size = %ByteSize(volume.size_bytes), "made");
         Ok(csi::Volume {
@@ -167,6 +168,7 @@ impl ControllerService {
     /// A page of volumes, and the token of the next one.
     async fn page(&self, token: &str, entries_max: i32) -> Result<(Vec<api::Volume>, String), Status> {
         let request = api::ListVolumesRequest {
+            restoring: false,
             after: pages::after(token)?.to_owned(),
             entries_max: u32::try_from(entries_max).unwrap_or(0),
         };

@@ -56,6 +56,7 @@ pub(crate) fn run(args: BackupArgs) -> Result<()> {
 async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     let client: Client = run::client(&Config::infer().await?, ANSWER_TIME_MAX)?;
     let (pod, mut targets, mut worker) = (Pod::new(client, args)?, Targets::default(), Worker::default());
+    let _restorer = pod.attend_restores();
     loop {
         if let Err(error) = look(&pod, &mut targets, &mut worker, metrics).await {
             tracing::warn!(

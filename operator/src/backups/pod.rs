@@ -1,6 +1,7 @@
 //! What all parts of the pod for backups have.
 
 use std::fmt::Debug;
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -48,6 +49,11 @@ impl Pod {
             engines: Engines::new(vec![args.engines], PATIENCE)
                 .known_by(Some(Credentials::load(Paths::in_folder(&args.identity))?)),
         })
+    }
+
+    /// Fills volumes that are being restored, for as long as the result is kept.
+    pub(super) fn attend_restores(&self) -> SyncSender<()> {
+        cairn_backup::restore::attend(self.engines.clone(), self.files.clone(), Handle::current())
     }
 
     pub(super) async fn cluster(&self) -> Result<Cluster> {

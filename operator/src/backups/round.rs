@@ -1,7 +1,7 @@
 //! A schedule's job: backups, their proof, and then what may go. What fails for one claim does not hold up the others.
 
 use anyhow::{Context as _, Result};
-use cairn_backup::{BackupId, Cluster, Error, KUBERNETES_LABEL, Made, Order, Repository, Target, now_unix_s};
+use cairn_backup::{BackupId, Cluster, Error, KUBERNETES_LABEL, Listed, Made, Order, Repository, Target, now_unix_s};
 use tokio::runtime::Handle;
 
 use super::claims::Claim;
@@ -13,7 +13,8 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Han
     if plan.schedule.spec.lock_days > 0 {
         target.location.require_locks(runtime)?;
     }
-    let lacking: Vec<&Claim> = plan.lacking(&repository.list(None)?);
+    let mut listed: Vec<Listed> = repository.list(None)?;
+    let lacking: Vec<&Claim> = plan.lacking(&listed);
     let groups: Vec<&[Claim]> = match plan.schedule.spec.together && !lacking.is_empty() {
         true => vec![&plan.claims],
         false => lacking.into_iter().map(std::slice::from_ref).collect(),
@@ -22,10 +23,17 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Han
         .into_iter()
         .map(|claims| back_up(plan, cluster, &repository, claims))
         .collect();
-    for id in plan.unproved(&repository.list(None)?) {
+    let made: usize = results.len();
+    if made > 0 {
+        listed = repository.list(None)?;
+    }
+    for id in plan.unproved(&listed) {
         results.push(prove(cluster, &repository, id).with_context(|| format!("backup {id} is not verified")));
     }
-    for id in plan.expired(&repository.list(None)?) {
+    if results.len() > made {
+        listed = repository.list(None)?;
+    }
+    for id in plan.expired(&listed) {
         match repository.delete(id) {
             Ok(()) | Err(Error::Locked(_)) => {}
             failed => results.push(failed.with_context(|| format!("backup {id} is not deleted"))),

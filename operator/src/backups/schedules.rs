@@ -17,18 +17,16 @@ use crate::context::write_status;
 use crate::definitions::{BackupSchedule, BackupScheduleStatus};
 use crate::schedule::Calendar;
 
-fn bad(reason: &'static str, message: impl Into<String>) -> Finding {
-    Finding::new("Ready", State::Bad, reason, message)
-}
-
 pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets, worker: &mut Worker) -> Result<()> {
     let (spec, mut status) = (&schedule.spec, schedule.status.clone().unwrap_or_default());
     let findings: Vec<Finding> = match (
         Calendar::new(&spec.schedule, spec.time_zone.as_deref()),
         targets.get(&spec.target),
     ) {
-        (Err(problem), _) => vec![bad("ScheduleInvalid", problem)],
-        (_, None) => vec![bad(
+        (Err(problem), _) => vec![Finding::new("Ready", State::Bad, "ScheduleInvalid", problem)],
+        (_, None) => vec![Finding::new(
+            "Ready",
+            State::Bad,
             "NoTarget",
             format!(
                 "the BackupTarget {0} is not there, or unusable: `kubectl describe backuptarget {0}`",
@@ -37,7 +35,7 @@ pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets
         )],
         (Ok(calendar), Some(open)) => follow(pod, schedule, calendar, open, worker, &mut status)
             .await
-            .unwrap_or_else(|error| vec![bad("Failed", format!("{error:#}"))]),
+            .unwrap_or_else(|error| vec![Finding::new("Ready", State::Bad, "Failed", format!("{error:#}"))]),
     };
     status.conditions = pod.judge(schedule, &status.conditions, &findings).await;
     let api: Api<BackupSchedule> = Api::namespaced(pod.client.clone(), &schedule.namespace().unwrap_or_default());
@@ -100,8 +98,15 @@ async fn follow(
 /// `Ready`, `Recent` and `Verified`.
 fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Option<&str>) -> Vec<Finding> {
     let recent: Finding = match (plan.damaged(all).first(), plan.lacking(all).len()) {
-        _ if plan.claims.is_empty() => bad("NoClaims", "no claim with a volume of Cairn matches spec.claims"),
-        (Some(claim), _) => bad(
+        _ if plan.claims.is_empty() => Finding::new(
+            "Ready",
+            State::Bad,
+            "NoClaims",
+            "no claim with a volume of Cairn matches spec.claims",
+        ),
+        (Some(claim), _) => Finding::new(
+            "Ready",
+            State::Bad,
             "Damaged",
             format!(
                 "the last backup of claim {} is damaged; the next one does without what is",
@@ -154,8 +159,13 @@ fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Op
             "Suspended",
             "no backups are made while spec.suspend is true",
         ),
-        (Some(failure), _) => bad("Failed", failure),
-        (None, None) => bad("NeverDue", "there is no day and time that the schedule matches"),
+        (Some(failure), _) => Finding::new("Ready", State::Bad, "Failed", failure),
+        (None, None) => Finding::new(
+            "Ready",
+            State::Bad,
+            "NeverDue",
+            "there is no day and time that the schedule matches",
+        ),
         (None, Some(next)) => ready(
             &parts[..=usize::from(is_verifying)],
             Finding::new(

@@ -145,8 +145,10 @@ pub struct LimitChange {
 }
 
 /// What a clone is asked to be made of.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Source {
+    /// Instead of all that follows, a backup: its name, and [`crate::records::CloneOrigin::backup`].
+    pub backup: Option<(String, String)>,
     /// The volume.
     pub group: GroupId,
     /// A snapshot of it; none for the volume as it is.

@@ -161,6 +161,13 @@ pub enum VolumePhase {
 }
 
 impl VolumeRecord {
+    /// Whether some of it may still be in a backup only.
+    pub fn is_restoring(&self) -> bool {
+        self.origin
+            .as_ref()
+            .is_some_and(|origin| origin.base().is_backup() && !origin.is_whole())
+    }
+
     /// Where it is in its life.
     pub fn phase(&self) -> VolumePhase {
         if self.deleting {
@@ -290,6 +297,8 @@ pub struct CloneOrigin {
     pub size_bytes: u64,
     /// What it was called: `VOLUME` or `VOLUME@SNAPSHOT`.
     pub name: String,
+    /// If it is a backup: what a worker finds that by. It means nothing to engines.
+    pub backup: String,
     /// The replicas that have dropped their base.
     pub whole: Vec<ReplicaId>,
     /// All had: the snapshot is not needed any more, whoever takes a replica's place.

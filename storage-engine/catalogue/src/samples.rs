@@ -242,6 +242,7 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
     let places = prop::collection::vec(1_u8..5, 1..4);
     let key = || prop::option::of((2_u64..8, 0_u8..3).prop_map(|(volume, byte)| planned(volume, byte)));
     let source = prop::option::of((2_u64..8, 0_u64..6).prop_map(|(group, snapshot)| Source {
+        backup: (group == 7).then(|| ("s3/v@monday".to_owned(), "handle".to_owned())),
         group: GroupId(group),
         snapshot: (snapshot > 0).then_some(SnapshotId(snapshot)),
         created_unix_s: 3,

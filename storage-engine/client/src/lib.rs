@@ -7,7 +7,6 @@ mod failure;
 pub mod founding;
 pub mod joining;
 pub mod nbd;
-pub mod restoring;
 pub mod tunnel;
 mod waiting;
 

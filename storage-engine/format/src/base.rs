@@ -1,4 +1,4 @@
-//! What a clone shows where it has nothing of its own: a snapshot of another volume, its base.
+//! What a clone shows where it has nothing of its own: a snapshot of another volume, or a backup: its base.
 
 use bytes::{BufMut, BytesMut};
 use cairn_api::ids::{GroupId, SnapshotId};
@@ -20,6 +20,23 @@ pub struct Base {
     /// Blocks of the clone that the snapshot may show through, from the first on: at least as many as the snapshot has, unless the
     /// clone is smaller; 1 to [`LBA_END_MAX`].
     pub blocks: u64,
+}
+
+impl Base {
+    /// The base of a volume that is restored. No group has its number, so an engine that does not know this takes it for one that is not on its
+    /// disk yet, and never for zeros.
+    pub const fn backup(blocks: u64) -> Self {
+        Self {
+            group: GroupId(0),
+            snapshot: SnapshotId(1),
+            blocks,
+        }
+    }
+
+    /// Whether it is no snapshot in this cluster, but a backup.
+    pub const fn is_backup(self) -> bool {
+        self.group.0 == 0
+    }
 }
 
 /// # Panics

@@ -42,7 +42,7 @@ fn volume_of_backup(name: &str) -> csi::CreateVolumeRequest {
 }
 
 #[test]
-fn encrypted_stays_encrypted_and_a_damaged_backup_leaves_no_volume() -> Result<()> {
+fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
     keys::create_encrypted(cluster, "secret", 16 * MIB)?;
     Client::connect(&cluster.engines[0].nbd_unix(), "secret")?.write(MIB, &[7; 8192])?;
@@ -72,15 +72,13 @@ fn encrypted_stays_encrypted_and_a_damaged_backup_leaves_no_volume() -> Result<(
             .context("it is not")
     })?;
     let restore = |name: &str| {
-        wait::until("the restore ends", PATIENCE, || {
-            match runtime.block_on(client.clone().create_volume(volume_of_backup(name))) {
-                Err(status) if status.code() == Code::Aborted => Err(status.into()),
-                ended => Ok(ended.map_or_else(|status| status.code(), |_| Code::Ok)),
-            }
-        })
+        runtime
+            .block_on(client.clone().create_volume(volume_of_backup(name)))
+            .map_or_else(|status| status.code(), |_| Code::Ok)
     };
-    ensure!([restore("claim")?, restore("claim")?] == [Code::Ok; 2]);
-    json(cluster, &format!("restore {HANDLE} typed"))?;
+    ensure!([restore("claim"), restore("claim")] == [Code::Ok; 2]);
+    // The controller finds this one by itself, as it does after a restart.
+    json(cluster, &format!("restore {HANDLE} typed --no-wait"))?;
     for name in ["claim", "typed"] {
         ensure!(
             cluster.volume(name)?["encryption"].is_object() && read(cluster, name)? == read(cluster, "secret")?,
@@ -88,11 +86,24 @@ fn encrypted_stays_encrypted_and_a_damaged_backup_leaves_no_volume() -> Result<(
         );
     }
 
+    let await_no_hold = || {
+        wait::until("nothing is held", PATIENCE, || {
+            files(&cluster.dir().join("nas/holds"))
+                .is_empty()
+                .then_some(())
+                .context("something is")
+        })
+    };
+    await_no_hold()?;
     fs::remove_dir_all(cluster.dir().join("nas/packs"))?;
-    ensure!([restore("broken")?, restore("broken")?] == [Code::DataLoss, Code::InvalidArgument]);
-    wait::until("the half volume is gone", PATIENCE, || {
-        cluster.volume("broken").err().context("it is there")
+    ensure!(restore("broken") == Code::Ok && read(cluster, "broken").is_err());
+    wait::until("the damage is noted", PATIENCE, || {
+        (restore("broken") == Code::InvalidArgument)
+            .then_some(())
+            .context("it is not")
     })?;
+    cluster.json(&["volume", "delete", "broken", "--force"])?;
+    await_no_hold()?;
     let delete = csi::DeleteSnapshotRequest {
         snapshot_id: HANDLE.to_owned(),
         ..csi::DeleteSnapshotRequest::default()

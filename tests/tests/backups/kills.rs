@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
+use cairn_tests::nbd::Client;
 use cairn_tests::s3::Server;
 use cairn_tests::{Cluster, ClusterOptions, verify, wait};
 use serde_json::Value;
@@ -213,14 +214,14 @@ fn every_committed_backup_restores_here_and_in_a_new_cluster() -> Result<()> {
 }
 
 #[test]
-fn long_jobs_go_on_and_half_a_volume_is_given_to_nobody() -> Result<()> {
+fn long_jobs_go_on_and_half_a_volume_is_not_copied() -> Result<()> {
     with_fresh(
         &ClusterOptions {
             disk_bytes: 1 << 30,
             ..ClusterOptions::default()
         },
         |cluster| {
-            let data: Vec<u8> = noisy(cluster, "data", 64 * MIB)?;
+            let mut data: Vec<u8> = noisy(cluster, "data", 64 * MIB)?;
             let mut scene = Scene::new(cluster)?;
             let create: &str = "create data --to s3 --name long";
             ensure!(scene.kill_at(
@@ -235,18 +236,8 @@ fn long_jobs_go_on_and_half_a_volume_is_given_to_nobody() -> Result<()> {
             let (restore, fetches): (&str, fn(&str) -> bool) =
                 ("restore s3/data@long new", |request| request.contains("/packs/"));
             ensure!(scene.kill_at(restore, Victim::Worker, fetches, 12)?);
-            ensure!(
-                read(scene.cluster, "new").is_err_and(|error| format!("{error:#}").contains("being restored")),
-                "half a volume is served"
-            );
-            refused(
-                scene
-                    .cluster
-                    .cairn()
-                    .args(["volume", "attach", "new", "--client", "db", "--force"]),
-                1,
-                &["being restored"],
-            )?;
+            Client::connect(&scene.cluster.engines[0].nbd_unix(), "new")?.write(63 * MIB, &[7; 8192])?;
+            data[63 << 20..][..8192].fill(7);
             refused(
                 scene.cluster.cairn().args(["volume", "clone", "new", "copy"]),
                 1,

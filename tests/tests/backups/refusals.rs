@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Child;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::{Client, Command};
 use cairn_tests::s3::{self, Server};
 use cairn_tests::{Cluster, ClusterOptions, Tool};
 
@@ -121,7 +123,15 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
             1,
             &["packs/", "'broken' is not whole"],
         )?;
-        ensure!(read(cluster, "broken").is_err() && json(cluster, "show nas/data")?["damaged"] == true);
+        let mut salvage: Child = backup(cluster, "restore nas/data broken --salvage").start()?;
+        let mut client = Client::connect(&cluster.engines[0].nbd_unix(), "broken")?;
+        let (lost, intact) = (client.call(Command::Read, 0, 4096, &[]), client.read(MIB, 1 << 20));
+        salvage.kill().and_then(|()| salvage.wait())?;
+        ensure!(
+            lost?.error == 5 && intact? == data[1 << 20..],
+            "only what is damaged fails"
+        );
+        ensure!(json(cluster, "show nas/data")?["damaged"] == true);
         json(cluster, "create data --to nas --name second")?;
 
         let [mounted, away] = ["nas", "away"].map(|name| cluster.dir().join(name));

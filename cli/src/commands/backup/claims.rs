@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_api::control::Volume;
+use cairn_backup::restore::origin_of;
 use cairn_backup::{BackupId, Cluster, Error, KUBERNETES_LABEL, Manifest, Repository};
 use serde_json::{Value, json};
 
 use super::job::{Job, told};
+use super::restore::{create, fill, taken};
 use crate::args::RestoreArgs;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
@@ -28,17 +31,21 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     let mut items: Vec<Value> = Vec::new();
     for (name, (id, [mut claim, mut volume])) in claims {
         let new: String = format!("restored-{}", id.session);
-        if cluster
-            .volume(&new)
-            .is_ok_and(|there| Cluster::is_restored(&there, &id))
-        {
-            remark(&format!(
-                "claim {name}: volume {new} was restored before, and keeps what was written to it since"
-            ));
-        } else {
-            super::restore::one(job, &cluster, &repository, (&id, &new), args)?;
-            remark(&format!("claim {name}: restored from {id}"));
+        let made: Volume = match cluster.volume(&new) {
+            Err(Error::NotFound(_)) => create(&cluster, &repository, (target, &id), &new, args)?,
+            there => there.map_err(told).inspect(|_| {
+                remark(&format!(
+                    "claim {name}: volume {new} is there already, and keeps what was written to it"
+                ));
+            })?,
+        };
+        origin_of(&made)
+            .filter(|origin| origin.backup == id)
+            .ok_or_else(|| taken(&new))?;
+        if !args.no_wait {
+            fill(&cluster, &repository, &made, args)?;
         }
+        remark(&format!("claim {name}: from {id}"));
         claim["spec"]["volumeName"] = json!(new);
         volume["metadata"]["name"] = json!(new);
         volume["spec"]["csi"]["volumeHandle"] = json!(new);

@@ -39,6 +39,8 @@ pub struct Collected {
     pub unfinished: Vec<String>,
     /// Those that were idle for too long, and can never finish now.
     pub given_up: Vec<String>,
+    /// The objects by which unfinished restores keep their backups' data.
+    pub holds: Vec<String>,
 }
 
 impl Repository {
@@ -51,6 +53,7 @@ impl Repository {
             self.finish(generation, &mut report)?;
         }
         self.drop_notes()?;
+        report.holds = self.holds(u64::MAX)?.iter().map(ToString::to_string).collect();
         Ok(report)
     }
 
@@ -98,7 +101,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Takes out what a backup needs. A manifest that cannot be read may need anything.
+    /// Takes out what a backup or a restore needs. A manifest that cannot be read may need anything.
     fn pardon(&self, condemned: &mut Generation) -> Result<()> {
         let unreadable = |id: &BackupId, error: Error| match error {
             Error::Damaged { .. } => Error::Failed(format!(
@@ -120,18 +123,16 @@ impl Repository {
             MANIFESTS_AHEAD,
         ) {
             match read.map_err(|error| unreadable(id, error))? {
-                Some(manifest) => {
-                    for pack in manifest.pack_ids() {
-                        condemned.packs.remove(&pack);
-                    }
-                    for part in manifest.layer_ids() {
-                        condemned.layers.remove(&part);
-                    }
-                }
+                Some(manifest) => spare(condemned, &manifest),
                 None if self.backups(Some(&id.volume))?.contains(id) => {
                     return Err(unreadable(id, Error::missing(&id.manifest())));
                 }
                 None => {}
+            }
+        }
+        for hold in self.holds(u64::MAX)?.iter().filter(|_| !Mutation::HoldIgnored.is_on()) {
+            if let Some(manifest) = self.record(&hold.to_string()).wait()? {
+                spare(condemned, &manifest);
             }
         }
         Ok(())
@@ -212,5 +213,14 @@ impl Repository {
 
     fn delete_all(&self, keys: impl Iterator<Item = String>) -> Result<()> {
         pipelined(keys.map(|key| ((), self.store.delete(&key))), AHEAD).try_for_each(|((), deleted)| deleted)
+    }
+}
+
+fn spare(condemned: &mut Generation, manifest: &Manifest) {
+    for pack in manifest.pack_ids() {
+        condemned.packs.remove(&pack);
+    }
+    for part in manifest.layer_ids() {
+        condemned.layers.remove(&part);
     }
 }

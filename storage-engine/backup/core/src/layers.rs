@@ -12,6 +12,16 @@ const PART_EXTENTS: usize = if cfg!(test) { 16 } else { 16 << 10 };
 /// Layers of one backup.
 const LAYERS_MAX: usize = if cfg!(test) { 3 } else { 12 };
 
+pub(crate) fn read_part(repository: &Repository, part: ObjectId) -> Result<Vec<Extent>> {
+    let key: String = part.layer();
+    let sealed = repository
+        .store
+        .read(&key, Span::Whole)
+        .wait()?
+        .ok_or_else(|| Error::missing(&key))?;
+    Extent::decode_all(&repository.key.open(&key, &sealed)?).ok_or_else(|| Error::altered(&key))
+}
+
 struct Cursor {
     parts: VecDeque<ObjectId>,
     extents: VecDeque<Extent>,
@@ -22,15 +32,7 @@ impl Cursor {
         while self.extents.is_empty()
             && let Some(part) = self.parts.pop_front()
         {
-            let key: String = part.layer();
-            let sealed = repository
-                .store
-                .read(&key, Span::Whole)
-                .wait()?
-                .ok_or_else(|| Error::missing(&key))?;
-            self.extents = Extent::decode_all(&repository.key.open(&key, &sealed)?)
-                .ok_or_else(|| Error::altered(&key))?
-                .into();
+            self.extents = read_part(repository, part)?.into();
         }
         Ok(self.extents.front().copied())
     }

@@ -3,8 +3,8 @@
 //! | modules | what they are |
 //! |---|---|
 //! | [`mod@format`] | names and bytes of objects |
-//! | [`Repository`], `sessions` | what there is, and who is writing |
-//! | `layers`, `fetch` | where a backup's blocks are, and reading them |
+//! | [`Repository`], `sessions`, `holds` | what there is, and who is writing or restoring |
+//! | `layers`, `index`, `fetch` | where a backup's blocks are, and reading them |
 //! | [`backup`], [`restore`], [`collect`], `scrub` | the jobs |
 //!
 //! `docs/internals/backup-format.md` has the format, and [`collect`] the argument why jobs need no locks.
@@ -15,6 +15,8 @@ pub mod collect;
 mod error;
 mod fetch;
 pub mod format;
+mod holds;
+mod index;
 mod layers;
 mod mutation;
 mod repository;
@@ -26,5 +28,7 @@ pub mod store;
 mod tests;
 
 pub use error::{Error, Result};
+pub use holds::Hold;
+pub use index::Index;
 pub use repository::{Listed, Repository};
 pub use store::{Pending, Store};

@@ -10,6 +10,7 @@ pub(crate) enum Mutation {
     LockNotExtended,
     CommitBeforeUploads,
     NoSample,
+    HoldIgnored,
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ impl Repository {
     }
 
     /// A folder that has lost its mount looks like a repository without backups.
-    fn check_presence(&self) -> Result<()> {
+    pub fn check_presence(&self) -> Result<()> {
         if header(&*self.store)?.id == self.key.id() {
             return Ok(());
         }

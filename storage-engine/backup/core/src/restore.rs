@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::fetch::fetch;
-use crate::format::{BLOCK, BackupId, Digest, Extent, Manifest, Run};
+use crate::format::{BLOCK, BackupId, CHUNK_BLOCKS, Digest, Extent, Manifest, Run};
 use crate::layers::View;
 use crate::repository::Repository;
 
@@ -19,6 +19,13 @@ pub struct Checkpoint {
     digest: Digest,
     /// What has been written.
     pub bytes: u64,
+}
+
+impl Checkpoint {
+    /// All data below this block has been written.
+    pub const fn block(&self) -> u64 {
+        self.chunk * CHUNK_BLOCKS
+    }
 }
 
 /// An empty volume.
@@ -93,7 +100,12 @@ impl Repository {
             return error;
         }
         match self.backups(Some(&id.volume)) {
-            Ok(backups) if backups.contains(id) => {
+            Ok(backups)
+                if backups.contains(id)
+                    || self
+                        .holds(u64::MAX)
+                        .is_ok_and(|holds| holds.iter().any(|hold| hold.backup == *id)) =>
+            {
                 // Who may only read learns of the damage all the same.
                 let _ = self.note_damage(&error, id.session);
                 error

@@ -193,7 +193,7 @@ impl Cluster {
             base: None,
             origin: volume
                 .origin
-                .and_then(|origin| origin.name.split('@').next().map(str::to_owned)),
+                .and_then(|origin| origin.name.split('@').next()?.rsplit('/').next().map(str::to_owned)),
             locked_until_unix_s: order.locked_until_unix_s,
             volume: volume.name,
         };

@@ -1,4 +1,4 @@
-//! Reads and writes an NBD export in batches. A batch that breaks off is repeated on a new connection.
+//! Reads an NBD export in batches. A batch that breaks off is repeated on a new connection.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +10,7 @@ use cairn_backup_core::format::{BLOCK_BYTES, Run};
 use cairn_backup_core::{Error, Pending, Result};
 use cairn_backup_store::spawn;
 use cairn_client::{Client, nbd, tunnel};
-use cairn_nbd::wire::{ErrorCode, Request, command};
+use cairn_nbd::wire::{Request, command};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
@@ -18,15 +18,11 @@ use tonic::{Response, Status};
 
 use crate::cluster::Cluster;
 
-/// Blocks in flight, of which each request counts as at least [`WEIGHT_MIN`]. Few for reads: the volume's clients queue behind them.
+/// Blocks in flight, of which each request counts as at least [`WEIGHT_MIN`]. Few, for the volume's clients queue behind them.
 const READ_BLOCKS_MAX: usize = 256;
-const WRITE_BLOCKS_MAX: usize = 1024;
 const WEIGHT_MIN: u8 = 8;
-/// An engine that gives no reply for so long hangs, or has no majority. It waits up to a minute for room.
+/// An engine that gives no reply for so long hangs, or has no majority.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(90);
-
-/// What to write; nothing, to read.
-pub(crate) type Batch = Vec<(Run, Option<Bytes>)>;
 
 pub(crate) struct Export {
     cluster: Cluster,
@@ -44,7 +40,7 @@ impl Export {
     }
 
     /// Ends with the data of all reads, one behind the other.
-    pub(crate) fn begin(self: &Arc<Self>, batch: Batch) -> Pending<Bytes> {
+    pub(crate) fn begin(self: &Arc<Self>, batch: Vec<Run>) -> Pending<Bytes> {
         if batch.is_empty() {
             return Pending::new(|| Ok(Bytes::new()));
         }
@@ -58,7 +54,7 @@ impl Export {
         })
     }
 
-    fn attempt(&self, batch: &Batch) -> Result<Bytes> {
+    fn attempt(&self, batch: &[Run]) -> Result<Bytes> {
         let what: String = format!("cannot use '{}'", self.name.split(',').next().unwrap_or_default());
         let mut kept = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
         let mut stream: UnixStream = match kept.take() {
@@ -79,12 +75,7 @@ impl Export {
             .cluster
             .runtime
             .block_on(exchange(&mut stream, batch))
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::StorageFull => {
-                    Error::Failed(format!("{what}: its pool is full; make room, and ask again"))
-                }
-                _ => Error::Unavailable(format!("{what}: {error}")),
-            })?;
+            .map_err(|error| Error::Unavailable(format!("{what}: {error}")))?;
         *kept = Some(stream);
         Ok(data.into())
     }
@@ -104,22 +95,18 @@ async fn connect(client: &mut Client) -> std::result::Result<UnixStream, Status>
     tunnel::open(client).await
 }
 
-async fn exchange(stream: &mut UnixStream, batch: &Batch) -> io::Result<Vec<u8>> {
+async fn exchange(stream: &mut UnixStream, batch: &[Run]) -> io::Result<Vec<u8>> {
     let weight = |run: &Run| run.blocks.max(WEIGHT_MIN);
     let mut starts: Vec<usize> = vec![0];
-    for (run, written) in batch {
-        starts.push(starts[starts.len() - 1] + if written.is_some() { 0 } else { run.bytes() });
+    for run in batch {
+        starts.push(starts[starts.len() - 1] + run.bytes());
     }
     let mut data: Vec<u8> = vec![0; starts[batch.len()]];
-    let room = Semaphore::new(if data.is_empty() {
-        WRITE_BLOCKS_MAX
-    } else {
-        READ_BLOCKS_MAX
-    });
+    let room = Semaphore::new(READ_BLOCKS_MAX);
     let (reading, writing) = stream.split();
     let (mut reading, mut writing) = (BufReader::with_capacity(64 << 10, reading), BufWriter::new(writing));
     let send = async {
-        for (cookie, (run, written)) in (0_u64..).zip(batch) {
+        for (cookie, run) in (0_u64..).zip(batch) {
             if room.available_permits() < weight(run).into() {
                 writing.flush().await?;
             }
@@ -127,23 +114,18 @@ async fn exchange(stream: &mut UnixStream, batch: &Batch) -> io::Result<Vec<u8>>
                 .await
                 .map_err(io::Error::other)?
                 .forget();
-            let command: u16 = if written.is_some() {
-                command::WRITE
-            } else {
-                command::READ
-            };
+
             nbd::send(
                 &mut writing,
                 &Request {
                     flags: 0,
-                    command,
+                    command: command::READ,
                     cookie,
                     offset: run.block * BLOCK_BYTES,
                     length: run.bytes() as u64,
                 },
             )
             .await?;
-            writing.write_all(written.as_deref().unwrap_or_default()).await?;
         }
         writing.flush().await
     };
@@ -155,10 +137,9 @@ async fn exchange(stream: &mut UnixStream, batch: &Batch) -> io::Result<Vec<u8>>
                     .ok()
                     .filter(|index| *index < batch.len())
                     .ok_or(io::ErrorKind::InvalidData)?;
-                room.add_permits(weight(&batch[index].0).into());
+                room.add_permits(weight(&batch[index]).into());
                 match reply.error {
                     0 => reading.read_exact(&mut data[starts[index]..starts[index + 1]]).await,
-                    error if error == ErrorCode::NoSpace.number() => Err(io::ErrorKind::StorageFull.into()),
                     error => Err(io::Error::from_raw_os_error(error.cast_signed())),
                 }
             };

@@ -9,14 +9,14 @@ mod cluster;
 mod create;
 mod export;
 mod path;
-mod restore;
+pub mod restore;
 mod snapshots;
 mod source;
 mod target;
 
 pub use cairn_backup_core::collect::Collected;
 pub use cairn_backup_core::format::{BackupId, Figures, Manifest, RecoveryKey, check_name};
-pub use cairn_backup_core::{Error, Listed, Repository, Result};
+pub use cairn_backup_core::{Error, Hold, Listed, Repository, Result};
 pub use cairn_backup_store::{Bucket, Credentials, now_unix_s};
 pub use cluster::{Cluster, Progress};
 pub use create::{KUBERNETES_LABEL, Made, Order, name_at};

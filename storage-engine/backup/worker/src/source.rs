@@ -89,7 +89,7 @@ impl Source for Snapshots<'_> {
             self.due
                 .set(Instant::now() + Duration::from_micros(bytes * 1_000_000 / rate.max(1)));
         }
-        self.exports[usize::from(side == Side::New)].begin(runs.into_iter().map(|run| (run, None)).collect())
+        self.exports[usize::from(side == Side::New)].begin(runs)
     }
 
     fn progress(&self, changed_bytes: u64) {

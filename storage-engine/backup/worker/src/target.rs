@@ -16,6 +16,8 @@ use tokio::runtime::Handle;
 
 /// An unfinished backup that has stored nothing for so long is given up.
 pub const IDLE_MAX: Duration = Duration::from_secs(86_400);
+/// A restore that has not ended after so long is taken for abandoned.
+const HOLD_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// Where a repository is.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,6 +147,10 @@ pub fn collect(repository: &Repository, idle_max: Duration) -> Result<Collected>
     } else {
         now_unix_s().saturating_sub(idle_max.as_secs())
     };
+    repository
+        .holds(now_unix_s().saturating_sub(HOLD_MAX.as_secs()))?
+        .iter()
+        .try_for_each(|hold| repository.release(hold))?;
     repository.collect(Id(random()?), since)
 }
 

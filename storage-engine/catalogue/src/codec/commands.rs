@@ -255,7 +255,10 @@ fn create_from_wire(create: wire::CreateVolume) -> Result<Command, CodecError> {
 }
 
 fn source_to_wire(source: &Source) -> wire::Source {
+    let (backup_name, backup): (String, String) = source.backup.clone().unwrap_or_default();
     wire::Source {
+        backup_name,
+        backup,
         group: source.group.get(),
         snapshot: source.snapshot.unwrap_or_default().get(),
         created_unix_s: source.created_unix_s,
@@ -264,6 +267,7 @@ fn source_to_wire(source: &Source) -> wire::Source {
 
 fn source_from_wire(source: &wire::Source) -> Source {
     Source {
+        backup: (!source.backup.is_empty()).then(|| (source.backup_name.clone(), source.backup.clone())),
         group: GroupId(source.group),
         snapshot: some_if_any(source.snapshot).map(SnapshotId),
         created_unix_s: source.created_unix_s,

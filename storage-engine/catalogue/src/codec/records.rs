@@ -20,6 +20,7 @@ fn origin_to_wire(origin: CloneOrigin) -> wire::Origin {
         snapshot: origin.snapshot.get(),
         size_bytes: origin.size_bytes,
         name: origin.name,
+        backup: origin.backup,
         whole: origin.whole.into_iter().map(ReplicaId::get).collect(),
         released: origin.is_released,
     }
@@ -31,6 +32,7 @@ fn origin_from_wire(origin: wire::Origin) -> CloneOrigin {
         snapshot: SnapshotId(origin.snapshot),
         size_bytes: origin.size_bytes,
         name: origin.name,
+        backup: origin.backup,
         whole: origin.whole.into_iter().map(ReplicaId).collect(),
         is_released: origin.released,
     }

@@ -5,11 +5,12 @@
 //! engines report each replica of a clone that has dropped its base. What must stay for clones is in [`crate::commands::deletion`].
 //!
 //! A volume that is not whole, or that one reads from which is not, stays on its disks: a replacement that concerns it is refused
-//! until then.
+//! until then. One whose origin is a backup reads from no other volume, and may move.
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::units::ByteSize;
 use cairn_core::BASES_MAX;
+use cairn_core::event::Base;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
@@ -21,6 +22,13 @@ use crate::records::{CloneOrigin, Cluster, SnapshotPhase, SnapshotRecord, Volume
 pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), Refusal> {
     let is_same = match (&volume.origin, source) {
         (None, None) => true,
+        (
+            Some(origin),
+            Some(Source {
+                backup: Some((name, _)),
+                ..
+            }),
+        ) => origin.base().is_backup() && origin.name == *name,
         (Some(origin), Some(source)) => {
             let is_of_snapshot = origin.name.contains('@');
             let same_kind = source
@@ -59,6 +67,9 @@ pub(crate) fn begin(
     places: &[(NodeId, DiskId)],
     planned: Option<&PlannedEncryption>,
 ) -> Result<(CloneOrigin, Option<SnapshotRecord>), Refusal> {
+    if let Some(backup) = &source.backup {
+        return Ok((of_backup(backup.clone(), size_bytes), None));
+    }
     let volume = source_volume(catalogue, source)?;
     let name = &volume.name;
     let present: Vec<(NodeId, DiskId)> = volume.replicas.iter().map(|one| (one.node, one.disk)).collect();
@@ -116,10 +127,24 @@ pub(crate) fn begin(
         snapshot,
         size_bytes: shown_bytes,
         name,
+        backup: String::new(),
         whole: Vec::new(),
         is_released: false,
     };
     Ok((origin, made))
+}
+
+fn of_backup((name, backup): (String, String), size_bytes: u64) -> CloneOrigin {
+    let Base { group, snapshot, .. } = Base::backup(0);
+    CloneOrigin {
+        group,
+        snapshot,
+        size_bytes,
+        name,
+        backup,
+        whole: Vec::new(),
+        is_released: false,
+    }
 }
 
 fn ready_snapshot<'a>(
@@ -161,7 +186,11 @@ fn depth(catalogue: &Catalogue, volume: &VolumeRecord) -> usize {
 /// A volume that reads through its base, or through which clones read, stays where it is.
 pub(crate) fn refuse_to_move(catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Refusal> {
     let name = &volume.name;
-    if let Some(origin) = volume.origin.as_ref().filter(|origin| !origin.is_whole()) {
+    if let Some(origin) = volume
+        .origin
+        .as_ref()
+        .filter(|origin| !origin.is_whole() && !volume.is_restoring())
+    {
         return Err(Refusal::Precondition(format!(
             "volume '{name}' is a clone of '{}' that is not whole yet, and reads from it on the same disks: ask again when \
              `cairn volume show {name}` says that it is",

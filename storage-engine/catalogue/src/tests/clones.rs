@@ -21,6 +21,7 @@ fn clone_command(catalogue: &Catalogue, name: &str, size_bytes: u64, of: (GroupI
         limits: Default::default(),
         encryption: None,
         source: Some(Source {
+            backup: None,
             group: of.0,
             snapshot: of.1,
             created_unix_s: 7,

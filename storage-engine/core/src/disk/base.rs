@@ -83,6 +83,8 @@ pub(crate) enum ShownContent<'a> {
         crcs: Cow<'a, [u32]>,
     },
     Zeros(Allocation),
+    /// Not known before a worker has fetched them (`group::restore`).
+    InBackup,
 }
 
 impl Shown<'_> {
@@ -97,6 +99,7 @@ impl Shown<'_> {
                     crcs: Cow::Owned(crcs.into_owned()),
                 },
                 ShownContent::Zeros(allocation) => ShownContent::Zeros(allocation),
+                ShownContent::InBackup => ShownContent::InBackup,
             },
         }
     }
@@ -161,6 +164,16 @@ fn walk_hole<'a>(
     let Some(base) = view.map().base().filter(|_| !through.is_empty()) else {
         return Ok(take_hole(hole, take));
     };
+    if base.is_backup() {
+        let missing = Shown {
+            lba: Lba(through.start),
+            blocks: through.end - through.start,
+            content: ShownContent::InBackup,
+        };
+        return Ok(take_hole(hole.start..through.start, take)
+            && take(missing)
+            && take_hole(through.end..hole.end, take));
+    }
     if depth == BASES_MAX {
         let reason = format!("more than {BASES_MAX} volumes are clones of each other");
         return Err(Unseen::Refused(GatewayResult::Failed(BlockError::Io(reason))));

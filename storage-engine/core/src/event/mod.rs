@@ -9,6 +9,7 @@ mod decryption;
 mod handing;
 mod hold;
 mod report;
+mod restore;
 mod row;
 mod space;
 
@@ -31,6 +32,7 @@ pub use self::decryption::Decryption;
 pub use self::handing::Handing;
 pub use self::hold::{HOLD_TIME_MAX, HoldRequest, HoldStep};
 pub use self::report::{RecoverySummary, Report, Stage};
+pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
 pub use self::row::{Row, Rows};
 pub use self::space::{CheckpointReport, CollectionReport, SpaceStatus};
 pub use cairn_format::base::Base;
@@ -175,6 +177,8 @@ pub enum Command {
     Changes(ChangesRequest),
     /// Hold a volume's writes back, or make a snapshot while they are, on its leader: for a snapshot of several volumes.
     Hold(HoldRequest),
+    /// On the leader of a volume that is being restored.
+    Restore(GroupId, RestoreStep),
     /// The snapshots of a local replica, and what they take.
     Snapshots(GroupId),
     /// Commit a command of an external state machine (the meta group). Replies when it is committed and has been
@@ -278,6 +282,8 @@ pub enum CommandReply {
     Digest(u32),
     /// What changed.
     Changes(ChangesPart),
+    /// The numbers of chunks that clients wait for.
+    Wanted(Vec<u64>),
     /// The snapshots of a replica, oldest first.
     Snapshots(Vec<SnapshotSpace>),
     /// The scrubbing of the disk.

@@ -25,6 +25,9 @@ impl Gateway {
                     self.note_hint(shared, sent.to, leader);
                 }
             }
+            GatewayResult::Retry if self.is_read_for_nobody(part) => {
+                self.end_part(shared, part, GatewayResult::Failed(BlockError::ShuttingDown));
+            }
             GatewayResult::Retry => {
                 self.send_again(part);
                 self.put_off(shared, part);
@@ -60,6 +63,15 @@ impl Gateway {
         let part = self.parts.get(&part);
         let operation = part.and_then(|part| self.operations.get(&part.operation));
         operation.is_some_and(|operation| operation.snapshot.is_some())
+    }
+
+    /// A kernel that waits for a block of a backup connects anew every few seconds, and leaves its reads behind.
+    fn is_read_for_nobody(&self, part: u64) -> bool {
+        let operation: Option<&Operation> = self
+            .parts
+            .get(&part)
+            .and_then(|part| self.operations.get(&part.operation));
+        matches!(operation, Some(Operation { op: BlockOp::Read { .. }, client: Client::Device(device, _), .. }) if !self.devices.contains_key(device))
     }
 
     fn send_again(&mut self, part: u64) {

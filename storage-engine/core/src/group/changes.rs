@@ -88,7 +88,7 @@ impl Group {
         let end = base::walk(groups, (self.spec.group, to), range, &mut |shown| {
             looks += 1;
             let kind = match shown.content {
-                ShownContent::Data { .. } => ChangeKind::Data,
+                ShownContent::Data { .. } | ShownContent::InBackup => ChangeKind::Data,
                 ShownContent::Zeros(Allocation::Zero) => ChangeKind::Zero,
                 ShownContent::Zeros(_) => return true,
             };

@@ -97,7 +97,10 @@ impl Group {
         };
         let is_under_way = self.flattening.under_way == Some(next);
         let may = self.leads_with_all_applied() && !self.is_transferring() && !shared.draining;
-        self.map.base().is_some() && may && !is_under_way && shared.now >= self.flattening.not_before
+        self.map.base().is_some_and(|base| !base.is_backup())
+            && may
+            && !is_under_way
+            && shared.now >= self.flattening.not_before
     }
 
     /// What to fill next; why not if a base is not there, or leaves are evicted.
@@ -153,17 +156,11 @@ impl Group {
         };
         let payload = joined(pieces);
         assert_eq!(payload.len() as u64, plan.bytes(), "all that was planned was read");
-        if let Err(error) = self.node.propose(Vec::new(), header.encode().to_vec()) {
-            tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
+        if !self.append(&header, payload) {
             return self.fill_later(shared);
         }
-        let entry = self.last_proposed();
-        if !payload.is_empty() {
-            let blocks = plan.crcs.len() as u64;
+        if let blocks @ 1.. = plan.crcs.len() as u64 {
             shared.report(Report::Filled { blocks });
-            self.rooms
-                .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
-            self.staged.insert(entry, payload);
         }
     }
 

@@ -20,6 +20,7 @@ mod paging;
 mod read;
 mod repair;
 mod request;
+mod restore;
 mod room;
 mod snapshot;
 mod storage;
@@ -177,6 +178,7 @@ pub(crate) struct Group {
     /// Writes are held back for a snapshot of several volumes.
     hold: Option<hold::Hold>,
     flattening: flatten::Flattening,
+    demand: restore::Demand,
     /// What followers last said their disks can take.
     rooms: room::Rooms,
     /// Writes that find no room for new blocks.
@@ -334,6 +336,7 @@ impl Group {
             external: external::External::default(),
             hold: None,
             flattening: flatten::Flattening::default(),
+            demand: restore::Demand::default(),
             rooms: room::Rooms::default(),
             full: None,
             crowded: None,

@@ -212,6 +212,9 @@ impl Group {
     ) {
         let result = match shown {
             Ok(ReadAnswer::Blocks(found)) => {
+                if let Some(refusal) = self.demand.refuse(&found, shared.now) {
+                    return shared.reply(self.spec.group, read.origin, refusal);
+                }
                 let reads = self.gather(shared, Reader::Client(read.origin), found);
                 if let Query::Blocks {
                     lba,
@@ -325,6 +328,7 @@ impl Group {
                         crcs: crcs.into_owned(),
                     });
                 }
+                ShownContent::InBackup => unreachable!("its reader waits, and nothing is cloned of it"),
                 ShownContent::Zeros(_) => match pieces.last_mut() {
                     Some(ReadPiece::Zeros(count)) => *count += run_blocks,
                     _ => pieces.push(ReadPiece::Zeros(run_blocks)),
@@ -516,7 +520,7 @@ fn slice_of(data: &Bytes, skipped: u64, blocks: u64) -> Bytes {
 /// Adds a stretch to the extents of a status; whether there is room for more.
 fn note_extent(extents: &mut Vec<StatusExtent>, shown: &Shown<'_>, extents_max: u32) -> bool {
     let allocation = match shown.content {
-        ShownContent::Data { .. } => Allocation::Data,
+        ShownContent::Data { .. } | ShownContent::InBackup => Allocation::Data,
         ShownContent::Zeros(allocation) => allocation,
     };
     let length = shown.blocks * BLOCK_BYTES;

@@ -209,17 +209,27 @@ impl Group {
     }
 
     pub(super) fn propose(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
-        let data = header.encode().to_vec();
-        if let Err(error) = self.node.propose(Vec::new(), data) {
-            tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
-            return shared.reply(self.spec.group, origin, GatewayResult::Retry);
+        let bytes: u64 = payload.len() as u64;
+        if self.append(header, payload) {
+            self.note_proposal(shared, origin, bytes);
+        } else {
+            shared.reply(self.spec.group, origin, GatewayResult::Retry);
         }
-        let bytes = payload.len() as u64;
-        let entry = self.note_proposal(shared, origin, bytes);
+    }
+
+    /// Proposes an entry for which nobody waits yet; whether raft-rs took it.
+    pub(super) fn append(&mut self, header: &EntryHeader, payload: Bytes) -> bool {
+        if let Err(error) = self.node.propose(Vec::new(), header.encode().to_vec()) {
+            tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
+            return false;
+        }
         if !payload.is_empty() {
-            self.rooms.proposed(entry.index.get(), bytes / BLOCK_BYTES);
+            let entry: EntryId = self.last_proposed();
+            self.rooms
+                .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
             self.staged.insert(entry, payload);
         }
+        true
     }
 
     /// Remembers who waits for the entry that raft-rs has just appended.

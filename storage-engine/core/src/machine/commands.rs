@@ -78,6 +78,7 @@ impl Running {
                 self.for_group(id, group, |group, shared| group.delete_snapshot(shared, id, snapshot));
             }
             Command::Hold(ask) => self.for_group(id, ask.group, |group, shared| group.hold(shared, id, ask)),
+            Command::Restore(group, step) => self.for_group(id, group, |group, shared| group.restore(shared, id, step)),
             Command::Changes(ask) => self.changes(id, ask),
             Command::Snapshots(group) => self.snapshots(id, group),
             Command::Propose { group, data } => {

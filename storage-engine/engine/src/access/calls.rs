@@ -16,11 +16,13 @@ pub(crate) enum Nature {
 use Nature::{Changes, Internal, Reads};
 use Role::{CsiController, CsiNode, Operator};
 
-/// The one call whose request has no end.
-pub(crate) const TUNNEL: &str = "OpenNbd";
+/// The call of which a worker has some for each volume, for hours. It holds one short answer at a time.
+pub(crate) const RESTORE: &str = "RestoreVolume";
+/// The calls whose requests have no end.
+pub(crate) const STREAMS: [&str; 2] = ["OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 49] = [
+pub(crate) const CALLS: [(&str, Nature); 50] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -54,7 +56,7 @@ pub(crate) const CALLS: [(&str, Nature); 49] = [
     ("LocateNode", Changes(&[Operator])),
     ("MoveVolume", Changes(&[Operator, CsiController])),
     ("OpenDisk", Internal),
-    (TUNNEL, Changes(&[CsiController])),
+    ("OpenNbd", Changes(&[CsiController])),
     ("Ping", Internal),
     ("RegisterNode", Internal),
     ("RemoveNode", Changes(&[Operator])),
@@ -64,6 +66,7 @@ pub(crate) const CALLS: [(&str, Nature); 49] = [
     ("ReportSnapshot", Internal),
     ("ReportWhole", Internal),
     ("ResizeVolume", Changes(&[CsiController])),
+    (RESTORE, Changes(&[CsiController])),
     ("ReturnNode", Changes(&[Operator])),
     ("RewrapVolume", Changes(&[])),
     ("ScrubDisk", Changes(&[])),

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tracing::{Instrument as _, Span};
 
 use super::Caller;
-use super::calls::{Nature, TUNNEL, nature};
+use super::calls::{Nature, RESTORE, STREAMS, nature};
 use super::quota::{self, Quotas};
 use crate::audit::{AuditLog, Entry};
 use crate::peers::route;
@@ -91,13 +91,13 @@ where
         let told = span.clone();
         let quotas = Arc::clone(&self.quotas);
         let work = async move {
-            let permit = quotas.enter(identity.as_ref()).await;
+            let permit = quotas.enter(identity.as_ref().filter(|_| call != RESTORE)).await;
             let Some(mut entry) = entry else {
                 let answer = service.call(request).await?;
                 note(&told, &answer);
                 return Ok(quota::counted(answer, permit));
             };
-            if call != TUNNEL {
+            if !STREAMS.contains(&&*call) {
                 let (parts, body) = request.into_parts();
                 let body: Bytes = match Limited::new(body, limit).collect().await {
                     Ok(body) => body.to_bytes(),

@@ -56,7 +56,7 @@ fn is_default(value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::calls::{CALLS, Nature, TUNNEL};
+    use crate::access::calls::{CALLS, Nature, STREAMS};
 
     #[test]
     fn what_every_call_asks_for_can_be_told() {
@@ -64,7 +64,7 @@ mod tests {
             let is_told = asked(call, &[]).is_some();
             assert_eq!(
                 is_told,
-                matches!(nature, Nature::Changes(_)) && call != TUNNEL,
+                matches!(nature, Nature::Changes(_)) && !STREAMS.contains(&call),
                 "{call}"
             );
         }

@@ -10,7 +10,6 @@ use cairn_api::client::ClientId;
 use cairn_api::control as api;
 use cairn_api::ids::{Epoch, NodeId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
-use cairn_client::restoring;
 use cairn_core::event::{Command as CoreCommand, CommandError, CommandReply, Handing};
 use tonic::Status;
 
@@ -56,24 +55,9 @@ pub(crate) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
 }
 
 /// The name of the client in the name of an export.
-pub(crate) fn client_in(export: &str) -> Option<&str> {
+fn client_in(export: &str) -> Option<&str> {
     let (_, rest) = export.split_once(",client=")?;
     Some(rest.split_once(',')?.0)
-}
-
-/// Keeps everybody from a volume that is being restored, and who restores from every other one.
-pub(crate) fn check_restore(volume: &VolumeRecord, client: Option<&str>) -> Result<(), Status> {
-    match (
-        restoring::is_under_way(&volume.policy.labels),
-        client == Some(restoring::CLIENT),
-    ) {
-        (true, false) => Err(Status::failed_precondition(restoring::refusal(&volume.name))),
-        (false, true) => Err(Status::failed_precondition(format!(
-            "volume '{}' is not being restored any more",
-            volume.name
-        ))),
-        _ => Ok(()),
-    }
 }
 
 /// Gives a volume to a client that names itself.
@@ -95,7 +79,6 @@ pub(super) async fn attach(
     engine.clients.note(&request.client);
     let catalogue = route::catalogue_soon(engine).await?;
     let volume = lookup::volume(&catalogue, &request.name)?;
-    check_restore(volume, Some(&request.client))?;
     let handing = before.map_or_else(
         || Handing::take(client, request.force),
         |before| Handing::resume(client, before),

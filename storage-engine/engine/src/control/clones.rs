@@ -44,6 +44,7 @@ impl AskedClone {
             )));
         }
         let source = Source {
+            backup: None,
             group: volume.group,
             snapshot: snapshot.map(|snapshot| snapshot.id),
             created_unix_s: convert::now_unix_s(),

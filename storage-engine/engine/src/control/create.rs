@@ -9,13 +9,15 @@ use cairn_api::ids::GroupId;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
 use cairn_catalogue::placement::Wish;
-use cairn_catalogue::{Catalogue, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, VolumePhase};
+use cairn_catalogue::{
+    Catalogue, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, VolumePhase,
+};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::encryption::{self, DataKey};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing};
-use super::{clones, moves};
+use super::{clones, moves, restore};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{convert, pools, rules, survey};
@@ -37,10 +39,12 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
     if request.strict_spread {
         rules::catalogue_with_permits(engine).await?;
     }
-    let plan = if !request.source_volume.is_empty() {
+    let plan = if !request.source_backup.is_empty() {
+        plan(engine, &request, Some(restore::source(engine, &request).await?)).await?
+    } else if !request.source_volume.is_empty() {
         clones::plan(engine, &request).await?
     } else if request.source_snapshot.is_empty() {
-        plan(engine, &request).await?
+        plan(engine, &request, None).await?
     } else {
         let reason = "source_snapshot is a snapshot of source_volume, which is missing";
         return Err(Status::invalid_argument(reason));
@@ -64,8 +68,12 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
     until_it_serves(engine, group).await
 }
 
-/// Where an empty volume is to be made, or the one that is the same.
-async fn plan(engine: &Arc<Engine>, request: &api::CreateVolumeRequest) -> Result<Creation, Status> {
+/// Where a volume that is no clone is to be made, or the one that is the same.
+async fn plan(
+    engine: &Arc<Engine>,
+    request: &api::CreateVolumeRequest,
+    source: Option<Source>,
+) -> Result<Creation, Status> {
     let replicas = usize::try_from(request.replicas).unwrap_or(usize::MAX);
     check_volume(&request.name, request.size_bytes, replicas).map_err(refuse)?;
     let limits = convert::limits(request.limits.as_ref());
@@ -77,7 +85,7 @@ async fn plan(engine: &Arc<Engine>, request: &api::CreateVolumeRequest) -> Resul
         replicas,
         limits,
     };
-    if let Some(group) = existing(&catalogue, &request.name, shape, wanted, None)? {
+    if let Some(group) = existing(&catalogue, &request.name, shape, wanted, source.as_ref())? {
         pools::check_same(&catalogue, group, &request.pool)?;
         return Ok(Creation::Exists(group));
     }
@@ -98,7 +106,7 @@ async fn plan(engine: &Arc<Engine>, request: &api::CreateVolumeRequest) -> Resul
             WantedEncryption::Plain => None,
             WantedEncryption::Encrypted(key_name) => Some(DataKey::Fresh(key_name.map(str::to_owned))),
         },
-        source: None,
+        source,
     })))
 }
 

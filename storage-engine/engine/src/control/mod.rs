@@ -15,6 +15,7 @@ mod new_volume;
 mod removal;
 mod replacements;
 mod replicas;
+mod restore;
 mod scrub;
 mod settings;
 pub mod snapshots;
@@ -40,12 +41,17 @@ use crate::upkeep::{hold, init, join, openings, together};
 pub struct ControlService {
     engine: Arc<Engine>,
     tunnels: mpsc::Sender<UnixStream>,
+    restorers: restore::Restorers,
 }
 
 impl ControlService {
     /// Of `engine`. NBD connections that come as calls go to `tunnels`.
     pub fn new(engine: Arc<Engine>, tunnels: mpsc::Sender<UnixStream>) -> Self {
-        Self { engine, tunnels }
+        Self {
+            engine,
+            tunnels,
+            restorers: restore::Restorers::default(),
+        }
     }
 }
 
@@ -205,6 +211,14 @@ impl Control for ControlService {
             snapshots::delete(&engine, request).await?;
             Ok(api::DeleteSnapshotReply {})
         })
+    }
+
+    type RestoreVolumeStream = restore::Replies;
+
+    async fn restore_volume(&self, request: Request<Streaming<api::RestoreRequest>>) -> Reply<restore::Replies> {
+        restore::open(&self.engine, &self.restorers, request)
+            .await
+            .map(Response::new)
     }
 
     type OpenNbdStream = tunnel::Outgoing;

@@ -25,7 +25,11 @@ pub(super) async fn list(
 ) -> Result<api::ListVolumesReply, Status> {
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_soon(engine).await?;
-    let (page, more) = page(catalogue.visible_volumes().collect(), request);
+    let is_meant = |volume: &&VolumeRecord| !request.restoring || (volume.is_restoring() && !volume.deleting);
+    let (page, more) = page(catalogue.visible_volumes().filter(is_meant).collect(), request);
+    if page.is_empty() {
+        return Ok(api::ListVolumesReply::default());
+    }
     let survey = survey::survey(engine, &catalogue, None).await;
     let volumes = page
         .into_iter()
@@ -136,6 +140,7 @@ mod tests {
         }
         let names = |after: &str, entries_max: u32| {
             let request = api::ListVolumesRequest {
+                restoring: false,
                 after: after.to_owned(),
                 entries_max,
             };

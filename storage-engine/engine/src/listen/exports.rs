@@ -199,7 +199,6 @@ impl<'a> Lookups<'a> {
             let reason = format!("volume '{}' is being deleted", volume.name);
             return Err(LookupRefusal::Refused(reason).into());
         }
-        attach::check_restore(volume, attach::client_in(export))?;
         let snapshot = of.map(|of| find_snapshot(&catalogue, volume, of)).transpose()?;
         if self.engine.disk_for(volume).is_none() {
             return Err(LookupRefusal::Refused("no disk of this engine serves now".to_owned()).into());

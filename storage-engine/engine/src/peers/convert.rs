@@ -156,6 +156,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         encryption: volume.encryption.as_ref().map(encryption),
         origin: volume.origin.as_ref().map(|origin| api::VolumeOrigin {
             name: origin.name.clone(),
+            backup: origin.backup.clone(),
             whole: origin.is_whole(),
             size_bytes: origin.size_bytes,
             filled_bytes: if origin.is_whole() { origin.size_bytes } else { 0 },

@@ -1,7 +1,6 @@
 //! Volumes and nodes by the names that requests give.
 
 use cairn_catalogue::{Catalogue, Group, NodeRecord, VolumeRecord};
-use cairn_client::restoring;
 use tonic::Status;
 
 /// The volume of this name.
@@ -12,8 +11,10 @@ pub(crate) fn volume<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a Vol
 /// A volume that is to be copied, which it cannot be while it is restored.
 pub(crate) fn whole_volume<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a VolumeRecord, Status> {
     let found: &VolumeRecord = volume(catalogue, name)?;
-    if restoring::is_under_way(&found.policy.labels) {
-        return Err(Status::failed_precondition(restoring::refusal(name)));
+    if found.is_restoring() {
+        return Err(Status::failed_precondition(format!(
+            "volume '{name}' is being restored from a backup: wait for that, or ask for the same restore again if it was interrupted"
+        )));
     }
     Ok(found)
 }

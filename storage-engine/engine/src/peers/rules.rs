@@ -18,6 +18,8 @@ pub(crate) const COUNTS: u32 = 2;
 pub(crate) const MOVES: u32 = 3;
 /// For drains, zones, the policies of volumes, moves that are called off, and a log that is cut.
 pub(crate) const PERMITS: u32 = 4;
+/// For volumes whose origin is a backup.
+pub(crate) const RESTORES: u32 = 5;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///
@@ -56,9 +58,13 @@ pub(crate) async fn check_without(engine: &Arc<Engine>, rules: u32, without: Nod
 
 /// The engines that are not known to know [`PERMITS`]. Those rules ask something of every engine, not only of the meta group's members.
 pub(crate) fn outdated<'a>(engine: &'a Engine, catalogue: &'a Catalogue) -> impl Iterator<Item = &'a NodeRecord> {
+    older_than(engine, catalogue, PERMITS)
+}
+
+fn older_than<'a>(engine: &'a Engine, catalogue: &'a Catalogue, rules: u32) -> impl Iterator<Item = &'a NodeRecord> {
     catalogue
         .present_nodes()
-        .filter(|node| node.id != engine.node() && !engine.rules.has(node, PERMITS))
+        .filter(move |node| node.id != engine.node() && !engine.rules.has(node, rules))
 }
 
 /// On the meta leader: the current catalogue, if every engine knows [`PERMITS`].
@@ -66,8 +72,13 @@ pub(crate) fn outdated<'a>(engine: &'a Engine, catalogue: &'a Catalogue) -> impl
 /// # Errors
 /// `UNIMPLEMENTED`, as the engine that is to be upgraded would answer itself.
 pub(crate) async fn catalogue_with_permits(engine: &Engine) -> Result<Arc<Catalogue>, Status> {
+    catalogue_with(engine, PERMITS).await
+}
+
+/// The same for other rules.
+pub(crate) async fn catalogue_with(engine: &Engine, rules: u32) -> Result<Arc<Catalogue>, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
-    if let Some(node) = outdated(engine, &catalogue).next() {
+    if let Some(node) = older_than(engine, &catalogue, rules).next() {
         return Err(Status::unimplemented(format!(
             "engine '{0}' is of an earlier release, which does not know this yet: upgrade it, or say `cairn cluster remove {0}` if it is gone",
             node.name

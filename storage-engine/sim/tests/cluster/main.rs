@@ -32,6 +32,7 @@ mod order;
 mod pace;
 mod paging;
 mod repair;
+mod restore;
 mod scrub;
 mod soak;
 mod space;

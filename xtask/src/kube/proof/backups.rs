@@ -170,7 +170,7 @@ fn come_back(cluster: &Cluster, url: &str) -> Result<()> {
     add_target(cluster, "found", url, &key)?;
     await_fields(cluster, "backuptarget/found", "{.status.backups}", "2")?;
     let restore: String = format!(
-        "exec -n {NAMESPACE} deployment/cairn-backup -- cairn backup restore --claims --from found --namespace default"
+        "exec -n {NAMESPACE} deployment/cairn-backup -- cairn backup restore --claims --from found --namespace default --no-wait"
     );
     apply(cluster, "restored", &typed(cluster, &restore)?)?;
     for name in CLAIMS {

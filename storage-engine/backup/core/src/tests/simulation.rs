@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
-use super::volume::{Pair, Volume, restore};
+use super::volume::{Pair, Volume, read_by_chunks, restore};
 use super::world::World;
 use crate::backup::Request;
 use crate::format::{BackupId, Manifest};
 use crate::mutation::{Mutation, SEEDED};
-use crate::{Error, Repository, Result};
+use crate::{Error, Hold, Repository, Result};
 
 const SEEDS: u64 = 200;
 const ROUNDS: usize = 14;
@@ -94,8 +94,10 @@ impl Run {
                 .flatten()
                 .filter(|_| self.pick(odds) == 0)
             {
-                if self.pick(4) == 0 {
-                    self.check(&repository, &id);
+                match self.pick(8) {
+                    0 => self.check(&repository, &id),
+                    1 => drop(self.judge(self.check_held(&repository, &id))),
+                    _ => {}
                 }
                 self.judge(repository.delete(&id));
             }
@@ -115,10 +117,30 @@ impl Run {
         }
     }
 
+    /// What is held can be read, whoever deletes and collects.
+    fn check_held(&self, repository: &Repository, id: &BackupId) -> Result<()> {
+        let Ok(manifest) = repository.manifest(id) else {
+            return Ok(());
+        };
+        let hold = Hold {
+            backup: id.clone(),
+            id: self.world.new_id(),
+        };
+        repository.hold(&hold, &manifest)?;
+        repository.delete(id)?;
+        if read_by_chunks(repository, &hold)? != self.expected.lock().unwrap()[&id.name] {
+            return Err(Error::Failed(format!("the chunks of {id} hold something else")));
+        }
+        repository.release(&hold)
+    }
+
     fn finish(&self) -> Vec<String> {
         while self.world.state().land_late_request() {}
         self.world.state().now += 10_000;
         let repository: Repository = self.world.repository(0);
+        for hold in repository.holds(u64::MAX).unwrap() {
+            repository.release(&hold).unwrap();
+        }
         self.judge(repository.collect(self.world.new_id(), 1));
         repository
             .backups(None)
@@ -177,7 +199,8 @@ fn whatever_is_killed_every_committed_backup_stays_whole() {
 #[test]
 fn seeded_mistakes_are_caught() {
     use Mutation::{
-        CommitBeforeUploads, CondemnedReused, LockNotExtended, NoTombstone, NothingPardoned, SessionNotAwaited,
+        CommitBeforeUploads, CondemnedReused, HoldIgnored, LockNotExtended, NoTombstone, NothingPardoned,
+        SessionNotAwaited,
     };
     for mutation in [
         SessionNotAwaited,
@@ -186,6 +209,7 @@ fn seeded_mistakes_are_caught() {
         NoTombstone,
         LockNotExtended,
         CommitBeforeUploads,
+        HoldIgnored,
     ] {
         let caught: Option<(u64, String)> =
             (1..=SEEDS).find_map(|seed| Some((seed, simulate(seed, Some(mutation)).0.into_iter().next()?)));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::backup::{Change, Changes, Request, Side, Source};
 use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Manifest, Run, Subject};
 use crate::restore::{Checkpoint, Sink};
-use crate::{Error, Pending, Repository, Result};
+use crate::{Error, Hold, Index, Pending, Repository, Result};
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Volume {
@@ -139,4 +139,27 @@ pub(super) fn restore(repository: &Repository, id: &BackupId) -> Result<Vec<u16>
             result => return result.map(|()| sink.values),
         }
     }
+}
+
+/// As clients read a volume that is being restored: here from its end.
+pub(super) fn read_by_chunks(repository: &Repository, hold: &Hold) -> Result<Vec<u16>> {
+    let (manifest, known, blocks): (Manifest, Index, u64) = (
+        repository.held(hold)?,
+        Index::default(),
+        hold.backup.size_bytes / BLOCK_BYTES,
+    );
+    let mut values: Vec<u16> = vec![u16::MAX; index(blocks.next_multiple_of(64))];
+    for chunk in (0..blocks.div_ceil(64)).rev() {
+        for (run, data) in known.read(repository, &manifest, &[chunk])? {
+            for (at, value) in values[index(run.block)..][..run.blocks.into()].iter_mut().enumerate() {
+                assert_eq!(*value, u16::MAX, "given twice");
+                *value = data
+                    .chunks(BLOCK)
+                    .nth(at)
+                    .map_or(0, |block| u16::from_le_bytes([block[0], block[1]]));
+            }
+        }
+    }
+    values.truncate(index(blocks));
+    Ok(values)
 }

@@ -373,7 +373,7 @@ fn keys(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 }
 
 /// What the catalogue holds.
-fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 3] {
+fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 4] {
     [
         ("cairn_volumes", "Volumes in the catalogue", view.volumes.len() as u64),
         (
@@ -386,13 +386,20 @@ fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 3] {
             "Clones that are not whole yet: what they were made of stays for them",
             flattening(view),
         ),
+        (
+            "cairn_volumes_restoring",
+            "Volumes that still depend on a backup",
+            view.volumes.values().filter(|volume| volume.is_restoring()).count() as u64,
+        ),
     ]
 }
 
 /// Clones that are not whole yet.
 fn flattening(view: &Catalogue) -> u64 {
     let origins = view.volumes.values().filter_map(|volume| volume.origin.as_ref());
-    origins.filter(|origin| !origin.is_whole()).count() as u64
+    origins
+        .filter(|origin| !origin.is_whole() && !origin.base().is_backup())
+        .count() as u64
 }
 
 /// The meta group as it is seen from here.

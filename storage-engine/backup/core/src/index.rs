@@ -1,0 +1,116 @@
+//! Reads any chunk of a backup, without what comes before it. A layer's parts are in order, so the right one is found by bisection.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+
+use crate::error::Result;
+use crate::fetch::fetch;
+use crate::format::{Extent, Layer, Manifest, ObjectId, Run, runs};
+use crate::layers::read_part;
+use crate::repository::Repository;
+
+/// Extents that are kept: 32 MiB, for 110 GiB in whole chunks.
+const EXTENTS_MAX: usize = if cfg!(test) {
+    40
+} else {
+    (32 << 20) / size_of::<Extent>()
+};
+/// Parts whose ends are remembered: 3 MiB.
+const ENDS_MAX: usize = 64 << 10;
+
+type Part = Arc<Vec<Extent>>;
+
+/// What was read of layers, of any number of backups.
+#[derive(Default, Debug)]
+pub struct Index {
+    /// The last one used is in front.
+    parts: Mutex<VecDeque<(ObjectId, Part)>>,
+    last_chunks: Mutex<BTreeMap<ObjectId, u64>>,
+}
+
+impl Index {
+    /// All blocks of these chunks, in any order. Zeros have no data.
+    pub fn read(&self, repository: &Repository, manifest: &Manifest, chunks: &[u64]) -> Result<Vec<(Run, Bytes)>> {
+        let (mut visible, mut pieces): (Vec<Extent>, Vec<(Run, Bytes)>) = (Vec::new(), Vec::new());
+        for &chunk in chunks {
+            let (mut covered, mut with_data): (u64, u64) = (0, 0);
+            for layer in &manifest.layers {
+                for extent in self.extents(repository, layer, chunk)? {
+                    visible.extend(
+                        extent
+                            .without(covered)
+                            .filter(|left| left.place.is_some())
+                            .inspect(|left| with_data |= left.run.mask()),
+                    );
+                    covered |= extent.run.mask();
+                }
+                if covered == u64::MAX {
+                    break;
+                }
+            }
+            pieces.extend(runs(chunk, !with_data).map(|run| (run, Bytes::new())));
+        }
+        fetch(repository, &visible, |run: Run, data: Bytes| {
+            pieces.push((run, data));
+            Ok(())
+        })?;
+        Ok(pieces)
+    }
+
+    /// What a layer has of a chunk, which may go on in the next part.
+    fn extents(&self, repository: &Repository, layer: &Layer, chunk: u64) -> Result<Vec<Extent>> {
+        let ids: Vec<ObjectId> = layer.objects().collect();
+        let (mut low, mut high): (usize, usize) = (0, ids.len());
+        while low < high {
+            let middle: usize = low.midpoint(high);
+            if self.last_chunk(repository, ids[middle])? < chunk {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        let mut found: Vec<Extent> = Vec::new();
+        for id in &ids[low..] {
+            let part: Part = self.part(repository, *id)?;
+            let [start, end] =
+                [chunk, chunk + 1].map(|bound| part.partition_point(|extent| extent.run.chunk() < bound));
+            found.extend(&part[start..end]);
+            if end < part.len() {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    fn last_chunk(&self, repository: &Repository, id: ObjectId) -> Result<u64> {
+        let known = || self.last_chunks.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(chunk) = known().get(&id) {
+            return Ok(*chunk);
+        }
+        let chunk: u64 = self.part(repository, id)?.last().map_or(0, |extent| extent.run.chunk());
+        if known().len() >= ENDS_MAX {
+            known().clear();
+        }
+        known().insert(id, chunk);
+        Ok(chunk)
+    }
+
+    fn part(&self, repository: &Repository, id: ObjectId) -> Result<Part> {
+        let lock = || self.parts.lock().unwrap_or_else(PoisonError::into_inner);
+        let known: Option<Part> = lock()
+            .iter()
+            .find(|(kept, _)| *kept == id)
+            .map(|(_, part)| Arc::clone(part));
+        let part: Part = known.map_or_else(|| read_part(repository, id).map(Arc::new), Ok)?;
+        let (mut parts, mut extents) = (lock(), part.len());
+        parts.retain(|(kept, _)| *kept != id);
+        parts.retain(|(_, kept)| {
+            extents += kept.len();
+            extents <= EXTENTS_MAX
+        });
+        parts.push_front((id, Arc::clone(&part)));
+        Ok(part)
+    }
+}

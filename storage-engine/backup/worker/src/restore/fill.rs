@@ -1,0 +1,305 @@
+//! Brings a backup into its volume: one thread fetches what clients wait for, another copies all in order.
+//!
+//! Only the second counts for the digest, and the volume is whole only if that is the manifest's. How far it is stands in a label.
+//! However many volumes a process fills, it copies one at a time and fetches for a few, which bounds its memory.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{LazyLock, Mutex, TryLockError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_api::control as api;
+use cairn_backup_core::format::{BLOCK_BYTES, Id, Manifest, Run};
+use cairn_backup_core::restore::{Checkpoint, Sink};
+use cairn_backup_core::{Error, Hold, Index, Repository, Result};
+use tokio::sync::Semaphore;
+
+use super::link::Link;
+use super::{is_whole, origin_of, release};
+use crate::cluster::{Cluster, Progress};
+
+/// The label.
+const PROGRESS: &str = "cairn.storage/restoring";
+/// What is written while as much is fetched.
+const BATCH_BYTES: usize = 4 << 20;
+/// Between two looks at what another thread or an engine does.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Between two looks at what another worker does.
+const STANDBY_PAUSE: Duration = Duration::from_secs(1);
+/// After damage, copying rests for so long, and twice as long each time.
+const REST_MIN: Duration = Duration::from_secs(5);
+const REST_MAX: Duration = Duration::from_secs(3600);
+
+static COPYING: Mutex<()> = Mutex::new(());
+static FETCHING: Semaphore = Semaphore::const_new(3);
+static INDEX: LazyLock<Index> = LazyLock::new(Index::default);
+
+/// What becomes of clients' reads when copying meets damage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnDamage {
+    /// They wait for the next worker.
+    End,
+    /// They are served, and copying is tried again.
+    GoOn,
+}
+
+impl Cluster {
+    /// Returns when the volume is whole, by this worker or another.
+    pub fn fill(&self, repository: &Repository, volume: &api::Volume, progress: Progress<'_>) -> Result<()> {
+        self.fill_with(repository, volume, progress, OnDamage::End)
+    }
+
+    /// The same, but a damaged backup does not end it: what is intact can be read, until the volume is deleted.
+    pub fn fill_or_serve(&self, repository: &Repository, volume: &api::Volume, progress: Progress<'_>) -> Result<()> {
+        self.fill_with(repository, volume, progress, OnDamage::GoOn)
+    }
+
+    fn fill_with(
+        &self,
+        repository: &Repository,
+        volume: &api::Volume,
+        progress: Progress<'_>,
+        on_damage: OnDamage,
+    ) -> Result<()> {
+        let hold: Hold = origin_of(volume)
+            .ok_or_else(|| Error::Conflict(format!("volume '{}' was not made of a backup", volume.name)))?;
+        let job = Job {
+            cluster: self,
+            repository,
+            volume,
+            manifest: repository.held(&hold)?,
+            hold,
+            is_over: AtomicBool::new(false),
+            on_damage,
+        };
+        let filled: Result<()> = job.run(progress);
+        // A link says that a volume is gone only if it is for good.
+        if filled.is_ok()
+            || (matches!(filled, Err(Error::NotFound(_)))
+                && matches!(Link::new(self, volume, false).wait(), Err(Error::NotFound(_))))
+        {
+            release(repository, &job.hold);
+        }
+        filled
+    }
+}
+
+struct Job<'a> {
+    cluster: &'a Cluster,
+    repository: &'a Repository,
+    volume: &'a api::Volume,
+    hold: Hold,
+    manifest: Manifest,
+    /// One of the two threads has ended.
+    is_over: AtomicBool,
+    on_damage: OnDamage,
+}
+
+impl Job<'_> {
+    fn run(&self, progress: Progress<'_>) -> Result<()> {
+        let title: String = format!("restoring {}", self.volume.name);
+        let progress = |done: u64| progress(&title, done, self.manifest.data_bytes());
+        while let Some(checkpoint) = self.checkpoint()? {
+            progress(checkpoint.bytes);
+            match self.work(&progress) {
+                Ok(()) => self.await_whole()?,
+                Err(Error::Conflict(_)) => thread::sleep(STANDBY_PAUSE),
+                failed => return failed,
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` once the volume is whole.
+    fn checkpoint(&self) -> Result<Option<Checkpoint>> {
+        let now: api::Volume = self.cluster.volume(&self.volume.name)?;
+        if now.volume_id != self.volume.volume_id {
+            return Err(Error::NotFound(format!(
+                "volume '{}' was deleted while it was restored",
+                now.name
+            )));
+        }
+        // A late worker may have labelled the successor of its volume.
+        let noted: Option<(Id, u64, Checkpoint)> = now
+            .labels
+            .get(PROGRESS)
+            .and_then(|label| serde_json::from_str(label).ok());
+        let noted = noted.filter(|(hold, volume, _)| (*hold, *volume) == (self.hold.id, now.volume_id));
+        Ok((!is_whole(&now)).then(|| noted.map(|(.., checkpoint)| checkpoint).unwrap_or_default()))
+    }
+
+    fn note(&self, label: String) -> Result<()> {
+        let request = api::UpdateVolumeRequest {
+            name: self.volume.name.clone(),
+            labels: [(PROGRESS.to_owned(), label)].into(),
+            strict_spread: None,
+        };
+        self.cluster
+            .call(&format!("cannot label volume '{}'", request.name), async |client| {
+                client.update_volume(request.clone()).await
+            })
+            .map(drop)
+    }
+
+    fn await_whole(&self) -> Result<()> {
+        self.cluster.persist(|| match self.checkpoint()? {
+            Some(_) => Err(Error::Unavailable(format!(
+                "no engine has reported that volume '{}' is whole",
+                self.volume.name
+            ))),
+            None => self.note(String::new()),
+        })
+    }
+
+    fn work(&self, progress: &dyn Fn(u64)) -> Result<()> {
+        let mut link = Link::new(self.cluster, self.volume, true);
+        link.wait()?;
+        self.is_over.store(false, Ordering::SeqCst);
+        // The result of the thread that ends first.
+        let end = |result: Result<()>| (!self.is_over.swap(true, Ordering::SeqCst)).then_some(result);
+        thread::scope(|scope| {
+            let serving = scope.spawn(|| end(self.serve(link)));
+            let copied: Option<Result<()>> = end(self.copy_patiently(progress));
+            copied
+                .or_else(|| serving.join().ok().flatten())
+                .unwrap_or_else(|| self.go_on())
+        })
+    }
+
+    fn go_on(&self) -> Result<()> {
+        match self.is_over.load(Ordering::SeqCst) {
+            true => Err(Error::Failed("the restore was broken off".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    fn serve(&self, mut link: Link<'_>) -> Result<()> {
+        loop {
+            self.go_on()?;
+            let wanted: Vec<u64> = link
+                .ask(api::RestoreRequest {
+                    wait: true,
+                    ..Default::default()
+                })?
+                .wanted_chunks;
+            if wanted.is_empty() {
+                // The engine has waited, unless the volume is whole.
+                thread::sleep(PAUSE / 20);
+                continue;
+            }
+            let _turn = self.cluster.runtime.block_on(FETCHING.acquire());
+            self.fetch(&mut link, &wanted)?;
+        }
+    }
+
+    fn fetch(&self, link: &mut Link<'_>, chunks: &[u64]) -> Result<()> {
+        match INDEX.read(self.repository, &self.manifest, chunks) {
+            Err(Error::Damaged { .. }) if chunks.len() > 1 => {
+                chunks.chunks(1).try_for_each(|chunk| self.fetch(link, chunk))
+            }
+            Err(Error::Damaged { .. }) => {
+                self.repository.check_presence()?;
+                link.ask(api::RestoreRequest {
+                    lost_chunks: chunks.to_vec(),
+                    ..Default::default()
+                })
+                .map(drop)
+            }
+            read => {
+                link.supply(read?);
+                link.wait().map(drop)
+            }
+        }
+    }
+
+    fn copy_patiently(&self, progress: &dyn Fn(u64)) -> Result<()> {
+        let (mut due, mut rest): (Instant, Duration) = (Instant::now(), REST_MIN);
+        loop {
+            self.go_on()?;
+            let turn = (Instant::now() >= due).then(|| COPYING.try_lock());
+            if matches!(turn, None | Some(Err(TryLockError::WouldBlock))) {
+                thread::sleep(PAUSE);
+                continue;
+            }
+            match self.copy(progress) {
+                Err(error @ Error::Damaged { .. }) if self.on_damage == OnDamage::GoOn => {
+                    tracing::warn!(volume = self.volume.name, %error, ?rest, "a restore stands still; trying again");
+                    (due, rest) = (Instant::now() + rest, (rest * 2).min(REST_MAX));
+                }
+                copied => return copied,
+            }
+        }
+    }
+
+    fn copy(&self, progress: &dyn Fn(u64)) -> Result<()> {
+        let Some(from) = self.checkpoint()? else { return Ok(()) };
+        let link = Link::new(self.cluster, self.volume, false);
+        let mut writer = Writer {
+            job: self,
+            link,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            done_bytes: from.bytes,
+            progress,
+        };
+        self.repository
+            .restore(&self.hold.backup, &self.manifest, from, &mut writer)?;
+        writer.complete(u64::MAX)
+    }
+}
+
+struct Writer<'a> {
+    job: &'a Job<'a>,
+    link: Link<'a>,
+    batch: Vec<(Run, Bytes)>,
+    batch_bytes: usize,
+    done_bytes: u64,
+    progress: &'a dyn Fn(u64),
+}
+
+impl Writer<'_> {
+    fn send(&mut self) -> Result<()> {
+        self.job.go_on()?;
+        self.link.wait()?;
+        (self.progress)(self.done_bytes);
+        self.done_bytes += std::mem::take(&mut self.batch_bytes) as u64;
+        self.link.supply(std::mem::take(&mut self.batch));
+        Ok(())
+    }
+
+    /// An engine takes requests one after the other, and none behind one that has failed.
+    fn complete(&mut self, complete_blocks: u64) -> Result<()> {
+        self.link
+            .ask(api::RestoreRequest {
+                complete_blocks,
+                ..Default::default()
+            })
+            .map(drop)
+    }
+}
+
+impl Sink for Writer<'_> {
+    fn write(&mut self, run: Run, data: Bytes) -> Result<()> {
+        self.batch_bytes += data.len();
+        self.batch.push((run, data));
+        if self.batch_bytes >= BATCH_BYTES {
+            self.send()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn checkpoint(&mut self, checkpoint: Checkpoint) -> Result<()> {
+        let Job { hold, volume, .. } = self.job;
+        self.send()?;
+        // The last block waits for the digest.
+        self.complete(
+            checkpoint
+                .block()
+                .min((hold.backup.size_bytes / BLOCK_BYTES).saturating_sub(1)),
+        )?;
+        self.job
+            .note(serde_json::json!([hold.id, volume.volume_id, checkpoint]).to_string())
+    }
+}

@@ -1,0 +1,92 @@
+//! Restores a backup into a new volume, which can be used at once.
+//!
+//! The backup is held, and the volume is created with the hold as its origin. From then on any worker that has the target can fill it, and
+//! one that attends a cluster does so by itself.
+
+mod attend;
+mod fill;
+mod link;
+mod rehearse;
+
+use cairn_api::control as api;
+use cairn_backup_core::format::{BackupId, Id, Manifest};
+use cairn_backup_core::{Error, Hold, Repository, Result};
+use cairn_backup_store::random;
+
+use crate::cluster::Cluster;
+pub use attend::attend;
+
+/// What a volume was restored from, or is being.
+pub fn origin_of(volume: &api::Volume) -> Option<Hold> {
+    Hold::parse(&volume.origin.as_ref()?.backup)
+}
+
+/// Whether a volume needs its origin no more.
+pub fn is_whole(volume: &api::Volume) -> bool {
+    volume.origin.as_ref().is_none_or(|origin| origin.whole)
+}
+
+/// Holds a backup for a new volume. Who may only read the repository restores all the same, and gets a warning.
+pub fn hold(repository: &Repository, backup: &BackupId) -> Result<(Hold, Option<String>)> {
+    let hold = Hold {
+        backup: backup.clone(),
+        id: Id(random()?),
+    };
+    match repository.hold(&hold, &repository.manifest(backup)?) {
+        Ok(()) => Ok((hold, None)),
+        Err(error @ (Error::Unavailable(_) | Error::NotFound(_))) => Err(error),
+        Err(error) => Ok((
+            hold,
+            Some(format!(
+                "nobody may delete backup {backup} until it is restored, for it cannot be held: {error}"
+            )),
+        )),
+    }
+}
+
+/// Who may not delete leaves that to a collection.
+pub fn release(repository: &Repository, hold: &Hold) {
+    if let Err(error) = repository.release(hold) {
+        tracing::info!(%hold, %error, "a hold stays until it expires");
+    }
+}
+
+impl Cluster {
+    /// A volume as the backup's was.
+    pub fn volume_for(id: &BackupId, manifest: &Manifest, name: &str) -> api::CreateVolumeRequest {
+        api::CreateVolumeRequest {
+            name: name.to_owned(),
+            size_bytes: id.size_bytes,
+            replicas: manifest.subject.replicas,
+            encrypted: manifest.subject.encrypted,
+            ..Default::default()
+        }
+    }
+
+    /// Makes a volume of a backup that is held and called `path`, unless it is there. Somebody has to [`Self::fill`] it.
+    pub fn create_from(
+        &self,
+        repository: &Repository,
+        hold: &Hold,
+        path: String,
+        like: api::CreateVolumeRequest,
+    ) -> Result<api::Volume> {
+        let request = api::CreateVolumeRequest {
+            source_snapshot: path,
+            source_backup: hold.to_string(),
+            ..like
+        };
+        let made: Result<api::Volume> = self
+            .call(&format!("cannot create volume '{}'", request.name), async |client| {
+                client.create_volume(request.clone()).await
+            });
+        let may_be_used: bool = match &made {
+            Ok(volume) => origin_of(volume).as_ref() == Some(hold),
+            Err(error) => matches!(error, Error::Unavailable(_)),
+        };
+        if !may_be_used {
+            release(repository, hold);
+        }
+        made
+    }
+}

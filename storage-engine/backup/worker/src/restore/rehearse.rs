@@ -1,0 +1,77 @@
+//! Proves a backup by restoring it.
+
+use cairn_api::control as api;
+use cairn_backup_core::backup::{Side, Source as _};
+use cairn_backup_core::format::{BackupId, Digest, Id, Manifest, Run};
+use cairn_backup_core::{Error, Hold, Repository, Result};
+
+use crate::cluster::{Cluster, Progress, if_found};
+use crate::source::Snapshots;
+
+impl Cluster {
+    /// Restores a backup into a scratch volume with one replica, compares what that then holds with the digest, and deletes it.
+    pub fn rehearse(&self, repository: &Repository, id: &BackupId, progress: Progress<'_>) -> Result<()> {
+        let manifest: Manifest = repository.manifest(id)?;
+        // One name for each volume, so that what a crash leaves goes with the next rehearsal.
+        let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
+        self.discard(&name)?;
+        let pool: String = if_found(self.volume(&id.volume))?
+            .map(|volume| volume.pool)
+            .unwrap_or_default();
+        let like = api::CreateVolumeRequest {
+            replicas: 1,
+            pool,
+            ..Self::volume_for(id, &manifest, &name)
+        };
+        // It is not held, since nobody uses the volume; and its origin names no target, so that no other worker takes it over.
+        let volume: api::Volume = self.create_from(
+            repository,
+            &Hold {
+                backup: id.clone(),
+                id: Id::default(),
+            },
+            id.to_string(),
+            like,
+        )?;
+        let found: Result<Digest> = self
+            .fill(repository, &volume, progress)
+            .and_then(|()| self.digest(repository, &name));
+        let deleted = self.discard(&name);
+        if found? != manifest.digest {
+            return Err(Error::Failed(format!(
+                "backup {id} was read whole, but the volume that it was restored to holds something else"
+            )));
+        }
+        deleted
+    }
+
+    /// Deletes a volume that was made for a restore and given to nobody, if it is there.
+    fn discard(&self, name: &str) -> Result<()> {
+        let request = api::DeleteVolumeRequest {
+            name: name.to_owned(),
+            force: true,
+            snapshots: true,
+            keep_snapshots: false,
+        };
+        if_found(self.call(&format!("cannot delete volume '{name}'"), async |client| {
+            client.delete_volume(request.clone()).await
+        }))
+        .map(|_| ())
+    }
+
+    fn digest(&self, repository: &Repository, volume: &str) -> Result<Digest> {
+        let snapshot: api::Snapshot = self.cut(&[volume.to_owned()], "restored")?.remove(0);
+        let (source, mut digest) = (Snapshots::new(self, &snapshot, "", &|_, _, _| {}), Digest::default());
+        for change in source.changes(false, 0) {
+            let blocks: std::ops::Range<u64> = change?.blocks;
+            for block in blocks.clone().step_by(64) {
+                let run = Run {
+                    block,
+                    blocks: (blocks.end - block).min(64) as u8,
+                };
+                repository.digest(&mut digest, block, &source.read(Side::New, vec![run]).wait()?);
+            }
+        }
+        Ok(digest)
+    }
+}

@@ -1,0 +1,43 @@
+//! What a worker does with a volume whose base is a backup.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use cairn_api::units::{BLOCK_BYTES, Lba};
+
+/// Blocks that are fetched together when a client needs one of them: 256 KiB.
+pub const CHUNK_BLOCKS: u64 = 64;
+
+/// One request to the leader. Each may be repeated, by any number of workers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RestoreStep {
+    /// Asks for the chunks that clients wait for.
+    Wanted,
+    /// Writes these where the volume has nothing of its own yet.
+    Supply(Vec<Supplied>),
+    /// The backup has lost this chunk: reads of what is missing there fail, for some seconds.
+    Lost(u64),
+    /// All data below this block has been supplied: what is still missing there is zeros.
+    Complete(Lba),
+}
+
+/// Blocks of a backup, at most as many as an entry has.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Supplied {
+    /// Which.
+    pub blocks: Range<u64>,
+    /// As they are stored, so encrypted if the volume is; empty for zeros.
+    pub data: Bytes,
+}
+
+impl Supplied {
+    /// Some of its blocks.
+    #[allow(clippy::cast_possible_truncation, reason = "it is in memory")]
+    pub(crate) fn part(&self, blocks: Range<u64>) -> Self {
+        let place = |block: u64| (((block - self.blocks.start) * BLOCK_BYTES) as usize).min(self.data.len());
+        Self {
+            data: self.data.slice(place(blocks.start)..place(blocks.end)),
+            blocks,
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! A volume whose base is a backup: clients use it while a worker brings its blocks.
+//!
+//! A block is *missing* if the base shows there: the map has nothing, not even the mark of a trim. A read of one is told to ask again, and the
+//! leader notes its chunk for the worker. Writes of whole blocks need nothing.
+//!
+//! # Why what a worker brings never replaces what a client wrote
+//! The leader proposes it as ordinary writes, of those blocks only that are missing in its map *and* that no entry touches which is in its log
+//! and not applied. An entry is only ever committed behind the very entries that it was proposed behind. So wherever it is applied, its blocks
+//! are missing then. Replicas, checkpoints and catch-up need to know nothing of this.
+//!
+//! An entry that is not applied may yet be fenced and leave its blocks missing, so the worker is told to ask again. The entries of one request
+//! follow one another under one epoch: if the last has taken effect, all have.
+//!
+//! # Snapshots
+//! One that was made before a block came would never show it. The control plane makes none until the volume is whole.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::BlockError;
+use cairn_api::units::{BLOCK_BYTES, Lba};
+use cairn_format::base::Base;
+use cairn_format::checksum::block_crcs;
+use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
+use cairn_format::peer::GatewayResult;
+
+use super::Group;
+use super::members::header_of;
+use crate::disk::base::{Shown, ShownContent};
+use crate::disk::postponed::Postponed;
+use crate::disk::{Origin, Shared};
+use crate::event::{CHUNK_BLOCKS, Command, CommandId, CommandReply, RestoreStep, Supplied};
+use crate::map::{MapRun, Missing};
+use crate::time::Timestamp;
+
+/// Chunks that are noted, and told to the worker at once: 8 MiB. Those who need others ask again anyway.
+const WANTED_MAX: usize = 32;
+/// After so long the worker is asked for a lost chunk again: somebody may have put its object back.
+const LOST_TIME: Duration = Duration::from_secs(5);
+
+/// What a leader knows of its readers. A new one learns it anew.
+#[derive(Default)]
+pub(super) struct Demand {
+    wanted: Vec<u64>,
+    /// With the time until which reads fail.
+    lost: BTreeMap<u64, Timestamp>,
+}
+
+impl Demand {
+    /// What a reader is told who would get this, if any of it is missing.
+    pub(super) fn refuse(&mut self, found: &[Shown<'_>], now: Timestamp) -> Option<GatewayResult> {
+        let mut refusal: Option<GatewayResult> = None;
+        for shown in found
+            .iter()
+            .filter(|shown| matches!(shown.content, ShownContent::InBackup))
+        {
+            for chunk in shown.lba.0 / CHUNK_BLOCKS..(shown.lba.0 + shown.blocks).div_ceil(CHUNK_BLOCKS) {
+                if self.lost.get(&chunk).is_some_and(|until| now < *until) {
+                    let reason: String = format!(
+                        "the backup that is being restored is damaged at block {}",
+                        chunk * CHUNK_BLOCKS
+                    );
+                    return Some(GatewayResult::Failed(BlockError::Io(reason)));
+                }
+                if self.wanted.len() < WANTED_MAX && !self.wanted.contains(&chunk) {
+                    self.wanted.push(chunk);
+                }
+                refusal = Some(GatewayResult::Retry);
+            }
+        }
+        refusal
+    }
+}
+
+impl Group {
+    /// Serves a worker. Of a volume that is whole all steps are done at once.
+    pub(crate) fn restore(&mut self, shared: &mut Shared, id: CommandId, step: RestoreStep) {
+        let (origin, group) = (Origin::Command(id), self.spec.group);
+        if !self.may_propose(shared, origin) {
+            return;
+        }
+        if !self.map.base().is_some_and(Base::is_backup) {
+            return shared.reply(group, origin, GatewayResult::Done);
+        }
+        match &step {
+            RestoreStep::Wanted => {
+                // Readers have asked again while a chunk was on its way.
+                let is_missing = |chunk: &u64| {
+                    let blocks: Range<u64> = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
+                    self.map.look(|_| !self.missing(&blocks).is_empty()).unwrap_or(true)
+                };
+                let wanted: Vec<u64> = self.demand.wanted.iter().copied().filter(is_missing).collect();
+                self.demand.wanted.clear();
+                shared.end_command(id, Ok(CommandReply::Wanted(wanted)));
+            }
+            RestoreStep::Lost(chunk) => {
+                self.demand.lost.retain(|_, until| shared.now < *until);
+                self.demand.lost.insert(*chunk, shared.now.after(LOST_TIME));
+                shared.reply(group, origin, GatewayResult::Done);
+            }
+            RestoreStep::Complete(below) => {
+                let left: Range<u64> = self.map.base_range();
+                match below.0.min(left.end).saturating_sub(left.start) {
+                    0 => shared.reply(group, origin, GatewayResult::Done),
+                    skip => self.propose(
+                        shared,
+                        origin,
+                        &EntryHeader::Fill {
+                            lba: Lba(left.start),
+                            skip,
+                            block_crcs: Vec::new(),
+                        },
+                        Bytes::new(),
+                    ),
+                }
+            }
+            RestoreStep::Supply(pieces) => match self.supply(shared, origin, pieces) {
+                Ok(None) => {}
+                Ok(Some(result)) => shared.reply(group, origin, result),
+                Err(evicted) => shared.postpone(Postponed::Command(id, Command::Restore(group, step)), group, evicted),
+            },
+        }
+    }
+
+    /// Which of these blocks are missing.
+    fn missing(&self, blocks: &Range<u64>) -> Vec<Range<u64>> {
+        let shown: Range<u64> = self.map.base_range();
+        let (start, end): (u64, u64) = (blocks.start.max(shown.start), blocks.end.min(shown.end));
+        if start >= end {
+            return Vec::new();
+        }
+        let holes = self
+            .map
+            .now()
+            .runs(Lba(start), end - start)
+            .filter(|run| matches!(run, MapRun::Hole { .. }));
+        holes.map(|hole| hole.lba().0..hole.lba().0 + hole.blocks()).collect()
+    }
+
+    /// The answer, unless it comes with the last entry.
+    fn supply(
+        &mut self,
+        shared: &mut Shared,
+        origin: Origin,
+        pieces: &[Supplied],
+    ) -> Result<Option<GatewayResult>, Missing> {
+        let is_sound = |Supplied { blocks, data }: &Supplied| {
+            let count: u64 = blocks.end.saturating_sub(blocks.start);
+            count <= ENTRY_BLOCKS_MAX.into() && [0, count * BLOCK_BYTES].contains(&(data.len() as u64))
+        };
+        if !pieces.iter().all(is_sound) || !pieces.is_sorted_by(|one, next| one.blocks.end <= next.blocks.start) {
+            return Ok(Some(GatewayResult::Failed(BlockError::Invalid(
+                "pieces have at most 256 whole blocks, and follow one another",
+            ))));
+        }
+        let mut needed: Vec<Supplied> = self.map.look(|_| {
+            pieces
+                .iter()
+                .flat_map(|piece| self.missing(&piece.blocks).into_iter().map(|blocks| piece.part(blocks)))
+                .collect()
+        })?;
+        if !self.leads_with_all_applied() || self.is_about_to_change(&needed) || shared.is_log_full(self.spec.group) {
+            return Ok(Some(GatewayResult::Retry));
+        }
+        let blocks: u64 = needed.iter().map(|piece| piece.data.len() as u64 / BLOCK_BYTES).sum();
+        let Some(last) = needed.pop() else {
+            return Ok(Some(GatewayResult::Done));
+        };
+        if !self.all_have(shared, |room| room.room_blocks >= blocks) {
+            return Ok(Some(GatewayResult::Failed(BlockError::NoSpace)));
+        }
+        if !self.all_have(shared, |room| room.free_blocks >= blocks)
+            || !needed
+                .into_iter()
+                .all(|piece| self.append(&self.header_for(&piece), piece.data))
+        {
+            return Ok(Some(GatewayResult::Retry));
+        }
+        self.propose(shared, origin, &self.header_for(&last), last.data);
+        Ok(None)
+    }
+
+    fn header_for(&self, piece: &Supplied) -> EntryHeader {
+        let (epoch, lba) = (self.epoch, Lba(piece.blocks.start));
+        match piece.data.is_empty() {
+            true => EntryHeader::Zero {
+                epoch,
+                lba,
+                blocks: piece.blocks.end - lba.0,
+                allocate: false,
+            },
+            false => EntryHeader::Write {
+                epoch,
+                lba,
+                block_crcs: block_crcs(&piece.data),
+            },
+        }
+    }
+
+    /// Whether an entry that is not applied yet may touch any of these, which are in order.
+    fn is_about_to_change(&self, pieces: &[Supplied]) -> bool {
+        let touches = |header: &Bytes| {
+            let (first, blocks): (u64, u64) = match EntryHeader::decode(header) {
+                Ok(EntryHeader::Write { lba, block_crcs, .. }) => (lba.0, block_crcs.len() as u64),
+                Ok(EntryHeader::Zero { lba, blocks, .. }) => (lba.0, blocks),
+                _ => return false,
+            };
+            let next: Option<&Supplied> = pieces.get(pieces.partition_point(|piece| piece.blocks.end <= first));
+            next.is_some_and(|piece| piece.blocks.start < first + blocks)
+        };
+        let (stored, unstable) = (self.node.store(), self.node.raft.raft_log.unstable_entries());
+        (self.applied + 1..=stored.last()).any(|index| stored.get(index).is_none_or(|entry| touches(&entry.header)))
+            || unstable.iter().map(header_of).any(touches)
+    }
+}

@@ -1,0 +1,223 @@
+//! A worker's connection to the leader of a volume that is being restored: served here, or passed on to the engine that leads.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::ids::GroupId;
+use cairn_api::units::{BLOCK_BYTES, Lba};
+use cairn_catalogue::{Catalogue, Source, VolumeRecord};
+use cairn_core::event::{Command, CommandError, CommandReply, RestoreStep, Supplied};
+use cairn_crypto::VolumeCipher;
+use cairn_format::entry::{ENTRY_BLOCKS_MAX, LBA_END_MAX};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::{Request, Status, Streaming};
+
+use super::encryption;
+use crate::disks::{AskError, DiskThread, ask};
+use crate::peers::{route, rules, survey};
+use crate::state::Engine;
+
+/// A worker that is silent for so long may be dead, and another one may take its place.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// How long a step may take, with its repetitions.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a worker is kept waiting if no client needs anything.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The pause before the core is asked again: little beside a request to a bucket.
+const PAUSE: Duration = Duration::from_millis(4);
+/// Of a backup's name, and of what workers find it by.
+const TEXT_BYTES_MAX: usize = 1024;
+
+pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<api::RestoreReply, Status>> + Send>>;
+
+/// What a volume is restored from.
+pub(super) async fn source(engine: &Engine, request: &api::CreateVolumeRequest) -> Result<Source, Status> {
+    let (name, backup): (&String, &String) = (&request.source_snapshot, &request.source_backup);
+    let is_plain =
+        |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+    if !request.source_volume.is_empty() || !is_plain(name) || !is_plain(backup) {
+        return Err(Status::invalid_argument(format!(
+            "source_backup goes with source_snapshot and without source_volume; each has 1 to {TEXT_BYTES_MAX} visible ASCII characters"
+        )));
+    }
+    rules::catalogue_with(engine, rules::RESTORES).await?;
+    Ok(Source {
+        backup: Some((name.clone(), backup.clone())),
+        ..Source::default()
+    })
+}
+
+/// The volumes that have a worker. This saves work; two workers would do no harm.
+#[derive(Clone, Default)]
+pub(super) struct Restorers(Arc<Mutex<BTreeMap<GroupId, Weak<Session>>>>);
+
+impl Restorers {
+    fn admit(&self, session: &Arc<Session>) -> bool {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, session| session.strong_count() > 0);
+        all.entry(session.group)
+            .or_insert_with(|| Arc::downgrade(session))
+            .ptr_eq(&Arc::downgrade(session))
+    }
+}
+
+pub(super) async fn open(
+    engine: &Arc<Engine>,
+    restorers: &Restorers,
+    request: Request<Streaming<api::RestoreRequest>>,
+) -> Result<Replies, Status> {
+    route::require_cluster(engine)?;
+    let (was_passed_on, mut requests) = (route::was_passed_on(&request), request.into_inner());
+    let first: api::RestoreRequest = next(&mut requests).await?;
+    let (catalogue, group): (Arc<Catalogue>, GroupId) =
+        (route::catalogue_soon(engine).await?, GroupId(first.volume_id));
+    let volume: &VolumeRecord = catalogue
+        .volumes
+        .get(&group)
+        .filter(|volume| !volume.deleting)
+        .ok_or_else(|| match catalogue.cluster.as_ref() {
+            Some(cluster) if group < cluster.next_group => Status::not_found("it was deleted"),
+            _ => Status::unavailable("this engine has not heard of it yet"),
+        })?;
+    let no_leader = || Status::unavailable(format!("volume '{}' has no leader", volume.name));
+    let (leader, _) =
+        survey::leader_of(volume, &survey::survey(engine, &catalogue, Some(volume)).await).ok_or_else(no_leader)?;
+    if leader.node != engine.node() {
+        let node = catalogue
+            .nodes
+            .get(&leader.node)
+            .filter(|_| !was_passed_on)
+            .ok_or_else(no_leader)?;
+        let all = route::pass_on(tokio_stream::once(first).chain(requests.map_while(Result::ok)));
+        return Ok(Box::pin(
+            engine
+                .channels
+                .client(&node.control_address)?
+                .restore_volume(all)
+                .await?
+                .into_inner(),
+        ));
+    }
+    let cipher: Option<Arc<VolumeCipher>> = match &volume.encryption {
+        Some(key) => Some(
+            engine
+                .keys
+                .open(encryption::owner(&catalogue, group)?, key)
+                .await
+                .map_err(|error| Status::unavailable(error.to_string()))?,
+        ),
+        None => None,
+    };
+    let session = Arc::new(Session {
+        group,
+        thread: engine.disks.thread_of(leader.disk).ok_or_else(no_leader)?,
+        cipher,
+    });
+    if first.exclusive && !restorers.admit(&session) {
+        return Err(Status::already_exists("another worker is restoring it"));
+    }
+    let (sender, replies) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut reply: Result<api::RestoreReply, Status> = Ok(api::RestoreReply::default());
+        while sender.send(reply.clone()).await.is_ok() && reply.is_ok() {
+            reply = async { session.serve(next(&mut requests).await?).await }.await;
+        }
+    });
+    Ok(Box::pin(ReceiverStream::new(replies)))
+}
+
+async fn next(requests: &mut Streaming<api::RestoreRequest>) -> Result<api::RestoreRequest, Status> {
+    timeout(SILENCE_MAX, requests.message())
+        .await
+        .unwrap_or(Ok(None))?
+        .ok_or_else(|| Status::unavailable("the worker was silent"))
+}
+
+struct Session {
+    group: GroupId,
+    thread: Arc<dyn DiskThread>,
+    cipher: Option<Arc<VolumeCipher>>,
+}
+
+impl Session {
+    async fn serve(&self, request: api::RestoreRequest) -> Result<api::RestoreReply, Status> {
+        let pieces: Vec<Supplied> = request
+            .pieces
+            .into_iter()
+            .map(|piece| self.stored(piece))
+            .collect::<Result<_, _>>()?;
+        if !pieces.is_sorted_by(|one, next| one.blocks.end <= next.blocks.start) {
+            return Err(Status::invalid_argument("pieces overlap, or are not in order"));
+        }
+        if !pieces.is_empty() {
+            self.ask(RestoreStep::Supply(pieces)).await?;
+        }
+        for chunk in request.lost_chunks {
+            self.ask(RestoreStep::Lost(chunk)).await?;
+        }
+        if request.complete_blocks > 0 {
+            self.ask(RestoreStep::Complete(Lba(request.complete_blocks))).await?;
+        }
+        let begun = Instant::now();
+        while request.wait
+            && begun.elapsed() < WAIT_MAX
+            && let CommandReply::Wanted(wanted_chunks) = self.ask(RestoreStep::Wanted).await?
+        {
+            if !wanted_chunks.is_empty() {
+                return Ok(api::RestoreReply { wanted_chunks });
+            }
+            sleep(PAUSE).await;
+        }
+        Ok(api::RestoreReply::default())
+    }
+
+    fn stored(
+        &self,
+        api::RestoredPiece {
+            block,
+            blocks,
+            mut data,
+        }: api::RestoredPiece,
+    ) -> Result<Supplied, Status> {
+        if block > LBA_END_MAX
+            || blocks > ENTRY_BLOCKS_MAX
+            || ![0, u64::from(blocks) * BLOCK_BYTES].contains(&(data.len() as u64))
+        {
+            return Err(Status::invalid_argument(format!(
+                "the piece at block {block} has {blocks} blocks and {} bytes: send up to {ENTRY_BLOCKS_MAX} whole blocks of the volume",
+                data.len()
+            )));
+        }
+        if let Some(cipher) = self.cipher.as_ref().filter(|_| !data.is_empty()) {
+            let mut secret: Vec<u8> = vec![0; data.len()];
+            cipher.encrypt(Lba(block), &data, &mut secret);
+            data = secret;
+        }
+        Ok(Supplied {
+            blocks: block..block + u64::from(blocks),
+            data: data.into(),
+        })
+    }
+
+    async fn ask(&self, step: RestoreStep) -> Result<CommandReply, Status> {
+        let begun = Instant::now();
+        loop {
+            match ask(&self.thread, Command::Restore(self.group, step.clone()), PATIENCE).await {
+                // A client writes the same blocks or has just attached, or garbage is being collected.
+                Err(AskError::Core(CommandError::Refused(_) | CommandError::NoSpace)) if begun.elapsed() < PATIENCE => {
+                    sleep(PAUSE).await;
+                }
+                Err(AskError::Core(CommandError::NoSpace)) => {
+                    return Err(Status::resource_exhausted("its pool is full; make room"));
+                }
+                result => return result.map_err(|error| Status::unavailable(error.to_string())),
+            }
+        }
+    }
+}
