@@ -671,7 +671,7 @@ spec:
           livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 20, timeoutSeconds: 5, initialDelaySeconds: 20}
           resources:
             limits:
-              memory: 512Mi
+              memory: 768Mi
             requests:
               cpu: 10m
               memory: 32Mi

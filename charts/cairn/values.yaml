@@ -77,8 +77,16 @@ backups:
   authorities: ""
   resources:
     requests: {cpu: 10m, memory: 32Mi}
-    # 256 MiB for its job, and as much for a `cairn backup` that somebody runs in the pod.
-    limits: {memory: 512Mi}
+    # 256 MiB for its job, as much for restores, and as much for a `cairn backup` that somebody runs in the pod.
+    limits: {memory: 768Mi}
+
+# Alerts on backups, where the cluster has the definitions of the Prometheus Operator.
+monitoring:
+  enabled: true
+  # For the PodMonitor and the PrometheusRule: many installations take only those with their own label `release`.
+  labels: {}
+  # Of a claim's newest backup, and of its newest verified one. These suit nightly schedules.
+  maxAge: {backupHours: 48, verifiedHours: 216}
 
 # The OpenTelemetry collector that the CSI driver and the engines send traces of calls to, such as http://collector.monitoring:4317. None are made if empty.
 tracing:

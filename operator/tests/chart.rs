@@ -93,3 +93,35 @@ fn values_that_cannot_be_are_refused_by_name() {
         assert!(!output.status.success() && words.contains(name), "{value}: {words}");
     }
 }
+
+/// `CAIRN_PROMTOOL` names the program that judges them.
+#[test]
+fn alerts_fire_when_they_should_and_not_before() {
+    let kinds: &str = "monitoring.coreos.com/v1/PodMonitor,monitoring.coreos.com/v1/PrometheusRule";
+    let rendered: Option<Output> = template(&[
+        "--api-versions",
+        kinds,
+        "--show-only",
+        "templates/backups/monitoring.yaml",
+    ]);
+    let Some((rendered, promtool)) = rendered.zip(std::env::var_os("CAIRN_PROMTOOL")) else {
+        return eprintln!("without Helm and promtool the alerts are not checked");
+    };
+    let rendered = String::from_utf8(rendered.stdout).unwrap();
+    let (rules, metrics): (&str, &str) = (
+        rendered.rsplit_once("\nspec:\n").unwrap().1,
+        include_str!("../src/backups/metrics.rs"),
+    );
+    for name in rules.split_whitespace().filter(|word| word.starts_with("cairn_")) {
+        assert!(metrics.contains(&format!("\"{name}\"")), "there is no metric {name}");
+    }
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
+    std::fs::write(dir.join("rules.yaml"), rules).unwrap();
+    std::fs::write(dir.join("alerts.yaml"), include_str!("alerts.yaml")).unwrap();
+    let judged: Output = Command::new(promtool)
+        .args(["test", "rules", "alerts.yaml"])
+        .current_dir(dir)
+        .output()
+        .unwrap();
+    assert!(judged.status.success(), "{judged:?}");
+}

@@ -1,10 +1,14 @@
 //! The Debian packages that a command needs: found by their programs, installed by name.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use cairn_tests::Tool;
+
+use crate::target_dir;
 
 /// What tells that a package is there.
 #[derive(Debug, Clone, Copy)]
@@ -174,6 +178,26 @@ pub(crate) fn ensure(packages: &[Package]) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Its package is only unpacked: installed, it would start a server. From Debian 13 on it has one of its own.
+pub(crate) fn promtool() -> Result<PathBuf> {
+    let dir: PathBuf = target_dir().join("promtool");
+    let program: PathBuf = dir.join("usr/bin/promtool");
+    if !program.is_file() {
+        println!("unpacking: prometheus");
+        std::fs::create_dir_all(&dir)?;
+        let script: &str = r#"cd "$0" && rm -f *.deb && { apt-get download promtool || apt-get download prometheus; } && dpkg -x *.deb . && rm *.deb"#;
+        let unpack = || {
+            Tool::new("sh")
+                .args(["-c", script])
+                .arg(&dir)
+                .timeout(Duration::from_secs(600))
+                .ok()
+        };
+        unpack().or_else(|_| apt(&["update"]).and_then(|()| unpack()))?;
+    }
+    Ok(program)
 }
 
 fn missing(packages: &[Package]) -> Vec<&'static str> {

@@ -324,7 +324,10 @@ fn cargo(args: &[&str], counts: &mut Counts) -> Result<Report> {
 /// The chart's tests, which need Helm.
 fn chart(counts: &mut Counts) -> Result<Report> {
     let args = ["test", "--workspace", "--test", "chart"];
-    let variables: [(&str, &Path); 1] = [("CAIRN_HELM", &kube::helm()?)];
+    let variables: [(&str, &Path); 2] = [
+        ("CAIRN_HELM", &kube::helm()?),
+        ("CAIRN_PROMTOOL", &packages::promtool()?),
+    ];
     steps::command_with(root(), "cargo", &args, &variables, counts).map(Into::into)
 }
 

@@ -1,0 +1,61 @@
+{{- if and (.Values.backups).enabled (.Values.monitoring).enabled (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PodMonitor") (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule") }}
+{{- $this := list . "backup" }}
+{{- $ages := .Values.monitoring.maxAge }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: cairn-backup
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+    {{- with .Values.monitoring.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "cairn.selector" $this | nindent 6 }}
+  # The label `namespace` stays that of the schedule.
+  podMetricsEndpoints: [{port: metrics, honorLabels: true}]
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: cairn-backup
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+    {{- with .Values.monitoring.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  groups:
+    - name: cairn-backup
+      rules:
+        - alert: CairnBackupOverdue
+          expr: time() - cairn_backup_last_success_timestamp_seconds > {{ int64 $ages.backupHours }} * 3600
+          for: 1h
+          labels: {severity: warning}
+          annotations:
+            summary: A claim of this schedule has no recent backup.
+            description: "`kubectl describe backupschedule` says why."
+        - alert: CairnBackupUnverified
+          expr: time() - cairn_backup_last_verified_timestamp_seconds > {{ int64 $ages.verifiedHours }} * 3600
+          for: 1h
+          labels: {severity: warning}
+          annotations:
+            summary: A claim of this schedule has no recent backup that is known to restore.
+            description: "`kubectl describe backupschedule` says why."
+        - alert: CairnBackupTargetNotReady
+          expr: cairn_backup_target_ready == 0
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: The target does not answer, refuses, or has a damaged backup.
+            description: "`kubectl describe backuptarget` says why."
+        - alert: CairnBackupWorkerDown
+          expr: absent(up{job="{{ .Release.Namespace }}/cairn-backup"} == 1)
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: No backups are made, and the other alerts on them are silent.
+            description: "`kubectl -n {{ .Release.Namespace }} describe deployment cairn-backup` says why."
+{{- end }}
