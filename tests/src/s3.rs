@@ -61,6 +61,11 @@ impl Server {
         })
     }
 
+    /// While it runs.
+    pub fn pid(&self) -> Option<u32> {
+        self.process.as_ref().map(Child::id)
+    }
+
     /// With SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {

@@ -202,13 +202,13 @@ impl Cluster {
         let mut made: Committed = loop {
             let base: Option<(BackupId, api::Snapshot)> = self.base(repository, snapshot)?;
             request.base = base.as_ref().map(|(id, base)| (id.clone(), self.identity(base)));
-            let mut source = Snapshots::new(
+            let source = Snapshots::new(
                 self,
                 snapshot,
                 base.as_ref().map_or("", |(_, base)| &base.name),
                 progress,
+                order.bytes_per_s,
             );
-            source.bytes_per_s = order.bytes_per_s;
             match repository.back_up(&request, &source, &mut || random().map(Id)) {
                 Ok(made) => break made,
                 // Another backup of the volume has ended meanwhile, and deleted the base.

@@ -1,8 +1,11 @@
 //! Reads an NBD export in batches. A batch that breaks off is repeated on a new connection.
+//!
+//! A disk's other clients queue behind all that is asked for at once, whatever the average rate is. So little is: 64 KiB, or as much more as it
+//! takes to reach a rate where even the quickest answer is slow, as it is from afar. An engine that is busy slows a backup down by itself.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_api::control as api;
@@ -11,31 +14,36 @@ use cairn_backup_core::{Error, Pending, Result};
 use cairn_backup_store::spawn;
 use cairn_client::{Client, nbd, tunnel};
 use cairn_nbd::wire::{Request, command};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
 use crate::cluster::Cluster;
 
-/// Blocks in flight, of which each request counts as at least [`WEIGHT_MIN`]. Few, for the volume's clients queue behind them.
-const READ_BLOCKS_MAX: usize = 256;
-const WEIGHT_MIN: u8 = 8;
+/// Blocks that are asked for at once. With 16 a client's 99th percentile stayed as it was; with 64 it was half as much again.
+const WINDOW_MIN: u8 = 16;
+const WINDOW_MAX: u64 = 1024;
+/// Requests at once: they fit a socket, so none waits for an answer to be read.
+const REQUESTS_MAX: usize = 256;
+/// Bytes a second that a window is made for, unless more are asked for.
+const RATE_MIN: u64 = 128 << 20;
 /// An engine that gives no reply for so long hangs, or has no majority.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Export {
     cluster: Cluster,
     name: String,
-    stream: Mutex<Option<UnixStream>>,
+    bytes_per_s: u64,
+    connection: Mutex<Option<Connection>>,
 }
 
 impl Export {
-    pub(crate) fn new(cluster: &Cluster, name: String) -> Arc<Self> {
+    pub(crate) fn new(cluster: &Cluster, name: String, bytes_per_s: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
             cluster: cluster.clone(),
             name,
-            stream: Mutex::default(),
+            bytes_per_s: bytes_per_s.unwrap_or(0).max(RATE_MIN),
+            connection: Mutex::default(),
         })
     }
 
@@ -56,9 +64,9 @@ impl Export {
 
     fn attempt(&self, batch: &[Run]) -> Result<Bytes> {
         let what: String = format!("cannot use '{}'", self.name.split(',').next().unwrap_or_default());
-        let mut kept = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut stream: UnixStream = match kept.take() {
-            Some(stream) => stream,
+        let mut kept = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let connection: Connection = match kept.take() {
+            Some(connection) => connection,
             None => self
                 .cluster
                 .call_once(&what, async |client| connect(client).await.map(Response::new))
@@ -67,16 +75,21 @@ impl Export {
                         tokio::time::timeout(REPLY_TIME_MAX, nbd::enter(&mut stream, &self.name)).await?
                     });
                     entered
-                        .map(|()| stream)
+                        .map(|()| Connection {
+                            stream: BufReader::with_capacity(128 << 10, stream),
+                            quickest: None,
+                        })
                         .map_err(|error| Error::Unavailable(format!("{what}: {error}")))
                 })?,
         };
-        let data: Vec<u8> = self
-            .cluster
-            .runtime
-            .block_on(exchange(&mut stream, batch))
-            .map_err(|error| Error::Unavailable(format!("{what}: {error}")))?;
-        *kept = Some(stream);
+        // As a task, on the thread that hears of the answers.
+        let read = connection.read(batch.iter().flat_map(|run| cut(*run)).collect(), self.bytes_per_s);
+        let read = async move {
+            read.await
+                .map_err(|error| Error::Unavailable(format!("{what}: {error}")))
+        };
+        let (connection, data): (Connection, Vec<u8>) = spawn(&self.cluster.runtime, read).wait()?;
+        *kept = Some(connection);
         Ok(data.into())
     }
 }
@@ -95,28 +108,49 @@ async fn connect(client: &mut Client) -> std::result::Result<UnixStream, Status>
     tunnel::open(client).await
 }
 
-async fn exchange(stream: &mut UnixStream, batch: &[Run]) -> io::Result<Vec<u8>> {
-    let weight = |run: &Run| run.blocks.max(WEIGHT_MIN);
-    let mut starts: Vec<usize> = vec![0];
-    for run in batch {
-        starts.push(starts[starts.len() - 1] + run.bytes());
-    }
-    let mut data: Vec<u8> = vec![0; starts[batch.len()]];
-    let room = Semaphore::new(READ_BLOCKS_MAX);
-    let (reading, writing) = stream.split();
-    let (mut reading, mut writing) = (BufReader::with_capacity(64 << 10, reading), BufWriter::new(writing));
-    let send = async {
-        for (cookie, run) in (0_u64..).zip(batch) {
-            if room.available_permits() < weight(run).into() {
-                writing.flush().await?;
-            }
-            room.acquire_many(weight(run).into())
-                .await
-                .map_err(io::Error::other)?
-                .forget();
+fn cut(run: Run) -> impl Iterator<Item = Run> {
+    (0..run.blocks).step_by(WINDOW_MIN.into()).map(move |skip| Run {
+        block: run.block + u64::from(skip),
+        blocks: (run.blocks - skip).min(WINDOW_MIN),
+    })
+}
 
+/// How many of these are asked for at once.
+fn window(runs: &[Run], quickest: Duration, bytes_per_s: u64) -> usize {
+    let blocks: u128 = quickest.as_micros() * u128::from(bytes_per_s / BLOCK_BYTES) / 1_000_000;
+    let room: u128 = blocks.clamp(WINDOW_MIN.into(), WINDOW_MAX.into());
+    runs.iter()
+        .scan(room, |room, run| {
+            room.checked_sub(run.blocks.into()).map(|left| *room = left)
+        })
+        .take(REQUESTS_MAX)
+        .count()
+}
+
+struct Connection {
+    stream: BufReader<UnixStream>,
+    /// Of the times until the first answer of a window.
+    quickest: Option<Duration>,
+}
+
+impl Connection {
+    async fn read(mut self, runs: Vec<Run>, bytes_per_s: u64) -> io::Result<(Self, Vec<u8>)> {
+        let mut data: Vec<u8> = vec![0; runs.iter().map(|run| run.bytes()).sum()];
+        let (mut left, mut room): (&[Run], &mut [u8]) = (&runs, &mut data);
+        while !left.is_empty() {
+            let (now, later) = left.split_at(window(left, self.quickest.unwrap_or_default(), bytes_per_s));
+            tokio::time::timeout(REPLY_TIME_MAX, self.exchange(now, &mut room)).await??;
+            left = later;
+        }
+        Ok((self, data))
+    }
+
+    /// Reads to the front of `room`, which is cut off.
+    async fn exchange(&mut self, runs: &[Run], room: &mut &mut [u8]) -> io::Result<()> {
+        let (mut requests, mut places): (Vec<u8>, Vec<Option<&mut [u8]>>) = Default::default();
+        for (cookie, run) in (0_u64..).zip(runs) {
             nbd::send(
-                &mut writing,
+                &mut requests,
                 &Request {
                     flags: 0,
                     command: command::READ,
@@ -126,27 +160,49 @@ async fn exchange(stream: &mut UnixStream, batch: &[Run]) -> io::Result<Vec<u8>>
                 },
             )
             .await?;
+            places.push(room.split_off_mut(..run.bytes()));
         }
-        writing.flush().await
-    };
-    let receive = async {
-        for _ in batch {
-            let one = async {
-                let reply: nbd::Reply = nbd::receive(&mut reading).await?;
-                let index: usize = usize::try_from(reply.cookie)
-                    .ok()
-                    .filter(|index| *index < batch.len())
-                    .ok_or(io::ErrorKind::InvalidData)?;
-                room.add_permits(weight(&batch[index]).into());
-                match reply.error {
-                    0 => reading.read_exact(&mut data[starts[index]..starts[index + 1]]).await,
-                    error => Err(io::Error::from_raw_os_error(error.cast_signed())),
-                }
-            };
-            tokio::time::timeout(REPLY_TIME_MAX, one).await??;
+        let begun = Instant::now();
+        self.stream.write_all(&requests).await?;
+        for _ in runs {
+            let reply: nbd::Reply = nbd::receive(&mut self.stream).await?;
+            self.quickest = Some(begun.elapsed().min(self.quickest.unwrap_or(Duration::MAX)));
+            if reply.error != 0 {
+                return Err(io::Error::from_raw_os_error(reply.error.cast_signed()));
+            }
+            let place: Option<&mut [u8]> = usize::try_from(reply.cookie)
+                .ok()
+                .and_then(|index| places.get_mut(index)?.take());
+            self.stream.read_exact(place.ok_or(io::ErrorKind::InvalidData)?).await?;
         }
         Ok(())
-    };
-    tokio::try_join!(send, receive)?;
-    Ok(data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_is_asked_for_at_once_only_from_afar_or_for_a_higher_rate() {
+        let runs: Vec<Run> = (0..100)
+            .flat_map(|chunk| {
+                cut(Run {
+                    block: chunk * 64,
+                    blocks: 64,
+                })
+            })
+            .collect();
+        let at = |micros: u64, rate: u64| window(&runs, Duration::from_micros(micros), rate);
+        assert_eq!(
+            [
+                at(0, RATE_MIN),
+                at(300, RATE_MIN),
+                at(4000, RATE_MIN),
+                at(300, 1 << 30),
+                at(900_000, u64::MAX)
+            ],
+            [1, 1, 8, 4, 64]
+        );
+    }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Snapshots<'a> {
     exports: [Arc<Export>; 2],
     progress: Progress<'a>,
     changed_bytes: Cell<u64>,
-    pub(crate) bytes_per_s: Option<u64>,
+    bytes_per_s: Option<u64>,
     /// When the rate allows the next read.
     due: Cell<Instant>,
 }
@@ -33,9 +33,10 @@ impl<'a> Snapshots<'a> {
         snapshot: &'a api::Snapshot,
         base: &'a str,
         progress: Progress<'a>,
+        bytes_per_s: Option<u64>,
     ) -> Self {
         let exports: [Arc<Export>; 2] =
-            [base, &snapshot.name].map(|name| Export::new(cluster, format!("{}@{name}", snapshot.volume)));
+            [base, &snapshot.name].map(|name| Export::new(cluster, format!("{}@{name}", snapshot.volume), bytes_per_s));
         Self {
             cluster,
             snapshot,
@@ -43,7 +44,7 @@ impl<'a> Snapshots<'a> {
             exports,
             progress,
             changed_bytes: Cell::new(0),
-            bytes_per_s: None,
+            bytes_per_s,
             due: Cell::new(Instant::now()),
         }
     }

@@ -45,19 +45,13 @@ pub struct ChangedRows {
     pub next: Option<Lba>,
 }
 
-/// A slot as a time shows it.
+/// Slots in a row as a time shows them.
 #[derive(Clone, Copy)]
-struct VisibleSlot {
-    /// The entry that filled it: 0 from a base, `None` if there is nothing.
+struct Visible {
+    end: usize,
+    /// The entry that filled them: 0 from a base, `None` if there is nothing.
     birth: Option<u64>,
     kind: ChangeKind,
-}
-
-impl VisibleSlot {
-    const HOLE: Self = Self {
-        birth: None,
-        kind: ChangeKind::Zero,
-    };
 }
 
 impl<'a> View<'a> {
@@ -74,22 +68,25 @@ impl<'a> View<'a> {
         let mut changes = numbers.flat_map(move |number| {
             let slots = slots_of(number, &range);
             let map = self.map();
-            let now = visible(&map.resolve(self.at, number, slots.clone()));
-            let before = match from {
-                Some(from) => visible(&map.resolve(from.at, number, slots.clone())),
-                None => [VisibleSlot::HOLE; SLOTS],
-            };
-            let misses_trims = mutated!(self.map().seeded, ChangesMissTrims);
-            let is_told = |now: &VisibleSlot| now.birth.is_some() || !misses_trims;
-            let changed = slots.filter(|slot| before[*slot].birth != now[*slot].birth && is_told(&now[*slot]));
-            let single: Vec<Change> = changed
-                .map(|slot| Change {
-                    lba: Lba(number * LEAF_SLOTS + slot as u64),
-                    blocks: 1,
-                    kind: now[slot].kind,
-                })
-                .collect();
-            single
+            let now: Vec<Piece<'_>> = map.resolve(self.at, number, slots.clone());
+            let before: Vec<Piece<'_>> = from
+                .map(|from| map.resolve(from.at, number, slots.clone()))
+                .unwrap_or_default();
+            let (mut now, mut before): (&[Piece<'_>], &[Piece<'_>]) = (&now, &before);
+            let (mut rows, mut slot): (Vec<Change>, usize) = (Vec::new(), slots.start);
+            while slot < slots.end {
+                let [new, old]: [Visible; 2] = [&mut now, &mut before].map(|pieces| visible(pieces, slot));
+                let end: usize = new.end.min(old.end).min(slots.end);
+                if new.birth != old.birth && (new.birth.is_some() || !mutated!(map.seeded, ChangesMissTrims)) {
+                    rows.push(Change {
+                        lba: Lba(number * LEAF_SLOTS + slot as u64),
+                        blocks: (end - slot) as u64,
+                        kind: new.kind,
+                    });
+                }
+                slot = end;
+            }
+            rows
         });
         let mut pending = None;
         std::iter::from_fn(move || {
@@ -139,19 +136,28 @@ impl<'a> View<'a> {
     }
 }
 
-/// The slots of a leaf by their places.
-fn visible(pieces: &[Piece<'_>]) -> [VisibleSlot; SLOTS] {
-    let mut slots = [VisibleSlot::HOLE; SLOTS];
-    for piece in pieces {
-        let kind = match piece.content {
-            Content::Data { .. } => ChangeKind::Data,
-            Content::Zero | Content::Trimmed | Content::Hole => ChangeKind::Zero,
-        };
-        assert!(piece.birth < NOW, "a slot has a birth");
-        slots[piece.range()].fill(VisibleSlot {
-            birth: Some(piece.birth),
-            kind,
-        });
+/// What pieces, which are in order, show from a slot on. Those before it are dropped.
+fn visible(pieces: &mut &[Piece<'_>], slot: usize) -> Visible {
+    while let [first, rest @ ..] = pieces
+        && first.range().end <= slot
+    {
+        *pieces = rest;
     }
-    slots
+    let Some(piece) = pieces.first().filter(|piece| piece.start <= slot) else {
+        return Visible {
+            end: pieces.first().map_or(SLOTS, |next| next.start),
+            birth: None,
+            kind: ChangeKind::Zero,
+        };
+    };
+    let kind = match piece.content {
+        Content::Data { .. } => ChangeKind::Data,
+        Content::Zero | Content::Trimmed | Content::Hole => ChangeKind::Zero,
+    };
+    assert!(piece.birth < NOW, "a slot has a birth");
+    Visible {
+        end: piece.range().end,
+        birth: Some(piece.birth),
+        kind,
+    }
 }

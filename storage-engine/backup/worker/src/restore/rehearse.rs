@@ -61,7 +61,10 @@ impl Cluster {
 
     fn digest(&self, repository: &Repository, volume: &str) -> Result<Digest> {
         let snapshot: api::Snapshot = self.cut(&[volume.to_owned()], "restored")?.remove(0);
-        let (source, mut digest) = (Snapshots::new(self, &snapshot, "", &|_, _, _| {}), Digest::default());
+        let (source, mut digest) = (
+            Snapshots::new(self, &snapshot, "", &|_, _, _| {}, None),
+            Digest::default(),
+        );
         for change in source.changes(false, 0) {
             let blocks: std::ops::Range<u64> = change?.blocks;
             for block in blocks.clone().step_by(64) {

@@ -1,5 +1,8 @@
 //! Backups of a volume of 1 TiB into an S3 server on this machine.
 
+mod clients;
+mod link;
+
 use std::fs;
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -8,8 +11,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::fio::{Figures, Job, Target};
-use cairn_tests::ledger::Ledger;
-use cairn_tests::load::{Load, Plan};
 use cairn_tests::s3::{self, Server};
 use cairn_tests::{Cluster, ClusterOptions, Tool};
 use serde_json::{Value, json};
@@ -36,12 +37,25 @@ impl Bench {
 
     fn add_target(&self, name: &str) -> Result<()> {
         self.server.create_bucket(name, false)?;
-        self.command(&format!(
-            "target add {name} s3 {} --recovery-key-file key",
-            self.server.url(name)
-        ))
-        .ok()
-        .map(drop)
+        self.add_target_at(name, &self.server.url(name))
+    }
+
+    fn add_target_at(&self, name: &str, url: &str) -> Result<()> {
+        self.command(&format!("target add {name} s3 {url} --recovery-key-file key"))
+            .ok()
+            .map(drop)
+    }
+
+    /// Adds the rows of a store that is behind a link.
+    fn over_link(&mut self, report: &mut Report) -> Result<()> {
+        let port: u16 = self.server.port;
+        self.server.port = link::to(port)?;
+        let raw_s: f64 = self.raw_write()?;
+        self.add_target("far")?;
+        self.server.port = port;
+        add(report, "raw write of 1 GiB at 1 Gbit/s", &[Some(raw_s)]);
+        self.measure(report, "full at 1 Gbit/s", "create data --to far", raw_s)?;
+        self.command("delete far/data --force").ok().map(drop)
     }
 
     /// 1 GiB within the first `size`. What is written follows from the seed, and does not compress.
@@ -123,51 +137,6 @@ impl Bench {
         Ok(())
     }
 
-    /// The 99th percentile of a client's writes meanwhile, in microseconds.
-    fn beside(&self, work: impl FnOnce() -> Result<()>) -> Result<f64> {
-        Tool::new("sync").ok()?;
-        let plan = Plan {
-            depth: 1,
-            blocks_max: 1,
-            read_percent: 0,
-            pause: Duration::from_millis(2),
-        };
-        let load = Load::start(
-            &self.cluster.engines[0].nbd_unix(),
-            "used",
-            Ledger::new(1, 0, 4096),
-            plan,
-        )?;
-        work()?;
-        Ok(load.stop()?.samples.percentile(99).as_secs_f64() * 1e6)
-    }
-
-    fn clients(&self) -> Result<Report> {
-        let mut report = Report::new(
-            "a client beside a full backup",
-            &["while", "p99 us", "% of alone"],
-            "4 KiB writes to another volume of the same disk, one at a time, 2 ms apart.",
-        );
-        self.cluster.create_volume("used", 16 << 20)?;
-        let alone: f64 = self.beside(|| Tool::new("sleep").arg("10").ok().map(drop))?;
-        add(&mut report, "alone", &[Some(alone), None]);
-        for (target, flags) in [("fast", ""), ("slow", " --rate 32MiB")] {
-            self.add_target(target)?;
-            let p99: f64 = self.beside(|| {
-                self.command(&format!("create data --to {target}{flags}"))
-                    .ok()
-                    .map(drop)
-            })?;
-            add(
-                &mut report,
-                &format!("backup{flags}"),
-                &[Some(p99), Some(100.0 * p99 / alone)],
-            );
-            self.command(&format!("delete {target}/data --force")).ok()?;
-        }
-        Ok(report)
-    }
-
     /// A list reads keys only, so copies of one manifest stand for as many backups.
     fn list(&self) -> Result<f64> {
         self.add_target("many")?;
@@ -211,7 +180,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start(stage.binaries()?, &options)?;
-    let bench = Bench {
+    let mut bench = Bench {
         server: Server::new(&cluster.dir().canonicalize()?)?,
         cluster,
     };
@@ -232,6 +201,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     bench.cluster.create_volume("data", 1 << 40)?;
     bench.add_target("main")?;
     bench.fio("write", "1M", "1G", 1)?;
+    progress::during("backups: over a link", |_| bench.over_link(&mut report))?;
     let (read_s, write_s): (f64, f64) = (1024.0 / bench.fio("read", "1M", "1G", 1)?.mib_per_s, bench.raw_write()?);
     add(&mut report, "raw read of 1 GiB", &[Some(read_s)]);
     add(&mut report, "raw write of 1 GiB to the store", &[Some(write_s)]);
@@ -247,7 +217,10 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     bench.fio("randwrite", "4K", "1T", 2)?;
     measure("single blocks all over", "create data --to main")?;
     measure("verify 2 GiB", "verify main/data")?;
+    let [first, more]: [f64; 2] = bench.first_reads()?;
     measure("restore 2 GiB", "restore main/data restored")?;
+    add(&mut report, "restore until the first read", &[Some(first)]);
+    add(&mut report, "restore until 32 reads", &[Some(more)]);
     add(&mut report, "list 10,000 backups", &[Some(bench.list()?)]);
     Ok(vec![report, clients])
 }
