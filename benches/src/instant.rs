@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag};
-use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
+use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId, SnapshotId};
 use cairn_core::Core;
 use cairn_core::config::{CoreConfig, Limits, Timing};
 use cairn_core::event::{Command, CommandId, DeviceId, Effect, Event, GroupSpec, Member, Report};
 use cairn_core::time::Timestamp;
 use cairn_format::superblock::Geometry;
 
-use crate::disk::MemoryDisk;
+use crate::disk::{MemoryDisk, Payload};
 
 /// Blocks of the volume.
 pub const VOLUME_BLOCKS: u64 = 1 << 18;
@@ -26,8 +26,9 @@ type Reply = (Tag, Result<BlockReply, BlockError>);
 /// Three cores whose writes are durable and whose messages arrive at once. The first leads, and its gateway is used.
 pub struct Instant {
     cores: Vec<Core>,
-    /// Each as it was formatted: nobody reads what was written.
+    /// Each as it was formatted, until the cores have started. Later reads find the payload everywhere.
     disks: Vec<MemoryDisk>,
+    payload: Payload,
     inboxes: Vec<Vec<Event>>,
     effects: Vec<Effect>,
     replies: VecDeque<Reply>,
@@ -42,6 +43,14 @@ impl Instant {
     /// # Panics
     /// If it does not become ready.
     pub fn new() -> Self {
+        Self::with_volumes(1)
+    }
+
+    /// The same, among so many in all. Each is attached, as those of pods are.
+    ///
+    /// # Panics
+    /// As [`Self::new`].
+    pub fn with_volumes(count: u64) -> Self {
         let geometry = Geometry::for_device(DISK_BYTES, SEGMENT_BYTES).expect("a valid layout");
         let core = |number: u8| {
             Core::new(CoreConfig {
@@ -59,6 +68,7 @@ impl Instant {
             disks: (0..CORES)
                 .map(|number| MemoryDisk::formatted(geometry, disk_id(number)))
                 .collect(),
+            payload: Payload::default(),
             inboxes: vec![Vec::new(), Vec::new(), Vec::new()],
             effects: Vec::new(),
             replies: VecDeque::new(),
@@ -76,11 +86,14 @@ impl Instant {
             }
         }
         cluster.settle();
-        cluster.open();
+        cluster.disks.clear();
+        (0..count).for_each(|number| cluster.open(GroupId(VOLUME.0 + number), DeviceId(DEVICE.0 + number)));
+        (0..10).for_each(|_| cluster.tick());
+        assert_eq!(cluster.take_all() as u64, count, "all volumes become ready");
         cluster
     }
 
-    fn open(&mut self) {
+    fn open(&mut self, group: GroupId, device: DeviceId) {
         let member = |number: u8| Member {
             replica: ReplicaId(u64::from(number) + 1),
             node: node_id(number),
@@ -88,7 +101,7 @@ impl Instant {
         };
         let spec = GroupSpec {
             base: None,
-            group: VOLUME,
+            group,
             size_blocks: VOLUME_BLOCKS,
             members: (0..CORES).map(member).collect(),
         };
@@ -108,20 +121,34 @@ impl Instant {
             snapshot: None,
         };
         self.inboxes[0].push(Event::OpenDevice {
-            device: DEVICE,
+            device,
             spec,
             info,
             cipher: None,
             client: None,
         });
-        let first = self.submit(BlockOp::Flush);
-        for _ in 0..200 {
-            self.tick();
-            if self.take(first).is_some() {
-                return;
-            }
-        }
-        panic!("the volume does not become ready");
+        let op = BlockOp::Trim {
+            offset: 0,
+            length: 4096,
+        };
+        self.inboxes[0].push(Event::Device {
+            device,
+            tag: Tag(0),
+            op,
+        });
+    }
+
+    /// Makes a snapshot.
+    pub fn snapshot(&mut self, snapshot: SnapshotId) {
+        let command = Command::CreateSnapshot {
+            group: VOLUME,
+            snapshot,
+        };
+        self.inboxes[0].push(Event::Command {
+            id: CommandId(0),
+            command,
+        });
+        self.settle();
     }
 
     /// Lets a tick pass.
@@ -159,10 +186,11 @@ impl Instant {
             self.now += 100;
             let now = Timestamp::from_nanos(self.now);
             let mut effects = std::mem::take(&mut self.effects);
-            for event in std::mem::take(&mut self.inboxes[place]) {
+            for event in self.inboxes[place].drain(..) {
                 self.cores[place].handle(now, event, &mut effects);
             }
             self.cores[place].poll(now, &mut effects);
+            std::hint::black_box(self.cores[place].next_deadline());
             self.turns += 1;
             self.carry_out(number, effects);
         }
@@ -174,22 +202,25 @@ impl Instant {
             match effect {
                 Effect::Send { to, message } => {
                     let target = (0..CORES).find(|peer| disk_id(*peer) == to).expect("one of three");
-                    let from = disk_id(number);
+                    let (from, bytes) = (disk_id(number), cairn_core::message_bytes(&message));
                     self.inboxes[usize::from(target)].push(Event::Peer {
                         from,
-                        messages: vec![message.clone()],
+                        messages: vec![message],
                     });
-                    let bytes = cairn_core::message_bytes(&message);
                     self.inboxes[place].push(Event::PeerDrained { to, bytes });
                 }
                 Effect::Write { io, .. } => self.inboxes[place].push(Event::Written { io, result: Ok(()) }),
                 Effect::Read { io, offset, length } => {
-                    let result = Ok(self.disks[place].read(offset, length));
+                    let result = Ok(match self.disks.get_mut(place) {
+                        Some(disk) => disk.read(offset, length),
+                        None => self.payload.of(length as usize),
+                    });
                     self.inboxes[place].push(Event::Read { io, result });
                 }
                 Effect::DeviceReply { tag, result, .. } => self.replies.push_back((tag, result)),
                 Effect::Decrypt { tag, read, .. } => self.replies.push_back((tag, read.finish())),
                 Effect::Report(Report::DiskFailed(reason)) => panic!("core {number}: {reason}"),
+                Effect::CommandReply { result: Err(error), .. } => panic!("core {number}: {error}"),
                 _ => {}
             }
         }
@@ -206,11 +237,9 @@ impl Instant {
         Some(result.expect("a request that succeeds"))
     }
 
-    /// Takes all replies; how many there were.
+    /// Takes all replies; how many succeeded.
     pub fn take_all(&mut self) -> usize {
-        let taken = self.replies.len();
-        self.replies.clear();
-        taken
+        self.replies.drain(..).filter(|(_, result)| result.is_ok()).count()
     }
 }
 

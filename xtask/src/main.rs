@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "the output of these commands is their purpose")]
 
 mod bench;
+mod cost;
 mod crdgen;
 mod demo;
 mod faults;
@@ -49,6 +50,8 @@ enum Command {
     Demo(demo::Options),
     /// Measure the raw disk and Cairn with fio, in turn, in one run.
     Bench(bench::Options),
+    /// Count the instructions of the core's operations, and hold them against their budget.
+    Cost(cost::Options),
     /// Put clusters of real processes through faults for a while, under a load that is checked.
     Faults(faults::Options),
     /// Run whole clusters in simulation, from seeds, with every fault there is.
@@ -76,6 +79,7 @@ fn main() -> ExitCode {
         Command::Test(options) => test::run(&options),
         Command::Demo(options) => demo::run(&options),
         Command::Bench(options) => bench::run(&options),
+        Command::Cost(options) => cost::run(&options),
         Command::Faults(options) => faults::run(&options),
         Command::Sim(options) => sim::run(&options),
         Command::Kube(options) => kube::run(&options),

@@ -33,6 +33,11 @@ pub(crate) const FIO: Package = Package {
     name: "fio",
     proof: Proof::Program("fio"),
 };
+/// Callgrind, which counts instructions.
+pub(crate) const VALGRIND: Package = Package {
+    name: "valgrind",
+    proof: Proof::Program("valgrind"),
+};
 /// `nbdinfo` and `nbdcopy`.
 pub(crate) const LIBNBD: Package = Package {
     name: "libnbd-bin",

@@ -14,7 +14,7 @@ use crate::packages::{
     QEMU_SYSTEM, SOCAT, UTIL_LINUX, XFSPROGS, XZ,
 };
 use crate::steps::{self, Counts, Report, Steps};
-use crate::{kube, package, proto, root, sim, target_dir, tidy};
+use crate::{cost, kube, package, proto, root, sim, target_dir, tidy};
 
 /// What `cargo xtask test` takes.
 #[derive(Debug, Args)]
@@ -41,6 +41,8 @@ enum Part {
     Deny,
     /// Unit, property and documentation tests
     Unit,
+    /// The instructions of the core's operations, against their budget
+    Cost,
     /// Real NBD clients on a real cluster
     Clients,
     /// Disks, peers and clients that bring nonsense
@@ -149,6 +151,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if wanted(Part::Unit) {
         let args = ["test", "--workspace", "--no-fail-fast"];
         steps.run("unit and property tests", |counts| cargo(&args, counts));
+    }
+    if wanted(Part::Cost) {
+        steps.run("the budget of instructions", |_| {
+            cost::run(&cost::Options::default()).map(Into::into)
+        });
     }
     if wanted(Part::Package) || SUITES.iter().any(|(part, ..)| wanted(*part)) {
         steps.run("build the engines", |counts| {

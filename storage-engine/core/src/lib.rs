@@ -22,6 +22,7 @@ mod mutation;
 pub mod mutation;
 mod pace;
 mod recovery;
+mod ring;
 pub mod time;
 
 pub use disk::base::BASES_MAX;

@@ -1,8 +1,9 @@
 //! The core itself: events in, effects out.
 
 mod commands;
+mod dirty;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ struct Running {
     gateways: BTreeMap<GroupId, Gateway>,
     /// The volume that each open device is of.
     devices: BTreeMap<crate::event::DeviceId, GroupId>,
-    dirty: BTreeSet<GroupId>,
+    dirty: dirty::Dirty,
     writing: BTreeMap<IoId, Writing>,
     /// Commands that are done when a record is durable.
     durable_commands: BTreeMap<(GroupId, Ticket), CommandId>,
@@ -139,10 +140,7 @@ impl Core {
     /// Takes an event. Call [`Self::poll`] once after a batch of them.
     pub fn handle(&mut self, now: Timestamp, event: Event, effects: &mut Vec<Effect>) {
         match &mut self.phase {
-            Phase::Running(running) => {
-                running.with(now, effects, |running| running.event(event));
-                self.note_failure(effects);
-            }
+            Phase::Running(_) => self.run(now, effects, |running| running.event(event)),
             Phase::Recovering(recovering) => match event {
                 Event::Read { io, result } => {
                     let mut reads = Vec::new();
@@ -189,8 +187,9 @@ impl Core {
 
     fn run(&mut self, now: Timestamp, effects: &mut Vec<Effect>, step: impl FnOnce(&mut Running)) {
         if let Phase::Running(running) = &mut self.phase {
+            let before: usize = effects.len();
             running.with(now, effects, step);
-            self.note_failure(effects);
+            self.note_failure(&effects[before..]);
         }
     }
 
@@ -318,7 +317,7 @@ impl Running {
             space: Teller::default(),
             gateways: BTreeMap::new(),
             devices: BTreeMap::new(),
-            dirty: BTreeSet::new(),
+            dirty: dirty::Dirty::default(),
             writing: BTreeMap::new(),
             durable_commands: BTreeMap::new(),
             created: BTreeMap::new(),
@@ -374,8 +373,10 @@ impl Running {
             Event::PeerDown(disk) => self.peer_down(disk),
             Event::PeerDrained { to, bytes } => {
                 self.shared.links.drained(to, bytes);
-                for group in self.groups.values_mut() {
-                    group.drained(&mut self.shared, to);
+                for number in std::mem::take(&mut self.shared.holding) {
+                    if let Some(group) = self.groups.get_mut(&number) {
+                        group.drained(&mut self.shared, to);
+                    }
                 }
             }
             Event::Written { io, result } => self.written(io, result),
@@ -409,7 +410,9 @@ impl Running {
             Event::Device { device, tag, op } => {
                 let gateway = self.devices.get(&device).and_then(|group| self.gateways.get_mut(group));
                 match gateway {
-                    Some(gateway) => gateway.submit(&mut self.shared, device, tag, op),
+                    Some(gateway) => {
+                        gateway.submit(&mut self.shared, self.groups.get(&gateway.spec.group), device, tag, op);
+                    }
                     None => {
                         let result = Err(cairn_api::block::BlockError::ShuttingDown);
                         self.shared.effects.push(Effect::DeviceReply { device, tag, result });
@@ -522,13 +525,20 @@ impl Running {
 
     fn tick(&mut self) {
         // Never more than one tick at a time: an election clock that runs fast would break leases.
-        if self.shared.now >= self.next_tick {
+        let is_due: bool = self.shared.now >= self.next_tick;
+        if is_due {
             self.next_tick = self.shared.now.after(self.shared.config.timing.tick);
+            let mut is_any_renewed: bool = false;
             for (number, group) in &mut self.groups {
                 group.tick(&mut self.shared);
-                self.dirty.insert(*number);
+                is_any_renewed |= group.is_renewed();
+                if !group.is_quiet() {
+                    self.dirty.insert(*number);
+                }
             }
-            self.begin_again();
+            if is_any_renewed {
+                self.begin_again();
+            }
             self.continue_hand_over();
             self.shared.tick_repairs();
             let groups = &self.groups;
@@ -542,10 +552,20 @@ impl Running {
         for number in self.shared.catch_up.take_due(self.shared.now) {
             self.for_peer(number, Group::ask_next);
         }
-        for gateway in self.gateways.values_mut() {
+        let waiting = std::mem::take(&mut self.shared.waiting_gateways);
+        let mut tick = |gateway: &mut Gateway| {
             gateway.tick(&mut self.shared);
+            if gateway.is_waiting() {
+                self.shared.waiting_gateways.insert(gateway.spec.group);
+            }
+        };
+        if is_due {
+            self.gateways.values_mut().for_each(tick);
+            return self.gateways.retain(|_, gateway| !gateway.is_idle());
         }
-        self.gateways.retain(|_, gateway| !gateway.is_idle());
+        for number in waiting {
+            self.gateways.get_mut(&number).map(&mut tick);
+        }
     }
 
     fn peer_up(&mut self, disk: DiskId) {
@@ -617,10 +637,15 @@ impl Running {
 
     fn read(&mut self, io: IoId, result: Result<bytes::Bytes, DiskFault>) {
         self.shared.read_ended_on_disk(io);
-        let Some(purpose) = self.shared.reads.remove(&io) else {
+        let Some(purpose) = self.shared.reads.remove(io.0) else {
             return;
         };
         let shared = &mut self.shared;
+        if let ReadPurpose::Direct { group, request } = purpose
+            && let Some(gateway) = self.gateways.get_mut(&group)
+        {
+            return gateway.end_direct_read(shared, request, result.ok());
+        }
         if let ReadPurpose::Scrub { serial, .. } = purpose {
             return self.scrub.read(shared, &self.groups, serial, result);
         }
@@ -636,7 +661,10 @@ impl Running {
         };
         self.dirty.insert(number);
         match purpose {
-            ReadPurpose::Scrub { .. } | ReadPurpose::Collect(_) | ReadPurpose::DiscardedPages { .. } => {}
+            ReadPurpose::Direct { .. }
+            | ReadPurpose::Scrub { .. }
+            | ReadPurpose::Collect(_)
+            | ReadPurpose::DiscardedPages { .. } => {}
             ReadPurpose::Page(page) => group.page_read(shared, page, result),
             ReadPurpose::BlockRead { read, places, .. } => {
                 for (piece, loss) in group.block_read(shared, read, places, &result) {
@@ -704,13 +732,14 @@ impl Running {
         loop {
             self.exchange();
             if self.dirty.is_empty() && self.opening.is_none() {
-                self.dirty = self.flattener.step(&mut self.shared, &mut self.groups);
+                self.dirty
+                    .extend(self.flattener.step(&mut self.shared, &mut self.groups));
             }
-            let dirty = std::mem::take(&mut self.dirty);
-            if dirty.is_empty() {
+            if self.dirty.is_empty() {
                 break;
             }
-            for number in dirty {
+            self.dirty.begin_round();
+            while let Some(number) = self.dirty.next_due() {
                 if let Some(group) = self.groups.get_mut(&number) {
                     group.drive(&mut self.shared);
                     self.merger.note(number, group);
@@ -821,18 +850,18 @@ impl Running {
 
     fn next_deadline(&self) -> Timestamp {
         let now = self.shared.now;
-        let gateways = self
-            .gateways
-            .values()
+        let waiting = || {
+            self.shared
+                .waiting_gateways
+                .iter()
+                .filter_map(|number| self.gateways.get(number))
+        };
+        let gateways = waiting()
             .filter_map(Gateway::next_deadline)
             .filter(|deadline| *deadline > now);
         // What is due already was so since the last tick only.
         let soon = now.after(Duration::from_nanos(1));
-        let held = self
-            .gateways
-            .values()
-            .filter_map(Gateway::release_at)
-            .map(|at| at.max(soon));
+        let held = waiting().filter_map(Gateway::release_at).map(|at| at.max(soon));
         let own = [
             self.scrub.next_deadline(),
             self.merger.next_deadline(),

@@ -153,6 +153,9 @@ mutations! {
     SnapshotAtAnotherIndex, "snapshot-at-another-index":
         "A replica that restarts makes its snapshots one entry too late.";
         caught by "comparing the replicas' digests after a restart, or a snapshot that shows what began later".
+    CutByRequest, "cut-by-request":
+        "A long write is cut at each MiB of the request, wherever in the volume that is.";
+        caught by "a power failure during such a write: what is left of it ends within a page".
     FlattenOverwritesNewer, "flatten-overwrites-newer":
         "What is copied from a clone's base replaces what was written to the clone meanwhile.";
         caught by "the history: a block of a clone reads as its source had it, after it was written".

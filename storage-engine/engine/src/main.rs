@@ -14,6 +14,10 @@ use clap::{CommandFactory as _, Parser as _};
 /// The configuration or the command line is wrong.
 const EXIT_USAGE: u8 = 2;
 
+/// With that of glibc a seventh of a write's instructions are allocation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let args = Args::parse();
     if args.print_config || args.print_manual {

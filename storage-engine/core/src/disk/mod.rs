@@ -34,6 +34,7 @@ use crate::memory::{Heap, Memory};
 use crate::mutation::Seeded;
 use crate::pace::Pace;
 use crate::pace::throttle::Throttle;
+use crate::ring::Ring;
 use crate::time::Timestamp;
 
 /// The part of what may wait for the disk that a group may have waiting while there is too much, as a divisor: a request or two.
@@ -70,6 +71,8 @@ pub(crate) enum ReadPurpose {
         read: u64,
         places: Range<usize>,
     },
+    /// A gateway's read that goes the short way.
+    Direct { group: GroupId, request: u64 },
     /// Headers of old entries, for raft-rs.
     Fetch {
         group: GroupId,
@@ -178,6 +181,7 @@ impl ReadPurpose {
             Self::Collect(_) | Self::DiscardedPages { .. } => return None,
             Self::Page(page) => page.group(),
             Self::BlockRead { group, .. }
+            | Self::Direct { group, .. }
             | Self::Fetch { group, .. }
             | Self::Outbox { group, .. }
             | Self::CatchUp { group, .. }
@@ -236,6 +240,12 @@ pub(crate) struct Shared {
     pub(crate) segments: Segments,
     /// Groups whose replicas cannot keep up because the disk is full.
     pub(crate) starved: BTreeSet<GroupId>,
+    /// No turn walks over all volumes. These may be receiving a state,
+    pub(crate) staging: BTreeSet<GroupId>,
+    /// these may hold messages back until a link has room,
+    pub(crate) holding: BTreeSet<GroupId>,
+    /// and the gateways of these may have a deadline before the next tick.
+    pub(crate) waiting_gateways: BTreeSet<GroupId>,
     /// Groups that write to the disk.
     pub(crate) writers: Writers,
     /// Writes whose end concerns nobody any more.
@@ -251,7 +261,7 @@ pub(crate) struct Shared {
     pub(crate) links: Links,
     /// Bytes that are being read for each peer's gateways: they are queued to it next.
     reading_for: BTreeMap<DiskId, usize>,
-    pub(crate) reads: BTreeMap<IoId, ReadPurpose>,
+    pub(crate) reads: Ring<ReadPurpose>,
     /// Of those, the ones for clients, and those that wait for their turn.
     pub(crate) reading: Reading,
     pub(crate) local_requests: VecDeque<GatewayRequest>,
@@ -310,7 +320,10 @@ impl Shared {
             disorder: Disorder::default(),
             links: Links::default(),
             reading_for: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            reads: Ring::new(),
+            staging: BTreeSet::new(),
+            holding: BTreeSet::new(),
+            waiting_gateways: BTreeSet::new(),
             reading: Reading::new(is_fair),
             local_requests: VecDeque::new(),
             local_replies: VecDeque::new(),
@@ -366,7 +379,7 @@ impl Shared {
         if self.segments.dead_count() == 0 {
             return;
         }
-        let reading = self.reads.first_key_value().map(|(io, _)| *io);
+        let reading = self.reads.first().map(IoId);
         let stray = self.stray_writes.first().copied();
         let oldest = [reading, stray, self.repairs.oldest_write_back()]
             .into_iter()
@@ -383,7 +396,7 @@ impl Shared {
     /// Starts a read.
     pub(crate) fn read(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
         let io = self.io.next();
-        self.reads.insert(io, purpose);
+        self.reads.insert(io.0, purpose);
         self.effects.push(Effect::Read { io, offset, length });
     }
 

@@ -5,16 +5,16 @@
 //! read within a few milliseconds. The others wait here, where [`crate::fair`] says whose turn it is. What groups read for
 //! their own sake (old entries for a follower, repairs, scrubbing) has bounds of its own and is not held up.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 
 use crate::disk::{ReadPurpose, Shared};
-use crate::event::{Effect, IoId};
+use crate::event::IoId;
 use crate::fair::FairQueue;
 use crate::pace::throttle::Kind;
+use crate::ring::Ring;
 use crate::time::Timestamp;
 
 /// Bytes that the disk is asked for at once for clients, unless one read is longer: four of the longest.
@@ -33,7 +33,7 @@ struct Waiting {
 pub(crate) struct Reading {
     waiting: FairQueue<Waiting>,
     /// Length of each that the disk was asked for, and when.
-    under_way: BTreeMap<IoId, (u32, Timestamp)>,
+    under_way: Ring<(u32, Timestamp)>,
     bytes: u64,
 }
 
@@ -41,7 +41,7 @@ impl Reading {
     pub(crate) const fn new(is_fair: bool) -> Self {
         Self {
             waiting: FairQueue::new(!is_fair),
-            under_way: BTreeMap::new(),
+            under_way: Ring::new(),
             bytes: 0,
         }
     }
@@ -72,6 +72,9 @@ impl Shared {
             length,
             purpose,
         };
+        if self.reading.waiting.is_empty() && self.reading.bytes + u64::from(length) <= READ_BYTES_MAX {
+            return self.start_read(waiting);
+        }
         let group = waiting.purpose.group().unwrap_or_default();
         self.reading.waiting.push(group, waiting, u64::from(length), true);
         self.start_reads();
@@ -79,7 +82,7 @@ impl Shared {
 
     /// A read has ended; whether it was a client's or not.
     pub(crate) fn read_ended_on_disk(&mut self, io: IoId) {
-        if let Some((length, since)) = self.reading.under_way.remove(&io) {
+        if let Some((length, since)) = self.reading.under_way.remove(io.0) {
             self.throttle.served(Kind::Read, since, self.now);
             self.reading.bytes -= u64::from(length);
             self.start_reads();
@@ -93,12 +96,20 @@ impl Shared {
                 return;
             }
             let Some(next) = self.reading.waiting.pop() else { return };
-            let io = self.io.next();
-            self.reading.under_way.insert(io, (next.length, self.now));
-            self.reading.bytes += bytes;
-            self.reads.insert(io, next.purpose);
-            let (offset, length) = (next.offset, next.length);
-            self.effects.push(Effect::Read { io, offset, length });
+            self.start_read(next);
         }
+    }
+
+    fn start_read(
+        &mut self,
+        Waiting {
+            offset,
+            length,
+            purpose,
+        }: Waiting,
+    ) {
+        self.read(offset, length, purpose);
+        self.reading.under_way.insert(self.io.last().0, (length, self.now));
+        self.reading.bytes += u64::from(length);
     }
 }

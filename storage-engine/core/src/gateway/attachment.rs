@@ -348,5 +348,6 @@ impl Gateway {
             giving_back.not_before = shared.now.after(DETACH_PAUSE);
         }
         self.attachment.giving_back = Some(giving_back);
+        shared.waiting_gateways.insert(self.spec.group);
     }
 }

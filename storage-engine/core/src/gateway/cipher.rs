@@ -66,9 +66,9 @@ impl Seal {
 
     /// What clients see of an answer that begins with block `first`.
     pub(super) fn open(&self, first: Lba, pieces: Vec<BlockPiece>) -> Result<Vec<BlockPiece>, BlockError> {
-        let Some(cipher) = &self.cipher else {
+        if self.is_plain() {
             return Ok(pieces);
-        };
+        }
         let mut lba = first;
         let mut opened = Vec::with_capacity(pieces.len());
         for piece in pieces {
@@ -85,14 +85,18 @@ impl Seal {
                 );
                 return Err(BlockError::Io(reason));
             }
-            let tweak = self.tweak(lba);
-            let plain = self
-                .memory
-                .filled(secret.len(), &mut |out| cipher.decrypt(tweak, &secret, out));
-            lba = lba.advance(secret.len() as u64 / BLOCK_BYTES);
+            let plain: Bytes = self.open_blocks(lba, secret);
+            lba = lba.advance(plain.len() as u64 / BLOCK_BYTES);
             opened.push(BlockPiece::Data(plain));
         }
         Ok(opened)
+    }
+
+    /// The same of whole blocks of data.
+    pub(super) fn open_blocks(&self, lba: Lba, stored: Bytes) -> Bytes {
+        let Some(cipher) = &self.cipher else { return stored };
+        self.memory
+            .filled(stored.len(), &mut |out| cipher.decrypt(self.tweak(lba), &stored, out))
     }
 
     /// What the partial block of an unaligned write held.

@@ -8,7 +8,7 @@ use super::cipher::Seal;
 use super::plan;
 use super::{Client, Gateway, Operation};
 use crate::disk::Shared;
-use crate::event::{CommandError, CommandReply, Decryption, Effect, Stage};
+use crate::event::{Base, CommandError, CommandReply, Decryption, Effect, Stage};
 use crate::mutation::mutated;
 
 /// Bytes of the shortest read of an encrypted volume that may be decrypted on another thread: to wake that costs as much as to decrypt
@@ -17,7 +17,7 @@ const DECRYPTED_APART_MIN: u32 = 128 << 10;
 
 impl Gateway {
     pub(super) fn part_reply(&mut self, shared: &mut Shared, part: u64, result: GatewayResult) {
-        let sent = self.parts.get(&part).and_then(|part| part.sent);
+        let sent = self.parts.get(part).and_then(|part| part.sent);
         match result {
             GatewayResult::NotLeader { leader } => {
                 self.fail_over(shared);
@@ -40,7 +40,7 @@ impl Gateway {
                 self.pause(shared);
             }
             GatewayResult::Failed(BlockError::Fenced { .. })
-                if self.parts.get(&part).is_some_and(super::Part::is_write) =>
+                if self.parts.get(part).is_some_and(super::Part::is_write) =>
             {
                 // Refused under the epoch it was sent with. If this node still holds the volume, a delayed request of
                 // its own raised the epoch, and renewing succeeds; if not, renewing is what finds out.
@@ -60,8 +60,8 @@ impl Gateway {
 
     /// Whether a part asks for a snapshot, whose size is what it was when the snapshot was made.
     fn reads_snapshot(&self, part: u64) -> bool {
-        let part = self.parts.get(&part);
-        let operation = part.and_then(|part| self.operations.get(&part.operation));
+        let part = self.parts.get(part);
+        let operation = part.and_then(|part| self.operations.get(part.operation));
         operation.is_some_and(|operation| operation.snapshot.is_some())
     }
 
@@ -69,30 +69,31 @@ impl Gateway {
     fn is_read_for_nobody(&self, part: u64) -> bool {
         let operation: Option<&Operation> = self
             .parts
-            .get(&part)
-            .and_then(|part| self.operations.get(&part.operation));
-        matches!(operation, Some(Operation { op: BlockOp::Read { .. }, client: Client::Device(device, _), .. }) if !self.devices.contains_key(device))
+            .get(part)
+            .and_then(|part| self.operations.get(part.operation));
+        self.spec.base.is_some_and(Base::is_backup)
+            && matches!(operation, Some(Operation { op: BlockOp::Read { .. }, client: Client::Device(device, _), .. }) if !self.devices.contains_key(device))
     }
 
     fn send_again(&mut self, part: u64) {
-        if let Some(state) = self.parts.get_mut(&part) {
+        if let Some(state) = self.parts.get_mut(part) {
             state.sent = None;
             self.seal.send_again(&mut state.piece);
-            self.unsent.insert(part);
+            self.unsent.insert(part, ());
         }
     }
 
     fn end_part(&mut self, shared: &mut Shared, number: u64, result: GatewayResult) {
-        let Some(part) = self.parts.remove(&number) else { return };
-        self.unsent.remove(&number);
-        let Some(operation) = self.operations.get_mut(&part.operation) else {
+        let Some(part) = self.parts.remove(number) else { return };
+        self.unsent.remove(number);
+        let Some(operation) = self.operations.get_mut(part.operation) else {
             return;
         };
         operation.missing -= 1;
         let mut handed = None;
         match result {
             GatewayResult::Read(pieces) => {
-                operation.pieces.insert(part.position, pieces);
+                operation.pieces.insert(part.position as u64, pieces);
             }
             GatewayResult::Status(extents) => operation.extents = extents,
             GatewayResult::Failed(error) => operation.error = Some(error),
@@ -121,7 +122,7 @@ impl Gateway {
 
     /// Ends an operation, and starts those that waited for its range.
     pub(super) fn finish(&mut self, shared: &mut Shared, number: u64) {
-        let Some(operation) = self.operations.remove(&number) else {
+        let Some(operation) = self.operations.remove(number) else {
             return;
         };
         self.answer(shared, operation);
@@ -184,24 +185,24 @@ impl Gateway {
             .operations
             .iter()
             .filter(|(_, operation)| is_write(operation) && is_doomed(operation))
-            .map(|(number, _)| *number)
+            .map(|(number, _)| number)
             .collect();
         let parts: Vec<u64> = self
             .parts
             .iter()
             .filter(|(_, part)| doomed.contains(&part.operation))
-            .map(|(number, _)| *number)
+            .map(|(number, _)| number)
             .collect();
         for number in parts {
-            self.unsent.remove(&number);
-            if let Some(sent) = self.parts.remove(&number).and_then(|part| part.sent) {
-                self.requests.remove(&sent.request);
+            self.unsent.remove(number);
+            if let Some(sent) = self.parts.remove(number).and_then(|part| part.sent) {
+                self.requests.remove(sent.request);
             }
         }
         // Those that still wait for a range are granted it by `finish` of the one before, or fail here first: latest
         // first, so that none is started only to fail.
         for number in doomed.into_iter().rev() {
-            if let Some(mut operation) = self.operations.remove(&number) {
+            if let Some(mut operation) = self.operations.remove(number) {
                 operation.error = Some(error.clone());
                 self.answer(shared, operation);
             }

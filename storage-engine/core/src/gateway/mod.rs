@@ -34,12 +34,13 @@
 mod attachment;
 mod cipher;
 mod complete;
+mod direct;
 mod limit;
 mod plan;
 mod ranges;
 mod route;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, StatusExtent, Tag};
@@ -52,7 +53,9 @@ use cairn_format::peer::{BlockPiece, GatewayReply, GatewayResult};
 
 use crate::disk::Shared;
 use crate::event::{CommandId, DeviceId, Effect, GroupSpec, Handing, Member, Report};
-use crate::mutation::mutated;
+use crate::group::Group;
+use crate::mutation::{Seeded, mutated};
+use crate::ring::Ring;
 use crate::time::Timestamp;
 use attachment::Attachment;
 use cipher::Seal;
@@ -105,7 +108,7 @@ struct Operation {
     /// Parts without a reply.
     missing: usize,
     /// Answers by position.
-    pieces: BTreeMap<usize, Vec<BlockPiece>>,
+    pieces: Ring<Vec<BlockPiece>>,
     extents: Vec<StatusExtent>,
     edges: Vec<u64>,
     error: Option<BlockError>,
@@ -151,14 +154,16 @@ pub(crate) struct Gateway {
     revision: LogIndex,
     local: Option<ReplicaId>,
     devices: BTreeMap<DeviceId, Device>,
-    operations: BTreeMap<u64, Operation>,
+    operations: Ring<Operation>,
     operation_last: u64,
-    parts: BTreeMap<u64, Part>,
+    parts: Ring<Part>,
     part_last: u64,
     /// Parts that are to be sent.
-    unsent: BTreeSet<u64>,
+    unsent: Ring<()>,
     /// The part that a request number stands for.
-    requests: BTreeMap<u64, u64>,
+    requests: Ring<u64>,
+    /// By numbers of requests, too.
+    direct: Ring<direct::DirectRead>,
     request_last: u64,
     locks: RangeLocks,
     limiter: Limiter,
@@ -178,12 +183,13 @@ impl Gateway {
             size_bytes: spec.size_blocks * BLOCK_BYTES,
             spec,
             devices: BTreeMap::new(),
-            operations: BTreeMap::new(),
+            operations: Ring::new(),
             operation_last: 0,
-            parts: BTreeMap::new(),
+            parts: Ring::new(),
             part_last: 0,
-            unsent: BTreeSet::new(),
-            requests: BTreeMap::new(),
+            unsent: Ring::new(),
+            direct: Ring::new(),
+            requests: Ring::new(),
             // A gateway made anew must not take the replies to its predecessor's requests for its own.
             request_last: shared.now.as_nanos(),
             locks: RangeLocks::default(),
@@ -253,7 +259,7 @@ impl Gateway {
 
     /// Operations that have not ended.
     pub(crate) fn operations(&self) -> usize {
-        self.operations.len() + self.limiter.waiting()
+        self.operations.len() + self.direct.len() + self.limiter.waiting()
     }
 
     /// The volume's limits are these from now on.
@@ -265,6 +271,11 @@ impl Gateway {
     /// When a request that waits for the volume's limits can go.
     pub(crate) fn release_at(&self) -> Option<Timestamp> {
         self.limiter.due()
+    }
+
+    /// Whether it may need time to pass before the next ordinary tick.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.limiter.waiting() > 0 || !self.unsent.is_empty() || self.attachment.next_deadline().is_some()
     }
 
     /// Lets those go that may.
@@ -280,11 +291,27 @@ impl Gateway {
         }
     }
 
-    /// A frontend's request.
-    pub(crate) fn submit(&mut self, shared: &mut Shared, device: DeviceId, tag: Tag, op: BlockOp) {
+    /// A frontend's request. `local` is the volume's replica on this disk.
+    pub(crate) fn submit(
+        &mut self,
+        shared: &mut Shared,
+        local: Option<&Group>,
+        device: DeviceId,
+        tag: Tag,
+        op: BlockOp,
+    ) {
         let since = shared.now;
-        let request = self.judge(shared, Held { device, tag, op, since });
-        if let Some(request) = request.and_then(|request| self.limiter.admit(request)) {
+        let Some(request) = self.judge(shared, Held { device, tag, op, since }) else {
+            return;
+        };
+        let Some(request) = self.limiter.admit(request) else {
+            shared.waiting_gateways.insert(self.spec.group);
+            return;
+        };
+        if local
+            .and_then(|group| self.read_directly(shared, group, &request))
+            .is_none()
+        {
             self.start(shared, request);
         }
     }
@@ -328,7 +355,7 @@ impl Gateway {
         let device = self.devices.get(&request.device);
         let snapshot = device.and_then(|device| device.info.snapshot);
         let operation = self.begin(request.since, client, request.op, None);
-        if let Some(state) = self.operations.get_mut(&operation) {
+        if let Some(state) = self.operations.get_mut(operation) {
             state.snapshot = snapshot;
         }
         match self.lock_range(operation) {
@@ -356,7 +383,7 @@ impl Gateway {
             since,
             reads_edges: false,
             missing: 0,
-            pieces: BTreeMap::new(),
+            pieces: Ring::new(),
             extents: Vec::new(),
             edges: Vec::new(),
             error: None,
@@ -367,7 +394,7 @@ impl Gateway {
 
     /// The blocks that an operation changes, if any.
     fn lock_range(&self, operation: u64) -> Option<Range> {
-        match &self.operations.get(&operation)?.op {
+        match &self.operations.get(operation)?.op {
             BlockOp::Write { offset, data } => Some(plan::touched(*offset, data.len() as u64)),
             BlockOp::WriteZeroes { offset, length, .. } => Some(plan::touched(*offset, *length)),
             BlockOp::Trim { offset, length } => Some(plan::inside(*offset, *length)),
@@ -377,7 +404,7 @@ impl Gateway {
 
     /// Starts an operation whose range is locked: first the reads of its partial blocks, if it has any.
     fn run(&mut self, shared: &mut Shared, number: u64) {
-        let Some(operation) = self.operations.get_mut(&number) else {
+        let Some(operation) = self.operations.get_mut(number) else {
             return;
         };
         let edges = match &operation.op {
@@ -406,7 +433,7 @@ impl Gateway {
 
     /// Starts the body of an operation; the partial blocks of a write have been read.
     fn run_body(&mut self, shared: &mut Shared, number: u64) {
-        let Some(operation) = self.operations.get_mut(&number) else {
+        let Some(operation) = self.operations.get_mut(number) else {
             return;
         };
         operation.reads_edges = false;
@@ -419,7 +446,7 @@ impl Gateway {
         };
         let parts: Vec<PartKind> = match (operation.handing, &operation.op) {
             (Some(handing), _) => vec![PartKind::Hand(handing)],
-            (None, op) => body(op, &edges, operation.snapshot, &self.seal)
+            (None, op) => body(op, &edges, operation.snapshot, &self.seal, shared.seeded)
                 .into_iter()
                 .map(PartKind::Blocks)
                 .collect(),
@@ -432,7 +459,7 @@ impl Gateway {
     }
 
     fn add_parts(&mut self, operation: u64, pieces: Vec<PartKind>) {
-        let Some(state) = self.operations.get_mut(&operation) else {
+        let Some(state) = self.operations.get_mut(operation) else {
             return;
         };
         state.missing = pieces.len();
@@ -450,7 +477,7 @@ impl Gateway {
                     put_off: None,
                 },
             );
-            self.unsent.insert(self.part_last);
+            self.unsent.insert(self.part_last, ());
         }
     }
 
@@ -462,7 +489,7 @@ impl Gateway {
             self.told(shared, &reply.result);
         } else if self.attachment.is_reply(reply.request) {
             self.attachment_reply(shared, reply.request, reply.result);
-        } else if let Some(part) = self.requests.remove(&reply.request) {
+        } else if let Some(part) = self.requests.remove(reply.request) {
             self.part_reply(shared, part, reply.result);
         }
         self.pump(shared);
@@ -503,17 +530,24 @@ fn local_voter(voters: &[Member], shared: &Shared) -> Option<ReplicaId> {
 }
 
 /// The parts of an operation's body.
-fn body(op: &BlockOp, edges: &[EdgeBlock], snapshot: Option<SnapshotId>, seal: &Seal) -> Vec<RequestPiece> {
+fn body(
+    op: &BlockOp,
+    edges: &[EdgeBlock],
+    snapshot: Option<SnapshotId>,
+    seal: &Seal,
+    seeded: Seeded,
+) -> Vec<RequestPiece> {
     match op {
         BlockOp::Read { offset, length } => plan::reads(plan::touched(*offset, u64::from(*length)), snapshot),
         BlockOp::Write { offset, data } if edges.is_empty() => {
-            plan::writes(*offset / BLOCK_BYTES, data, |lba, plain| seal.seal(lba, plain))
+            plan::writes(*offset / BLOCK_BYTES, data, seeded, |lba, plain| seal.seal(lba, plain))
         }
         BlockOp::Write { offset, data } => {
             let merged = plan::merge(*offset, data, edges);
             plan::writes(
                 plan::touched(*offset, data.len() as u64).first,
                 &merged,
+                seeded,
                 |lba, plain| seal.seal_merged(lba, plain),
             )
         }

@@ -9,6 +9,7 @@ use cairn_format::entry::ENTRY_BLOCKS_MAX;
 use cairn_format::peer::BlockPiece;
 
 use super::ranges::Range;
+use crate::mutation::{Seeded, mutated};
 
 /// A block that a request covers in part, as it was before.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,15 +98,20 @@ pub(crate) fn inside(offset: u64, length: u64) -> Range {
 /// Reads of at most an entry's blocks that cover a range.
 pub(crate) fn reads(range: Range, snapshot: Option<SnapshotId>) -> Vec<RequestPiece> {
     let read = |(lba, blocks)| RequestPiece::Read { lba, blocks, snapshot };
-    chunks(range).map(read).collect()
+    chunks(range, Seeded::default()).map(read).collect()
 }
 
 /// Writes of at most an entry's blocks, from a payload of whole blocks; slices it, copies nothing. `seal` makes what is stored
 /// of each slice.
-pub(crate) fn writes(first: u64, payload: &Bytes, seal: impl Fn(Lba, &Bytes) -> Bytes) -> Vec<RequestPiece> {
+pub(crate) fn writes(
+    first: u64,
+    payload: &Bytes,
+    seeded: Seeded,
+    seal: impl Fn(Lba, &Bytes) -> Bytes,
+) -> Vec<RequestPiece> {
     let end = first + payload.len() as u64 / BLOCK_BYTES;
     let mut rest = payload.clone();
-    chunks(Range { first, end })
+    chunks(Range { first, end }, seeded)
         .map(|(lba, blocks)| {
             let payload = seal(lba, &rest.split_to((blocks * BLOCK_SIZE) as usize));
             RequestPiece::Write {
@@ -144,7 +150,7 @@ pub(crate) fn zeroed_edges(
         let end = (offset + length - base).min(BLOCK_BYTES) as usize;
         let mut new = BytesMut::from(&edge.data[..]);
         new[start..end].fill(0);
-        writes(edge.block, &new.freeze(), &seal)
+        writes(edge.block, &new.freeze(), Seeded::default(), &seal)
     };
     edges.iter().flat_map(zeroed).collect()
 }
@@ -177,13 +183,19 @@ pub(crate) fn trim_extents(extents: Vec<StatusExtent>, offset: u64, length: u64)
     out
 }
 
-fn chunks(range: Range) -> impl Iterator<Item = (Lba, u32)> {
-    let step = ENTRY_BLOCKS_MAX as usize;
-    (range.first..range.end).step_by(step).map(move |first| {
-        #[allow(clippy::cast_possible_truncation, reason = "at most ENTRY_BLOCKS_MAX")]
-        let blocks = (range.end - first).min(u64::from(ENTRY_BLOCKS_MAX)) as u32;
-        (Lba(first), blocks)
-    })
+/// What fits one entry is one. More is cut at multiples of 1 MiB of the volume: a crash may keep one entry and lose the next, and must not
+/// halve an aligned page of a database.
+fn chunks(range: Range, seeded: Seeded) -> impl Iterator<Item = (Lba, u32)> {
+    let step = u64::from(ENTRY_BLOCKS_MAX);
+    let is_cut: bool = range.end - range.first > step && !mutated!(seeded, CutByRequest);
+    let origin: u64 = range.first - if is_cut { range.first % step } else { 0 };
+    (origin..range.end)
+        .step_by(ENTRY_BLOCKS_MAX as usize)
+        .map(move |start| {
+            let first: u64 = start.max(range.first);
+            #[allow(clippy::cast_possible_truncation, reason = "at most ENTRY_BLOCKS_MAX")]
+            (Lba(first), (range.end.min(start + step) - first) as u32)
+        })
 }
 
 /// The edges of a byte range that share a block with bytes outside of it: blocks to be read before they are written.
@@ -295,7 +307,7 @@ mod tests {
     #[test]
     fn long_writes_are_split_without_copying() {
         let payload = Bytes::from(vec![3; 300 * 4096]);
-        let pieces = writes(10, &payload, |_, plain| plain.clone());
+        let pieces = writes(10, &payload, Seeded::default(), |_, plain| plain.clone());
         assert_eq!(pieces.len(), 2);
         let RequestPiece::Write {
             lba,
@@ -305,8 +317,9 @@ mod tests {
         else {
             unreachable!()
         };
-        assert_eq!((lba.0, second.len(), block_crcs.len()), (266, 44 * 4096, 44));
-        assert_eq!(second.as_ptr(), payload[256 * 4096..].as_ptr());
+        assert_eq!((lba.0, second.len(), block_crcs.len()), (256, 54 * 4096, 54));
+        assert_eq!(second.as_ptr(), payload[246 * 4096..].as_ptr());
+        assert_eq!(reads(Range { first: 10, end: 266 }, None).len(), 1);
     }
 
     #[test]

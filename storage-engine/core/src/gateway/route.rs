@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, Epoch, LogIndex, ReplicaId};
 use cairn_format::peer::{GatewayOp, GatewayRequest, GatewayResult, PeerMessage};
+use smallvec::SmallVec;
 
 use super::plan::RequestPiece;
 use super::{Gateway, NO_REPLY, PartKind, SentRequest, local_voter};
@@ -48,41 +49,47 @@ pub(super) struct Route {
 impl Gateway {
     /// Sends whatever can be sent.
     pub(super) fn pump(&mut self, shared: &mut Shared) {
+        self.send_parts(shared);
+        if !self.unsent.is_empty() {
+            shared.waiting_gateways.insert(self.spec.group);
+        }
+    }
+
+    fn send_parts(&mut self, shared: &mut Shared) {
         // A client that was handed the volume keeps it from the moment on at which it is connected, whether or not it writes.
         let is_to_be_kept = self.attachment.is_named() && self.attachment.epoch().is_none() && self.serves_volume();
         if (self.unsent.is_empty() && !is_to_be_kept) || shared.now < self.route.not_before {
             return;
         }
-        let wants_attachment = is_to_be_kept
-            || self.unsent.iter().any(|part| {
-                self.parts
-                    .get(part)
-                    .is_some_and(|part| part.needs_attachment(shared.seeded))
-            });
-        if wants_attachment && self.attachment.epoch().is_none() {
+        let needs_attachment = |(part, ()): (u64, &())| {
+            self.parts
+                .get(part)
+                .is_some_and(|part| part.needs_attachment(shared.seeded))
+        };
+        if self.attachment.epoch().is_none() && (is_to_be_kept || self.unsent.iter().any(needs_attachment)) {
             self.attach(shared);
         }
         let epoch = self.attachment.epoch();
-        let ready: Vec<u64> = self
+        let ready: SmallVec<[u64; 4]> = self
             .unsent
             .iter()
-            .copied()
+            .map(|(part, ())| part)
             .filter(|part| {
-                self.parts.get(part).is_some_and(|part| {
+                self.parts.get(*part).is_some_and(|part| {
                     let is_due = part.put_off.is_none_or(|(_, until)| until <= shared.now);
                     is_due && (epoch.is_some() || !part.needs_attachment(shared.seeded))
                 })
             })
             .collect();
         for part in ready {
-            let Some(state) = self.parts.get(&part) else { continue };
+            let Some(state) = self.parts.get(part) else { continue };
             let op = operation_for(&state.piece, epoch.unwrap_or_default());
             let Some(sent) = self.send(shared, op) else {
                 break;
             };
-            self.unsent.remove(&part);
+            self.unsent.remove(part);
             self.requests.insert(sent.request, part);
-            if let Some(state) = self.parts.get_mut(&part) {
+            if let Some(state) = self.parts.get_mut(part) {
                 state.sent = Some(sent);
             }
         }
@@ -212,7 +219,7 @@ impl Gateway {
 
     /// The leader does not take a part now: it is sent again, while others go on.
     pub(super) fn put_off(&mut self, shared: &Shared, part: u64) {
-        if let Some(state) = self.parts.get_mut(&part) {
+        if let Some(state) = self.parts.get_mut(part) {
             let since = state.put_off.map_or(shared.now, |(since, _)| since);
             let pause = (shared.now.since(since) / RETRY_PART).clamp(RETRY_PAUSE, RETRY_PAUSE_MAX);
             state.put_off = Some((since, shared.now.after(pause)));
@@ -227,11 +234,11 @@ impl Gateway {
     pub(super) fn fail_over(&mut self, shared: &Shared) {
         let mut has_doubtful_write = false;
         let mut asked = BTreeSet::new();
-        for (number, part) in &mut self.parts {
+        for (number, part) in self.parts.iter_mut() {
             if let Some(sent) = part.sent.take() {
-                self.requests.remove(&sent.request);
+                self.requests.remove(sent.request);
                 asked.insert(sent.to);
-                self.unsent.insert(*number);
+                self.unsent.insert(number, ());
                 self.seal.send_again(&mut part.piece);
                 has_doubtful_write |= part.is_write();
             }
@@ -254,6 +261,10 @@ impl Gateway {
         }
     }
 
+    pub(super) fn is_led_here(&self) -> bool {
+        self.local.is_some() && self.route.leader == self.local
+    }
+
     pub(super) fn check_timeouts(&mut self, shared: &mut Shared) {
         let now = shared.now;
         let timeout = shared.config.timing.request_timeout;
@@ -262,6 +273,8 @@ impl Gateway {
             let age = now.since(sent.at);
             age > timeout || (age > GUESS_TIMEOUT && leader != Some(sent.to))
         };
+        let is_elsewhere: bool = !self.is_led_here();
+        self.give_up_direct_reads(shared, if is_elsewhere { GUESS_TIMEOUT } else { timeout });
         if self.parts.values().any(|part| part.sent.as_ref().is_some_and(is_late)) {
             let known = self.route.leader.filter(|leader| {
                 self.parts
@@ -325,8 +338,8 @@ impl Gateway {
 
     /// When the gateway wants to be ticked again at the latest, beyond the ordinary tick.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        let due = |part: &u64| self.parts.get(part)?.put_off.map(|(_, until)| until);
-        let first = self.unsent.iter().map(|part| due(part).unwrap_or_default()).min();
+        let due = |part: u64| self.parts.get(part)?.put_off.map(|(_, until)| until);
+        let first = self.unsent.iter().map(|(part, ())| due(part).unwrap_or_default()).min();
         let sends = first.map(|first| first.max(self.route.not_before));
         sends.into_iter().chain(self.attachment.next_deadline()).min()
     }

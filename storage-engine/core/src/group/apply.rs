@@ -203,7 +203,7 @@ impl Group {
         } else {
             self.apply_data(shared, entry)
         };
-        let Some(proposal) = self.proposals.remove(&entry.index) else {
+        let Some(proposal) = self.proposals.remove(entry.index) else {
             return;
         };
         self.proposal_bytes = self.proposal_bytes.saturating_sub(proposal.bytes);
@@ -306,7 +306,7 @@ impl Group {
     pub(super) fn abandon_proposals(&mut self, shared: &mut Shared) {
         self.proposal_bytes = 0;
         self.swap = None;
-        for (_, proposal) in std::mem::take(&mut self.proposals) {
+        for proposal in std::mem::take(&mut self.proposals).into_values() {
             match proposal.origin {
                 Origin::Command(id) => shared.end_command(id, Err(crate::event::CommandError::Uncertain)),
                 origin => {
@@ -323,12 +323,7 @@ impl Group {
     /// The fault of [`mutated`]'s `AcksBeforeMajority`.
     pub(super) fn acknowledge_unsafely(&mut self, shared: &mut Shared, entries: RangeInclusive<u64>) {
         let is_payload = |proposal: &&Proposal| proposal.bytes > 0 && !matches!(proposal.origin, Origin::Command(_));
-        for proposal in self
-            .proposals
-            .range(entries)
-            .map(|(_, proposal)| proposal)
-            .filter(is_payload)
-        {
+        for proposal in self.proposals.range(entries).filter(is_payload) {
             shared.reply(self.spec.group, proposal.origin, GatewayResult::Done);
         }
     }

@@ -19,6 +19,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::ids::ReplicaId;
+use smallvec::SmallVec;
 
 use crate::mutation::{Seeded, mutated};
 use crate::time::Timestamp;
@@ -69,7 +70,8 @@ impl Lease {
         if self.revoked || term != self.term {
             return None;
         }
-        let mut stamps: Vec<Option<Timestamp>> = others.map(|other| self.answered.get(&other).copied()).collect();
+        let mut stamps: SmallVec<[Option<Timestamp>; 4]> =
+            others.map(|other| self.answered.get(&other).copied()).collect();
         let others_needed = stamps.len().div_ceil(2);
         if others_needed == 0 {
             return Some(now);

@@ -47,6 +47,7 @@ use crate::map::{BlockMap, Maps};
 use crate::membership::Membership;
 use crate::mutation::mutated;
 use crate::pace::throttle::Kind;
+use crate::ring::Ring;
 use crate::time::Timestamp;
 
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
@@ -67,6 +68,9 @@ const UNAPPLIED_MAX: usize = 8192;
 /// Ticks after which the first member of a fresh group campaigns again if nobody leads: its peers may not have made
 /// their replicas yet.
 const FRESH_CAMPAIGN_TICKS: u32 = 4;
+
+/// Room for the payloads of so many entries is kept from turn to turn.
+const STAGED_KEPT: usize = 32;
 
 /// A proposal that has not been applied yet.
 struct Proposal {
@@ -163,8 +167,8 @@ pub(crate) struct Group {
     /// What is committed and durable here, and waits.
     unapplied: VecDeque<Entry>,
     /// Payloads of entries that raft-rs has taken and that no ready has shown yet.
-    staged: BTreeMap<EntryId, Bytes>,
-    proposals: BTreeMap<u64, Proposal>,
+    staged: Vec<(EntryId, Bytes)>,
+    proposals: Ring<Proposal>,
     proposal_bytes: u64,
     measured_to: u64,
     persists: VecDeque<Persist>,
@@ -322,8 +326,8 @@ impl Group {
             applied: found.applied,
             applied_term: found.applied_term,
             unapplied: VecDeque::new(),
-            staged: BTreeMap::new(),
-            proposals: BTreeMap::new(),
+            staged: Vec::new(),
+            proposals: Ring::new(),
             proposal_bytes: 0,
             measured_to: 0,
             persists: VecDeque::new(),
@@ -425,6 +429,22 @@ impl Group {
         self.fresh &= nobody_leads;
     }
 
+    /// Whether a tick has left nothing to drive: it follows, and its leader's next heartbeat drives it anyway.
+    pub(crate) fn is_quiet(&self) -> bool {
+        let follows: bool = self.node.raft.state == StateRole::Follower && self.leader().is_some();
+        follows
+            && !self.is_external()
+            && !self.is_staging()
+            && !self.is_renewed()
+            && self.unapplied.is_empty()
+            && !self.node.has_ready()
+    }
+
+    /// Whether it has given its state up, and has not reached the one that it did so for.
+    pub(crate) const fn is_renewed(&self) -> bool {
+        self.floor.is_some()
+    }
+
     /// Asks to lead; the vote decides.
     pub(crate) fn campaign(&mut self) {
         if let Err(error) = self.node.campaign() {
@@ -473,7 +493,7 @@ impl Group {
             if !entry.payload.is_empty() {
                 let payload = std::mem::take(&mut entry.payload);
                 let (index, term) = (entry.index, entry.term);
-                self.staged.insert(EntryId { index, term }, payload);
+                self.staged.push((EntryId { index, term }, payload));
             }
         }
         if let Err(error) = self.node.step(message) {
@@ -565,7 +585,7 @@ impl Group {
             return;
         };
         if covered > self.measured_to {
-            for (_, proposal) in self.proposals.range(self.measured_to + 1..=covered) {
+            for proposal in self.proposals.range(self.measured_to + 1..=covered) {
                 shared.measured(Stage::Replication, proposal.since);
             }
             self.measured_to = covered;
@@ -630,6 +650,7 @@ impl Group {
             );
         }
         self.staged.clear();
+        self.staged.shrink_to(STAGED_KEPT);
         self.truncate_log(shared);
         self.serve_lagging(shared);
         self.start_fetches(shared);
@@ -638,10 +659,14 @@ impl Group {
 
     /// Writes entries to the log; the record of the last one.
     fn append_entries(&mut self, shared: &mut Shared, entries: Vec<Entry>) -> Option<Ticket> {
-        let mut ticket = None;
+        let (mut ticket, mut next): (Option<Ticket>, usize) = (None, 0);
+        self.staged.sort_by_key(|(id, _)| *id);
         for entry in entries {
             let (index, term) = (LogIndex(entry.index), Term(entry.term));
-            let payload = self.staged.remove(&EntryId { index, term }).unwrap_or_default();
+            let own = EntryId { index, term };
+            next += self.staged[next..].iter().take_while(|(id, _)| *id < own).count();
+            let staged = self.staged.get_mut(next).filter(|(id, _)| *id == own);
+            let payload: Bytes = staged.map(|(_, payload)| std::mem::take(payload)).unwrap_or_default();
             if !payload.is_empty() {
                 shared.writers.wrote(self.spec.group, shared.now);
             }

@@ -107,6 +107,10 @@ impl Group {
     /// raft-rs merges what is proposed in one turn into one message, and counts only headers: several long writes would
     /// pass what a peer frame may hold.
     pub(super) fn send_append(&mut self, shared: &mut Shared, mut wire: RaftMessage) {
+        // Each block has four bytes in its entry's header.
+        if wire.entries.iter().map(|entry| entry.header.len() / 4).sum::<usize>() <= MESSAGE_BLOCKS_MAX as usize {
+            return self.send_append_part(shared, wire);
+        }
         let mut blocks = 0;
         let mut cut = wire.entries.len();
         for (place, entry) in wire.entries.iter().enumerate() {
@@ -139,21 +143,19 @@ impl Group {
         let mut reads = Vec::new();
         for place in 0..wire.entries.len() {
             let (index, term) = (wire.entries[place].index.get(), wire.entries[place].term.get());
+            let store = self.node.store();
+            let kept = store.get(index).filter(|entry| entry.term == term);
+            if let Some(entry) = kept.filter(|entry| !entry.payload.is_empty()) {
+                wire.entries[place].payload = entry.payload.clone();
+                continue;
+            }
             let Ok(blocks) = payload_blocks(&wire.entries[place].header) else {
                 return;
             };
             if blocks == 0 {
                 continue;
             }
-            let store = self.node.store();
-            let payload_block = match (
-                store.get(index).filter(|entry| entry.term == term),
-                store.fetched(index),
-            ) {
-                (Some(entry), _) if !entry.payload.is_empty() => {
-                    wire.entries[place].payload = entry.payload.clone();
-                    continue;
-                }
+            let payload_block = match (kept, store.fetched(index)) {
                 (Some(entry), _) => entry.location.map(|location| location.payload_block),
                 (None, Some(fetched)) if fetched.term == term => Some(fetched.payload_block),
                 (None, _) => None,
@@ -176,6 +178,7 @@ impl Group {
             self.unreachable(to);
             return;
         }
+        shared.holding.insert(self.spec.group);
         outbox.serial_last += 1;
         let serial = outbox.serial_last;
         outbox.held.push_back(Held {
@@ -195,6 +198,7 @@ impl Group {
         if self.outboxes.values().all(|outbox| outbox.held.is_empty()) {
             return;
         }
+        shared.holding.insert(self.spec.group);
         if let Some(to) = self.replica_on(disk) {
             self.advance_outbox(shared, to);
         }

@@ -23,8 +23,9 @@ use crate::disk::repair::RepairOutcome;
 use crate::disk::repair::ask::Loss;
 use crate::disk::{Origin, ReadPurpose, Shared, blocks_match};
 use crate::event::DiskFault;
-use crate::map::{DiskRun, View};
+use crate::map::{DiskBlock, DiskRun, View};
 use crate::mutation::mutated;
+use crate::ring::Ring;
 use crate::time::Timestamp;
 
 /// A read that waits for Raft to confirm that this replica still leads.
@@ -102,7 +103,7 @@ struct Gathering {
 pub(super) struct Reads {
     token_last: u64,
     confirming: Vec<Confirming>,
-    gathering: BTreeMap<u64, Gathering>,
+    gathering: Ring<Gathering>,
     read_last: u64,
 }
 
@@ -131,6 +132,12 @@ impl Group {
             since: shared.now,
         });
         self.node.read_index(token.to_le_bytes().to_vec());
+    }
+
+    /// Where blocks are, with their checksums: if they may be read under the lease, and are data in one place.
+    pub(crate) fn locate(&self, shared: &Shared, lba: Lba, blocks: usize) -> Option<(DiskBlock, &[u32])> {
+        let may_read: bool = self.leads_with_all_applied() && shared.now < self.lease_end(shared)?;
+        may_read.then(|| self.map.look(|map| map.in_one_place(lba, blocks)).ok()?)?
     }
 
     /// Until when nobody else can lead, by the clock of this core; `None` for who holds no lease.
@@ -277,7 +284,7 @@ impl Group {
 
     /// The group is dropped: what is being read for its clients will not be answered.
     pub(super) fn forget_gathering(&mut self, shared: &mut Shared) {
-        for (_, gathering) in std::mem::take(&mut self.reads.gathering) {
+        for gathering in std::mem::take(&mut self.reads.gathering).into_values() {
             if let Reader::Client(origin) = gathering.reader {
                 shared.read_ended(origin, gathering.bytes);
             }
@@ -310,8 +317,8 @@ impl Group {
 
     /// Reads what the maps have found from the disk; says how many reads of it that takes.
     fn gather(&mut self, shared: &mut Shared, reader: Reader, found: Vec<Shown<'static>>) -> usize {
-        let mut pieces = Vec::new();
-        let mut places = Vec::new();
+        let mut pieces = Vec::with_capacity(found.len());
+        let mut places = Vec::with_capacity(found.len());
         for shown in found {
             #[allow(clippy::cast_possible_truncation, reason = "a run of a read of at most 256 blocks")]
             let run_blocks = shown.blocks as u32;
@@ -390,7 +397,7 @@ impl Group {
         let mut begin = None;
         for place in places {
             // The read may have ended with one of the pieces before.
-            let Some(gathering) = self.reads.gathering.get_mut(&read) else {
+            let Some(gathering) = self.reads.gathering.get_mut(read) else {
                 break;
             };
             let Some(PiecePlace { piece, run }) = gathering.places.get(place).copied() else {
@@ -423,10 +430,10 @@ impl Group {
     /// A volume is gone from this disk: what is being read of it for this one may never come.
     pub(crate) fn base_gone(&mut self, shared: &mut Shared, gone: GroupId) {
         let mut waiting = Vec::new();
-        for (read, gathering) in &self.reads.gathering {
+        for (read, gathering) in self.reads.gathering.iter() {
             for (piece, pending) in gathering.pieces.iter().enumerate() {
                 if matches!(pending, ReadPiece::Pending { home, .. } if *home == gone) {
-                    waiting.push((*read, piece));
+                    waiting.push((read, piece));
                 }
             }
         }
@@ -449,7 +456,7 @@ impl Group {
     }
 
     fn gathered(&mut self, shared: &mut Shared, read: u64, piece: usize, result: Result<ReadPiece, GatewayResult>) {
-        let Some(gathering) = self.reads.gathering.get_mut(&read) else {
+        let Some(gathering) = self.reads.gathering.get_mut(read) else {
             return;
         };
         if !matches!(gathering.pieces.get(piece), Some(ReadPiece::Pending { .. })) {
@@ -466,7 +473,7 @@ impl Group {
             Err(_) => {}
         }
         if gathering.missing == 0
-            && let Some(done) = self.reads.gathering.remove(&read)
+            && let Some(done) = self.reads.gathering.remove(read)
         {
             if let Reader::Client(origin) = done.reader {
                 shared.read_ended(origin, done.bytes);
@@ -476,7 +483,15 @@ impl Group {
     }
 
     fn finish_read(&mut self, shared: &mut Shared, done: Gathering) {
-        let pieces: Vec<BlockPiece> = done.pieces.into_iter().flat_map(ReadPiece::ready).collect();
+        let mut pieces: Vec<BlockPiece> = Vec::with_capacity(done.pieces.len());
+        for piece in done.pieces {
+            match piece {
+                ReadPiece::Data(data) => pieces.push(BlockPiece::Data(data)),
+                ReadPiece::Repaired(blocks) => pieces.extend(blocks.into_iter().map(BlockPiece::Data)),
+                ReadPiece::Zeros(blocks) => pieces.push(BlockPiece::Zeros(blocks)),
+                ReadPiece::Pending { .. } => {}
+            }
+        }
         match done.reader {
             Reader::Client(origin) => {
                 let result = done.failure.unwrap_or(GatewayResult::Read(pieces));
@@ -531,17 +546,6 @@ fn note_extent(extents: &mut Vec<StatusExtent>, shown: &Shown<'_>, extents_max: 
         _ => extents.push(StatusExtent { length, allocation }),
     }
     true
-}
-
-impl ReadPiece {
-    fn ready(self) -> Vec<BlockPiece> {
-        match self {
-            Self::Data(data) => vec![BlockPiece::Data(data)],
-            Self::Repaired(blocks) => blocks.into_iter().map(BlockPiece::Data).collect(),
-            Self::Zeros(blocks) => vec![BlockPiece::Zeros(blocks)],
-            Self::Pending { .. } => Vec::new(),
-        }
-    }
 }
 
 #[cfg(test)]

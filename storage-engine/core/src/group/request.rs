@@ -227,7 +227,7 @@ impl Group {
             let entry: EntryId = self.last_proposed();
             self.rooms
                 .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
-            self.staged.insert(entry, payload);
+            self.staged.push((entry, payload));
         }
         true
     }

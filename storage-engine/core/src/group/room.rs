@@ -118,7 +118,16 @@ impl Rooms {
 
     /// Blocks that were proposed and that a follower with this last index has not confirmed.
     fn under_way(&self, matched: u64) -> u64 {
-        let next = self.sent.partition_point(|sent| sent.index <= matched);
+        // Mostly every entry since has payload, so that the next one is found by its distance from the last.
+        let behind: Option<usize> = self
+            .sent
+            .back()
+            .and_then(|last| last.index.saturating_sub(matched).try_into().ok());
+        let guess: usize = self.sent.len().saturating_sub(behind.unwrap_or(usize::MAX));
+        let next: usize = match self.sent.get(guess) {
+            Some(sent) if sent.index <= matched => self.sent.partition_point(|sent| sent.index <= matched),
+            _ => guess,
+        };
         self.sent.get(next).map_or(0, |sent| self.blocks - sent.before)
     }
 
@@ -270,7 +279,8 @@ impl Group {
             Ok(Some(if is_final { no_space } else { GatewayResult::Retry }))
         };
         let live = shared.segments.live_blocks();
-        if !self.all_have(shared, |room| room.room_blocks >= blocks) {
+        let is_short: bool = !self.all_have(shared, |room| room.room_blocks.min(room.free_blocks) >= blocks);
+        if is_short && !self.all_have(shared, |room| room.room_blocks >= blocks) {
             let replaced = self.map.look(|map| map.replaceable_blocks(lba, blocks))?;
             if replaced < blocks {
                 // What is kept for a replica that is behind goes first.
@@ -284,7 +294,7 @@ impl Group {
         } else {
             taken(&mut self.full, blocks);
         }
-        if !self.all_have(shared, |room| room.free_blocks >= blocks) {
+        if is_short && !self.all_have(shared, |room| room.free_blocks >= blocks) {
             return refusal(has_waited(
                 &mut self.crowded,
                 blocks,

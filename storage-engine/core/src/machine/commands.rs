@@ -324,7 +324,7 @@ impl Running {
         let mut group = self.groups.remove(&number)?;
         group.abandon(&mut self.shared);
         // What it was reading must not be taken for something that a successor under another number has asked for.
-        self.shared.reads.retain(|_, purpose| purpose.group() != Some(number));
+        self.shared.reads.retain(|purpose| purpose.group() != Some(number));
         self.shared.reading.forget(number);
         self.shared.repairs.forget(number);
         self.scrub.forget(number);

@@ -17,6 +17,7 @@ mod growth;
 mod inject;
 mod members;
 mod meta;
+mod pages;
 mod snapshots;
 mod together;
 mod users;
@@ -257,6 +258,7 @@ impl<'a> ScenarioRun<'a> {
         }
         self.heal_all();
         self.verify();
+        pages::check(self.scenario.seed, self.cluster.setup.mutant);
     }
 
     fn create(&mut self, volume: usize) {

@@ -227,6 +227,7 @@ impl Group {
         let before = self.receiver.take();
         let resumed = before.as_ref().and_then(Receiver::resumable);
         let before = before.map(|before| before.staging);
+        shared.staging.insert(self.spec.group);
         self.receiver = Some(Receiver {
             offer,
             source,

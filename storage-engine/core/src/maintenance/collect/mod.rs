@@ -149,10 +149,18 @@ impl Collector {
         if !shared.log.is_open() {
             return false;
         }
-        let is_staging = groups.values().any(Group::is_staging);
+        shared
+            .staging
+            .retain(|number| groups.get(number).is_some_and(Group::is_staging));
+        let is_staging: bool = !shared.staging.is_empty();
         let is_pressing = shared.log.free_segments_count() <= reserve_segments(&shared.config.geometry) + 1;
         let is_starved = is_staging && (is_pressing || shared.log.free_blocks() < REPLY_ROOM_BLOCKS);
-        if groups.values().any(Group::keeps_places) {
+        if shared
+            .staging
+            .iter()
+            .filter_map(|number| groups.get(number))
+            .any(Group::keeps_places)
+        {
             if !is_starved {
                 return false;
             }

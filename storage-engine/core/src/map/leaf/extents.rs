@@ -156,29 +156,38 @@ impl Extents {
 
     /// Where the checksums of extent `index` begin.
     pub(super) fn crc_offset(&self, index: usize) -> usize {
-        self.extents[..index].iter().map(Extent::crc_count).sum()
+        let sum = |extents: &[Extent]| extents.iter().map(Extent::crc_count).sum::<usize>();
+        let (before, after) = self.extents.split_at(index);
+        if before.len() <= after.len() {
+            sum(before)
+        } else {
+            self.crcs.len() - sum(after)
+        }
     }
 
     pub(super) fn fill(&mut self, range: Range<usize>, content: Content<'_>, birth: u64) {
         let first = self.first_ending_after(range.start);
-        let last = self.extents.partition_point(|extent| extent.start() < range.end);
+        let last = first
+            + self.extents[first..]
+                .iter()
+                .take_while(|extent| extent.start() < range.end)
+                .count();
         let left = self.extents.get(first).and_then(|extent| extent.within(0..range.start));
         let right = last
             .checked_sub(1)
             .and_then(|i| self.extents[i].within(range.end..SLOTS));
 
         let crc_start = self.crc_offset(first) + left.as_ref().map_or(0, Extent::crc_count);
-        let crcs_covered: usize = self.extents[first..last.max(first)]
+        let crcs_covered: usize = self.extents[first..last]
             .iter()
             .filter_map(|extent| extent.within(range.clone()))
             .map(|part| part.crc_count())
             .sum();
-        self.crcs
-            .splice(crc_start..crc_start + crcs_covered, content.crcs().iter().copied());
+        splice(&mut self.crcs, crc_start..crc_start + crcs_covered, content.crcs());
 
         let code = content_code(&content);
         let new = (code != HOLE).then(|| Extent::new(range, code, birth));
-        self.replace(first..last.max(first), [left, new, right]);
+        self.replace(first..last, [left, new, right]);
     }
 
     /// Replaces the extents at `indices` by `parts`, joining what goes on without a break, neighbours included.
@@ -196,18 +205,18 @@ impl Extents {
             after.map(|i| self.extents[i]),
         ];
 
-        let mut joined: [Option<Extent>; 5] = [None; 5];
+        let mut joined: [Extent; 5] = [Extent::new(0..0, 0, 0); 5];
         let mut count = 0_usize;
         for extent in candidates.into_iter().flatten() {
-            match count.checked_sub(1).and_then(|i| joined[i].as_mut()) {
+            match count.checked_sub(1).and_then(|i| joined.get_mut(i)) {
                 Some(previous) if previous.is_continued_by(&extent) => *previous = previous.joined(&extent),
                 _ => {
-                    joined[count] = Some(extent);
+                    joined[count] = extent;
                     count += 1;
                 }
             }
         }
-        self.extents.splice(start..end, joined.into_iter().flatten());
+        splice(&mut self.extents, start..end, &joined[..count]);
     }
 
     pub(super) fn to_dense(&self) -> Dense {
@@ -220,4 +229,13 @@ impl Extents {
         }
         dense
     }
+}
+
+/// As `Vec::splice`, which allocates where it cannot know the length.
+fn splice<T: Copy>(all: &mut Vec<T>, old: Range<usize>, new: &[T]) {
+    let length: usize = all.len();
+    all.extend_from_slice(&new[old.len().min(new.len())..]);
+    all.copy_within(old.end..length, old.start + new.len());
+    all[old.start..][..new.len()].copy_from_slice(new);
+    all.truncate(length + new.len() - old.len());
 }

@@ -1,0 +1,65 @@
+//! The operations whose instructions `cargo xtask cost` counts, on three cores without disks or sockets. Callgrind writes a profile for each
+//! call of [`measured`], and a line of the output says how many of what that was. The little that carries out the cores' effects counts, too.
+#![forbid(unsafe_code)]
+#![allow(clippy::print_stdout, reason = "its output")]
+
+use cairn_api::block::BlockOp;
+use cairn_api::ids::SnapshotId;
+use cairn_benches::disk::Payload;
+use cairn_benches::{Instant, VOLUME_BLOCKS};
+use cairn_history::rng::Rng;
+
+/// The engine's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[inline(never)]
+fn measured(work: &mut dyn FnMut()) {
+    std::hint::black_box(work)();
+    // So that the call above is no jump.
+    std::hint::black_box(());
+}
+
+/// Each run goes to the same random blocks, so that reads find data.
+fn requests(cluster: &mut Instant, count: usize, depth: usize, op: impl Fn(u64) -> BlockOp) {
+    let mut rng = Rng::new(1);
+    for _ in 0..count / depth {
+        for _ in 0..depth {
+            cluster.submit(op(rng.below(VOLUME_BLOCKS) * 4096));
+        }
+        cluster.settle();
+        assert_eq!(cluster.take_all(), depth, "all requests succeed");
+    }
+}
+
+fn main() {
+    let payload = Payload::default();
+    let write = |offset: u64| BlockOp::Write {
+        offset,
+        data: payload.of(4096),
+    };
+    let read = |offset: u64| BlockOp::Read { offset, length: 4096 };
+    let trim = |offset: u64| BlockOp::Trim { offset, length: 4096 };
+    for (volumes, among) in [(1, ""), (1000, ", 1000 volumes")] {
+        let mut cluster = Instant::with_volumes(volumes);
+        let mut case = |name: &str, count: usize, work: &dyn Fn(&mut Instant, usize)| {
+            measured(&mut || work(&mut cluster, count));
+            println!("{count} {name}{among}");
+        };
+        for (depth, count) in [(32, 20_000), (1, 500)] {
+            case(&format!("write, depth {depth}"), count, &|cluster, count| {
+                requests(cluster, count, depth, write);
+            });
+            case(&format!("read, depth {depth}"), count.min(3200), &|cluster, count| {
+                requests(cluster, count, depth, read);
+            });
+        }
+        case("trim", 100, &|cluster, count| requests(cluster, count, 1, trim));
+        case("snapshot", 100, &|cluster, count| {
+            (1..=count as u64).for_each(|number| cluster.snapshot(SnapshotId(number)));
+        });
+        case("idle tick", 20, &|cluster, count| {
+            (0..count).for_each(|_| cluster.tick());
+        });
+    }
+}

@@ -1,0 +1,120 @@
+//! The short way of a small read: the leader is on this disk, holds its lease, and has the blocks in one place.
+//!
+//! It is the leader's own answer under its lease, without an operation, a part and two messages around it. It has no handling of faults: if the
+//! disk's answer is wrong or late, the read begins anew the ordinary way, which repairs and fails over.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply, ReadPiece, Tag};
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
+use smallvec::SmallVec;
+
+use super::Gateway;
+use super::limit::Held;
+use crate::disk::{ReadPurpose, Shared, blocks_match};
+use crate::event::{DeviceId, Effect, Stage};
+use crate::group::Group;
+use crate::time::Timestamp;
+
+/// Beyond this the bytes cost much more than the request does.
+const BYTES_MAX: u32 = 64 << 10;
+
+pub(super) struct DirectRead {
+    device: DeviceId,
+    tag: Tag,
+    offset: u64,
+    length: u32,
+    since: Timestamp,
+    crcs: SmallVec<[u32; 4]>,
+}
+
+impl Gateway {
+    /// Begins a request the short way, if that is possible.
+    pub(super) fn read_directly(&mut self, shared: &mut Shared, group: &Group, request: &Held) -> Option<()> {
+        let Held {
+            device,
+            tag,
+            op: BlockOp::Read { offset, length },
+            since,
+        } = *request
+        else {
+            return None;
+        };
+        let is_simple: bool =
+            length <= BYTES_MAX && length.is_multiple_of(BLOCK_SIZE) && offset.is_multiple_of(BLOCK_BYTES);
+        if !is_simple || !self.is_led_here() || self.devices.get(&device)?.info.snapshot.is_some() {
+            return None;
+        }
+        let (block, crcs) = group.locate(shared, Lba(offset / BLOCK_BYTES), (length / BLOCK_SIZE) as usize)?;
+        self.request_last += 1;
+        self.direct.insert(
+            self.request_last,
+            DirectRead {
+                device,
+                tag,
+                offset,
+                length,
+                since,
+                crcs: SmallVec::from_slice(crcs),
+            },
+        );
+        shared.read_for_client(
+            block.0 * BLOCK_BYTES,
+            length,
+            ReadPurpose::Direct {
+                group: self.spec.group,
+                request: self.request_last,
+            },
+        );
+        Some(())
+    }
+
+    /// The disk has answered, or is not waited for any longer.
+    pub(crate) fn end_direct_read(&mut self, shared: &mut Shared, request: u64, data: Option<Bytes>) {
+        let Some(DirectRead {
+            device,
+            tag,
+            offset,
+            length,
+            since,
+            crcs,
+        }) = self.direct.remove(request)
+        else {
+            return;
+        };
+        if !self.devices.contains_key(&device) {
+            return;
+        }
+        let Some(data) = data.filter(|data| blocks_match(data, &crcs)) else {
+            return self.start(
+                shared,
+                Held {
+                    device,
+                    tag,
+                    op: BlockOp::Read { offset, length },
+                    since,
+                },
+            );
+        };
+        shared.measured(Stage::Read, since);
+        let piece = ReadPiece::Data(self.seal.open_blocks(Lba(offset / BLOCK_BYTES), data));
+        shared.effects.push(Effect::DeviceReply {
+            device,
+            tag,
+            result: Ok(BlockReply::Read(vec![piece])),
+        });
+    }
+
+    /// Those that are older go the ordinary way.
+    pub(super) fn give_up_direct_reads(&mut self, shared: &mut Shared, age_max: Duration) {
+        while let Some(oldest) = self.direct.first()
+            && self
+                .direct
+                .get(oldest)
+                .is_some_and(|read| shared.now.since(read.since) > age_max)
+        {
+            self.end_direct_read(shared, oldest, None);
+        }
+    }
+}

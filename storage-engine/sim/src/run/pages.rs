@@ -1,0 +1,66 @@
+//! The power fails during a write of several entries. What is left of it begins and ends at multiples of 1 MiB, so no aligned page is halved.
+//!
+//! The volumes of scenarios are too small for such writes: this has a cluster of its own.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::ids::GroupId;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_core::event::{DeviceId, GroupSpec};
+use cairn_history::rng::Rng;
+
+use crate::cluster::{Cluster, Setup, read_bytes};
+use crate::mutant::Mutant;
+
+const BLOCKS: u32 = 600;
+
+pub(super) fn check(seed: u64, mutant: Mutant) {
+    let (mut cluster, mut rng) = (
+        Cluster::new(Setup {
+            mutant,
+            ..Setup::new(seed)
+        }),
+        Rng::new(seed),
+    );
+    let (spec, first): (GroupSpec, u64) = (cluster.spec(GroupId(2), 1024, 3), rng.below(256));
+    let (offset, length): (u64, u32) = (first * BLOCK_BYTES, BLOCKS * BLOCK_SIZE);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    assert_eq!(
+        cluster.call(
+            0,
+            device,
+            BlockOp::Trim {
+                offset,
+                length: BLOCK_BYTES
+            }
+        ),
+        Ok(BlockReply::Done),
+        "[error] a trim"
+    );
+    cluster.submit(
+        0,
+        device,
+        BlockOp::Write {
+            offset,
+            data: vec![1; length as usize].into(),
+        },
+    );
+    cluster.run(Duration::from_micros(
+        rng.below(2 * cluster.setup.write_latency.1 / 1000),
+    ));
+    (0..3).for_each(|node| cluster.crash(node));
+    (0..3).for_each(|node| cluster.start(node));
+    cluster.await_recovery();
+    let device: DeviceId = cluster.open(0, &spec);
+    let left: Bytes = read_bytes(cluster.call(0, device, BlockOp::Read { offset, length }));
+    let blocks = || left.chunks(BLOCK_SIZE as usize);
+    for (block, (before, this)) in (first + 1..).zip(blocks().zip(blocks().skip(1))) {
+        assert!(
+            before == this || block.is_multiple_of(256),
+            "[history] a crash has cut a write at block {block}"
+        );
+    }
+}
