@@ -53,6 +53,11 @@ fn what_failed_once_holds() {
         include_str!("scenarios/uncommitted-entry-holds-log.json"),
         // A replica returns to a disk without room for the new state beside its old one.
         include_str!("scenarios/away-while-rewritten.json"),
+        // Written to catch seeded faults, which they do only if a sound core passes them.
+        include_str!("scenarios/anchor-under-way.json"),
+        include_str!("scenarios/rot-that-nobody-reads.json"),
+        include_str!("scenarios/torn-payload.json"),
+        include_str!("scenarios/client-leaves-its-writes.json"),
     ];
     for text in scenarios {
         let scenario: Scenario = serde_json::from_str(text).unwrap();

@@ -27,7 +27,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::HardStateForgotten => 9,
         Mutation::CommitOneTooFar => 2191,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
-        Mutation::ScrubUnchecked => 12,
+        Mutation::CutByRequest => 12,
         Mutation::ResendsUnderSameEpoch | Mutation::TrimShowsBase => 16,
         Mutation::RangeRefusalTrusted => 17,
         Mutation::HoldForgotten | Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
@@ -35,11 +35,8 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::MembersForgotten => 26,
         Mutation::ReceivedPayloadUnchecked => 28,
         Mutation::DamageTakenForTorn => 3471,
-        Mutation::WritesOutliveClient => 43,
-        Mutation::TailPayloadUnchecked => 3073,
         Mutation::MovedAgain => 5834,
         Mutation::StageForgetsCommit => 79,
-        Mutation::AnchorLandsLate => 1041,
         Mutation::EmptyAppendJoined => 5673,
         Mutation::EdgesBeforeAttachment => 233,
         Mutation::FreedBeforeDurable => 389,
@@ -51,10 +48,20 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
     }
 }
 
-/// The scenario that was written for a fault which hardly any seed meets.
-pub(crate) fn written_scenario(mutation: Mutation) -> Option<Scenario> {
-    let text: &str = include_str!("../../tests/scenarios/away-while-rewritten.json");
-    serde_json::from_str(text)
-        .ok()
-        .filter(|_| mutation == Mutation::NeverRenewed)
+/// The scenario that was written for a fault which few seeds meet, with one set of latencies and requests after the other.
+pub(crate) fn written_scenarios(mutation: Mutation) -> impl Iterator<Item = Scenario> {
+    let text: &str = match mutation {
+        Mutation::NeverRenewed => include_str!("../../tests/scenarios/away-while-rewritten.json"),
+        Mutation::AnchorLandsLate => include_str!("../../tests/scenarios/anchor-under-way.json"),
+        Mutation::ScrubUnchecked => include_str!("../../tests/scenarios/rot-that-nobody-reads.json"),
+        Mutation::TailPayloadUnchecked => include_str!("../../tests/scenarios/torn-payload.json"),
+        Mutation::WritesOutliveClient => include_str!("../../tests/scenarios/client-leaves-its-writes.json"),
+        _ => "",
+    };
+    (1..=20).map_while(move |seed| {
+        Some(Scenario {
+            seed,
+            ..serde_json::from_str(text).ok()?
+        })
+    })
 }

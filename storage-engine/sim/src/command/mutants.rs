@@ -14,7 +14,7 @@ use cairn_sim::run::{Watch, run};
 use cairn_sim::scenario::Scenario;
 
 use crate::args::Arguments;
-use crate::known::{known_seed, written_scenario};
+use crate::known::{known_seed, written_scenarios};
 
 /// How a seeded fault fared.
 struct Fate {
@@ -88,7 +88,7 @@ fn fate_of(mutation: Mutation, arguments: &Arguments, seeds_max: u64) -> Fate {
     };
     let known = arguments.known.then(|| known_seed(mutation));
     let drawn = known.into_iter().chain(arguments.start..).map(Scenario::draw);
-    let mut scenarios = written_scenario(mutation).into_iter().chain(drawn);
+    let mut scenarios = written_scenarios(mutation).chain(drawn);
     while fate.caught.is_none() && fate.seeds < seeds_max {
         let Some(scenario) = scenarios.next() else { break };
         fate.caught = run(&scenario, watch)
