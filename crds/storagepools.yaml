@@ -53,6 +53,13 @@ spec:
                   default: false
                   description: "Claim every empty device that the selector matches, now and whenever one comes. While this is false, only devices that `selector.devices` names are claimed, and the status says which others would be."
                   type: boolean
+                regions:
+                  description: "Empty devices that are claimed from now on are divided into so many regions, each with a thread. A volume's data must fit one region. Without this, only fast devices from 3 TiB on are divided."
+                  format: int32
+                  maximum: 8.0
+                  minimum: 1.0
+                  nullable: true
+                  type: integer
                 selector:
                   default: {}
                   description: "Which devices. Each part that is given must match; without any, all empty devices do."

@@ -16,7 +16,12 @@ use crate::progress::ByteBar;
 use crate::views::{ClearedView, FormattedView, LocalDiskView};
 
 /// Formats a device or a file, showing progress.
-pub(crate) fn format(path: &Path, size: Option<ByteSize>, force: bool) -> Result<FormattedView, CliError> {
+pub(crate) fn format(
+    path: &Path,
+    size: Option<ByteSize>,
+    force: bool,
+    regions: Option<u8>,
+) -> Result<FormattedView, CliError> {
     let found = fs::metadata(path).ok();
     if found.is_none() && size.is_none() {
         return Err(CliError::new(
@@ -36,6 +41,7 @@ pub(crate) fn format(path: &Path, size: Option<ByteSize>, force: bool) -> Result
     let options = FormatOptions {
         size,
         force,
+        regions,
         ..FormatOptions::default()
     };
     let superblock = disk::format(path, options, |done, total| {
@@ -51,6 +57,7 @@ pub(crate) fn format(path: &Path, size: Option<ByteSize>, force: bool) -> Result
         path: path.display().to_string(),
         disk_id: superblock.disk.to_string(),
         size_bytes: superblock.device_size,
+        regions: superblock.regions,
     })
 }
 

@@ -240,7 +240,7 @@ async fn list(context: &Context, which: &ListParams) -> Result<Vec<EnginePod>, k
     Ok(pods)
 }
 
-/// What an engine says of itself.
+/// What an engine says of itself, with the regions of each disk summed up.
 pub(crate) async fn ask(context: &Context, address: &str) -> Result<NodeInfo, Failure> {
     let engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
     engines
@@ -251,6 +251,10 @@ pub(crate) async fn ask(context: &Context, address: &str) -> Result<NodeInfo, Fa
                 .map(Response::into_inner)
         })
         .await
+        .map(|info| NodeInfo {
+            disks: cairn_client::regions::disks(&info.disks),
+            ..info
+        })
 }
 
 /// The block devices of an engine's machine.

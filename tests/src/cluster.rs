@@ -154,6 +154,11 @@ impl Cluster {
 
     /// Formats the disk of one engine.
     pub fn format(&self, index: usize, bytes: u64) -> Result<()> {
+        self.format_with(index, bytes, &[])
+    }
+
+    /// The same with further flags.
+    pub fn format_with(&self, index: usize, bytes: u64, flags: &[&str]) -> Result<()> {
         for disk in &self.engines[index].config.disks {
             let args = [
                 "disk",
@@ -164,6 +169,7 @@ impl Cluster {
             ];
             Tool::new(&self.binaries.cli)
                 .args(args)
+                .args(flags)
                 .timeout(Duration::from_secs(300))
                 .ok()?;
         }

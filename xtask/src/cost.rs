@@ -131,6 +131,11 @@ fn measure() -> Result<Budget> {
         .arg(target_dir().join("release/cairn-cost"))
         // The allocator would give memory back by the clock.
         .env("MIMALLOC_PURGE_DELAY", "-1")
+        // String instructions would count once for each byte.
+        .env(
+            "GLIBC_TUNABLES",
+            "glibc.cpu.x86_rep_stosb_threshold=1073741824:glibc.cpu.x86_rep_movsb_threshold=1073741824",
+        )
         .timeout(Duration::from_secs(1800))
         .ok()?;
     let mut operations: BTreeMap<String, Cost> = BTreeMap::new();

@@ -100,27 +100,29 @@ const SEEDS_KEPT: &str = "456,853,50215,3004089,7000054,8000967,9000463";
 /// asks for other features of the libraries that they share, and cargo then builds those and all above them again.
 pub(crate) const WHOLE: [&str; 3] = ["--workspace", "--bins", "--tests"];
 
+const PACKAGES: &[packages::Package] = &[
+    GCC,
+    FIO,
+    LIBNBD,
+    QEMU,
+    PYTHON_LIBNBD,
+    E2FSPROGS,
+    OPENSSL,
+    IPROUTE,
+    NFTABLES,
+    UTIL_LINUX,
+    XFSPROGS,
+    QEMU_SYSTEM,
+    BUSYBOX,
+    KMOD,
+    XZ,
+    SOCAT,
+    CURL,
+];
+
 /// Runs the parts asked for, or all.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    packages::ensure(&[
-        GCC,
-        FIO,
-        LIBNBD,
-        QEMU,
-        PYTHON_LIBNBD,
-        E2FSPROGS,
-        OPENSSL,
-        IPROUTE,
-        NFTABLES,
-        UTIL_LINUX,
-        XFSPROGS,
-        QEMU_SYSTEM,
-        BUSYBOX,
-        KMOD,
-        XZ,
-        SOCAT,
-        CURL,
-    ])?;
+    packages::ensure(PACKAGES)?;
     let wanted = |part: Part| options.only.is_empty() || options.only.contains(&part);
     let mut ahead = Ahead::begin(wanted)?;
     let mut steps = Steps::default();

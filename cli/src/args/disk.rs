@@ -99,6 +99,9 @@ pub struct AddDiskArgs {
     /// The node, a colon, and any of the device's names
     #[arg(value_name = "NODE:PATH", value_parser = parse_place)]
     pub place: (String, String),
+    /// Divide an empty device into so many regions, 1 to 8, each with a thread; a volume's data must fit one [default: more than 1 only for fast devices from 3 TiB on]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
+    pub regions: Option<u8>,
     /// Volumes of this pool are placed on it
     #[arg(long, default_value = "default")]
     pub pool: String,
@@ -165,6 +168,9 @@ pub struct FormatArgs {
     /// Make the file with this size, or grow it to it; not for devices, whose size is given
     #[arg(long, value_parser = parse_size)]
     pub size: Option<ByteSize>,
+    /// Divide it into so many regions, 1 to 8, each with a thread; a volume's data must fit one [default: more than 1 only for fast devices from 3 TiB on]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
+    pub regions: Option<u8>,
     /// Format even if the disk holds something recognisable: it is lost
     #[arg(long)]
     pub force: bool,

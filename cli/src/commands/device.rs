@@ -48,6 +48,7 @@ pub(super) async fn add(context: &Context, args: &AddDiskArgs) -> Result<(), Cli
     let (node, path) = &args.place;
     let engine = find(context, node).await?;
     let request = control::AddDiskRequest {
+        regions: args.regions.unwrap_or(0).into(),
         path: path.clone(),
         pool: args.pool.clone(),
         ..control::AddDiskRequest::default()

@@ -9,14 +9,14 @@ use crate::views::{ClusterView, DiskListView, DiskView, LocalDiskListView, NodeV
 
 use cairn_api::control;
 use cairn_api::ids::DiskId;
-use cairn_client::Pauses;
+use cairn_client::{Pauses, regions};
 
 /// The least that names a disk by the beginning of its id.
 const PREFIX_MIN: usize = 4;
 
 /// `cairn disk format`.
 pub(super) fn format(output: Output, args: &FormatArgs) -> Result<(), CliError> {
-    output.show(&disk::format(&args.path, args.size, args.force)?)
+    output.show(&disk::format(&args.path, args.size, args.force, args.regions)?)
 }
 
 /// `cairn disk clear`.
@@ -60,8 +60,8 @@ async fn disks_of_each_engine(context: &Context) -> Result<Vec<DiskView>, CliErr
             .await;
         match answer {
             Ok(node) => {
-                let own = node.disks.iter().filter(|disk| !is_gateway(disk));
-                disks.extend(own.map(|disk| DiskView::new(disk, &node.name, true)));
+                let own = regions::disks(&node.disks).into_iter().filter(|disk| !is_gateway(disk));
+                disks.extend(own.map(|disk| DiskView::new(&disk, &node.name, true)));
             }
             Err(error) => failures.push(error),
         }

@@ -49,7 +49,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &DevArgs) -> Result<(), CliEr
     disk::refuse_if_too_full(layout.dir(), &blank, layout.disk_size())?;
     layout.write()?;
     for path in blank {
-        disk::format(&path, Some(layout.disk_size()), false)?;
+        disk::format(&path, Some(layout.disk_size()), false, None)?;
     }
 
     let mut signals = Signals::listen()?;

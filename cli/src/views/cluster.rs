@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_api::control;
 use cairn_api::units::ByteSize;
+use cairn_client::regions;
 use serde::Serialize;
 
 use super::disk::is_gateway;
@@ -73,18 +74,18 @@ fn state_name(state: control::NodeState) -> &'static str {
 /// The node knows its disks' free space; the catalogue knows which disks it ever had. One that the node cannot read has no
 /// id of its own word, and is the catalogue's at the same path.
 fn disks(spec: &control::NodeSpec, info: Option<&control::NodeInfo>) -> Vec<DiskView> {
+    let recorded: Vec<control::Disk> = regions::disks(&spec.disks);
     let Some(info) = info else {
-        return spec
-            .disks
+        return recorded
             .iter()
             .filter(|disk| !is_gateway(disk))
             .map(|disk| DiskView::new(disk, &spec.name, false))
             .collect();
     };
-    let mut live = info.disks.clone();
+    let mut live = regions::disks(&info.disks);
     live.retain(|disk| !is_gateway(disk));
     let mut missing = Vec::new();
-    for known in spec.disks.iter().filter(|disk| !is_gateway(disk)) {
+    for known in recorded.iter().filter(|disk| !is_gateway(disk)) {
         if live.iter().any(|disk| disk.disk_id == known.disk_id) {
             continue;
         }

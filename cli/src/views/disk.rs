@@ -16,6 +16,9 @@ pub struct DiskView {
     pub path: String,
     /// Its id.
     pub disk_id: String,
+    /// Its regions, if it has several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub regions: Option<u32>,
     /// Its size.
     pub size_bytes: u64,
     /// Data that it can still take; absent while the node does not answer.
@@ -61,6 +64,7 @@ impl DiskView {
             node: node.to_owned(),
             path: disk.path.clone(),
             disk_id: disk.disk_id.clone(),
+            regions: (disk.regions > 1).then_some(disk.regions),
             size_bytes: disk.size_bytes,
             free_bytes: live.then_some(disk.free_bytes),
             used_bytes: live.then_some(disk.used_bytes),
@@ -221,6 +225,8 @@ impl View for LocalDiskListView {
 pub struct FormattedView {
     /// The device or file.
     pub path: String,
+    /// Each has a thread.
+    pub regions: u8,
     /// The new disk's id.
     pub disk_id: String,
     /// Its size.
@@ -250,8 +256,13 @@ impl View for ClearedView {
 
 impl View for FormattedView {
     fn table(&self) -> String {
+        let regions: String = if self.regions > 1 {
+            format!(" in {} regions", self.regions)
+        } else {
+            String::new()
+        };
         format!(
-            "Formatted {}: {}, disk {}.\nNext: name it in an engine's configuration ([[disk]] path = \"{0}\") and start the engine.",
+            "Formatted {}: {}{regions}, disk {}.\nNext: name it in an engine's configuration ([[disk]] path = \"{0}\") and start the engine.",
             self.path,
             ByteSize(self.size_bytes),
             self.disk_id

@@ -7,6 +7,7 @@ use crate::fake::{Fake, State};
 /// A node as it tells of itself before it has a cluster.
 pub(crate) fn node(name: &str) -> NodeInfo {
     let disk = Disk {
+        regions: 0,
         disk_id: format!("disk-{name}"),
         node_id: format!("node-{name}"),
         path: format!("/disks/{name}.img"),

@@ -97,7 +97,57 @@ async fn follow(
 
 /// `Ready`, `Recent` and `Verified`.
 fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Option<&str>) -> Vec<Finding> {
-    let recent: Finding = match (plan.damaged(all).first(), plan.lacking(all).len()) {
+    let is_verifying: bool = !plan.unproved(all).is_empty();
+    let verified: Finding = match &status.last_verified {
+        _ if is_verifying => Finding::new(
+            "Verified",
+            State::Underway,
+            "Verifying",
+            "backups are to be restored and compared",
+        ),
+        Some(last) => Finding::new(
+            "Verified",
+            State::Good,
+            "Restored",
+            format!("every claim has a verified backup of {} or later", last.0),
+        ),
+        None => Finding::new(
+            "Verified",
+            State::Underway,
+            "Unverified",
+            "not every claim has a verified backup",
+        ),
+    };
+    let parts: [Finding; 2] = [recent(plan, all).about("Recent"), verified];
+    let overall: Finding = match (failure, &status.next) {
+        _ if plan.schedule.spec.suspend => Finding::new(
+            "Ready",
+            State::Underway,
+            "Suspended",
+            "no backups are made while spec.suspend is true",
+        ),
+        (Some(failure), _) => Finding::new("Ready", State::Bad, "Failed", failure),
+        (None, None) => Finding::new(
+            "Ready",
+            State::Bad,
+            "NeverDue",
+            "there is no day and time that the schedule matches",
+        ),
+        (None, Some(next)) => ready(
+            &parts[..=usize::from(is_verifying)],
+            Finding::new(
+                "Ready",
+                State::Good,
+                "Scheduled",
+                format!("the next backups are made at {}", next.0),
+            ),
+        ),
+    };
+    [overall].into_iter().chain(parts).collect()
+}
+
+fn recent(plan: &Plan, all: &[Listed]) -> Finding {
+    match (plan.damaged(all).first(), plan.lacking(all).len()) {
         _ if plan.claims.is_empty() => Finding::new(
             "Ready",
             State::Bad,
@@ -129,52 +179,5 @@ fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Op
                 plan.claims.len()
             ),
         ),
-    };
-    let is_verifying: bool = !plan.unproved(all).is_empty();
-    let verified: Finding = match &status.last_verified {
-        _ if is_verifying => Finding::new(
-            "Verified",
-            State::Underway,
-            "Verifying",
-            "backups are to be restored and compared",
-        ),
-        Some(last) => Finding::new(
-            "Verified",
-            State::Good,
-            "Restored",
-            format!("every claim has a verified backup of {} or later", last.0),
-        ),
-        None => Finding::new(
-            "Verified",
-            State::Underway,
-            "Unverified",
-            "not every claim has a verified backup",
-        ),
-    };
-    let parts: [Finding; 2] = [recent.about("Recent"), verified];
-    let overall: Finding = match (failure, &status.next) {
-        _ if plan.schedule.spec.suspend => Finding::new(
-            "Ready",
-            State::Underway,
-            "Suspended",
-            "no backups are made while spec.suspend is true",
-        ),
-        (Some(failure), _) => Finding::new("Ready", State::Bad, "Failed", failure),
-        (None, None) => Finding::new(
-            "Ready",
-            State::Bad,
-            "NeverDue",
-            "there is no day and time that the schedule matches",
-        ),
-        (None, Some(next)) => ready(
-            &parts[..=usize::from(is_verifying)],
-            Finding::new(
-                "Ready",
-                State::Good,
-                "Scheduled",
-                format!("the next backups are made at {}", next.0),
-            ),
-        ),
-    };
-    [overall].into_iter().chain(parts).collect()
+    }
 }

@@ -35,6 +35,11 @@ pub(crate) struct StoragePoolSpec {
     /// Which devices. Each part that is given must match; without any, all empty devices do.
     #[serde(default)]
     pub(crate) selector: DeviceSelector,
+    /// Empty devices that are claimed from now on are divided into so many regions, each with a thread. A volume's data must fit one region.
+    /// Without this, only fast devices from 3 TiB on are divided.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 8))]
+    pub(crate) regions: Option<i32>,
 }
 
 /// Devices, by what they are.

@@ -84,7 +84,7 @@ async fn reconcile(pool: Arc<StoragePool>, context: Arc<Context>) -> Result<Acti
     let seen = dereference(&context).await?;
     let selector = selector::Selector::new(&pool.spec.selector);
     let plan = plan::plan(&name, pool.spec.claim, &selector, &seen.nodes);
-    let applied = apply(&context, &name, &seen, &plan).await;
+    let applied = apply(&context, (&name, pool.spec.regions), &seen, &plan).await;
     let is_ready = report::report(&context, &pool, &seen, &plan, &applied).await?;
     Ok(Action::requeue(if is_ready { LATER } else { SOON }))
 }
@@ -101,13 +101,14 @@ async fn dereference(context: &Context) -> Result<ObservedPool, Error> {
 
 /// Claims one device after the other: two names, or two nodes, may lead to the same one, and the engine that comes second has to see
 /// what the first wrote.
-async fn apply(context: &Context, name: &str, seen: &ObservedPool, plan: &Plan) -> Applied {
+async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &ObservedPool, plan: &Plan) -> Applied {
     let mut applied = Applied::default();
     for claim in &plan.claims {
         let request = control::AddDiskRequest {
             path: claim.path.clone(),
             pool: name.to_owned(),
             unnamed: !claim.named,
+            regions: regions.unwrap_or(0).unsigned_abs(),
         };
         let engines = context.certificates.engines(Vec::new(), CLAIM_TIME_MAX);
         let doing = format!("{} of {} was not claimed", claim.path, claim.node);

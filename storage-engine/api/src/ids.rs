@@ -125,6 +125,38 @@ number_id! {
     SnapshotId
 }
 
+/// The most regions of a disk.
+pub const REGIONS_MAX: u8 = 8;
+
+/// A disk may have several *regions*, each with a log, a thread and an id. That of the first is the disk's, a UUID of version 4. The others
+/// differ from it in their version only, 9 to 15, which no other id has: so nothing has to record which belong together.
+impl DiskId {
+    /// The id of a region of the same disk.
+    ///
+    /// # Panics
+    /// From [`REGIONS_MAX`] on.
+    #[must_use]
+    pub const fn region(self, number: u8) -> Self {
+        assert!(number < REGIONS_MAX, "a disk has few regions");
+        let mut bytes: [u8; 16] = self.to_bytes();
+        if number != self.region_number() {
+            bytes[6] = bytes[6] & 0x0F | if number == 0 { 0x40 } else { (8 + number) << 4 };
+        }
+        Self::from_bytes(bytes)
+    }
+
+    /// Which region this is.
+    pub const fn region_number(self) -> u8 {
+        (self.to_bytes()[6] >> 4).saturating_sub(8)
+    }
+
+    /// The id of the disk that this is a region of.
+    #[must_use]
+    pub const fn whole(self) -> Self {
+        self.region(0)
+    }
+}
+
 impl GroupId {
     /// The meta group, which holds the catalogue.
     pub const META: Self = Self(1);

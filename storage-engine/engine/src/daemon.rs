@@ -468,8 +468,10 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
 async fn give_up(engine: &Arc<Engine>, disk: DiskId, reason: &str, fatal: &mpsc::Sender<String>) {
     tracing::error!(%disk, reason, "the disk failed");
     engine.disks.fail(disk, reason);
-    engine.metrics.disk_failed(disk);
-    engine.meta.detach(disk);
+    for region in engine.disks.regions_of(disk).iter().filter_map(DiskView::id) {
+        engine.metrics.disk_failed(region);
+        engine.meta.detach(region);
+    }
     if let Err(error) = require_disk(&engine.disks) {
         let _ = fatal.send(error.to_string()).await;
     }

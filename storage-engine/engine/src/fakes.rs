@@ -274,6 +274,7 @@ impl World {
     /// Formats a disk.
     pub(crate) fn format(&self, path: &Path) {
         let label = DiskLabel {
+            regions: 1,
             disk: DiskId::random(),
             cluster: ClusterId::NIL,
             node: NodeId::NIL,
@@ -360,7 +361,7 @@ impl DiskBackend for World {
         Ok(Some(text).filter(|text| text.contains(|c| c != '\0')))
     }
 
-    fn format(&self, path: &Path) -> Result<DiskLabel, DiskError> {
+    fn format(&self, path: &Path, _: Option<u8>) -> Result<DiskLabel, DiskError> {
         if let Some(found) = self.recognise(path)? {
             return Err(DiskError(format!("disk {} holds {found}", path.display())));
         }

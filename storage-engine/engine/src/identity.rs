@@ -236,6 +236,7 @@ mod tests {
 
     fn label(path: &str, cluster: u8, node: u8) -> (PathBuf, DiskLabel) {
         let label = DiskLabel {
+            regions: 1,
             disk: DiskId::random(),
             cluster: ClusterId::from_bytes([cluster; 16]),
             node: NodeId::from_bytes([node; 16]),

@@ -2,9 +2,11 @@
 //!
 //! There are two copies, in the first and in the last whole block of the device. A change raises the generation and
 //! writes one copy after the other, each durably; the newest valid copy rules.
+//!
+//! A disk with regions has them one behind the other, each laid out as a disk without any is, with its own anchors and segments.
 
 use bytes::{BufMut, Bytes};
-use cairn_api::ids::{ClusterId, DiskId, NodeId};
+use cairn_api::ids::{ClusterId, DiskId, NodeId, REGIONS_MAX};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 
 use crate::error::FormatError;
@@ -16,6 +18,8 @@ const STRUCTURE: &str = "superblock";
 pub const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNDSK");
 /// The version of the disk format that this build reads and writes.
 pub const FORMAT_VERSION: u16 = 1;
+/// The disk has several regions, whose number is the last field. Builds that do not know this refuse it.
+const FLAG_REGIONS: u16 = 1;
 /// Length of an encoded superblock in bytes.
 pub const SUPERBLOCK_BYTES: usize = BLOCK_SIZE as usize;
 /// The usual segment: long enough that its header and the unused end weigh nothing, short enough to be collected. That of a
@@ -154,8 +158,10 @@ pub struct Superblock {
     pub disk: DiskId,
     /// Size of the device in bytes when it was formatted.
     pub device_size: u64,
-    /// Where its segments are.
+    /// Where the segments of a region are, from its start.
     pub geometry: Geometry,
+    /// 1 to [`REGIONS_MAX`].
+    pub regions: u8,
     /// Raised by each change.
     pub generation: u64,
     /// When it was formatted, in seconds since 1970.
@@ -181,9 +187,41 @@ impl Superblock {
             disk,
             device_size,
             geometry: Geometry::for_device(device_size, segment_size)?,
+            regions: 1,
             generation: 1,
             created_unix_s,
         })
+    }
+
+    /// The same with so many regions.
+    pub fn divided(self, regions: u8) -> Result<Self, FormatError> {
+        let geometry = Geometry::for_device(self.device_size / u64::from(regions.max(1)), self.geometry.segment_size)?;
+        Self {
+            geometry,
+            regions,
+            ..self
+        }
+        .checked()
+    }
+
+    fn checked(self) -> Result<Self, FormatError> {
+        if !(1..=REGIONS_MAX).contains(&self.regions) {
+            return Err(FormatError::OutOfRange {
+                structure: STRUCTURE,
+                field: "regions",
+                found: self.regions.into(),
+                expected: "1 to 8",
+            });
+        }
+        self.geometry
+            .check(self.device_size / u64::from(self.regions))
+            .map(|()| self)
+    }
+
+    /// Byte offset of a region.
+    pub const fn region_start(&self, number: u8) -> u64 {
+        assert!(number < self.regions);
+        number as u64 * self.geometry.end()
     }
 
     /// Whether no cluster has claimed the disk.
@@ -195,7 +233,7 @@ impl Superblock {
     pub fn encode(&self) -> Bytes {
         sealed_block::seal(MAGIC, |block| {
             block.put_u16_le(FORMAT_VERSION);
-            block.put_u16_le(0); // flags
+            block.put_u16_le(if self.regions > 1 { FLAG_REGIONS } else { 0 });
             block.put_slice(&self.cluster.to_bytes());
             block.put_slice(&self.node.to_bytes());
             block.put_slice(&self.disk.to_bytes());
@@ -205,6 +243,9 @@ impl Superblock {
             block.put_u32_le(self.geometry.segment_count);
             block.put_u64_le(self.generation);
             block.put_u64_le(self.created_unix_s);
+            if self.regions > 1 {
+                block.put_u8(self.regions);
+            }
         })
     }
 
@@ -212,7 +253,15 @@ impl Superblock {
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut reader = sealed_block::open(STRUCTURE, MAGIC, bytes)?;
         reader.version(FORMAT_VERSION)?;
-        reader.no_flags()?;
+        let flags: u16 = reader.u16("flags")?;
+        if flags & !FLAG_REGIONS != 0 {
+            return Err(FormatError::Unknown {
+                structure: STRUCTURE,
+                field: "flags",
+                found: flags.into(),
+                known: "1 regions",
+            });
+        }
         let superblock = Self {
             cluster: reader.cluster("cluster")?,
             node: reader.node("node")?,
@@ -221,13 +270,16 @@ impl Superblock {
             geometry: decode_geometry(&mut reader)?,
             generation: reader.u64("generation")?,
             created_unix_s: reader.u64("time of formatting")?,
+            regions: if flags == 0 { 1 } else { reader.u8("regions")? },
         };
         reader.reserved(reader.remaining())?;
         if superblock.disk.is_nil() {
             return Err(reader.out_of_range("disk", 0, "an id that is not nil"));
         }
-        superblock.geometry.check(superblock.device_size)?;
-        Ok(superblock)
+        if flags != 0 && superblock.regions == 1 {
+            return Err(reader.out_of_range("regions", 1, "several, with that flag"));
+        }
+        superblock.checked()
     }
 }
 

@@ -15,7 +15,7 @@ use cairn_format::superblock::{self, SUPERBLOCK_BYTES, Superblock, segment_size_
 use crate::aligned::AlignedBuffer;
 use crate::disk_lock::open_exclusively;
 use crate::error::DiskError;
-use crate::recognise;
+use crate::{recognise, regions};
 
 /// Zeros are written in pieces of this size: large enough for full bandwidth, small enough for a smooth progress bar.
 const ZERO_BYTES: usize = 4 << 20;
@@ -27,6 +27,8 @@ pub struct Disk {
     path: PathBuf,
     size_bytes: u64,
     superblock: Superblock,
+    /// The one that a reactor uses.
+    region: u8,
 }
 
 /// To whom a disk may belong for it to be opened; an unclaimed disk may always be.
@@ -49,6 +51,7 @@ pub fn open(path: &Path, owner: Option<Owner>) -> Result<Disk, DiskError> {
         path: path.to_owned(),
         size_bytes,
         superblock,
+        region: 0,
     };
     if let Some(owner) = owner.filter(|_| !superblock.is_unclaimed()) {
         if superblock.cluster != owner.cluster {
@@ -105,6 +108,8 @@ pub struct FormatOptions {
     pub force: bool,
     /// Length of a segment; `None` for what suits the size of the disk.
     pub segment_size: Option<u64>,
+    /// `None` for as many as suit the device and this machine.
+    pub regions: Option<u8>,
 }
 
 /// Makes a disk: a file is written with zeros from end to end, so that later writes change no metadata; of a device the
@@ -147,13 +152,25 @@ fn format_locked(
     let created_unix_s = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs());
-    let segment_size = options.segment_size.unwrap_or_else(|| segment_size_for(size_bytes));
-    let superblock =
-        Superblock::unclaimed(DiskId::random(), size_bytes, segment_size, created_unix_s).map_err(|error| {
-            DiskError::Size {
-                path: path.to_owned(),
-                reason: error.to_string(),
-            }
+    let regions: u8 = options.regions.unwrap_or_else(|| {
+        if is_device {
+            regions::suiting(&file, size_bytes)
+        } else {
+            1
+        }
+    });
+    let segment_size = options
+        .segment_size
+        .unwrap_or_else(|| segment_size_for(size_bytes / u64::from(regions.max(1))));
+    let superblock = Superblock::unclaimed(DiskId::random(), size_bytes, segment_size, created_unix_s)
+        .and_then(|one| one.divided(regions))
+        .map_err(|error| DiskError::Size {
+            path: path.to_owned(),
+            reason: if regions > 1 {
+                format!("{error} for {regions} regions")
+            } else {
+                error.to_string()
+            },
         })?;
     let whole = size_bytes & !(BLOCK_BYTES - 1);
     let edge = (1_u64 << 20).min(whole);
@@ -169,6 +186,7 @@ fn format_locked(
         path: path.to_owned(),
         size_bytes,
         superblock,
+        region: 0,
     };
     // The superblock comes last: a disk that has one has all the rest.
     disk.write_anchors()?;
@@ -187,7 +205,7 @@ fn format_locked(
 }
 
 /// Overwrites with zeroes one block of the log at `offset` (bytes) that the device cannot read, durably, so that the
-/// device puts another in its place. A block that can be read is left alone.
+/// device puts another in its place. A block that can be read is left alone. Offsets count from the start of a region.
 pub fn clear(path: &Path, offset: u64) -> Result<Superblock, DiskError> {
     let disk = open(path, None)?;
     let geometry = disk.superblock.geometry;
@@ -200,12 +218,13 @@ pub fn clear(path: &Path, offset: u64) -> Result<Superblock, DiskError> {
         });
     }
     let mut block = AlignedBuffer::zeroed(BLOCK_SIZE as usize);
-    if disk.file.read_exact_at(block.as_mut_slice(), offset).is_ok() {
+    let mut places = (0..disk.superblock.regions).map(|region| disk.superblock.region_start(region) + offset);
+    let Some(offset) = places.find(|place| disk.file.read_exact_at(block.as_mut_slice(), *place).is_err()) else {
         return Err(DiskError::Readable {
             path: disk.path,
             offset,
         });
-    }
+    };
     block.as_mut_slice().fill(0);
     let written = disk.file.write_all_at(block.as_slice(), offset);
     written
@@ -221,6 +240,29 @@ impl Disk {
     /// What the disk says of itself.
     pub fn superblock(&self) -> &Superblock {
         &self.superblock
+    }
+
+    /// The same open disk for the reactor of a region. The lock lasts until the last of them has ended.
+    pub fn region(&self, region: u8) -> Result<Self, DiskError> {
+        let file: File = self
+            .file
+            .try_clone()
+            .map_err(|source| self.io("opening a region", source))?;
+        Ok(Self {
+            file,
+            path: self.path.clone(),
+            region,
+            ..*self
+        })
+    }
+
+    /// The id of its region.
+    pub const fn id(&self) -> DiskId {
+        self.superblock.disk.region(self.region)
+    }
+
+    pub(crate) const fn start(&self) -> u64 {
+        self.superblock.region_start(self.region)
     }
 
     /// Its path.
@@ -255,10 +297,12 @@ impl Disk {
 
     /// Writes both anchors of a disk without a checkpoint, durably.
     fn write_anchors(&mut self) -> Result<(), DiskError> {
-        let block = AlignedBuffer::copy_of(&Anchor::formatted(self.superblock.disk).encode());
-        for offset in ANCHOR_OFFSETS {
+        for (region, offset) in
+            (0..self.superblock.regions).flat_map(|region| ANCHOR_OFFSETS.map(|offset| (region, offset)))
+        {
+            let block = AlignedBuffer::copy_of(&Anchor::formatted(self.superblock.disk.region(region)).encode());
             self.file
-                .write_all_at(block.as_slice(), offset)
+                .write_all_at(block.as_slice(), self.superblock.region_start(region) + offset)
                 .and_then(|()| self.file.sync_data())
                 .map_err(|source| self.io("writing the anchors", source))?;
         }

@@ -29,17 +29,20 @@ pub(crate) struct DiskIo {
     writes: Vec<(IoId, Box<GatherWrite>)>,
     /// What direct I/O needs of addresses and lengths; a power of two.
     alignment: usize,
+    /// Of the region, from which the core counts.
+    start: u64,
 }
 
 impl DiskIo {
     pub(crate) fn new(disk: Disk, context: &mut Context) -> Result<Self, Failure> {
-        let file = disk.into_file();
+        let (start, file) = (disk.start(), disk.into_file());
         let alignment = direct_io_alignment(&file).map_err(|error| Failure::Disk(error.to_string()))?;
         let alignment = (alignment as usize).max(ALIGNMENT_FALLBACK);
         Ok(Self {
             file: context.ring.adopt(OwnedFd::from(file)),
             writes: Vec::new(),
             alignment,
+            start,
         })
     }
 
@@ -56,7 +59,7 @@ impl DiskIo {
         assert!(gather.total() > 0, "a write has bytes");
         let write = GatherWrite {
             file: Rc::clone(&self.file),
-            offset,
+            offset: self.start + offset,
             gather,
             registered,
         };
@@ -84,7 +87,7 @@ impl DiskIo {
             .filter(|_| context.pool.contains(buffer.as_ref()));
         let read = BufferRead {
             file: Rc::clone(&self.file),
-            offset,
+            offset: self.start + offset,
             buffer,
             done: 0,
             registered,

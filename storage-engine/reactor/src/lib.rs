@@ -26,6 +26,7 @@ mod operation;
 mod reactor;
 mod recognise;
 mod records;
+mod regions;
 mod socket;
 mod streams;
 mod tls;

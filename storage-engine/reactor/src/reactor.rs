@@ -90,7 +90,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         let identity = Identity {
             cluster,
             node,
-            disk: disk.superblock().disk,
+            disk: disk.id(),
         };
         let wake_event = waker.descriptor().map_err(|error| Failure::Ring(error.to_string()))?;
         machine.use_memory(Arc::new(pool.clone()));

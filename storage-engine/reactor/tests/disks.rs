@@ -189,6 +189,7 @@ fn sizes_that_cannot_be_are_refused_and_leave_nothing_behind() {
     }
     let path = bench.format("made", DISK_SIZE);
     let shorter = FormatOptions {
+        regions: None,
         size: Some(ByteSize(DISK_SIZE / 2)),
         force: true,
         segment_size: Some(2 << 20),

@@ -41,6 +41,15 @@ fn volume_of_backup(name: &str) -> csi::CreateVolumeRequest {
     }
 }
 
+fn await_no_hold(cluster: &Cluster) -> Result<()> {
+    wait::until("nothing is held", PATIENCE, || {
+        files(&cluster.dir().join("nas/holds"))
+            .is_empty()
+            .then_some(())
+            .context("something is")
+    })
+}
+
 #[test]
 fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
@@ -86,15 +95,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
         );
     }
 
-    let await_no_hold = || {
-        wait::until("nothing is held", PATIENCE, || {
-            files(&cluster.dir().join("nas/holds"))
-                .is_empty()
-                .then_some(())
-                .context("something is")
-        })
-    };
-    await_no_hold()?;
+    await_no_hold(cluster)?;
     fs::remove_dir_all(cluster.dir().join("nas/packs"))?;
     ensure!(restore("broken") == Code::Ok && read(cluster, "broken").is_err());
     wait::until("the damage is noted", PATIENCE, || {
@@ -103,7 +104,7 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
             .context("it is not")
     })?;
     cluster.json(&["volume", "delete", "broken", "--force"])?;
-    await_no_hold()?;
+    await_no_hold(cluster)?;
     let delete = csi::DeleteSnapshotRequest {
         snapshot_id: HANDLE.to_owned(),
         ..csi::DeleteSnapshotRequest::default()

@@ -14,6 +14,7 @@ const CORE_ROWS: Rows = &[
         "in_flight",
         "membership",
         "memory",
+        "ring",
         "mutation",
         "time",
     ],

@@ -6,6 +6,7 @@ const FRESH: &str = "00000000-0000-0000-0000-0000000000ff";
 
 fn answer(name: &str, cluster_id: &str) -> Answer {
     let disk = control::Disk {
+        regions: 0,
         disk_id: format!("disk-{name}"),
         node_id: format!("node-{name}"),
         path: format!("/dev/{name}"),

@@ -290,8 +290,7 @@ impl Group {
         found.log.set_members(&found.membership);
         found.map.set_seeded(shared.seeded);
         let config = raft_config(replica, found.applied, shared);
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(&config, found.log, &logger)
+        let node = RawNode::new(&config, found.log, &slog::Logger::root(slog::Discard, slog::o!()))
             .map_err(|error| CommandError::Refused(format!("group {}: {error}", found.spec.group)))?;
         let is_first = is_new && found.spec.members.iter().any(|member| member.replica == replica);
         Ok(Self {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_catalogue::{Catalogue, NodeRecord};
+use cairn_client::regions;
 use tonic::Status;
 
 use crate::peers::{convert, node, route, survey};
@@ -45,11 +46,12 @@ pub(super) async fn status(engine: &Arc<Engine>, nodes_only: bool) -> Result<api
         meta_leader: leader.unwrap_or_default(),
         nodes,
         volumes,
-        replacements: catalogue
-            .replacements
-            .values()
-            .map(|replacement| convert::replacement(&catalogue, replacement))
-            .collect(),
+        replacements: regions::replacements(
+            catalogue
+                .replacements
+                .values()
+                .map(|replacement| convert::replacement(&catalogue, replacement)),
+        ),
     })
 }
 
@@ -97,7 +99,13 @@ async fn is_resolved(address: &str) -> bool {
 
 fn node_status(record: &NodeRecord, spec: api::NodeSpec, answer: Result<api::NodeInfo, Status>) -> api::NodeStatus {
     let (problem, info) = match answer {
-        Ok(info) if info.node_id == record.id.to_string() => (String::new(), Some(info)),
+        Ok(info) if info.node_id == record.id.to_string() => (
+            String::new(),
+            Some(api::NodeInfo {
+                disks: regions::disks(&info.disks),
+                ..info
+            }),
+        ),
         Ok(info) => {
             let address = &record.control_address;
             (

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::DiskId;
+use cairn_api::ids::{DiskId, REGIONS_MAX};
 use cairn_catalogue::names::{POOL_RULE, is_pool_name, pool_or_default};
+use cairn_client::regions;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -68,6 +69,15 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
     if !is_pool_name(&pool) {
         return Err(Status::invalid_argument(format!("pool is '{pool}': {POOL_RULE}")));
     }
+    let count: u8 = u8::try_from(request.regions)
+        .ok()
+        .filter(|count| *count <= REGIONS_MAX)
+        .ok_or_else(|| {
+            Status::invalid_argument(format!(
+                "regions is {}: a disk has at most {REGIONS_MAX}",
+                request.regions
+            ))
+        })?;
     let _one_at_a_time = engine.adding.lock().await;
     let target = Target::find(engine, Path::new(&request.path), request.unnamed).await?;
     if let Some(view) = &target.own {
@@ -86,7 +96,8 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
         Some(label) => label,
         None => {
             let (backend, path) = (engine.disks.backend(), target.path.clone());
-            let formatted = tokio::task::spawn_blocking(move || backend.format(&path)).await;
+            let formatted =
+                tokio::task::spawn_blocking(move || backend.format(&path, (count > 0).then_some(count))).await;
             formatted
                 .map_err(|error| Status::internal(error.to_string()))?
                 .map_err(refuse)?
@@ -175,15 +186,13 @@ fn own(engine: &Engine, label: Option<&DiskLabel>) -> Option<DiskView> {
 async fn wait(engine: &Engine, disk: DiskId) -> api::Disk {
     let deadline = Instant::now() + START_PATIENCE;
     loop {
-        let is_it = |view: &DiskView| view.id() == Some(disk);
-        let views = engine.disks.views();
+        let views: Vec<DiskView> = engine.disks.regions_of(disk);
         let is_coming = views
             .iter()
-            .filter(|view| is_it(view))
             .any(|view| matches!(view.state, DiskState::Claimed | DiskState::Recovering));
         if !is_coming || Instant::now() >= deadline {
-            let found = views.iter().find(|view| is_it(view));
-            return found.map(|view| node::disk(engine, view, 0)).unwrap_or_default();
+            let each: Vec<api::Disk> = views.iter().map(|view| node::disk(engine, view, 0)).collect();
+            return regions::disks(&each).pop().unwrap_or_default();
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_catalogue::Command;
+use cairn_client::regions;
 use tonic::Status;
 
 use crate::peers::{convert, lookup, node, route, rules};
@@ -49,8 +50,6 @@ pub(super) async fn remove(
     let view = engine.meta.view();
     let disks = node.disks.iter().filter_map(|disk| view.replacements.get(&disk.id));
     Ok(api::RemoveNodeReply {
-        disks: disks
-            .map(|replacement| convert::replacement(&view, replacement))
-            .collect(),
+        disks: regions::replacements(disks.map(|replacement| convert::replacement(&view, replacement))),
     })
 }

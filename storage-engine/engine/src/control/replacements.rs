@@ -3,13 +3,17 @@
 //! The catalogue refuses what makes no sense ([`cairn_catalogue::decide`]). Here is refused what could not succeed now: a disk that
 //! does not serve or has no room, a group without enough live members. Once the plan stands, nothing is refused any more: the
 //! same request only tells how far it is.
+//!
+//! The regions of the old disk go to those of the new one in turn, each by a command. All are checked before the first.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::{Catalogue, Command, ReplicaMove, VolumeRecord, decide};
+use cairn_client::regions;
 use tonic::Status;
 
 use crate::meta::group::MetaError;
@@ -28,10 +32,19 @@ pub(super) async fn replace(
     let old: DiskId = convert::parse_id("old_disk_id", &request.old_disk_id)?;
     let new: DiskId = convert::parse_id("new_disk_id", &request.new_disk_id)?;
     let catalogue = engine.meta.barrier().await?;
-    let command = Command::ReplaceDisk { old, new };
-    let (_, changes) = decide(&catalogue, &command).map_err(|refusal| Status::from(MetaError::from(refusal)))?;
-    if !changes.is_empty() {
-        check(engine, &catalogue, old, new).await?;
+    let pairs = convert::regions_of(&catalogue, old)
+        .into_iter()
+        .zip(convert::regions_of(&catalogue, new).into_iter().cycle());
+    let (mut commands, mut taken): (Vec<Command>, BTreeMap<DiskId, u64>) = Default::default();
+    for (old, new) in pairs {
+        let command = Command::ReplaceDisk { old, new };
+        let (_, changes) = decide(&catalogue, &command).map_err(|refusal| Status::from(MetaError::from(refusal)))?;
+        if !changes.is_empty() {
+            check(engine, &catalogue, (old, new), taken.entry(new).or_default()).await?;
+            commands.push(command);
+        }
+    }
+    for command in commands {
         engine.meta.execute(&command).await?;
         engine.wake.notify_one();
         tracing::info!(%old, %new, "a disk is to be replaced");
@@ -51,12 +64,17 @@ pub(super) async fn get(
 }
 
 async fn describe(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId) -> Result<api::Replacement, Status> {
-    let replacement = catalogue
-        .replacements
-        .get(&old)
-        .ok_or_else(|| Status::not_found(format!("disk {old} is not being replaced")))?;
-    let mut message = convert::replacement(catalogue, replacement);
-    let leaves = |replica_move: &ReplicaMove| replica_move.leaving.iter().any(|member| member.disk == old);
+    let each = convert::regions_of(catalogue, old)
+        .into_iter()
+        .filter_map(|region| catalogue.replacements.get(&region));
+    let summed = regions::replacements(each.map(|replacement| convert::replacement(catalogue, replacement))).pop();
+    let mut message = summed.ok_or_else(|| Status::not_found(format!("disk {old} is not being replaced")))?;
+    let leaves = |replica_move: &ReplicaMove| {
+        replica_move
+            .leaving
+            .iter()
+            .any(|member| member.disk.whole() == old.whole())
+    };
     let moves: Vec<(GroupId, &ReplicaMove)> = catalogue
         .moves()
         .filter(|(_, replica_move)| leaves(replica_move))
@@ -94,7 +112,10 @@ fn item(
             .collect(),
     };
     let statuses = members.iter().filter_map(|member| survey.replicas.get(&member.replica));
-    let leaving = replica_move.leaving.iter().find(|member| member.disk == old);
+    let leaving = replica_move
+        .leaving
+        .iter()
+        .find(|member| member.disk.whole() == old.whole());
     let held = survey
         .replicas
         .get(&replica_move.joining.replica)
@@ -110,8 +131,13 @@ fn item(
     }
 }
 
-/// Refuses what could not succeed now.
-async fn check(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(), Status> {
+/// Refuses what could not succeed now. `taken` sums up what goes to the new region.
+async fn check(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    (old, new): (DiskId, DiskId),
+    taken: &mut u64,
+) -> Result<(), Status> {
     let target = ask_disk(engine, catalogue, new).await;
     let target = target.map_err(|problem| {
         Status::failed_precondition(format!(
@@ -134,16 +160,36 @@ async fn check(engine: &Arc<Engine>, catalogue: &Catalogue, old: DiskId, new: Di
         .filter(|volume| volume.member_changes.is_on(&volume.members(), old))
         .collect();
     check_majorities(catalogue, &concerned, &survey)?;
-    let needed = match &source {
+    let is_beside = |volume: &&&VolumeRecord| {
+        volume
+            .member_changes
+            .staying(&volume.members(), old)
+            .iter()
+            .any(|member| member.disk.whole() == new.whole())
+    };
+    if let Some(volume) = concerned.iter().find(is_beside) {
+        return Err(Status::failed_precondition(format!(
+            "disk {} holds a replica of volume '{}' already: choose another disk",
+            new.whole(),
+            volume.name
+        )));
+    }
+    *taken += match &source {
         // What is superseded on the old disk does not come along, nor its reserve.
         Ok(disk) => disk.used_bytes,
         Err(_) => concerned.iter().map(|volume| survey.allocated(volume)).sum(),
     };
-    if target.free_bytes < needed {
+    if target.free_bytes < *taken {
+        let (part, remedy) = if convert::regions_of(catalogue, new).len() > 1 {
+            ("a region of ", ", or one with fewer regions")
+        } else {
+            ("", "")
+        };
+        let (old, new): (DiskId, DiskId) = (old.whole(), new.whole());
         return Err(Status::failed_precondition(format!(
-            "disk {new} has {} free, and what it would take from disk {old} needs {}: choose an emptier or a larger one",
+            "{part}disk {new} has {} free, and what it would take from disk {old} needs {}: choose an emptier or a larger one{remedy}",
             ByteSize(target.free_bytes),
-            ByteSize(needed.next_multiple_of(BLOCK_BYTES)),
+            ByteSize(taken.next_multiple_of(BLOCK_BYTES)),
         )));
     }
     Ok(())

@@ -8,7 +8,7 @@ use cairn_api::ids::DiskId;
 use cairn_core::event::{Command, CommandReply, ScrubReport, ScrubRequest, ScrubStatus};
 use tonic::{Request, Response, Status};
 
-use crate::disks::{AskError, DiskThread, ask};
+use crate::disks::{AskError, DiskThread, DiskView, ask};
 use crate::peers::{convert, route};
 use crate::state::Engine;
 
@@ -22,9 +22,10 @@ pub(super) async fn scrub(
 ) -> Result<Response<api::Scrub>, Status> {
     route::require_cluster(engine)?;
     let disk: DiskId = convert::parse_id("disk_id", &request.get_ref().disk_id)?;
-    let action = action(request.get_ref())?;
-    let view = engine.disks.views().into_iter().find(|view| view.id() == Some(disk));
-    if let Some(view) = view {
+    let regions: Vec<DiskView> = engine.disks.regions_of(disk);
+    let action = action(request.get_ref(), regions.len().max(1) as u64)?;
+    let mut each: Vec<api::Scrub> = Vec::new();
+    for view in regions {
         let Some((_, thread)) = view.serving() else {
             return Err(Status::failed_precondition(format!(
                 "disk {disk} of node '{}' is {}: it can be read through when it is ok",
@@ -36,13 +37,40 @@ pub(super) async fn scrub(
             .await
             .map_err(|error| Status::unavailable(format!("disk {disk} of node '{}': {error}", engine.config.name)))?;
         let path = view.config.path.display().to_string();
-        return Ok(Response::new(message(disk, &engine.config.name, path, &status)));
+        each.push(message(disk, &engine.config.name, path, &status));
     }
-    pass_on(engine, request, disk).await
+    match summed(&each) {
+        Some(scrub) => Ok(Response::new(scrub)),
+        None => pass_on(engine, request, disk).await,
+    }
 }
 
-fn action(request: &api::ScrubDiskRequest) -> Result<Option<ScrubRequest>, Status> {
-    let bytes_per_s = Some(request.bytes_per_s).filter(|pace| *pace > 0);
+/// Of a disk's regions. Its pass goes on while any of theirs does.
+fn summed(regions: &[api::Scrub]) -> Option<api::Scrub> {
+    let add = |sum: api::ScrubPass, more: api::ScrubPass| api::ScrubPass {
+        blocks: sum.blocks + more.blocks,
+        damaged: sum.damaged + more.damaged,
+        repaired: sum.repaired + more.repaired,
+        unrepairable: sum.unrepairable + more.unrepairable,
+        took_ms: sum.took_ms.max(more.took_ms),
+    };
+    let all = || regions.iter();
+    Some(api::Scrub {
+        bytes_per_s: all().map(|region| region.bytes_per_s).sum(),
+        blocks_expected: all().map(|region| region.blocks_expected).sum(),
+        running: all()
+            .filter_map(|region| region.running.or(region.last))
+            .reduce(add)
+            .filter(|_| all().any(|region| region.running.is_some())),
+        last: all().try_fold(api::ScrubPass::default(), |sum, region| Some(add(sum, region.last?))),
+        last_ended_s_ago: all().map(|region| region.last_ended_s_ago).min()?,
+        next_in_s: all().map(|region| region.next_in_s).min()?,
+        ..regions.first()?.clone()
+    })
+}
+
+fn action(request: &api::ScrubDiskRequest, regions: u64) -> Result<Option<ScrubRequest>, Status> {
+    let bytes_per_s = Some(request.bytes_per_s.div_ceil(regions)).filter(|pace| *pace > 0);
     match api::ScrubAction::try_from(request.action) {
         Ok(api::ScrubAction::Unspecified) => Ok(None),
         Ok(api::ScrubAction::Begin) => Ok(Some(ScrubRequest::Begin { bytes_per_s })),

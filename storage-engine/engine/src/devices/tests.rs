@@ -206,7 +206,7 @@ async fn whose_a_cairn_disk_is_decides() {
     ] {
         drop(machine.device(name, "8:0", SIZE_BYTES));
         let node: &Path = &machine.at(&format!("dev/{name}"));
-        disks.push(backend.format(node).unwrap().disk);
+        disks.push(backend.format(node, None).unwrap().disk);
         if let Some((cluster, owner)) = owner {
             let (cluster, owner) = (ClusterId::from_bytes([cluster; 16]), NodeId::from_bytes([owner; 16]));
             backend.inspect(node).unwrap();

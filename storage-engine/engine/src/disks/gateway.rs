@@ -38,7 +38,7 @@ pub fn open(data_dir: &Path, disks: &DiskSet) -> Result<(), DiskError> {
         let file = File::create(&path).map_err(|error| refuse(&error))?;
         file.set_len(DEVICE_BYTES_MIN).map_err(|error| refuse(&error))?;
         drop(file);
-        backend.format(&path).map_err(|error| refuse(&error))?;
+        backend.format(&path, Some(1)).map_err(|error| refuse(&error))?;
     }
     let mut config = usual_disk(path.clone(), String::new()).map_err(|error| refuse(&error))?;
     config.scrub_rate.0 = 0;

@@ -37,6 +37,20 @@ pub struct DiskLabel {
     pub node: NodeId,
     /// Bytes, from the superblock's geometry.
     pub size_bytes: u64,
+    /// Of the whole disk.
+    pub regions: u8,
+}
+
+impl DiskLabel {
+    /// Of a whole disk: one for each region.
+    fn of_regions(&self) -> impl Iterator<Item = Self> {
+        let before = |number: u8| self.size_bytes * u64::from(number) / u64::from(self.regions);
+        (0..self.regions).map(move |number| Self {
+            disk: self.disk.region(number),
+            size_bytes: before(number + 1) - before(number),
+            ..self.clone()
+        })
+    }
 }
 
 /// Why a disk cannot be used.
@@ -107,7 +121,7 @@ pub trait DiskBackend: Send + Sync {
         None
     }
     /// Makes a disk of a device or a file that holds nothing; refuses one that holds anything or is in use.
-    fn format(&self, path: &Path) -> Result<DiskLabel, DiskError>;
+    fn format(&self, path: &Path, regions: Option<u8>) -> Result<DiskLabel, DiskError>;
     /// Writes cluster and node into an unclaimed disk's superblock. Claimed by them already is done.
     fn claim(&self, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DiskLabel, DiskError>;
     /// Starts the disk's thread, which recovers and then serves.

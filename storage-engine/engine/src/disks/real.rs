@@ -54,6 +54,7 @@ impl DiskLabel {
             cluster: superblock.cluster,
             node: superblock.node,
             size_bytes: superblock.device_size,
+            regions: superblock.regions,
         }
     }
 }
@@ -86,8 +87,16 @@ impl DiskBackend for Reactors {
         cairn_reactor::loops::device_below(device).ok().flatten()
     }
 
-    fn format(&self, path: &Path) -> Result<DiskLabel, DiskError> {
-        let superblock = disk::format(path, FormatOptions::default(), |_, _| {}).map_err(refuse)?;
+    fn format(&self, path: &Path, regions: Option<u8>) -> Result<DiskLabel, DiskError> {
+        let superblock = disk::format(
+            path,
+            FormatOptions {
+                regions,
+                ..FormatOptions::default()
+            },
+            |_, _| {},
+        )
+        .map_err(refuse)?;
         Ok(DiskLabel::of(&superblock))
     }
 
@@ -104,10 +113,17 @@ impl DiskBackend for Reactors {
         label: &DiskLabel,
         observer: DiskObserver,
     ) -> Result<Arc<dyn DiskThread>, DiskError> {
-        let disk = self
-            .held()
-            .remove(&config.path)
-            .ok_or_else(|| refuse("it is not open"))?;
+        let (number, mut held) = (label.disk.region_number(), self.held());
+        let disk = held
+            .get(&config.path)
+            .ok_or_else(|| refuse("it is not open"))?
+            .region(number);
+        // They are started in order.
+        if number + 1 == label.regions {
+            held.remove(&config.path);
+        }
+        drop(held);
+        let disk: Disk = disk.map_err(refuse)?;
         let geometry = disk.superblock().geometry;
         let space = Arc::new(SpaceWatch::new(label.disk, config.thresholds));
         let core = Core::new(CoreConfig {
@@ -120,7 +136,7 @@ impl DiskBackend for Reactors {
             limits: Limits {
                 move_leadership: self.move_leadership,
                 scrub: ScrubSettings {
-                    bytes_per_s: config.scrub_rate.0,
+                    bytes_per_s: config.scrub_rate.0.div_ceil(label.regions.into()),
                     ..ScrubSettings::default()
                 },
                 flatten_rate: config.flatten_rate.0,

@@ -1,4 +1,4 @@
-//! The state of each configured disk, in the order of the configuration.
+//! The state of each configured disk, in the order of the configuration. Each region of a disk counts as one here; they are claimed and fail together.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -60,6 +60,28 @@ impl DiskView {
         self.label.as_ref().map(|label| label.disk)
     }
 
+    /// One for each region, of one that was just looked at.
+    fn regions(self) -> Vec<Self> {
+        let Some(whole) = &self.label else { return vec![self] };
+        whole
+            .of_regions()
+            .map(|label| Self {
+                label: Some(label),
+                ..self.clone()
+            })
+            .collect()
+    }
+
+    /// Whether it is a region of the same disk as this one.
+    pub fn is_of(&self, disk: DiskId) -> bool {
+        self.id().is_some_and(|own| own.whole() == disk.whole())
+    }
+
+    /// Whether it stands for its whole disk.
+    pub fn is_first(&self) -> bool {
+        self.id().is_none_or(|own| own.region_number() == 0)
+    }
+
     /// Its id and thread, if it serves.
     pub fn serving(&self) -> Option<(DiskId, &Arc<dyn DiskThread>)> {
         match (&self.state, &self.label, &self.thread) {
@@ -94,7 +116,10 @@ pub struct DiskSet {
 impl DiskSet {
     /// Reads the superblock of each disk. One that cannot be read does not stop the others.
     pub fn inspect(backend: Arc<dyn DiskBackend>, configs: &[DiskConfig]) -> Self {
-        let slots = configs.iter().map(|config| look(backend.as_ref(), config)).collect();
+        let slots = configs
+            .iter()
+            .flat_map(|config| look(backend.as_ref(), config).regions())
+            .collect();
         Self {
             backend,
             slots: Mutex::new(slots),
@@ -110,7 +135,7 @@ impl DiskSet {
     pub fn add(&self, config: &DiskConfig) -> Result<DiskView, DiskError> {
         let known = self.backend.peek(&config.path)?.map(|label| label.disk);
         let is_it = |slot: &DiskView| match slot.id() {
-            Some(disk) => Some(disk) == known,
+            Some(disk) => Some(disk.whole()) == known,
             None => slot.config.path == config.path,
         };
         if let Some(slot) = self.slots().iter().find(|slot| is_it(slot))
@@ -124,7 +149,7 @@ impl DiskSet {
         }
         let mut slots = self.slots();
         slots.retain(|slot| !is_it(slot));
-        slots.push(view.clone());
+        slots.extend(view.clone().regions());
         Ok(view)
     }
 
@@ -187,19 +212,24 @@ impl DiskSet {
             .any(|slot| !matches!(slot.state, DiskState::Failed(_)))
     }
 
-    /// Marks a disk failed. Its thread is asked to end.
+    /// Marks all regions of a disk failed. Their threads are asked to end.
     pub fn fail(&self, disk: DiskId, reason: &str) {
-        let thread = {
-            let mut slots = self.slots();
-            let Some(slot) = slots.iter_mut().find(|slot| slot.id() == Some(disk)) else {
-                return;
-            };
+        let fail = |slot: &mut DiskView| {
             slot.state = DiskState::Failed(reason.to_owned());
             slot.thread.take()
         };
-        if let Some(thread) = thread {
-            thread.stop();
-        }
+        let threads: Vec<Arc<dyn DiskThread>> = self
+            .slots()
+            .iter_mut()
+            .filter(|slot| slot.is_of(disk))
+            .filter_map(fail)
+            .collect();
+        threads.iter().for_each(|thread| thread.stop());
+    }
+
+    /// The regions of a disk, in order.
+    pub fn regions_of(&self, disk: DiskId) -> Vec<DiskView> {
+        self.slots().iter().filter(|slot| slot.is_of(disk)).cloned().collect()
     }
 
     /// Gives up the disks that could not be claimed: the others need not wait for them.
@@ -227,7 +257,7 @@ impl DiskSet {
         let unclaimed: Vec<DiskView> = self
             .views()
             .into_iter()
-            .filter(|slot| slot.state == DiskState::Unclaimed)
+            .filter(|slot| slot.state == DiskState::Unclaimed && slot.is_first())
             .collect();
         for view in unclaimed {
             let label = self
@@ -235,8 +265,13 @@ impl DiskSet {
                 .claim(&view.config.path, cluster, node)
                 .map_err(|error| DiskError(format!("cannot claim {}: {error}", view.config.path.display())))?;
             tracing::info!(disk = %label.disk, path = %view.config.path.display(), %cluster, "claimed the disk");
-            if let Some(slot) = self.slots().iter_mut().find(|slot| slot.id() == Some(label.disk)) {
-                slot.label = Some(label);
+            for (slot, region) in self
+                .slots()
+                .iter_mut()
+                .filter(|slot| slot.is_of(label.disk))
+                .zip(label.of_regions())
+            {
+                slot.label = Some(region);
                 slot.state = DiskState::Claimed;
             }
         }
@@ -261,6 +296,15 @@ impl DiskSet {
                     tracing::error!(disk = %label.disk, path = %view.config.path.display(), %error, "cannot start the disk");
                     self.set(label.disk, DiskState::Failed(error.to_string()), None);
                 }
+            }
+            // One region may have failed while the next was started.
+            if let Some(DiskState::Failed(reason)) = self
+                .regions_of(label.disk)
+                .into_iter()
+                .map(|view| view.state)
+                .find(|state| matches!(state, DiskState::Failed(_)))
+            {
+                self.fail(label.disk, &reason);
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_api::control as api;
-use cairn_api::ids::{NodeId, ReplicaId};
+use cairn_api::ids::{DiskId, NodeId, REGIONS_MAX, ReplicaId};
 use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
@@ -188,7 +188,7 @@ fn replica(catalogue: &Catalogue, member: Member, created: bool) -> api::Replica
         node: catalogue.node_name(member.node),
         replica_id: member.replica.get(),
         node_id: member.node.to_string(),
-        disk_id: member.disk.to_string(),
+        disk_id: member.disk.whole().to_string(),
         created,
         status: None,
     }
@@ -261,7 +261,11 @@ pub fn replacement(catalogue: &Catalogue, replacement: &Replacement) -> api::Rep
         new_disk_id: if_one(replacement.new.to_string()),
         old_node: catalogue.node_name(replacement.old_node),
         new_node: if_one(catalogue.node_name(replacement.new_node)),
-        done: replacement.is_done(),
+        // Nobody may take a disk out of which another region is still in use.
+        done: replacement.is_done()
+            && regions_of(catalogue, replacement.old)
+                .iter()
+                .all(|region| catalogue.is_given_up(*region)),
         groups: replacement.groups,
         groups_done: replacement.groups.saturating_sub(left),
         items: Vec::new(),
@@ -394,4 +398,14 @@ pub(crate) fn snapshot(
             .map(|replica| catalogue.node_name(replica.node))
             .collect(),
     }
+}
+
+/// The regions of a disk that the catalogue knows of, or the id itself if it knows none.
+pub(crate) fn regions_of(catalogue: &Catalogue, disk: DiskId) -> Vec<DiskId> {
+    let is_known =
+        |region: &DiskId| *region == disk || catalogue.is_given_up(*region) || catalogue.node_of(*region).is_some();
+    (0..REGIONS_MAX)
+        .map(|number| disk.region(number))
+        .filter(is_known)
+        .collect()
 }

@@ -96,6 +96,7 @@ pub(crate) fn disk(engine: &Engine, view: &DiskView, replicas: u32) -> api::Disk
             _ => 0,
         },
         replicas,
+        regions: 0,
         pool: view.config.pool.clone(),
     }
 }

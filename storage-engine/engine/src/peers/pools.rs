@@ -147,7 +147,8 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
         let sum = |of: fn(&api::Disk) -> u64| healthy.clone().map(|(_, disk)| of(disk)).sum();
         api::Pool {
             name: name.to_owned(),
-            disks: u32::try_from(disks.len()).unwrap_or(u32::MAX),
+            disks: u32::try_from(disks.iter().filter(|(_, disk)| disk.id.region_number() == 0).count())
+                .unwrap_or(u32::MAX),
             nodes: u32::try_from(nodes.len()).unwrap_or(u32::MAX),
             capacity_bytes: sum(|disk| disk.capacity_bytes),
             used_bytes: sum(|disk| disk.used_bytes),

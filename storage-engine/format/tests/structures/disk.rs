@@ -221,3 +221,25 @@ fn a_full_write_fits_a_frame_header_of_one_block() {
     };
     assert_eq!(frame::header_blocks_for(record.encoded_len()), 1);
 }
+
+#[test]
+fn regions_lie_between_the_superblocks_and_have_ids_of_their_own() {
+    let disk = DiskId::random();
+    for regions in 1..=8 {
+        let superblock = Superblock::unclaimed(disk, (520 << 20) + 4097, 2 << 20, 0)
+            .unwrap()
+            .divided(regions)
+            .unwrap();
+        assert_eq!(Superblock::decode(&superblock.encode()), Ok(superblock));
+        assert!(
+            superblock.region_start(regions - 1) + superblock.geometry.end()
+                <= second_copy_offset(superblock.device_size)
+        );
+        let last: DiskId = disk.region(regions - 1);
+        assert_eq!(
+            (last.whole(), last.region_number(), last == disk),
+            (disk, regions - 1, regions == 1)
+        );
+    }
+    assert!([0, 2, 9].iter().all(|regions| sample().divided(*regions).is_err()));
+}

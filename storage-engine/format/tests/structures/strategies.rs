@@ -50,7 +50,7 @@ prop_compose! {
         let segment_size = (blocks * u64::from(BLOCK_SIZE)).max(SEGMENT_SIZE_MIN);
         let geometry = Geometry { segments_start: SEGMENTS_START_DEFAULT, segment_size, segment_count };
         let device_size = geometry.end() + 2 * u64::from(BLOCK_SIZE) + extra;
-        Superblock { cluster, node, disk, device_size, geometry, generation, created_unix_s }
+        Superblock { cluster, node, disk, device_size, geometry, regions: 1, generation, created_unix_s }
     }
 }
 

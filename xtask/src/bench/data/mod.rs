@@ -15,6 +15,7 @@ mod links;
 mod map;
 mod planner;
 mod pressure;
+mod processor;
 mod scrub;
 mod snapshots;
 mod space;
@@ -41,7 +42,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 13] = [
+const SECTIONS: [Section; 15] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -101,6 +102,16 @@ const SECTIONS: [Section; 13] = [
         name: "links",
         about: "a load on a cluster with TLS between its engines beside the same on one without",
         run: links::run,
+    },
+    Section {
+        name: "regions",
+        about: "processor time of a request on a disk with 1, 2 and 4 regions",
+        run: processor::regions,
+    },
+    Section {
+        name: "idle",
+        about: "processor time of an engine with 1,000 idle volumes",
+        run: processor::idle,
     },
     Section {
         name: "csi",

@@ -24,10 +24,15 @@ needs little, shows nothing of it. `randwrite-4k-qd32-8000` leaves some time ove
 - **Caches.** Ceph keeps what it has read in memory. Cairn and Longhorn leave that to the client's kernel, which is not part of this.
 ";
 
+/// What follows this has the figures of other commands.
+const KEPT_FROM: &str = "\n## Instructions\n";
+
 /// Writes the page.
 pub(in crate::bench) fn write(rows: &[Row], stolen_percent: f64, seconds: u32, rounds: u32) -> Result<()> {
     let path = root().join("docs/performance.md");
-    fs::write(&path, page(rows, stolen_percent, seconds, rounds)?)
+    let before: String = fs::read_to_string(&path).unwrap_or_default();
+    let kept: &str = before.find(KEPT_FROM).map_or("", |start| &before[start..]);
+    fs::write(&path, page(rows, stolen_percent, seconds, rounds)? + kept)
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -53,7 +58,7 @@ fn page(rows: &[Row], stolen_percent: f64, seconds: u32, rounds: u32) -> Result<
         .collect();
     Ok(format!(
         "# Performance\n\n\
-         Made by `cargo xtask bench --peers --docs --seconds {seconds} --rounds {rounds}`; do not edit.\n\n\
+         Down to [instructions](#instructions), made by `cargo xtask bench --peers --docs --seconds {seconds} --rounds {rounds}`; do not edit.\n\n\
          The raw disk, Cairn, Ceph and Longhorn in one run, in turn, three replicas each, on one machine: {}. The load average was {least:.1} \
          to {most:.1}, most of it the benchmark itself; the host kept {stolen_percent:.1} % of the processors' time for others.\n\n\
          ## Requests a second\n\n{}\n\

@@ -255,27 +255,43 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         .disks
         .threads()
         .iter()
-        .map(|(disk, thread)| (disk.to_string(), thread.stats()))
+        .map(|(disk, thread)| (disk.whole().to_string(), thread.stats()))
         .collect();
+    let whole = || {
+        disks
+            .chunk_by(|one, next| one.0 == next.0)
+            .map(|regions| (&regions[0].0, regions.iter().map(|(_, stats)| stats)))
+    };
     for (name, help, read) in DISK_COUNTERS {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (disk, stats) in &disks {
-            counter(family.encode_family(&[("disk", disk.as_str())])?, read(stats))?;
+        for (disk, regions) in whole() {
+            counter(
+                family.encode_family(&[("disk", disk.as_str())])?,
+                regions.map(read).sum(),
+            )?;
         }
     }
     for (name, help, read) in DISK_GAUGES {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (disk, stats) in &disks {
-            gauge(family.encode_family(&[("disk", disk.as_str())])?, read(stats))?;
+        let join: fn(u64, u64) -> u64 = if name == "cairn_disk_fullness" {
+            u64::max
+        } else {
+            u64::saturating_add
+        };
+        for (disk, regions) in whole() {
+            gauge(
+                family.encode_family(&[("disk", disk.as_str())])?,
+                regions.map(read).fold(0, join),
+            )?;
         }
     }
     let help = "1 while the disk serves";
     let mut family = encoder.encode_descriptor("cairn_disk_up", help, None, MetricType::Gauge)?;
-    for view in engine.disks.views() {
-        let path = view.config.path.display().to_string();
+    for regions in engine.disks.views().chunk_by(|_, next| !next.is_first()) {
+        let path = regions[0].config.path.display().to_string();
         gauge(
             family.encode_family(&[("path", path.as_str())])?,
-            u64::from(view.state == DiskState::Ok),
+            u64::from(regions.iter().all(|view| view.state == DiskState::Ok)),
         )?;
     }
     Ok(())

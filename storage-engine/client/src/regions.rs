@@ -1,0 +1,105 @@
+//! Engines and their catalogue treat each region as a disk. People see one.
+
+use std::collections::BTreeMap;
+
+use cairn_api::control::{Disk, Replacement};
+use cairn_api::ids::DiskId;
+
+/// The id of the disk that this is a region of.
+pub fn whole(id: &str) -> String {
+    id.parse()
+        .map_or_else(|_| id.to_owned(), |region: DiskId| region.whole().to_string())
+}
+
+/// Sums up the regions of each disk. It is in the state of its worst one: a volume cannot use the room of another.
+pub fn disks(regions: &[Disk]) -> Vec<Disk> {
+    let rank = |disk: &Disk| {
+        ["recovering", "ok, full", "ok, nearly full", "ok, filling up", "ok"]
+            .iter()
+            .position(|state| *state == disk.state)
+    };
+    let mut disks: Vec<Disk> = Vec::new();
+    for region in regions {
+        let disk_id: String = whole(&region.disk_id);
+        let Some(disk) = disks
+            .iter_mut()
+            .find(|disk| disk.disk_id == disk_id && !disk_id.is_empty())
+        else {
+            disks.push(Disk {
+                disk_id,
+                regions: region.regions.max(1),
+                ..region.clone()
+            });
+            continue;
+        };
+        disk.regions += 1;
+        disk.size_bytes += region.size_bytes;
+        disk.free_bytes += region.free_bytes;
+        disk.used_bytes += region.used_bytes;
+        disk.capacity_bytes += region.capacity_bytes;
+        disk.replicas += region.replicas;
+        if rank(region) < rank(disk) {
+            disk.state.clone_from(&region.state);
+        }
+    }
+    disks
+}
+
+/// Sums up the replacements of each disk's regions.
+pub fn replacements(regions: impl IntoIterator<Item = Replacement>) -> Vec<Replacement> {
+    let mut disks: BTreeMap<String, Replacement> = BTreeMap::new();
+    for region in regions {
+        let (old_disk_id, new_disk_id): (String, String) = (whole(&region.old_disk_id), whole(&region.new_disk_id));
+        let Some(disk) = disks.get_mut(&old_disk_id) else {
+            disks.insert(
+                old_disk_id.clone(),
+                Replacement {
+                    old_disk_id,
+                    new_disk_id,
+                    ..region
+                },
+            );
+            continue;
+        };
+        disk.done &= region.done;
+        disk.groups += region.groups;
+        disk.groups_done += region.groups_done;
+        disk.items.extend(region.items);
+    }
+    disks.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_full_region_shows_and_disks_without_an_id_stay_apart() {
+        let id = DiskId::random();
+        let region = |number: u8, state: &str| Disk {
+            disk_id: id.region(number).to_string(),
+            state: state.to_owned(),
+            used_bytes: 5,
+            ..Disk::default()
+        };
+        let all: Vec<Disk> = disks(&[
+            region(2, "ok"),
+            Disk::default(),
+            region(1, "ok, full"),
+            Disk::default(),
+            region(0, "ok"),
+        ]);
+        assert_eq!(
+            (all.len(), &all[0]),
+            (
+                3,
+                &Disk {
+                    regions: 3,
+                    used_bytes: 15,
+                    ..region(0, "ok, full")
+                }
+            )
+        );
+        assert_eq!(disks(&all), all);
+    }
+}

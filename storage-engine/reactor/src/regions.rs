@@ -1,0 +1,74 @@
+//! How many regions suit a device. More threads pay only on a fast one, and no volume's data can exceed a region.
+
+use std::fs::File;
+use std::num::NonZero;
+use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, Instant};
+
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+
+use crate::aligned::AlignedBuffer;
+
+/// So that the usual devices of 3.84 and 7.68 TB get two and four.
+const REGION_BYTES_MIN: u64 = 1536 << 30;
+/// Of the machine, for each region: most are for its applications.
+const PROCESSORS_MIN: u64 = 4;
+/// Local flash answers within this; disks that spin or are behind a network do not.
+const LATENCY_MAX: Duration = Duration::from_micros(120);
+const READS: u64 = 33;
+
+pub(crate) fn suiting(device: &File, size_bytes: u64) -> u8 {
+    let processors: usize = std::thread::available_parallelism().map_or(1, NonZero::get);
+    choose(size_bytes, processors as u64, || latency(device, size_bytes))
+}
+
+fn choose(size_bytes: u64, processors: u64, latency: impl FnOnce() -> Duration) -> u8 {
+    match (size_bytes / REGION_BYTES_MIN).min(processors / PROCESSORS_MIN) {
+        count @ 2.. if latency() <= LATENCY_MAX => count.min(4) as u8,
+        _ => 1,
+    }
+}
+
+/// The median of some reads all over it.
+fn latency(device: &File, size_bytes: u64) -> Duration {
+    let mut block = AlignedBuffer::zeroed(BLOCK_SIZE as usize);
+    let read = |number: u64| {
+        let begun = Instant::now();
+        device
+            .read_exact_at(
+                block.as_mut_slice(),
+                size_bytes / BLOCK_BYTES / READS * number * BLOCK_BYTES,
+            )
+            .map_or(Duration::MAX, |()| begun.elapsed())
+    };
+    let mut times: Vec<Duration> = (0..READS).map(read).collect();
+    times.sort_unstable();
+    times[times.len() / 2]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_fast_and_large_is_divided_and_only_with_processors_for_it() {
+        for (gigabytes, processors, micros, regions) in [
+            (1920, 64, 20, 1),
+            (3840, 64, 80, 2),
+            (30_720, 64, 80, 4),
+            (7680, 8, 80, 2),
+            (7680, 4, 80, 1),
+            (7680, 64, 400, 1),
+        ] {
+            assert_eq!(
+                choose(gigabytes * 1_000_000_000, processors, || Duration::from_micros(micros)),
+                regions
+            );
+        }
+        assert_eq!(
+            latency(&File::open("/dev/null").unwrap(), 1 << 40),
+            Duration::MAX,
+            "what cannot be read is not fast"
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! The engines' processor time: for a request on a disk with regions, and for doing nothing.
+
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, procfs};
+use serde_json::json;
+
+use super::{Report, Stage, job, round};
+
+const VOLUMES: u32 = 4;
+const VOLUME_BYTES: u64 = 32 << 20;
+
+fn cpu_us(cluster: &Cluster) -> Result<f64> {
+    cluster
+        .engines
+        .iter()
+        .map(|engine| Ok(procfs::cpu_us(engine.pid()?)? as f64))
+        .sum()
+}
+
+/// The results of `work` for each number, all at once.
+fn side_by_side<T: Send>(count: u32, work: &(dyn Fn(u32) -> Result<T> + Sync)) -> Result<Vec<T>> {
+    thread::scope(|scope| {
+        let all: Vec<_> = (0..count).map(|number| scope.spawn(move || work(number))).collect();
+        all.into_iter()
+            .map(|one| one.join().map_err(|_| anyhow!("a client has panicked"))?)
+            .collect()
+    })
+}
+
+pub(super) fn regions(stage: &Stage) -> Result<Vec<Report>> {
+    let mut report = Report::new(
+        "processor time of a request, by the regions of the disk",
+        &[
+            "regions",
+            "us a read",
+            "reads a second",
+            "us a write",
+            "writes a second",
+        ],
+        "One engine, four volumes of one replica, 4 KiB at random, each 32 at a time. More threads give more only with processors for them.",
+    );
+    for regions in ["1", "2", "4"] {
+        let options = ClusterOptions {
+            engines: 1,
+            dir: Some(stage.dir.join(format!("regions-{regions}"))),
+            ..ClusterOptions::default()
+        };
+        let mut cluster = Cluster::prepare(stage.binaries()?, &options)?;
+        cluster.format_with(0, stage.disk_bytes.unwrap_or(3 << 30), &["--regions", regions])?;
+        cluster
+            .start_engines()
+            .and_then(|()| cluster.init())
+            .and_then(|()| cluster.wait_ready())?;
+        for name in (0..VOLUMES).map(|number| format!("v{number}")) {
+            cluster.create_volume(&name, VOLUME_BYTES)?;
+            Client::connect(&cluster.engines[0].nbd_unix(), &name)?.write(0, &vec![1; VOLUME_BYTES.try_into()?])?;
+        }
+        let (mut row, mut object, seconds) = (vec![regions.to_owned()], json!({"regions": regions}), stage.seconds);
+        for rw in ["randread", "randwrite"] {
+            let before: f64 = cpu_us(&cluster)?;
+            let done = side_by_side(VOLUMES, &|number| {
+                job(
+                    &cluster,
+                    0,
+                    &format!("v{number}"),
+                    (rw, "4k", 32),
+                    VOLUME_BYTES,
+                    seconds,
+                )
+                .run()
+            })?;
+            let each: f64 =
+                round((cpu_us(&cluster)? - before) / done.iter().map(|one| one.requests as f64).sum::<f64>());
+            let iops: f64 = done.iter().map(|one| one.iops).sum();
+            row.extend([format!("{each:.1}"), format!("{iops:.0}")]);
+            object[rw] = json!({"cpu_us": each, "iops": iops.round()});
+        }
+        report.add(row, object);
+    }
+    Ok(vec![report])
+}
+
+pub(super) fn idle(stage: &Stage) -> Result<Vec<Report>> {
+    let mut report = Report::new(
+        "an idle engine",
+        &["volumes", "% of a processor"],
+        "The mean of three engines over 20 seconds; each has a replica of every volume.",
+    );
+    let cluster: Cluster = stage.cluster("idle", 512 << 20)?;
+    side_by_side(20, &|client| {
+        (0..50).try_for_each(|number| cluster.create_volume(&format!("v{client}-{number}"), VOLUME_BYTES))
+    })?;
+    thread::sleep(Duration::from_secs(5));
+    let before: f64 = cpu_us(&cluster)?;
+    thread::sleep(Duration::from_secs(20));
+    let percent: f64 = round((cpu_us(&cluster)? - before) / 3.0 / 20e6 * 100.0);
+    report.add(
+        vec!["1000".to_owned(), format!("{percent:.1}")],
+        json!({"volumes": 1000, "cpu_percent": percent}),
+    );
+    Ok(vec![report])
+}
