@@ -20,6 +20,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    // The allocator does without huge pages, and has switched them off for the whole process. The disks' buffers want them, but work without.
+    let _ = nix::sys::prctl::set_thp_disable(false);
     if args.print_config || args.print_manual {
         let mut out = std::io::stdout();
         let printed = if args.print_config {

@@ -6,6 +6,7 @@ mod fencing;
 mod fio;
 mod grow;
 mod handover;
+mod huge_pages;
 mod info;
 mod libnbd;
 mod paging;
