@@ -212,14 +212,7 @@ impl Backups {
         let _ = self.restorer.try_send(());
         let is_unused: bool = match &made {
             Ok(volume) => restore::origin_of(volume).as_ref() != Some(&hold),
-            Err(status) => matches!(
-                status.code(),
-                Code::AlreadyExists
-                    | Code::FailedPrecondition
-                    | Code::InvalidArgument
-                    | Code::NotFound
-                    | Code::Unimplemented
-            ),
+            Err(status) => restore::is_refusal(status.code()),
         };
         if is_unused {
             // It expires otherwise.

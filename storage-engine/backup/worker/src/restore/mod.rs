@@ -8,10 +8,13 @@ mod fill;
 mod link;
 mod rehearse;
 
+use std::cell::Cell;
+
 use cairn_api::control as api;
 use cairn_backup_core::format::{BackupId, Id, Manifest};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 use cairn_backup_store::random;
+use tonic::Code;
 
 use crate::cluster::Cluster;
 pub use attend::attend;
@@ -51,6 +54,14 @@ pub fn release(repository: &Repository, hold: &Hold) {
     }
 }
 
+/// Whether a creation that ended so has surely made no volume with its hold. After any other error one may be there, and in use.
+pub const fn is_refusal(code: Code) -> bool {
+    matches!(
+        code,
+        Code::AlreadyExists | Code::FailedPrecondition | Code::InvalidArgument | Code::NotFound | Code::Unimplemented
+    )
+}
+
 impl Cluster {
     /// A volume as the backup's was.
     pub fn volume_for(id: &BackupId, manifest: &Manifest, name: &str) -> api::CreateVolumeRequest {
@@ -76,13 +87,19 @@ impl Cluster {
             source_backup: hold.to_string(),
             ..like
         };
-        let made: Result<api::Volume> = self
-            .call(&format!("cannot create volume '{}'", request.name), async |client| {
-                client.create_volume(request.clone()).await
+        // The last attempt says nothing of the others, nor does one that is cut off.
+        let unrefused: Cell<u32> = Cell::new(0);
+        let made: Result<api::Volume> =
+            self.call(&format!("cannot create volume '{}'", request.name), async |client| {
+                unrefused.update(|count| count + 1);
+                client
+                    .create_volume(request.clone())
+                    .await
+                    .inspect_err(|status| unrefused.update(|count| count - u32::from(is_refusal(status.code()))))
             });
         let may_be_used: bool = match &made {
             Ok(volume) => origin_of(volume).as_ref() == Some(hold),
-            Err(error) => matches!(error, Error::Unavailable(_)),
+            Err(_) => unrefused.get() > 0,
         };
         if !may_be_used {
             release(repository, hold);
