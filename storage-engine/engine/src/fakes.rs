@@ -251,6 +251,7 @@ impl State {
                     mark: None,
                     catch_up: None,
                     lacking_blocks: 0,
+                    is_disk_busy: false,
                     behind: Vec::new(),
                     silent: Vec::new(),
                     spec,

@@ -1,7 +1,8 @@
 //! Reads an NBD export in batches. A batch that breaks off is repeated on a new connection.
 //!
-//! A disk's other clients queue behind all that is asked for at once, whatever the average rate is. So little is: 64 KiB, or as much more as it
-//! takes to reach a rate where even the quickest answer is slow, as it is from afar. An engine that is busy slows a backup down by itself.
+//! A disk's other clients queue behind all that is asked for at once, whatever the average rate is. So while it has any, little is, with
+//! pauses: 64 KiB, or as much more as it takes to reach a rate where even the quickest answer is slow, as it is from afar. An idle disk is
+//! read at full speed. Who names a rate gets it in both cases.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,13 +28,17 @@ const WINDOW_MAX: u64 = 1024;
 const REQUESTS_MAX: usize = 256;
 /// Bytes a second that a window is made for, unless more are asked for.
 const RATE_MIN: u64 = 128 << 20;
+/// Between two windows, on a disk that has clients.
+const REST: Duration = Duration::from_millis(1);
+/// Between two questions whether it has: as long as an engine remembers one.
+const ASK_EVERY: Duration = Duration::from_secs(1);
 /// An engine that gives no reply for so long hangs, or has no majority.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Export {
     cluster: Cluster,
     name: String,
-    bytes_per_s: u64,
+    bytes_per_s: Option<u64>,
     connection: Mutex<Option<Connection>>,
 }
 
@@ -42,7 +47,7 @@ impl Export {
         Arc::new(Self {
             cluster: cluster.clone(),
             name,
-            bytes_per_s: bytes_per_s.unwrap_or(0).max(RATE_MIN),
+            bytes_per_s,
             connection: Mutex::default(),
         })
     }
@@ -62,10 +67,25 @@ impl Export {
         })
     }
 
+    /// Of the leader, which does the reading. In doubt it is not.
+    fn is_disk_idle(&self) -> bool {
+        let request = api::GetVolumeRequest {
+            name: self.name.split('@').next().unwrap_or_default().to_owned(),
+        };
+        let volume: Result<api::Volume> = self.cluster.call_once("cannot show the volume", async |client| {
+            client.get_volume(request.clone()).await
+        });
+        volume
+            .into_iter()
+            .flat_map(|volume| volume.replicas)
+            .filter_map(|replica| replica.status)
+            .any(|status| status.role == "leader" && status.disk_idle)
+    }
+
     fn attempt(&self, batch: &[Run]) -> Result<Bytes> {
         let what: String = format!("cannot use '{}'", self.name.split(',').next().unwrap_or_default());
         let mut kept = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
-        let connection: Connection = match kept.take() {
+        let mut connection: Connection = match kept.take() {
             Some(connection) => connection,
             None => self
                 .cluster
@@ -78,10 +98,15 @@ impl Export {
                         .map(|()| Connection {
                             stream: BufReader::with_capacity(128 << 10, stream),
                             quickest: None,
+                            is_disk_idle: false,
+                            next_question: Instant::now(),
                         })
                         .map_err(|error| Error::Unavailable(format!("{what}: {error}")))
                 })?,
         };
+        if self.bytes_per_s.is_none() && Instant::now() >= connection.next_question {
+            (connection.is_disk_idle, connection.next_question) = (self.is_disk_idle(), Instant::now() + ASK_EVERY);
+        }
         // As a task, on the thread that hears of the answers.
         let read = connection.read(batch.iter().flat_map(|run| cut(*run)).collect(), self.bytes_per_s);
         let read = async move {
@@ -131,16 +156,26 @@ struct Connection {
     stream: BufReader<UnixStream>,
     /// Of the times until the first answer of a window.
     quickest: Option<Duration>,
+    is_disk_idle: bool,
+    next_question: Instant,
 }
 
 impl Connection {
-    async fn read(mut self, runs: Vec<Run>, bytes_per_s: u64) -> io::Result<(Self, Vec<u8>)> {
+    async fn read(mut self, runs: Vec<Run>, named_rate: Option<u64>) -> io::Result<(Self, Vec<u8>)> {
+        let bytes_per_s: u64 = if self.is_disk_idle {
+            u64::MAX
+        } else {
+            named_rate.unwrap_or(0).max(RATE_MIN)
+        };
         let mut data: Vec<u8> = vec![0; runs.iter().map(|run| run.bytes()).sum()];
         let (mut left, mut room): (&[Run], &mut [u8]) = (&runs, &mut data);
         while !left.is_empty() {
             let (now, later) = left.split_at(window(left, self.quickest.unwrap_or_default(), bytes_per_s));
             tokio::time::timeout(REPLY_TIME_MAX, self.exchange(now, &mut room)).await??;
             left = later;
+            if named_rate.is_none() && !self.is_disk_idle {
+                tokio::time::sleep(REST).await;
+            }
         }
         Ok((self, data))
     }

@@ -389,6 +389,8 @@ pub struct GroupStatus {
     pub catch_up: Option<CatchUpStatus>,
     /// Blocks that it needs to keep up and for which its disk has had no room for long; 0 if it has.
     pub lacking_blocks: u64,
+    /// Whether any volume of the disk was read or written in the last second. Reads of snapshots do not count.
+    pub is_disk_busy: bool,
     /// On the leader, voters that answer and have stayed behind for long.
     pub behind: Vec<ReplicaId>,
     /// On the leader, voters that have not answered within an election time-out.

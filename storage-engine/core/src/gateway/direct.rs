@@ -47,6 +47,7 @@ impl Gateway {
             return None;
         }
         let (block, crcs) = group.locate(shared, Lba(offset / BLOCK_BYTES), (length / BLOCK_SIZE) as usize)?;
+        shared.throttle.volume_read(shared.now);
         self.request_last += 1;
         self.direct.insert(
             self.request_last,

@@ -882,6 +882,7 @@ impl Group {
             mark: self.mark_state().map(|state| state.index),
             catch_up: self.receiver.as_ref().map(catch_up::Receiver::status),
             lacking_blocks: self.lacking_blocks(),
+            is_disk_busy: shared.throttle.are_volumes_used(shared.now),
             behind: self.staying_behind(shared.now),
             silent: self.silent(shared),
             matched: if self.is_leader() {

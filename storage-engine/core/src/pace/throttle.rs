@@ -65,6 +65,8 @@ pub(crate) struct Throttle {
     idle_from: Timestamp,
     calm_from: Timestamp,
     ready: Timestamp,
+    /// From when on its only clients are readers of snapshots.
+    volumes_idle_from: Timestamp,
     /// In the order in which they came.
     waiting: VecDeque<GroupId>,
 }
@@ -79,6 +81,18 @@ impl Throttle {
         latencies.all += 1;
         latencies.slow += u64::from(took > latencies.mark);
         self.idle_from = now.after(IDLE_AFTER);
+        if !matches!(kind, Kind::Read) {
+            self.volumes_idle_from = self.idle_from;
+        }
+    }
+
+    /// A client reads a volume itself, not a snapshot.
+    pub(crate) fn volume_read(&mut self, now: Timestamp) {
+        self.volumes_idle_from = now.after(IDLE_AFTER);
+    }
+
+    pub(crate) fn are_volumes_used(&self, now: Timestamp) -> bool {
+        now < self.volumes_idle_from
     }
 
     pub(crate) fn has_clients(&self, now: Timestamp) -> bool {

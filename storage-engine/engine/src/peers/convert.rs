@@ -333,6 +333,7 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
             staged_blocks: catch_up.staged_blocks,
         }),
         lacking_bytes: bytes(status.lacking_blocks),
+        disk_idle: !status.is_disk_busy,
         lagging_replica_ids: ReplicaReport::of(status)
             .lagging
             .into_iter()
