@@ -110,6 +110,9 @@ pub(super) struct Reads {
 impl Group {
     /// A leader's answer to a read, now or when Raft has confirmed that it leads.
     pub(super) fn query(&mut self, shared: &mut Shared, origin: Origin, query: Query) {
+        if matches!(query, Query::Blocks { snapshot: None, .. }) {
+            shared.throttle.volume_read(shared.now);
+        }
         let may_read_early = self.is_leader() && mutated!(shared.seeded, ReadsBeforeOwnTerm);
         if !self.leads_with_all_applied() && !may_read_early {
             return match self.is_leader() {

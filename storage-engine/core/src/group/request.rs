@@ -43,9 +43,6 @@ impl Group {
         }
         match op {
             GatewayOp::Read { lba, blocks, snapshot } => {
-                if snapshot.is_none() {
-                    shared.throttle.volume_read(shared.now);
-                }
                 self.query(shared, origin, Query::Blocks { lba, blocks, snapshot });
             }
             GatewayOp::Status {
