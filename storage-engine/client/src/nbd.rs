@@ -8,7 +8,8 @@ use cairn_nbd::wire::{
     option_code, reply_code,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::UnixStream;
+
+use crate::tunnel::Socket;
 
 /// The longest answer to an option, in bytes. Those of engines are texts of a line.
 const ANSWER_BYTES_MAX: u32 = 64 << 10;
@@ -17,7 +18,7 @@ const ANSWER_BYTES_MAX: u32 = 64 << 10;
 ///
 /// # Errors
 /// `PermissionDenied` if the engine refuses, with its reason; else what went wrong with the connection.
-pub async fn enter(stream: &mut UnixStream, export: &str) -> io::Result<()> {
+pub async fn enter(stream: &mut Socket, export: &str) -> io::Result<()> {
     if (stream.read_u64().await?, stream.read_u64().await?) != (GREETING_MAGIC, OPTION_MAGIC) {
         return Err(broken("it does not speak NBD"));
     }
@@ -89,7 +90,7 @@ pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Reply>
 ///
 /// # Errors
 /// If it does not.
-pub async fn probe(stream: &mut UnixStream) -> io::Result<()> {
+pub async fn probe(stream: &mut Socket) -> io::Result<()> {
     let mut block: Vec<u8> = vec![0; 4096];
     let read = Request {
         flags: 0,

@@ -4,9 +4,7 @@ use std::io;
 
 use cairn_api::control::NbdBytes;
 use futures::Stream;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tonic::{Status, Streaming};
 
 use crate::Client;
@@ -14,21 +12,31 @@ use crate::Client;
 /// About what a socket holds.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
+/// The client's end.
+#[cfg(unix)]
+pub type Socket = tokio::net::UnixStream;
+/// The client's end.
+#[cfg(not(unix))]
+pub type Socket = tokio::io::DuplexStream;
+
 /// A connection to the engine, which begins with its greeting.
 ///
 /// # Errors
 /// The engine's refusal.
-pub async fn open(client: &mut Client) -> Result<UnixStream, Status> {
-    let (near, far) = UnixStream::pair()?;
-    let (reading, writing) = far.into_split();
+pub async fn open(client: &mut Client) -> Result<Socket, Status> {
+    #[cfg(unix)]
+    let (near, far) = Socket::pair()?;
+    #[cfg(not(unix))]
+    let (near, far) = tokio::io::duplex(MESSAGE_BYTES_MAX);
+    let (reading, writing) = tokio::io::split(far);
     let incoming: Streaming<NbdBytes> = client.open_nbd(messages(reading)).await?.into_inner();
     tokio::spawn(deliver(incoming, writing));
     Ok(near)
 }
 
 /// What comes from a socket, until it ends.
-pub fn messages(socket: OwnedReadHalf) -> impl Stream<Item = NbdBytes> + Send + 'static {
-    futures::stream::unfold(socket, |mut socket: OwnedReadHalf| async move {
+pub fn messages(socket: impl AsyncRead + Unpin + Send + 'static) -> impl Stream<Item = NbdBytes> + Send + 'static {
+    futures::stream::unfold(socket, |mut socket| async move {
         let mut data: Vec<u8> = Vec::with_capacity(MESSAGE_BYTES_MAX);
         let count: usize = socket.read_buf(&mut data).await.ok()?;
         (count > 0).then_some((NbdBytes { data }, socket))
@@ -39,9 +47,13 @@ pub fn messages(socket: OwnedReadHalf) -> impl Stream<Item = NbdBytes> + Send + 
 ///
 /// # Errors
 /// If either breaks, which the socket's other end sees as well.
-pub async fn deliver(mut messages: Streaming<NbdBytes>, mut socket: OwnedWriteHalf) -> io::Result<()> {
-    while let Some(message) = messages.message().await.map_err(io::Error::other)? {
-        socket.write_all(&message.data).await?;
+pub async fn deliver(mut messages: Streaming<NbdBytes>, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let copied: io::Result<()> = async {
+        while let Some(message) = messages.message().await.map_err(io::Error::other)? {
+            socket.write_all(&message.data).await?;
+        }
+        Ok(())
     }
-    Ok(())
+    .await;
+    copied.and(socket.shutdown().await)
 }

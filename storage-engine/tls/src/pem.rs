@@ -2,8 +2,8 @@
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -55,12 +55,16 @@ pub enum PemError {
 }
 
 /// What is different once a file was changed or replaced; `None` for one that is not there.
-pub type Stamp = Option<(u64, u64, i64, i64)>;
+pub type Stamp = Option<(u64, u64, SystemTime)>;
 
 /// The file's.
 pub fn stamp(file: &Path) -> Stamp {
     let file = std::fs::metadata(file).ok()?;
-    Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
+    #[cfg(unix)]
+    let inode: u64 = std::os::unix::fs::MetadataExt::ino(&file);
+    #[cfg(not(unix))]
+    let inode: u64 = 0;
+    Some((inode, file.len(), file.modified().ok()?))
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, PemError> {
@@ -116,7 +120,7 @@ pub fn write_all_private(files: &[(&Path, &str)]) -> std::io::Result<()> {
         let new = new_beside(file);
         // What an attempt that broke off has left may have other permissions.
         let _ = std::fs::remove_file(&new);
-        let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new);
+        let opened = private_options().write(true).create_new(true).open(&new);
         let written = opened.and_then(|mut opened| {
             opened.write_all(text.as_bytes())?;
             opened.sync_all()
@@ -125,10 +129,31 @@ pub fn write_all_private(files: &[(&Path, &str)]) -> std::io::Result<()> {
     }
     for (file, _) in files {
         let renamed = std::fs::rename(new_beside(file), file);
-        let kept = renamed.and_then(|()| std::fs::File::open(folder_of(file))?.sync_all());
+        let kept = renamed.and_then(|()| flush_folder(folder_of(file)));
         kept.map_err(at(file))?;
     }
     Ok(())
+}
+
+/// For a new file that only its owner can read. On Windows it gets the rights of its folder.
+pub fn private_options() -> OpenOptions {
+    #[cfg_attr(not(unix), expect(unused_mut, reason = "there are no modes"))]
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+/// Makes the names in a folder durable. Windows cannot open one for that.
+///
+/// # Errors
+/// The system's.
+pub fn flush_folder(folder: &Path) -> std::io::Result<()> {
+    if cfg!(unix) {
+        std::fs::File::open(folder)?.sync_all()
+    } else {
+        Ok(())
+    }
 }
 
 fn new_beside(file: &Path) -> PathBuf {

@@ -1,8 +1,7 @@
 //! A directory, local or on NFS. An object is written under a temporary name, flushed, and linked to its key, which fails if that exists.
 
 use std::fs::{self, DirEntry, File};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -101,7 +100,7 @@ impl Store for Directory {
 
     fn read(&self, key: &str, span: Span) -> Pending<Option<Bytes>> {
         self.run(key, move |_, path| {
-            let Some(file) = found(File::open(path))? else {
+            let Some(mut file) = found(File::open(path))? else {
                 return Ok(None);
             };
             let range: std::ops::Range<u64> = span.within(file.metadata()?.len());
@@ -109,7 +108,8 @@ impl Store for Directory {
                 .unwrap_or(usize::MAX)
                 .min(OBJECT_BYTES_MAX);
             let mut bytes: Vec<u8> = vec![0; length];
-            file.read_exact_at(&mut bytes, range.start)?;
+            file.seek(SeekFrom::Start(range.start))?;
+            file.read_exact(&mut bytes)?;
             Ok(Some(bytes.into()))
         })
     }
@@ -155,6 +155,11 @@ impl Store for Directory {
 }
 
 fn create(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
+    if cfg!(windows) {
+        return Err(io::Error::other(
+            "Windows cannot flush a directory: back up to a bucket, or from another system",
+        ));
+    }
     let temporary: PathBuf = root
         .join(INCOMING)
         .join(Id(random().map_err(io::Error::other)?).to_string());

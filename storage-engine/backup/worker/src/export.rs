@@ -1,8 +1,10 @@
 //! Reads an NBD export in batches. A batch that breaks off is repeated on a new connection.
 //!
-//! A disk's other clients queue behind all that is asked for at once, whatever the average rate is. So while it has any, little is, with
-//! pauses: 64 KiB, or as much more as it takes to reach a rate where even the quickest answer is slow, as it is from afar. An idle disk is
+//! A disk's other clients queue behind all that is asked for at once, whatever the average rate is. So while it has any, little is:
+//! 64 KiB, or as much more as it takes to reach a rate where even the quickest answer is slow, as it is from afar. An idle disk is
 //! read at full speed. Who names a rate gets it in both cases.
+//!
+//! Pauses between the reads do not pay: at a quarter of the rate, a client's 99th percentile was the same.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +18,6 @@ use cairn_backup_store::spawn;
 use cairn_client::{Client, nbd, tunnel};
 use cairn_nbd::wire::{Request, command};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::UnixStream;
 use tonic::{Response, Status};
 
 use crate::cluster::Cluster;
@@ -28,8 +29,6 @@ const WINDOW_MAX: u64 = 1024;
 const REQUESTS_MAX: usize = 256;
 /// Bytes a second that a window is made for, unless more are asked for.
 const RATE_MIN: u64 = 128 << 20;
-/// Between two windows, on a disk that has clients.
-const REST: Duration = Duration::from_millis(1);
 /// Between two questions whether it has: as long as an engine remembers one.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// An engine that gives no reply for so long hangs, or has no majority.
@@ -120,17 +119,27 @@ impl Export {
 }
 
 /// By the engine's own socket if it is this machine's, else through the control API.
-async fn connect(client: &mut Client) -> std::result::Result<UnixStream, Status> {
+async fn connect(client: &mut Client) -> std::result::Result<tunnel::Socket, Status> {
+    #[cfg(unix)]
+    if let Some(socket) = local_socket(client).await? {
+        return Ok(socket);
+    }
+    tunnel::open(client).await
+}
+
+#[cfg(unix)]
+async fn local_socket(client: &mut Client) -> std::result::Result<Option<tunnel::Socket>, Status> {
     let engine: api::NodeInfo = client.get_node(api::GetNodeRequest {}).await?.into_inner();
     // The same path may be another engine's, even of another cluster: only an address of this machine can be bound.
     let is_here: bool = engine
         .control_address
         .parse::<std::net::SocketAddr>()
         .is_ok_and(|address| std::net::UdpSocket::bind((address.ip(), 0)).is_ok());
-    if is_here && let Ok(stream) = UnixStream::connect(&engine.nbd_socket).await {
-        return Ok(stream);
-    }
-    tunnel::open(client).await
+    Ok(if is_here {
+        tunnel::Socket::connect(&engine.nbd_socket).await.ok()
+    } else {
+        None
+    })
 }
 
 fn cut(run: Run) -> impl Iterator<Item = Run> {
@@ -153,7 +162,7 @@ fn window(runs: &[Run], quickest: Duration, bytes_per_s: u64) -> usize {
 }
 
 struct Connection {
-    stream: BufReader<UnixStream>,
+    stream: BufReader<tunnel::Socket>,
     /// Of the times until the first answer of a window.
     quickest: Option<Duration>,
     is_disk_idle: bool,
@@ -173,9 +182,6 @@ impl Connection {
             let (now, later) = left.split_at(window(left, self.quickest.unwrap_or_default(), bytes_per_s));
             tokio::time::timeout(REPLY_TIME_MAX, self.exchange(now, &mut room)).await??;
             left = later;
-            if named_rate.is_none() && !self.is_disk_idle {
-                tokio::time::sleep(REST).await;
-            }
         }
         Ok((self, data))
     }

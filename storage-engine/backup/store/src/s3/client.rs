@@ -9,10 +9,12 @@ use bytes::Bytes;
 use cairn_backup_core::store::OBJECT_BYTES_MAX;
 use cairn_backup_core::{Error, Result};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client as Pool;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use rustls::client::WantsClientCert;
+use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use rusty_s3::Method;
 use url::Url;
 
@@ -75,12 +77,11 @@ pub(super) struct Client {
 impl Client {
     /// Repeats nothing until it is given patience.
     pub(super) fn new(bucket: Bucket, credentials: Credentials) -> Result<Self> {
-        let tls = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions();
         let tls = tls.map_err(|error| Error::Failed(error.to_string()))?;
         let tls = match bucket.url.starts_with("https:") {
-            true => tls
-                .with_native_roots()
+            true => with_system_roots(tls)
                 .map_err(|error| Error::Failed(format!("{error}: install ca-certificates, or set SSL_CERT_FILE")))?,
             false => tls.with_root_certificates(rustls::RootCertStore::empty()),
         };
@@ -182,4 +183,20 @@ impl Client {
         )
         .await?
     }
+}
+
+type Tls<State> = ConfigBuilder<ClientConfig, State>;
+
+#[cfg(not(target_os = "macos"))]
+fn with_system_roots(tls: Tls<WantsVerifier>) -> std::io::Result<Tls<WantsClientCert>> {
+    hyper_rustls::ConfigBuilderExt::with_native_roots(tls)
+}
+
+/// From the system's file: a program that asks the keychain can only be linked with Apple's SDK.
+#[cfg(target_os = "macos")]
+fn with_system_roots(tls: Tls<WantsVerifier>) -> std::io::Result<Tls<WantsClientCert>> {
+    let text: Vec<u8> = std::fs::read(std::env::var_os("SSL_CERT_FILE").unwrap_or_else(|| "/etc/ssl/cert.pem".into()))?;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls::pki_types::pem::PemObject::pem_slice_iter(&text).flatten());
+    Ok(tls.with_root_certificates(roots))
 }
