@@ -3,7 +3,7 @@
 image:
   # One image with everything in it, the CSI sidecars too. `localhost` is no registry: `cargo xtask image` makes the image, and each node loads it.
   repository: localhost/cairn
-  # The chart's appVersion if empty.
+  # The chart's appVersion if empty; a released chart then also pins the image's digest.
   tag: ""
   pullPolicy: IfNotPresent
 # Names of secrets to pull it with, in the release's namespace.
@@ -11,6 +11,11 @@ imagePullSecrets: []
 
 # Where the kubelet keeps its files. k3s: /var/lib/kubelet; k0s: /var/lib/k0s/kubelet; microk8s: /var/snap/microk8s/common/var/lib/kubelet.
 kubeletDir: /var/lib/kubelet
+
+# Runs `cairn preflight` on every node first, and installs nothing if a check fails. The results stay for an hour:
+#   kubectl logs -n cairn-system -l job-name=cairn-preflight --prefix --tail=-1
+preflight:
+  enabled: false
 
 # The default StorageCluster. It is made once; what is changed in it by hand stays, and it outlives the release.
 cluster:

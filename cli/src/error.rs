@@ -23,6 +23,15 @@ pub fn report(error: &CliError) -> String {
     }
 }
 
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn needs_linux() -> CliError {
+    CliError::new(
+        Kind::Usage,
+        "this command works on the machine where it runs, and needs Linux",
+        "run it on a node",
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use tonic::Code;

@@ -4,11 +4,19 @@
 use std::process::ExitCode;
 
 use cairn_cli::args::Cli;
-use cairn_cli::error::{exit_code, report};
+use cairn_cli::error::{CliError, exit_code, report};
+use cairn_cli::plugin;
 use clap::Parser;
 
 fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    if cfg!(target_feature = "crt-static") {
+        cairn_reactor::libc_state::use_builtin_resolver();
+    }
     let cli = Cli::parse();
+    if plugin::forwards(&cli.command) {
+        return plugin::forward(&cli).unwrap_or_else(|error| fail(&error));
+    }
     // One thread is plenty: the command waits for engines and disks, and computes nothing.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -19,9 +27,11 @@ fn main() -> ExitCode {
     };
     match runtime.block_on(cairn_cli::run(cli)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{}", report(&error));
-            ExitCode::from(exit_code(error.kind))
-        }
+        Err(error) => fail(&error),
     }
+}
+
+fn fail(error: &CliError) -> ExitCode {
+    eprintln!("{}", report(error));
+    ExitCode::from(exit_code(error.kind))
 }

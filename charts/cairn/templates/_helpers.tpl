@@ -1,5 +1,6 @@
 {{- define "cairn.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- if not .Values.image.tag }}{{ with index .Chart.Annotations "cairn.storage/image-digest" }}@{{ . }}{{ end }}{{ end }}
 {{- end }}
 
 {{/* Labels that select: they never change. Takes (list $ "component"). */}}

@@ -10,13 +10,13 @@ use super::parse_validity;
 /// What can be done with the authority of a cluster.
 #[derive(Subcommand, Debug)]
 pub enum AuthorityCommand {
-    /// Make the authority of a cluster: whoever has its key can name anybody
+    /// Create a cluster's certificate authority; its key can issue certificates for any role
     ///
     /// Keep authority.key where backups of secrets are: engines and users need authority.pem only.
     #[command(after_help = "Examples:
   cairn authority create /root/cairn-authority --cluster prod")]
     Create(AuthorityCreateArgs),
-    /// Make a certificate that says who somebody is
+    /// Issue a certificate for a role and a name
     ///
     /// ROLE is engine, administrator, viewer, operator, csi-controller, csi-node or volume; the NAME of an engine and of a csi-node is that of its node, and who has a
     /// volume's certificate may use that volume over NBD and do nothing else. The folder
@@ -26,7 +26,7 @@ pub enum AuthorityCommand {
   cairn authority issue administrator/alice --authority /root/cairn-authority --to alice --days 90
   cairn authority issue engine/node-a --host node-a,10.0.0.1 --authority /var/lib/cairn/tls --to /etc/cairn/nbd     for [nbd.tls]")]
     Issue(AuthorityIssueArgs),
-    /// Make a token with which somebody gets a certificate, once
+    /// Create a single-use token for obtaining a certificate
     ///
     /// An engine makes it that has the authority's key: one that got its certificate by `cairn-engine --new-authority` or `--join`.
     #[command(after_help = "Examples:
@@ -38,10 +38,10 @@ pub enum AuthorityCommand {
 /// Arguments of `cairn authority token`.
 #[derive(Args, Debug, Clone)]
 pub struct AuthorityTokenArgs {
-    /// Who it is for
+    /// The role and name in the certificate
     #[arg(value_name = "ROLE/NAME")]
     pub who: String,
-    /// For how long it counts: a number and s, m, h or d; at most 7d
+    /// Lifetime of the token: a number and s, m, h or d; at most 7d
     #[arg(long, value_name = "TIME", default_value = "60m", value_parser = parse_validity)]
     pub valid: Duration,
 }
@@ -59,7 +59,7 @@ pub struct AuthorityCreateArgs {
 /// Arguments of `cairn authority issue`.
 #[derive(Args, Debug, Clone)]
 pub struct AuthorityIssueArgs {
-    /// Who it is for
+    /// The role and name in the certificate
     #[arg(value_name = "ROLE/NAME")]
     pub identity: String,
     /// The folder with authority.pem and authority.key
@@ -71,7 +71,7 @@ pub struct AuthorityIssueArgs {
     /// The name or the address of a host at which its owner answers; several, with a comma between them. For the certificate in `[nbd.tls]` of an engine
     #[arg(long, value_delimiter = ',')]
     pub host: Vec<String>,
-    /// For how long it holds
+    /// Validity of the certificate
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub days: u32,
     /// The cluster's name, where the authority was not made by `cairn authority create`
@@ -82,7 +82,7 @@ pub struct AuthorityIssueArgs {
 /// Arguments of `cairn login`.
 #[derive(Args, Debug, Clone)]
 pub struct LoginArgs {
-    /// What to call the cluster from now on
+    /// Name of the new context
     pub name: String,
     /// The folder with certificate.pem, key.pem and authority.pem; they are copied
     #[arg(long, value_name = "FOLDER", required_unless_present = "token")]
@@ -99,7 +99,7 @@ pub enum ContextCommand {
     #[command(after_help = "Examples:
   cairn context list")]
     List,
-    /// Use one of them from now on
+    /// Switch the current context
     #[command(after_help = "Examples:
   cairn context use prod")]
     Use(ContextUseArgs),
@@ -108,6 +108,6 @@ pub enum ContextCommand {
 /// Arguments of `cairn context use`.
 #[derive(Args, Debug, Clone)]
 pub struct ContextUseArgs {
-    /// Its name
+    /// The context
     pub name: String,
 }

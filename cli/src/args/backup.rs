@@ -13,7 +13,7 @@ use super::volume::parse_replicas;
 /// What can be done with backups.
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {
-    /// Say where backups are kept
+    /// Add, list and remove backup targets
     #[command(
         subcommand,
         after_help = "Examples:
@@ -35,7 +35,7 @@ pub enum BackupCommand {
   cairn backup list
   cairn backup list vault/data")]
     List {
-        /// Which; all of all targets without it
+        /// A target or a volume at it [default: all targets]
         #[arg(value_name = "TARGET[/VOLUME[@NAME]]")]
         path: Option<BackupPath>,
     },
@@ -43,7 +43,7 @@ pub enum BackupCommand {
     #[command(after_help = "Examples:
   cairn backup show vault/data@monday")]
     Show {
-        /// Which; the volume's newest without a name
+        /// The backup; without @NAME, the volume's newest
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
     },
@@ -54,7 +54,7 @@ pub enum BackupCommand {
   cairn backup verify vault/data
   cairn backup verify vault/data@monday --restore")]
     Verify {
-        /// Which; the volume's newest without a name
+        /// The backup; without @NAME, the volume's newest
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
         /// Restore it into a scratch volume, and compare that; without this no cluster is needed
@@ -66,7 +66,7 @@ pub enum BackupCommand {
   cairn backup delete vault/data@monday
   cairn backup delete vault/data --force      all backups of the volume")]
     Delete {
-        /// Which
+        /// The backup
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
         /// Without a name: delete all backups of the volume
@@ -78,17 +78,17 @@ pub enum BackupCommand {
     },
     /// Restore a backup into a new volume, of this cluster or another one
     ///
-    /// Nobody can use the volume before it is whole. An interrupted restore goes on when it is asked for again.
+    /// The volume can be used while its data is fetched. Run the command again to resume an interrupted restore.
     #[command(after_help = "Examples:
   cairn backup restore vault/data@monday data-restored
   cairn backup restore --claims --from vault --namespace shop | kubectl apply -f -")]
     Restore(RestoreArgs),
-    /// Free what no backup needs; safe while backups are made
+    /// Collect garbage: delete data that no backup needs; safe while backups run
     #[command(after_help = "Examples:
   cairn backup collect vault
   cairn backup collect vault --give-up-after 0      unfinished backups, too")]
     Collect {
-        /// Its name
+        /// The target
         target: String,
         /// Unfinished backups that have stored nothing for so long can never finish, and their space is freed
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_period)]
@@ -99,7 +99,7 @@ pub enum BackupCommand {
 /// What can be done with targets.
 #[derive(Subcommand, Debug)]
 pub enum TargetCommand {
-    /// Try a bucket or a directory, and make a repository there or open the one that is
+    /// Test a bucket or a directory, and create or open the repository in it
     ///
     /// A bucket is asked with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. They are kept with the repository's key in
     /// ~/.config/cairn/backup-targets; later commands prefer the variables if they are set.
@@ -116,7 +116,7 @@ pub enum TargetCommand {
     #[command(after_help = "Examples:
   cairn backup target remove vault")]
     Remove {
-        /// Its name
+        /// The target
         name: String,
     },
 }
@@ -133,9 +133,9 @@ pub enum StoreKind {
 /// Arguments of `cairn backup target add`.
 #[derive(Args, Debug, Clone)]
 pub struct TargetAddArgs {
-    /// What to call it
+    /// Name of the target
     pub name: String,
-    /// What it is
+    /// Kind of storage
     #[arg(ignore_case = true)]
     pub kind: StoreKind,
     /// The bucket with an optional prefix, or the directory
@@ -155,19 +155,19 @@ pub struct TargetAddArgs {
 /// Arguments of `cairn backup create`.
 #[derive(Args, Debug, Clone)]
 pub struct BackupCreateArgs {
-    /// Up to 64
+    /// The volumes, up to 64
     #[arg(required = true, value_name = "VOLUME")]
     pub volumes: Vec<String>,
-    /// Where to
+    /// The target
     #[arg(long, value_name = "TARGET")]
     pub to: String,
-    /// What to call it; one that is there already is left as it is [default: date and time in UTC]
+    /// Name of the backup; an existing one is left unchanged [default: date and time in UTC]
     #[arg(long)]
     pub name: Option<String>,
     /// For so long nobody can delete it, and this cannot be taken back; needs a bucket with object lock
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub lock: Option<Duration>,
-    /// Bytes a second to read at most. Above 128MiB more is read at once, which clients may feel
+    /// Bytes a second to read, with or without clients [default: unlimited on an idle disk, else throttled]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub rate: Option<ByteSize>,
 }
@@ -175,7 +175,7 @@ pub struct BackupCreateArgs {
 /// Arguments of `cairn backup restore`.
 #[derive(Args, Debug, Clone)]
 pub struct RestoreArgs {
-    /// Which; the volume's newest without a name
+    /// The backup; without @NAME, the volume's newest
     #[arg(value_name = "TARGET/VOLUME[@NAME]", required_unless_present = "claims")]
     pub path: Option<BackupPath>,
     /// The name of the new volume
@@ -187,7 +187,7 @@ pub struct RestoreArgs {
     /// With --claims: the target
     #[arg(long, value_name = "TARGET", conflicts_with = "path")]
     pub from: Option<String>,
-    /// With --claims: whose
+    /// With --claims: their namespace
     #[arg(long, conflicts_with = "path")]
     pub namespace: Option<String>,
     /// With --claims: the backups of this name instead of the newest

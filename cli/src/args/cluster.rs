@@ -7,7 +7,7 @@ use super::parse_engine;
 /// What can be done with a cluster.
 #[derive(Subcommand, Debug)]
 pub enum ClusterCommand {
-    /// Make one cluster of the engines named with --engine
+    /// Initialise a cluster from the engines named with --engine
     ///
     /// Every engine must run and belong to no cluster yet. One without disks serves volumes and keeps nothing of them. If an earlier
     /// attempt stopped half-way, the same command finishes it.
@@ -30,7 +30,7 @@ pub enum ClusterCommand {
   cairn cluster remove node4
   cairn disk list                                    how far its disks are")]
     Remove(RemoveArgs),
-    /// Show nodes, volumes and who leads
+    /// Show nodes, volumes and leaders
     #[command(after_help = "Examples:
   cairn cluster status
   cairn --engine 10.0.0.1,10.0.0.2 cluster status -o json")]
@@ -48,7 +48,7 @@ pub struct InitArgs {
 /// Arguments of `cairn cluster remove`.
 #[derive(Args, Debug, Clone)]
 pub struct RemoveArgs {
-    /// Its name, or its id
+    /// The node's name or id
     pub node: String,
 }
 

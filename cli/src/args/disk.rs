@@ -34,7 +34,7 @@ pub enum DiskCommand {
   cairn disk devices node-b
   cairn disk devices -o json | jq -r '.devices[] | select(.usable) | .path'")]
     Devices(DevicesArgs),
-    /// Make a device a disk of a node's engine, at once and for good
+    /// Add a device to a running engine, permanently
     ///
     /// It is formatted if it is empty, and refused if it holds anything or is in use. The engine remembers it: it needs no section in the
     /// configuration, and is found after a restart whatever the kernel calls it by then. The same command again succeeds.
@@ -47,7 +47,7 @@ pub enum DiskCommand {
   cairn disk pools
   cairn disk pools --replicas 1")]
     Pools(PoolsArgs),
-    /// Give a disk up for another one: every replica on it is made anew on the other
+    /// Replace a disk: rebuild all its replicas on another one
     ///
     /// For a disk that failed, lost data or went away with its machine, and for one that is to be taken out. New replicas
     /// are made from those that are left, under load; volumes serve all the while. The new disk must be one of the cluster:
@@ -60,7 +60,7 @@ pub enum DiskCommand {
   cairn disk replace 5f0c1d7e 91ab33f0                             begin, and let it go on by itself
   cairn disk replace 5f0c1d7e d:/dev/sdb --wait --timeout 60m      and see it through")]
     Replace(ReplaceArgs),
-    /// Read disks through for damage, and repair what is found from other replicas
+    /// Scrub disks: verify checksums, and repair damaged blocks from other replicas
     ///
     /// Engines do this by themselves, once a day or as often as `scrub_rate` in the configuration allows. Without a disk this shows how
     /// far each disk is; with one a pass begins at once, or goes on at another pace. Clients are served all the while, and
@@ -110,7 +110,7 @@ pub struct AddDiskArgs {
 /// Arguments of `cairn disk pools`.
 #[derive(Args, Debug, Clone)]
 pub struct PoolsArgs {
-    /// Copies of the data of the volume that is asked about
+    /// Number of replicas to compute the largest volume for
     #[arg(long, default_value = "3", value_parser = clap::value_parser!(u32).range(1..=5))]
     pub replicas: u32,
 }
@@ -125,7 +125,7 @@ fn parse_place(text: &str) -> Result<(String, String), String> {
 /// Arguments of `cairn disk scrub`.
 #[derive(Args, Debug, Clone)]
 pub struct ScrubArgs {
-    /// The disk to read through; without one, all are shown
+    /// The disk to scrub; without one, the progress of all is shown
     pub disk: Option<String>,
     /// Bytes a second for this pass, instead of the pace that is set
     #[arg(long, value_parser = parse_size, requires = "disk", conflicts_with = "stop")]
@@ -133,7 +133,7 @@ pub struct ScrubArgs {
     /// Wait until the pass ends; `--timeout` says for how long
     #[arg(long, requires = "disk", conflicts_with = "stop")]
     pub wait: bool,
-    /// End the pass that goes on
+    /// Stop the running pass
     #[arg(long, requires = "disk")]
     pub stop: bool,
 }
@@ -151,9 +151,9 @@ pub struct ClearArgs {
 /// Arguments of `cairn disk replace`.
 #[derive(Args, Debug, Clone)]
 pub struct ReplaceArgs {
-    /// The disk that is given up
+    /// The old disk
     pub old: String,
-    /// The disk that takes its place
+    /// The new disk
     pub new: String,
     /// Wait until nothing is left on the old disk; `--timeout` says for how long
     #[arg(long)]

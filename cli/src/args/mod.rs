@@ -6,7 +6,9 @@ mod cluster;
 mod dev;
 mod disk;
 mod key;
+mod migrate;
 mod node;
+mod preflight;
 mod snapshot;
 mod values;
 mod volume;
@@ -22,7 +24,9 @@ pub use disk::{
     AddDiskArgs, ClearArgs, DevicesArgs, DiskCommand, FormatArgs, ListArgs, PoolsArgs, ReplaceArgs, ScrubArgs,
 };
 pub use key::{KeyCommand, RewrapArgs};
+pub use migrate::MigrateArgs;
 pub use node::{DrainArgs, NodeCommand, WhatIfArgs};
+pub use preflight::PreflightArgs;
 pub use snapshot::{
     Compared, SnapshotArgs, SnapshotCommand, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs,
     SnapshotListArgs, volume_and_snapshot,
@@ -76,7 +80,7 @@ pub struct GlobalArgs {
     #[arg(long = "engine", global = true, value_name = "HOST[:PORT]", env = "CAIRN_ENGINE", value_delimiter = ',',
           value_parser = parse_engine, help_heading = "Global options")]
     addresses: Vec<String>,
-    /// The cluster to talk to, as `cairn login` called it [default: the current context, if there is one]
+    /// The cluster to talk to, as `cairn login` called it; for commands that run kubectl, a context of kubectl [default: the current context, if there is one]
     #[arg(
         long,
         global = true,
@@ -135,7 +139,7 @@ pub enum OutputFormat {
 /// The nouns.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Prepare disks for Cairn, look at them and replace them
+    /// Format, add, list, scrub and replace disks
     #[command(
         subcommand,
         after_help = "Examples:
@@ -146,7 +150,7 @@ pub enum Command {
   cairn disk replace 5f0c1d7e 91ab33f0 --wait        one takes the place of another"
     )]
     Disk(DiskCommand),
-    /// Make a cluster of engines and look at it
+    /// Initialise a cluster, add and remove nodes, and show its status
     #[command(
         subcommand,
         after_help = "Examples:
@@ -180,7 +184,7 @@ pub enum Command {
   cairn volume export data"
     )]
     Volume(VolumeCommand),
-    /// Look at the keys that encrypted volumes depend on
+    /// Show the master keys of encrypted volumes
     #[command(
         subcommand,
         after_help = "Examples:
@@ -206,7 +210,7 @@ pub enum Command {
   cairn backup restore vault/data data-restored"
     )]
     Backup(BackupCommand),
-    /// Say who is who in a cluster: make its authority, and certificates
+    /// Create a certificate authority, certificates and join tokens
     #[command(
         subcommand,
         after_help = "Examples:
@@ -214,7 +218,7 @@ pub enum Command {
   cairn authority issue engine/node-a --authority /root/cairn-authority --to /etc/cairn/tls"
     )]
     Authority(AuthorityCommand),
-    /// Log in to a cluster whose engines ask who you are
+    /// Log in to a cluster that requires client certificates
     ///
     /// An engine is asked at once, so that what does not work is found now. The files are copied to ~/.config/cairn, and the cluster is used from now
     /// on by every command that names no other one.
@@ -222,7 +226,7 @@ pub enum Command {
   cairn login prod --engine 10.0.0.1,10.0.0.2,10.0.0.3 --identity alice
   cairn login prod --token cairn1.…@10.0.0.1:7400")]
     Login(LoginArgs),
-    /// Look at the clusters that you have logged in to, and choose one
+    /// List and switch contexts: the clusters that you have logged in to
     #[command(
         subcommand,
         after_help = "Examples:
@@ -231,6 +235,35 @@ pub enum Command {
   cairn --context lab volume list"
     )]
     Context(ContextCommand),
+    /// Check whether this machine or a Kubernetes cluster can run Cairn, before it is installed
+    ///
+    /// Checks the kernel, io_uring, block drivers, disks, the clock, security policies and the network between nodes. Disks are only read. The exit
+    /// code is 1 if a check has failed; warnings leave it at 0.
+    #[command(after_help = "Examples:
+  cairn preflight                                       this machine
+  cairn preflight --peers 10.0.0.1,10.0.0.2,10.0.0.3    on each of them, within 30 seconds
+  kubectl cairn preflight --image REGISTRY/cairn:1.0.0  every node of a Kubernetes cluster")]
+    Preflight(PreflightArgs),
+    /// Move Kubernetes claims from other storage to Cairn, under their own names
+    ///
+    /// Each claim is copied and verified while its pods run. Then they are evicted, the changes are copied and verified, and the pods start again on
+    /// the new volume. The old PersistentVolume is kept. After an interruption, run the same command again.
+    #[command(after_help = "Examples:
+  kubectl cairn migrate data -n shop --dry-run
+  kubectl cairn migrate data-db-0 data-db-1 data-db-2 -n shop")]
+    Migrate(MigrateArgs),
+    /// Copy and verify for `cairn migrate`, in its pod
+    #[command(
+        hide = true,
+        after_help = "Examples:
+  cairn copy /source /target"
+    )]
+    Copy {
+        /// A directory or a device.
+        source: PathBuf,
+        /// Another one, whose content is replaced.
+        target: PathBuf,
+    },
     /// Run a whole cluster in one directory of this machine, to try Cairn out
     ///
     /// Makes DIR/a, DIR/b, DIR/c with a configuration file, a disk file and a log each, starts an engine in each, makes
@@ -242,7 +275,7 @@ pub enum Command {
   cairn dev --dir /tmp/other --base-port 7500                       a second cluster beside the first
   kill -9 $(cat /tmp/cairn/a/engine.pid)                            see a failover; --restart brings it up again")]
     Dev(DevArgs),
-    /// Print what a shell needs to complete the words of this command
+    /// Print a shell completion script
     ///
     /// Debian's package brings it along.
     #[command(after_help = "Examples:

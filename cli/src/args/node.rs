@@ -14,7 +14,7 @@ pub enum NodeCommand {
   cairn node list
   cairn node list -o json | jq .at_rest")]
     List,
-    /// Wait until a node may stop without any volume stopping
+    /// Drain a node: wait until it can stop without making a volume unavailable
     ///
     /// Volumes with their only replica there move first, and come back afterwards; leaderships are handed over. While the permit lasts the
     /// node is not replaced, and no other node gets a permit that would take a majority. Clients that use volumes through this node's engine
@@ -28,7 +28,7 @@ pub enum NodeCommand {
     #[command(after_help = "Examples:
   cairn node return node-b")]
     Return {
-        /// Its name, or its id
+        /// The node's name or id
         node: String,
     },
 }
@@ -36,7 +36,7 @@ pub enum NodeCommand {
 /// Arguments of `cairn node drain`.
 #[derive(Args, Debug, Clone)]
 pub struct DrainArgs {
-    /// Its name, or its id
+    /// The node's name or id
     pub node: String,
     /// It leaves for good: move all its replicas to other nodes first
     #[arg(long)]

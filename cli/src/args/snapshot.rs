@@ -26,7 +26,7 @@ pub enum SnapshotCommand {
   cairn snapshot list
   cairn snapshot list data -o json | jq -r '.snapshots[].name'")]
     List(SnapshotListArgs),
-    /// Show one snapshot and what it takes
+    /// Show a snapshot and its space usage
     #[command(after_help = "Examples:
   cairn snapshot show data monday
   cairn snapshot show data monday -o json | jq .exclusive_bytes")]
@@ -41,7 +41,7 @@ pub enum SnapshotCommand {
   cairn snapshot diff data@monday data@tuesday      the same
   cairn snapshot diff data monday tuesday -o json | jq '.extents[] | select(.kind == \"data\")'")]
     Diff(SnapshotDiffArgs),
-    /// Delete a snapshot; what only it shows is freed
+    /// Delete a snapshot, and free the blocks that only it refers to
     #[command(after_help = "Examples:
   cairn snapshot delete data monday")]
     Delete(SnapshotDeleteArgs),

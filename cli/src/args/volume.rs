@@ -20,7 +20,7 @@ pub enum VolumeCommand {
   cairn volume create secret --size 10GiB --encrypted
   cairn volume create local --size 10GiB --near node-b     with a replica on that node")]
     Create(CreateArgs),
-    /// Make a volume that begins as a copy of another one, or of a snapshot of it, at once
+    /// Create a copy-on-write clone of a volume or a snapshot
     ///
     /// Nothing is copied to make it: it shares the blocks of its source, on the same disks, and both go their own ways from
     /// there. In the background it gets blocks of its own, and then it is whole and needs its source no more. The source may be
@@ -58,7 +58,7 @@ pub enum VolumeCommand {
   cairn volume show data
   cairn volume show data -o json | jq .replicas")]
     Show(NameArgs),
-    /// Make a volume larger while it is in use, and wait until it is
+    /// Expand a volume online
     ///
     /// Connected NBD clients may use what is new at once. The protocol has no way to tell them: a kernel's device shows its old
     /// size until the client reconnects (`nbd-client -d`, then again) or is reconfigured; then grow the filesystem in it.
@@ -66,7 +66,7 @@ pub enum VolumeCommand {
   cairn volume resize data --size 20GiB
   cairn volume resize data --size 20GiB --no-wait -o json")]
     Resize(ResizeArgs),
-    /// Limit what a volume may be asked for, or lift its limits, while it is in use
+    /// Set or remove a volume's IOPS and bandwidth limits online
     ///
     /// Limits hold for the volume, through whichever engine it is used, and from this moment on for requests that wait already.
     /// A request counts once, with the bytes that it reads or writes; trims and zeroing count without bytes, flushes not at all.
@@ -75,7 +75,7 @@ pub enum VolumeCommand {
   cairn volume limit data --burst 2s          two seconds' worth at once after a pause
   cairn volume limit data --iops none         lifts that one")]
     Limit(LimitArgs),
-    /// Give a volume more replicas, or fewer, while it is in use, and wait until it has them
+    /// Change a volume's replica count online, and wait until it is reached
     ///
     /// New ones receive what the volume holds before they count. Of those that there are the least useful go: first one that does not
     /// answer, last the one on the node that uses the volume.
@@ -99,7 +99,7 @@ pub enum VolumeCommand {
   cairn volume detach data
   cairn volume detach data --force     even if the node that holds it is alive")]
     Detach(DetachArgs),
-    /// Give a volume to a client that names itself
+    /// Attach a volume to a named client
     ///
     /// All older connections of the client end first, at every engine. Once the volume was given to somebody else, or detached, whatever
     /// is left of the client is refused for good, also when it connects anew by itself.
@@ -211,7 +211,7 @@ pub struct CloneArgs {
     /// Return as soon as the cluster has accepted the clone
     #[arg(long)]
     pub no_wait: bool,
-    /// Wait until it is whole, and needs its source no more
+    /// Wait until it is flattened: independent of its source
     #[arg(long, conflicts_with = "no_wait")]
     pub wait: bool,
 }
@@ -262,7 +262,7 @@ pub struct ResizeArgs {
 pub struct ReplicasArgs {
     /// The volume
     pub name: String,
-    /// How many it is to have: 1, 3 or 5
+    /// The number of replicas: 1, 3 or 5
     #[arg(long, value_parser = parse_replicas)]
     pub count: u32,
     /// Return as soon as the cluster has accepted the number

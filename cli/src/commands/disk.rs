@@ -1,11 +1,9 @@
 //! `cairn disk …`.
 
-use crate::args::{ClearArgs, FormatArgs, ListArgs};
 use crate::context::Context;
-use crate::disk;
 use crate::error::{CliError, Kind, report};
-use crate::output::{Output, remark};
-use crate::views::{ClusterView, DiskListView, DiskView, LocalDiskListView, NodeView, is_gateway};
+use crate::output::remark;
+use crate::views::{ClusterView, DiskListView, DiskView, NodeView, is_gateway};
 
 use cairn_api::control;
 use cairn_api::ids::DiskId;
@@ -14,23 +12,8 @@ use cairn_client::{Pauses, regions};
 /// The least that names a disk by the beginning of its id.
 const PREFIX_MIN: usize = 4;
 
-/// `cairn disk format`.
-pub(super) fn format(output: Output, args: &FormatArgs) -> Result<(), CliError> {
-    output.show(&disk::format(&args.path, args.size, args.force, args.regions)?)
-}
-
-/// `cairn disk clear`.
-pub(super) fn clear(output: Output, args: &ClearArgs) -> Result<(), CliError> {
-    output.show(&disk::clear(&args.path, args.at)?)
-}
-
-/// `cairn disk list`: of the paths given, or of the cluster.
-pub(super) async fn list(context: &Context, args: &ListArgs) -> Result<(), CliError> {
-    if !args.paths.is_empty() {
-        return context.output.show(&LocalDiskListView {
-            disks: args.paths.iter().map(disk::look).collect(),
-        });
-    }
+/// `cairn disk list`, of the cluster.
+pub(super) async fn list(context: &Context) -> Result<(), CliError> {
     let disks = match context.cluster().await {
         Ok(cluster) => ClusterView::new(&cluster)
             .nodes

@@ -24,9 +24,11 @@ use crate::args::{
     SnapshotCommand, VolumeCommand,
 };
 use crate::context::Context;
-use crate::dev;
 use crate::error::CliError;
 use crate::output::Output;
+#[cfg(target_os = "linux")]
+use crate::{dev, disk as local, views::LocalDiskListView};
+use crate::{migrate, preflight};
 
 /// Runs one command to its end.
 ///
@@ -66,13 +68,11 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Node(NodeCommand::Drain(args)) => node::drain(&context()?, args).await,
         Command::Node(NodeCommand::Return { node }) => node::end_drain(&context()?, node).await,
         Command::WhatIf(args) => node::what_if(&context()?, args).await,
-        Command::Disk(DiskCommand::List(args)) => disk::list(&context()?, args).await,
+        Command::Disk(DiskCommand::List(args)) if args.paths.is_empty() => disk::list(&context()?).await,
         Command::Disk(DiskCommand::Devices(args)) => device::list(&context()?, args).await,
         Command::Disk(DiskCommand::Add(args)) => device::add(&context()?, args).await,
         Command::Disk(DiskCommand::Pools(args)) => device::pools(&context()?, args).await,
         Command::Disk(DiskCommand::Replace(args)) => replace::replace(&context()?, args).await,
-        Command::Disk(DiskCommand::Format(args)) => disk::format(output, args),
-        Command::Disk(DiskCommand::Clear(args)) => disk::clear(output, args),
         Command::Disk(DiskCommand::Scrub(args)) => scrub::scrub(&context()?, args).await,
         Command::Authority(AuthorityCommand::Create(args)) => access::create(output, args),
         Command::Authority(AuthorityCommand::Issue(args)) => access::issue(output, args),
@@ -80,8 +80,25 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Login(args) => access::login(&cli.global, args).await,
         Command::Context(ContextCommand::List) => access::list(output),
         Command::Context(ContextCommand::Use(args)) => access::choose(output, args),
-        Command::Dev(args) => dev::run(&cli.global, args).await,
         Command::Completions { shell } => manual::completions(*shell),
         Command::Manual { dir } => manual::write(dir),
+        Command::Preflight(args) => preflight::run(&cli.global, args),
+        Command::Migrate(args) => migrate::run(&cli.global, args).await,
+        #[cfg(target_os = "linux")]
+        Command::Copy { source, target } => migrate::copy::serve(source, target),
+        #[cfg(target_os = "linux")]
+        Command::Dev(args) => dev::run(&cli.global, args).await,
+        #[cfg(target_os = "linux")]
+        Command::Disk(DiskCommand::List(args)) => output.show(&LocalDiskListView {
+            disks: args.paths.iter().map(local::look).collect(),
+        }),
+        #[cfg(target_os = "linux")]
+        Command::Disk(DiskCommand::Format(args)) => {
+            output.show(&local::format(&args.path, args.size, args.force, args.regions)?)
+        }
+        #[cfg(target_os = "linux")]
+        Command::Disk(DiskCommand::Clear(args)) => output.show(&local::clear(&args.path, args.at)?),
+        #[cfg(not(target_os = "linux"))]
+        Command::Copy { .. } | Command::Dev(_) | Command::Disk(_) => Err(crate::error::needs_linux()),
     }
 }

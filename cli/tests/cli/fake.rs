@@ -25,6 +25,8 @@ pub(crate) struct State {
     pub(crate) looks_until_ready: u32,
     /// Calls that are answered with "not now" before one is served.
     pub(crate) not_now: u32,
+    /// How the next creations of volumes end, the last one first.
+    pub(crate) creation_errors: Vec<tonic::Code>,
     /// Every `InitCluster` that arrived.
     pub(crate) inits: Vec<InitClusterRequest>,
     /// Every `JoinCluster` that arrived.
@@ -321,6 +323,9 @@ impl Control for Service {
     async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> Answer<Volume> {
         let mut state = self.enter()?;
         let mut request = request.into_inner();
+        if let Some(code) = state.creation_errors.pop() {
+            return Err(Status::new(code, "as the test wants"));
+        }
         let mut origin = None;
         if !request.source_volume.is_empty() {
             let source = state.volume(&request.source_volume)?;

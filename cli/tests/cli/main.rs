@@ -5,12 +5,14 @@
     reason = "helpers of tests, which clippy does not take for tests themselves, fail by panicking"
 )]
 
+mod backup;
 mod cluster;
 mod dev;
 mod disk;
 mod engines;
 mod fake;
 mod key;
+mod preflight;
 mod run;
 mod snapshot;
 mod volume;

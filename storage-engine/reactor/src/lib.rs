@@ -17,6 +17,7 @@ mod files;
 mod frames;
 mod handle;
 mod inbound;
+pub mod libc_state;
 mod links;
 pub mod loops;
 mod machine;

@@ -2,6 +2,9 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: csi.cairn.storage
+  annotations:
+    # Where `kubectl cairn` looks for pods.
+    cairn.storage/namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "cairn.labels" (list . "csi") | nindent 4 }}
 spec:

@@ -1,12 +1,12 @@
 //! `cairn backup target …`.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf, absolute};
 
 use cairn_backup::{Bucket, Error, KeyKeeper, Location, Target, check_name};
+use cairn_tls::pem;
 
 use super::job::{Job, credentials, told};
 use crate::args::{StoreKind, TargetAddArgs};
@@ -38,16 +38,15 @@ impl KeyKeeper for KeyFile<'_> {
 
     fn write(&self, text: &str) -> Result<(), Error> {
         let write = || {
-            let mut file: File = OpenOptions::new().append(true).create(true).mode(0o600).open(self.0)?;
+            let mut file: File = pem::private_options().append(true).create(true).open(self.0)?;
             if !file.metadata().is_ok_and(|known| known.is_file() && known.len() == 0) {
                 return Err(io::Error::other("it is no empty file"));
             }
-            file.set_permissions(fs::Permissions::from_mode(0o600))?;
+            #[cfg(unix)]
+            file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            absolute(self.0)?
-                .parent()
-                .map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+            absolute(self.0)?.parent().map_or(Ok(()), pem::flush_folder)
         };
         write().map_err(|error| {
             Error::Failed(format!(

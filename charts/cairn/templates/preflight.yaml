@@ -1,0 +1,70 @@
+{{- if (.Values.preflight).enabled }}
+{{- $this := list . "preflight" }}
+{{- $addresses := dict }}
+{{- range $node := (lookup "v1" "Node" "" "").items }}
+{{- range .status.conditions }}
+{{- if and (eq .type "Ready") (eq .status "True") (eq $node.status.nodeInfo.operatingSystem "linux") }}
+{{- range reverse $node.status.addresses }}
+{{- if eq .type "InternalIP" }}{{ $_ := set $addresses $node.metadata.name .address }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: cairn-preflight
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+  annotations: {helm.sh/hook: pre-install}
+spec:
+  # A pod on each ready node. Where Helm cannot list them, as in `helm template`, one node is checked, and no network.
+  completions: {{ max 1 (len $addresses) }}
+  parallelism: {{ max 1 (len $addresses) }}
+  completionMode: Indexed
+  backoffLimitPerIndex: 0
+  ttlSecondsAfterFinished: 3600
+  template:
+    metadata:
+      labels:
+        {{- include "cairn.labels" $this | nindent 8 }}
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      hostNetwork: true
+      hostPID: true
+      {{- include "cairn.pullSecrets" . | nindent 6 }}
+      nodeSelector: {kubernetes.io/os: linux}
+      tolerations:
+        - operator: Exists
+      {{- with $addresses }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              {{- range $name, $_ := . }}
+              - matchFields: [{key: metadata.name, operator: In, values: [{{ $name | quote }}]}]
+              {{- end }}
+      {{- end }}
+      containers:
+        - name: preflight
+          image: {{ include "cairn.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command:
+            - cairn
+            - preflight
+            - --timeout=2m
+            - --kubelet-dir={{ .Values.kubeletDir }}
+            {{- with $addresses }}
+            - --peers={{ values . | sortAlpha | join "," }}
+            {{- end }}
+          securityContext: {privileged: true}
+          # A port of the host keeps the pods apart.
+          ports:
+            - {containerPort: 7401, hostPort: 7401}
+          volumeMounts:
+            - {name: dev, mountPath: /dev}
+      volumes:
+        - name: dev
+          hostPath: {path: /dev, type: Directory}
+{{- end }}

@@ -1,0 +1,175 @@
+//! Kubernetes, asked through the user's own `kubectl`, which knows their contexts, proxies and ways to sign in.
+
+use std::io::{self, Write as _};
+use std::process::{Child, Command, Output, Stdio};
+
+use serde_json::Value;
+
+use crate::args::GlobalArgs;
+use crate::error::{CliError, Kind};
+
+pub(crate) const DRIVER: &str = "csi.cairn.storage";
+
+/// With the flags that every call gets.
+#[derive(Clone)]
+pub(crate) struct Kubectl(Vec<String>);
+
+/// Empty for what is no string.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Empty for what is no array.
+pub(crate) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(crate) fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+/// Of a pod or a node.
+pub(crate) fn is_ready(object: &Value) -> bool {
+    object["metadata"]["deletionTimestamp"].is_null()
+        && items(&object["status"]["conditions"])
+            .iter()
+            .any(|one| one["type"] == "Ready" && one["status"] == "True")
+}
+
+/// Why a pod does not run yet.
+pub(crate) fn obstacle(pod: &Value) -> &str {
+    let waiting: &Value = &pod["status"]["containerStatuses"][0]["state"]["waiting"];
+    [
+        &waiting["message"],
+        &waiting["reason"],
+        &pod["status"]["conditions"][0]["message"],
+        &pod["status"]["phase"],
+    ]
+    .into_iter()
+    .find_map(Value::as_str)
+    .unwrap_or("it is gone")
+}
+
+pub(crate) fn cannot_run(error: &io::Error) -> CliError {
+    CliError::failed(format!("cannot run kubectl: {error}"), "install it, and put it in PATH")
+}
+
+impl Kubectl {
+    pub(crate) fn new(global: &GlobalArgs) -> Self {
+        Self(
+            global
+                .context
+                .iter()
+                .map(|context| format!("--context={context}"))
+                .collect(),
+        )
+    }
+
+    /// Stays with the context that is current now, whichever the user chooses in another terminal meanwhile.
+    pub(crate) fn pinned(mut self) -> Self {
+        if self.0.is_empty()
+            && let Ok(context) = self.run(&["config", "current-context"])
+        {
+            self.0.push(format!("--context={}", context.trim()));
+        }
+        self
+    }
+
+    pub(crate) fn in_namespace(mut self, namespace: &str) -> Self {
+        self.0.push(format!("--namespace={namespace}"));
+        self
+    }
+
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new("kubectl");
+        command.args(&self.0).args(args);
+        command
+    }
+
+    pub(crate) fn run(&self, args: &[&str]) -> Result<String, CliError> {
+        self.exchange(args, "")
+    }
+
+    /// A command that takes `-f`, with an object.
+    pub(crate) fn send(&self, args: &[&str], object: &Value) -> Result<String, CliError> {
+        self.exchange(&[args, &["-f", "-"]].concat(), &object.to_string())
+    }
+
+    pub(crate) fn patch(&self, kind: &str, name: &str, patch: &Value) -> Result<(), CliError> {
+        self.run(&["patch", kind, name, "--type=merge", "--patch", &patch.to_string()])
+            .map(drop)
+    }
+
+    /// Does not wait until it is gone.
+    pub(crate) fn delete(&self, kind: &str, name: &str) -> Result<(), CliError> {
+        self.run(&["delete", kind, name, "--ignore-not-found", "--wait=false"])
+            .map(drop)
+    }
+
+    /// `Null` if there is none.
+    pub(crate) fn get(&self, args: &[&str]) -> Result<Value, CliError> {
+        self.json(&[&["get", "--ignore-not-found"], args].concat())
+    }
+
+    pub(crate) fn list(&self, args: &[&str]) -> Result<Vec<Value>, CliError> {
+        Ok(items(&self.json(&[&["get"], args].concat())?["items"]).to_vec())
+    }
+
+    pub(crate) fn json(&self, args: &[&str]) -> Result<Value, CliError> {
+        match self.run(&[args, &["--output=json"]].concat())?.trim() {
+            "" => Ok(Value::Null),
+            told => serde_json::from_str(told)
+                .map_err(|error| CliError::failed(format!("kubectl printed no JSON: {error}"), "")),
+        }
+    }
+
+    /// The ready pods of a component of Cairn, wherever it is installed: one at least.
+    pub(crate) fn pods_of(&self, component: &str) -> Result<Vec<Value>, CliError> {
+        let labels: String = format!("--selector=app.kubernetes.io/name=cairn,app.kubernetes.io/component={component}");
+        // Any tenant can give a pod these labels; only an administrator can write this object.
+        let driver: Value = self.get(&["csidriver", DRIVER])?;
+        let namespace: &str = driver["metadata"]["annotations"]["cairn.storage/namespace"]
+            .as_str()
+            .unwrap_or("cairn-system");
+        let mut pods: Vec<Value> = self.list(&["pods", "--namespace", namespace, &labels])?;
+        pods.retain(is_ready);
+        if pods.is_empty() {
+            return Err(CliError::new(
+                Kind::Unavailable,
+                format!("namespace {namespace} has no ready {component} pod of Cairn"),
+                "install Cairn, or see what it waits for: kubectl get cairn -o wide",
+            ));
+        }
+        Ok(pods)
+    }
+
+    fn exchange(&self, args: &[&str], input: &str) -> Result<String, CliError> {
+        let run = || {
+            let mut child: Child = self
+                .command(args)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()?;
+            let stdin = child.stdin.take();
+            std::thread::scope(|scope| {
+                // If it does not read, it says why.
+                scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
+                child.wait_with_output()
+            })
+        };
+        let output: Output = run().map_err(|error| cannot_run(&error))?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        let said = String::from_utf8_lossy(&output.stderr);
+        Err(CliError::failed(
+            format!(
+                "kubectl {}: {}",
+                args[0],
+                said.lines().last().unwrap_or("it has failed")
+            ),
+            "",
+        ))
+    }
+}

@@ -1,0 +1,66 @@
+//! `cairn copy`: makes a directory or a device equal to another one, in passes, and reads back all that it wrote.
+
+mod content;
+mod rsync;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::cell::Cell;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::protocol::{Pass, Report};
+use crate::error::CliError;
+use content::Pair;
+use tree::Tree;
+
+/// Is told what is being done, and how many of how many bytes are done.
+type Progress<'a> = &'a dyn Fn(&str, u64, u64);
+
+/// Makes a pass for each line of the input.
+pub(crate) fn serve(source: &Path, target: &Path) -> Result<(), CliError> {
+    // If nobody listens, the input ends, too.
+    let tell = |report: Report| drop(writeln!(io::stdout(), "{}", json!(report)));
+    let due: Cell<Instant> = Cell::new(Instant::now());
+    let progress = |what: &str, done: u64, all: u64| {
+        if Instant::now() >= due.get() {
+            due.set(Instant::now() + Duration::from_millis(200));
+            tell(Report::Progress(what.to_owned(), done, all));
+        }
+    };
+    let mut tree = Tree::new(source, target);
+    for line in io::stdin().lines().map_while(Result::ok) {
+        let pass: Pass = serde_json::from_str(&line).map_err(|error| {
+            CliError::failed(
+                format!("no such pass: {error}"),
+                "use the `cairn` of the installed release",
+            )
+        })?;
+        let done: io::Result<u64> = if source.is_dir() {
+            tree.pass(pass, &progress)
+        } else {
+            device(source, target, &progress)
+        };
+        tell(done.map_or_else(|error| Report::Failed(error.to_string()), Report::Done));
+    }
+    Ok(())
+}
+
+/// Nothing tells what has changed on a device, so each pass reads all of it.
+fn device(source: &Path, target: &Path, progress: Progress<'_>) -> io::Result<u64> {
+    let pair = Pair::open(source, target)?;
+    let (bytes, room): (u64, u64) = (content::length(&pair.source)?, content::length(&pair.target)?);
+    if room < bytes {
+        return Err(io::Error::other(format!(
+            "the old device has {bytes} bytes, the new one only {room}"
+        )));
+    }
+    pair.source.sync_all()?;
+    content::drop_cache(&pair.source)?;
+    pair.update(bytes, &|done| progress("copying", done, bytes))
+        .map(|()| bytes)
+}

@@ -1,0 +1,62 @@
+//! Names, new files, links, owners, modes, times, ACLs and extended attributes, which rsync knows all about.
+
+use std::io::{self, BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+
+use super::Progress;
+
+fn rsync(source: &Path, target: &Path) -> Command {
+    let mut command = Command::new("rsync");
+    command.args(["-aHAXS", "--numeric-ids", "--delete-before", "--modify-window=-1"]);
+    // The runtime labels a volume for each pod anew.
+    command.args(["--filter=-x security.selinux", "--filter=-x system.*"]);
+    command.arg(source.join("")).arg(target).stdin(Stdio::null());
+    command
+}
+
+/// While the source is in use, files that the target has are left alone: rsync would copy each of them whole.
+pub(super) fn copy(source: &Path, target: &Path, is_live: bool, progress: Progress<'_>) -> io::Result<()> {
+    let mut child: Child = rsync(source, target)
+        .args(["--info=progress2", "--no-human-readable"])
+        .args(is_live.then_some("--ignore-existing"))
+        .stdout(Stdio::piped())
+        .spawn()?;
+    for line in child
+        .stdout
+        .take()
+        .into_iter()
+        .flat_map(|output| BufReader::new(output).split(b'\r'))
+        .map_while(Result::ok)
+    {
+        let numbers: Vec<u64> = String::from_utf8_lossy(&line)
+            .split([' ', '%'])
+            .filter_map(|word| word.parse().ok())
+            .collect();
+        if let [bytes, percent, ..] = numbers[..] {
+            progress("copying", bytes, bytes * 100 / percent.max(1));
+        }
+    }
+    let status: ExitStatus = child.wait()?;
+    // Files have shrunk or vanished meanwhile.
+    if status.success() || (is_live && matches!(status.code(), Some(23 | 24))) {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("rsync has failed ({status})")))
+    }
+}
+
+/// Fails if anything differs, contents aside.
+pub(super) fn compare(source: &Path, target: &Path) -> io::Result<()> {
+    let output: Output = rsync(source, target)
+        .args(["--dry-run", "--itemize-changes"])
+        .output()?;
+    if output.status.success() && output.stdout.is_empty() {
+        return Ok(());
+    }
+    let said: String = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    Err(io::Error::other(format!(
+        "the copy differs: {}",
+        said.lines().next().unwrap_or_default()
+    )))
+}

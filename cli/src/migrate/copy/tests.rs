@@ -1,0 +1,94 @@
+//! Copies of directories and devices that change between the passes.
+
+use std::cell::Cell;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use super::tree::{SETTLED_AFTER_S, Tree};
+use super::{Pass, device};
+
+fn sh(dir: &Path, script: &str) {
+    assert!(
+        Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(dir)
+            .status()
+            .unwrap()
+            .success(),
+        "{script}"
+    );
+}
+
+#[test]
+fn the_last_pass_finds_every_change_and_reads_little_else() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
+    sh(
+        dir.path(),
+        "mkdir -p s/a s/b t/stale outside; echo safe >outside/f; cd s
+        head -c 3000000 /dev/urandom >large; echo 1 >a/f; echo 2 >b/f; echo 3 >sly; echo 4 >one; ln one two
+        touch -d @1000 a/f b/f sly one; ln -s ../outside link; seq 999 >shrinks; echo >'-go ne'; mkfifo pipe",
+    );
+    std::thread::sleep(Duration::from_secs(SETTLED_AFTER_S + 1));
+    let mut tree = Tree::new(&source, &target);
+    assert!(tree.pass(Pass::Live, &|_, _, _| {}).unwrap() > 3_000_000);
+    // Sizes and times of modification give little of this away.
+    sh(
+        &source,
+        "mv a c; mv b a; mv c b; echo 5 >sly; rm two link ./-go*; echo 6 >two; touch -d @1000 sly two
+        mkdir link; echo evil >link/f; seq 9 >shrinks; chmod 2750 a; ln sly twin",
+    );
+    let most: Cell<u64> = Cell::new(0);
+    let note = |what: &str, _: u64, all: u64| {
+        if what != "copying" {
+            most.update(|most| most.max(all))
+        }
+    };
+    tree.pass(Pass::Last, &note).unwrap();
+    sh(
+        dir.path(),
+        "diff -r --no-dereference -x pipe s t; grep -q safe outside/f
+        test -p t/pipe -a -g t/a -a t/sly -ef t/twin",
+    );
+    assert!(most.get() < 1000);
+    tree.pass(Pass::LastOfAll, &note).unwrap();
+    assert!(most.get() > 3_000_000);
+}
+
+#[test]
+fn a_writer_during_the_last_pass_fails_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
+    sh(dir.path(), "mkdir s t; echo 1 >s/f; touch -d @1000 s/f");
+    let meddle = |what: &str, _: u64, _: u64| {
+        if what == "verifying" {
+            sh(&source, "echo 2 >f; touch -d @1000 f")
+        }
+    };
+    assert!(
+        Tree::new(&source, &target)
+            .pass(Pass::Last, &meddle)
+            .unwrap_err()
+            .to_string()
+            .contains("the copy of f differs")
+    );
+}
+
+#[test]
+fn a_device_stays_thin_and_must_fit() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, target] = ["s", "t"].map(|name| dir.path().join(name));
+    sh(dir.path(), "truncate -s 40M s; echo end >>s; echo stale >t");
+    assert!(
+        device(&source, &target, &|_, _, _| {})
+            .unwrap_err()
+            .to_string()
+            .contains("only 6")
+    );
+    sh(dir.path(), "truncate -r s t");
+    device(&source, &target, &|_, _, _| {}).unwrap();
+    sh(dir.path(), "cmp s t");
+    assert!(target.metadata().unwrap().blocks() < 1000);
+}

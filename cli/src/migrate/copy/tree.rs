@@ -1,0 +1,156 @@
+//! A pass over a directory: files that have changed are updated in place, rsync does the rest, and what that wrote is compared.
+//!
+//! Two files that were equal are not compared again while both inodes keep their change time, which no program can set. That needs care while
+//! the source is in use. A write through a mapping sets the time only when it dirties a page, so each pass begins with a flush. And two changes in
+//! quick succession may have the same time, so a file that has changed shortly before the pass or during it is not remembered.
+
+use std::collections::HashSet;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use super::content::Pair;
+use super::{Pass, Progress, rsync};
+
+/// More than the coarsest time of a filesystem.
+pub(super) const SETTLED_AFTER_S: u64 = 2;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Stamp {
+    inode: (u64, u64),
+    bytes: u64,
+    changed: (i64, i64),
+}
+
+fn stamp(file: &Metadata) -> Stamp {
+    Stamp {
+        inode: (file.dev(), file.ino()),
+        bytes: file.len(),
+        changed: (file.ctime(), file.ctime_nsec()),
+    }
+}
+
+/// What is done with a file that both sides have, given its path and size. Returns whether they are equal then.
+type Step = fn(&Pair, &Path, u64, &dyn Fn(u64)) -> io::Result<bool>;
+
+pub(super) struct Tree<'a> {
+    source: &'a Path,
+    target: &'a Path,
+    equal: HashSet<[Stamp; 2]>,
+    /// While the source is in use: from which second on a change is too recent.
+    unsettled_from: Option<i64>,
+}
+
+impl<'a> Tree<'a> {
+    pub(super) fn new(source: &'a Path, target: &'a Path) -> Self {
+        Self {
+            source,
+            target,
+            equal: HashSet::new(),
+            unsettled_from: None,
+        }
+    }
+
+    /// Returns the bytes of the files that are known to be equal.
+    pub(super) fn pass(&mut self, pass: Pass, progress: Progress<'_>) -> io::Result<u64> {
+        let flush = |dir: &Path| -> io::Result<()> { Ok(nix::unistd::syncfs(File::open(dir)?)?) };
+        let now_s: u64 = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        self.unsettled_from = (pass == Pass::Live).then_some(now_s.saturating_sub(SETTLED_AFTER_S).cast_signed());
+        if pass == Pass::LastOfAll {
+            self.equal.clear();
+        }
+        flush(self.source)?;
+        flush(self.target)?;
+        self.each("updating", update, progress)?;
+        rsync::copy(self.source, self.target, pass == Pass::Live, progress)?;
+        flush(self.target)?;
+        self.each(
+            "verifying",
+            |pair, _, bytes, progress| pair.is_equal(bytes, progress),
+            progress,
+        )?;
+        let (left, bytes) = self.unverified()?;
+        if pass != Pass::Live {
+            if let Some((path, _)) = left.first() {
+                return Err(io::Error::other(format!(
+                    "the copy of {} differs: does something outside of the pods write to it?",
+                    path.display()
+                )));
+            }
+            rsync::compare(self.source, self.target)?;
+        }
+        Ok(bytes)
+    }
+
+    /// `None` for a file that has gone or shrunk, while that may happen.
+    fn tolerate<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+        use ErrorKind::{IsADirectory, NotADirectory, NotFound, UnexpectedEof};
+        match result {
+            Err(error)
+                if self.unsettled_from.is_some()
+                    && matches!(error.kind(), NotFound | NotADirectory | IsADirectory | UnexpectedEof) =>
+            {
+                Ok(None)
+            }
+            result => result
+                .map(Some)
+                .map_err(|error| io::Error::other(format!("{}: {error}", path.display()))),
+        }
+    }
+
+    /// The files of both sides that are not known to be equal, and the bytes of the others. No link is followed on either side.
+    fn unverified(&self) -> io::Result<(Vec<(PathBuf, u64)>, u64)> {
+        let (mut files, mut dirs, mut bytes): (Vec<(PathBuf, u64)>, Vec<PathBuf>, u64) =
+            (Vec::new(), vec![PathBuf::new()], 0);
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(self.target.join(&dir))? {
+                let (copy, path): (Metadata, PathBuf) =
+                    entry.and_then(|entry| Ok((entry.metadata()?, dir.join(entry.file_name()))))?;
+                let original: Metadata = match fs::symlink_metadata(self.source.join(&path)) {
+                    Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
+                    found => found?,
+                };
+                if original.is_dir() && copy.is_dir() {
+                    dirs.push(path);
+                } else if self.equal.contains(&[stamp(&original), stamp(&copy)]) {
+                    bytes += original.len();
+                } else if original.is_file() && copy.is_file() {
+                    files.push((path, original.len()));
+                }
+            }
+        }
+        Ok((files, bytes))
+    }
+
+    fn each(&mut self, what: &str, step: Step, progress: Progress<'_>) -> io::Result<()> {
+        let files: Vec<(PathBuf, u64)> = self.unverified()?.0;
+        let (mut done, all): (u64, u64) = (0, files.iter().map(|(_, bytes)| bytes).sum());
+        for (path, bytes) in files {
+            let copy: PathBuf = self.target.join(&path);
+            let result: io::Result<Option<[Stamp; 2]>> = Pair::open(&self.source.join(&path), &copy).and_then(|pair| {
+                let before: Stamp = stamp(&pair.source.metadata()?);
+                let is_equal: bool = step(&pair, &copy, before.bytes, &|more| progress(what, done + more, all))?;
+                let is_settled: bool = self.unsettled_from.is_none_or(|from| before.changed.0 < from);
+                Ok((is_equal && is_settled).then_some([before, stamp(&pair.target.metadata()?)]))
+            });
+            let stamps: Option<[Stamp; 2]> = self.tolerate(&path, result)?.flatten();
+            self.equal.extend(stamps);
+            done += bytes;
+        }
+        Ok(())
+    }
+}
+
+fn update(pair: &Pair, copy: &Path, bytes: u64, progress: &dyn Fn(u64)) -> io::Result<bool> {
+    // Its other names may be other files in the source by now.
+    if pair.target.metadata()?.nlink() > 1 {
+        return fs::remove_file(copy).map(|()| false);
+    }
+    pair.target.set_len(bytes)?;
+    pair.update(bytes, progress)?;
+    pair.target
+        .set_modified(pair.source.metadata()?.modified()?)
+        .map(|()| true)
+}

@@ -1,0 +1,117 @@
+//! Keeps everybody from a claim: an admission policy refuses new pods with it, and any claim of its name but the migrated one. Without the
+//! second, a StatefulSet would make an empty claim in the moment when there is none.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::plan;
+use super::session::Session;
+use super::switch::Switch;
+use crate::error::CliError;
+use crate::kubectl::name;
+
+const POLICY: &str = "ValidatingAdmissionPolicy";
+const BINDING: &str = "ValidatingAdmissionPolicyBinding";
+const RECORD: &str = "cairn.storage/switch";
+
+fn title(session: &Session) -> String {
+    format!("cairn-migrate.{}.{}", session.namespace, session.claim)
+}
+
+/// Returns the policy once it is enforced.
+pub(super) fn raise(session: &Session, claim: &Value) -> Result<Value, CliError> {
+    let (title, own, origin): (String, String, &str) = (title(session), plan::temporary_name(claim), plan::ORIGIN);
+    let (quoted, volume): (&Value, &Value) = (&claim["metadata"]["name"], &claim["spec"]["volumeName"]);
+    let admits: String = format!(
+        "request.resource.resource == 'pods' \
+         ? object.metadata.name == '{own}' || \
+           !object.spec.?volumes.orValue([]).exists(v, v.?persistentVolumeClaim.claimName.orValue('') == {quoted}) \
+         : object.metadata.name != {quoted} || object.metadata.?annotations[?'{origin}'].orValue('') == {volume}"
+    );
+    let message: String =
+        format!("claim {quoted} is being migrated; if that was interrupted, run `cairn migrate` again");
+    let policy: Value = json!({
+        "matchConstraints": {
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": session.namespace}},
+            "resourceRules": [{
+                "apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"],
+                "resources": ["pods", "persistentvolumeclaims"],
+            }],
+        },
+        "validations": [{"expression": admits, "message": message}],
+    });
+    for (kind, spec) in [
+        (POLICY, policy),
+        (BINDING, json!({"policyName": title, "validationActions": ["Deny"]})),
+    ] {
+        let object: Value = json!({
+            "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": title}, "spec": spec,
+        });
+        session.kubectl.send(&["create"], &object)?;
+    }
+    let mut intruder: Value = plan::temporary(claim, &session.args);
+    intruder["metadata"]["name"] = quoted.clone();
+    session.until("new pods are kept from the claim", || {
+        Ok(session
+            .kubectl
+            .send(&["create", "--dry-run=server"], &intruder)
+            .is_err_and(|error| error.what.contains(&message)))
+    })?;
+    session.require(POLICY, &title)
+}
+
+/// Ends the claim's pods as a drain would, within their disruption budgets, and returns their controllers.
+pub(super) fn evict(session: &Session, claim: &Value) -> Result<Vec<String>, CliError> {
+    let users: Vec<Value> = session.users(claim)?;
+    let owners: BTreeSet<String> = users.iter().map(plan::owner).collect::<Result<_, _>>()?;
+    for pod in users.iter().map(name) {
+        session.say(&format!("evicting pod {pod}"));
+        let path: String = format!("/api/v1/namespaces/{}/pods/{pod}/eviction", session.namespace);
+        let eviction: Value = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
+        session.kubectl.send(&["create", "--raw", &path], &eviction)?;
+    }
+    session.until("its pods have ended", || Ok(session.users(claim)?.is_empty()))?;
+    Ok(owners.into_iter().collect())
+}
+
+/// Fails unless that very policy has stood all the time: a UID cannot be changed.
+pub(super) fn commit(session: &Session, policy: &Value, switch: &Switch) -> Result<(), CliError> {
+    session.require(BINDING, name(policy))?;
+    let record: String = json!(switch).to_string();
+    session.kubectl.patch(
+        POLICY,
+        name(policy),
+        &json!({"metadata": {"uid": policy["metadata"]["uid"], "annotations": {RECORD: record}}}),
+    )
+}
+
+pub(super) fn committed(session: &Session) -> Result<Option<Switch>, CliError> {
+    let policy: Value = session.kubectl.get(&[POLICY, &title(session)])?;
+    let record: Option<&str> = policy["metadata"]["annotations"][RECORD].as_str();
+    record.map(serde_json::from_str).transpose().map_err(|error| {
+        CliError::failed(
+            format!("{POLICY} {} has a record that cannot be read: {error}", title(session)),
+            "use the release that began this migration",
+        )
+    })
+}
+
+/// The policy goes first, for it has the record.
+pub(super) fn lift(session: &Session) -> Result<(), CliError> {
+    [POLICY, BINDING]
+        .iter()
+        .try_for_each(|kind| session.kubectl.delete(kind, &title(session)))
+}
+
+/// Controllers whose pods were refused wait longer each time, unless their object changes.
+pub(super) fn wake(session: &Session, owners: &[String]) {
+    for change in ["cairn.storage/migrated=true", "cairn.storage/migrated-"] {
+        // API servers look at their policies once a second.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        for owner in owners {
+            // It only saves time.
+            let _ = session.kubectl.run(&["annotate", "--overwrite", owner, change]);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! `cairn migrate`: gives a claim a volume of Cairn with the same content.
+//!
+//! 1. A pod beside the claim's users copies it to a temporary claim, and verifies the copy.
+//! 2. A [`fence`] keeps new pods from the claim, and its users are evicted. No workload is scaled: an operator would undo that, and a StatefulSet may
+//!    delete its claims for it.
+//! 3. The changes are copied and verified.
+//! 4. The [`switch`] is recorded in the fence: this is the commit. Before it, removing the fence restores what was; after it, every run goes forward.
+//!    Whoever removes the fence removes the record, so a copy that pods may have made stale is never switched to.
+//! 5. The claim is made anew with the new volume, and the fence goes.
+//!
+//! The old volume is only read, and never deleted.
+
+mod copier;
+#[cfg(target_os = "linux")]
+pub(crate) mod copy;
+mod fence;
+mod plan;
+mod protocol;
+mod session;
+mod switch;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use serde_json::Value;
+
+use crate::args::{GlobalArgs, MigrateArgs};
+use crate::error::{CliError, Kind};
+use crate::kubectl::{Kubectl, is_ready, name, text};
+use crate::output::Output;
+use crate::views::{MigrationListView, MigrationState, MigrationView};
+use copier::Copier;
+use protocol::Pass;
+use session::Session;
+use switch::Switch;
+
+pub(crate) async fn run(global: &GlobalArgs, args: &MigrateArgs) -> Result<(), CliError> {
+    let kubectl: Kubectl = Kubectl::new(global).pinned();
+    let namespace: String = match &args.namespace {
+        Some(namespace) => namespace.clone(),
+        None => kubectl.json(&["config", "view", "--minify"])?["contexts"][0]["context"]["namespace"]
+            .as_str()
+            .unwrap_or("default")
+            .to_owned(),
+    };
+    let is_interrupted: Arc<AtomicBool> = Arc::default();
+    let flag: Arc<AtomicBool> = Arc::clone(&is_interrupted);
+    tokio::spawn(async move {
+        tokio::signal::ctrl_c()
+            .await
+            .map(|()| flag.store(true, Ordering::Relaxed))
+    });
+    let mut claims: Vec<MigrationView> = Vec::new();
+    for claim in &args.claims {
+        let session = Session {
+            kubectl: kubectl.clone().in_namespace(&namespace),
+            namespace: namespace.clone(),
+            claim: claim.clone(),
+            args: args.clone(),
+            is_interrupted: Arc::clone(&is_interrupted),
+        };
+        claims.push(
+            tokio::task::spawn_blocking(move || migrate(&session))
+                .await
+                .map_err(|error| CliError::failed(error.to_string(), ""))??,
+        );
+    }
+    Output(global.output).show(&MigrationListView { claims })
+}
+
+fn migrate(session: &Session) -> Result<MigrationView, CliError> {
+    let args: &MigrateArgs = &session.args;
+    let mut view = MigrationView {
+        claim: session.claim.clone(),
+        ..MigrationView::default()
+    };
+    if let Some(switch) = fence::committed(session)? {
+        if args.abort || args.dry_run {
+            return Err(CliError::new(
+                Kind::Conflict,
+                format!("claim '{}' is being switched to its verified copy", session.claim),
+                "finish that: run the command without --abort and --dry-run",
+            ));
+        }
+        return finish(session, &switch, view);
+    }
+    let claim: Value = session.require("pvc", &session.claim)?;
+    if !args.dry_run {
+        fence::lift(session)?;
+        session.remove("pod", &plan::temporary_name(&claim))?;
+    }
+    if args.abort {
+        session.remove("pvc", &plan::temporary_name(&claim))?;
+    }
+    if args.abort || claim["spec"]["storageClassName"] == args.class {
+        return Ok(MigrationView {
+            state: MigrationState::Unchanged,
+            ..view
+        });
+    }
+    let users: Vec<Value> = session.users(&claim)?;
+    plan::check(&claim, &session.require("storageclass", &args.class)?, &users)?;
+    view.pods = users.iter().map(|pod| name(pod).to_owned()).collect();
+    view.old_volume = Some(text(&claim["spec"]["volumeName"]).to_owned());
+    if args.dry_run {
+        return Ok(view);
+    }
+    let (switch, stopped): (Switch, Instant) =
+        copy_and_commit(session, &claim, &users).map_err(|error| retreat(session, &claim, error))?;
+    view = finish(session, &switch, view)?;
+    view.downtime_seconds = Some(stopped.elapsed().as_secs());
+    // The next claim may be that of the next member of a database.
+    if args.claims.last() != Some(&session.claim) && users.iter().any(is_ready) {
+        session.until("a pod is ready with the new volume", || {
+            Ok(session.users(&claim)?.iter().any(is_ready))
+        })?;
+    }
+    Ok(view)
+}
+
+/// Also returns since when pods are kept out.
+fn copy_and_commit(session: &Session, claim: &Value, users: &[Value]) -> Result<(Switch, Instant), CliError> {
+    let mut early: Option<Copier<'_>> = None;
+    if plan::can_be_shared(claim) {
+        let copier: &mut Copier<'_> = early.insert(Copier::start(session, claim, users)?);
+        copier.pass(Pass::Live)?;
+        if !plan::is_block(claim) {
+            copier.pass(Pass::Live)?;
+        }
+    }
+    let stopped = Instant::now();
+    let fence: Value = fence::raise(session, claim)?;
+    let owners: Vec<String> = fence::evict(session, claim)?;
+    let mut copier: Copier<'_> = early.map_or_else(|| Copier::start(session, claim, &[]), Ok)?;
+    copier.pass(if session.args.compare_all {
+        Pass::LastOfAll
+    } else {
+        Pass::Last
+    })?;
+    let now: Value = session.require("pvc", &session.claim)?;
+    if now["metadata"]["uid"] != claim["metadata"]["uid"] || !session.users(claim)?.is_empty() {
+        return Err(CliError::new(
+            Kind::Conflict,
+            "the claim was used or replaced during the last pass",
+            "",
+        ));
+    }
+    let switch = Switch::prepare(session, &now, owners)?;
+    fence::commit(session, &fence, &switch)?;
+    Ok((switch, stopped))
+}
+
+fn retreat(session: &Session, claim: &Value, error: CliError) -> CliError {
+    // The commit may have happened unanswered, but nothing was switched yet.
+    let undone: Result<(), CliError> = session
+        .kubectl
+        .delete("pod", &plan::temporary_name(claim))
+        .and(fence::lift(session));
+    let state: &str = if undone.is_ok() {
+        "the claim is as it was"
+    } else {
+        "pods may still be kept from the claim"
+    };
+    let remedy: String = format!(
+        "{}; {state}: run the command again to go on, or with --abort to delete the copy",
+        error.remedy
+    );
+    error.with_remedy(remedy.trim_start_matches("; "))
+}
+
+fn finish(session: &Session, switch: &Switch, view: MigrationView) -> Result<MigrationView, CliError> {
+    switch
+        .carry_out(session)
+        .and_then(|()| fence::lift(session))
+        .map_err(|error| {
+            error.with_remedy("run the command again: the copy is verified, and pods wait until the switch is finished")
+        })?;
+    fence::wake(session, &switch.owners);
+    session.say(&format!(
+        "migrated; the old data stays in PersistentVolume {}",
+        switch.old_volume
+    ));
+    Ok(MigrationView {
+        state: MigrationState::Migrated,
+        old_volume: Some(switch.old_volume.clone()),
+        ..view
+    })
+}

@@ -1,0 +1,156 @@
+//! Which claims can be migrated, and the claims that are made for that.
+
+use serde_json::{Map, Value, json};
+
+use crate::args::MigrateArgs;
+use crate::error::{CliError, Kind};
+use crate::kubectl::{DRIVER, items, name, text};
+
+/// On the new claim: the PersistentVolume that it had.
+pub(super) const ORIGIN: &str = "cairn.storage/migrated-from";
+
+/// Of the claim that is copied to, and of the pod that copies. It cannot be that of anything of the user's.
+pub(super) fn temporary_name(claim: &Value) -> String {
+    format!("cairn-migrate-{}", text(&claim["metadata"]["uid"]))
+}
+
+fn has_mode(claim: &Value, mode: &str) -> bool {
+    items(&claim["spec"]["accessModes"]).iter().any(|one| one == mode)
+}
+
+pub(super) fn can_be_shared(claim: &Value) -> bool {
+    !has_mode(claim, "ReadWriteOncePod")
+}
+
+pub(super) fn is_block(claim: &Value) -> bool {
+    claim["spec"]["volumeMode"] == "Block"
+}
+
+/// What would make a pod again, as kubectl names it.
+pub(super) fn owner(pod: &Value) -> Result<String, CliError> {
+    let found: Option<&Value> = items(&pod["metadata"]["ownerReferences"])
+        .iter()
+        .find(|owner| owner["controller"] == true);
+    let owner: &Value = found.ok_or_else(|| {
+        CliError::new(
+            Kind::Refused,
+            format!(
+                "pod '{}' uses the claim, and no controller would create it again",
+                name(pod)
+            ),
+            "delete the pod, migrate, and create it again",
+        )
+    })?;
+    let group: &str = text(&owner["apiVersion"])
+        .split_once('/')
+        .map_or("", |(group, _)| group);
+    Ok(format!("{}.{group}/{}", text(&owner["kind"]), text(&owner["name"])))
+}
+
+pub(super) fn check(claim: &Value, class: &Value, users: &[Value]) -> Result<(), CliError> {
+    let refuse = |why: &str, remedy: &str| {
+        Err(CliError::new(
+            Kind::Refused,
+            format!("claim '{}' {why}", name(claim)),
+            remedy,
+        ))
+    };
+    if class["provisioner"] != DRIVER {
+        return refuse(
+            &format!("cannot get class '{}', which is not Cairn's", name(class)),
+            "name another one with --class",
+        );
+    }
+    if claim["status"]["phase"] != "Bound" || !claim["metadata"]["deletionTimestamp"].is_null() {
+        return refuse(
+            "has no volume, or is being deleted",
+            "create it anew with a class of Cairn",
+        );
+    }
+    if has_mode(claim, "ReadWriteMany") || (can_be_shared(claim) && !has_mode(claim, "ReadWriteOnce")) {
+        return refuse(
+            "is for many nodes at once",
+            "only ReadWriteOnce and ReadWriteOncePod claims can be migrated",
+        );
+    }
+    if items(&claim["metadata"]["ownerReferences"])
+        .iter()
+        .any(|owner| owner["kind"] == "Pod")
+    {
+        return refuse("ends with its pod", "change the class in the pod's template instead");
+    }
+    if let Some(finalizer) = items(&claim["metadata"]["finalizers"])
+        .iter()
+        .find(|one| *one != "kubernetes.io/pvc-protection")
+    {
+        return refuse(
+            &format!("could not be replaced, having the finalizer {finalizer}"),
+            "wait until its owner has removed it",
+        );
+    }
+    users.iter().try_for_each(|pod| owner(pod).map(drop))
+}
+
+pub(super) fn temporary(claim: &Value, args: &MigrateArgs) -> Value {
+    let size: Value = args.size.map_or_else(
+        || claim["status"]["capacity"]["storage"].clone(),
+        |size| size.0.to_string().into(),
+    );
+    json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": temporary_name(claim)},
+        "spec": {
+            "storageClassName": args.class, "resources": {"requests": {"storage": size}},
+            "accessModes": claim["spec"]["accessModes"], "volumeMode": claim["spec"]["volumeMode"],
+        },
+    })
+}
+
+/// The claim with the volume of the temporary one, and without what Kubernetes has noted about its own.
+pub(super) fn successor(claim: &Value, temporary: &Value) -> Value {
+    let old: &Value = &claim["metadata"];
+    let mut annotations: Map<String, Value> = old["annotations"].as_object().cloned().unwrap_or_default();
+    annotations.retain(|key, _| {
+        ![
+            "pv.kubernetes.io/",
+            "volume.kubernetes.io/",
+            "volume.beta.kubernetes.io/",
+            "kubectl.kubernetes.io/",
+        ]
+        .iter()
+        .any(|start| key.starts_with(start))
+    });
+    annotations.insert(ORIGIN.to_owned(), claim["spec"]["volumeName"].clone());
+    json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": temporary["spec"],
+        "metadata": {
+            "name": old["name"], "labels": old["labels"], "ownerReferences": old["ownerReferences"],
+            "annotations": annotations,
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_would_be_lost_or_stuck_is_refused() {
+        let good: Value = json!({"spec": {"accessModes": ["ReadWriteOnce"]}, "status": {"phase": "Bound"}});
+        let class: Value = json!({"provisioner": DRIVER});
+        assert!(check(&good, &class, &[]).is_ok());
+        assert!(
+            check(&good, &json!({"provisioner": "other"}), &[]).is_err() && check(&good, &class, &[json!({})]).is_err()
+        );
+        for (part, field, value) in [
+            ("status", "phase", json!("Pending")),
+            ("spec", "accessModes", json!(["ReadWriteOnce", "ReadWriteMany"])),
+            ("spec", "accessModes", json!(["ReadOnlyMany"])),
+            ("metadata", "ownerReferences", json!([{"kind": "Pod"}])),
+            ("metadata", "finalizers", json!(["example.org/mine"])),
+        ] {
+            let mut claim: Value = good.clone();
+            claim[part][field] = value;
+            assert!(check(&claim, &class, &[]).is_err(), "{claim}");
+        }
+    }
+}

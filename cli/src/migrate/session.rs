@@ -1,0 +1,92 @@
+//! What all steps of one claim's migration share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::plan;
+use crate::args::MigrateArgs;
+use crate::error::{CliError, Kind};
+use crate::kubectl::{Kubectl, items, name};
+use crate::output::remark;
+use crate::progress::Waiting;
+
+/// For each thing that Kubernetes has to do.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+pub(super) struct Session {
+    pub(super) kubectl: Kubectl,
+    pub(super) namespace: String,
+    pub(super) claim: String,
+    pub(super) args: MigrateArgs,
+    pub(super) is_interrupted: Arc<AtomicBool>,
+}
+
+impl Session {
+    pub(super) fn say(&self, what: &str) {
+        remark(&format!("{}: {what}", self.claim));
+    }
+
+    pub(super) fn go_on(&self) -> Result<(), CliError> {
+        if self.is_interrupted.load(Ordering::Relaxed) {
+            Err(CliError::failed("interrupted", ""))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn require(&self, kind: &str, name: &str) -> Result<Value, CliError> {
+        Some(self.kubectl.get(&[kind, name])?)
+            .filter(|object| !object.is_null())
+            .ok_or_else(|| {
+                CliError::new(
+                    Kind::NotFound,
+                    format!("there is no {kind} '{name}'"),
+                    format!("kubectl get {kind} --namespace {}", self.namespace),
+                )
+            })
+    }
+
+    /// The pods that name the claim, but for the one that copies.
+    pub(super) fn users(&self, claim: &Value) -> Result<Vec<Value>, CliError> {
+        let (mut pods, own): (Vec<Value>, String) = (self.kubectl.list(&["pods"])?, plan::temporary_name(claim));
+        pods.retain(|pod| {
+            name(pod) != own
+                && items(&pod["spec"]["volumes"])
+                    .iter()
+                    .any(|volume| volume["persistentVolumeClaim"]["claimName"] == self.claim)
+        });
+        Ok(pods)
+    }
+
+    pub(super) fn remove(&self, kind: &str, name: &str) -> Result<(), CliError> {
+        self.kubectl.delete(kind, name)?;
+        self.until(&format!("{kind} {name} is gone"), || {
+            Ok(self.kubectl.get(&[kind, name])?.is_null())
+        })
+    }
+
+    /// An error counts as "not yet", and is shown.
+    pub(super) fn until(&self, what: &str, mut probe: impl FnMut() -> Result<bool, CliError>) -> Result<(), CliError> {
+        let (begun, spinner): (Instant, Waiting) = (Instant::now(), Waiting::start());
+        loop {
+            self.go_on()?;
+            let why: String = match probe() {
+                Ok(true) => return Ok(()),
+                Ok(false) => String::new(),
+                Err(error) => format!(": {}", error.what),
+            };
+            if begun.elapsed() > PATIENCE {
+                return Err(CliError::new(
+                    Kind::Unavailable,
+                    format!("gave up waiting until {what}{why}"),
+                    format!("kubectl get events --namespace {}", self.namespace),
+                ));
+            }
+            spinner.say(format!("waiting until {what}{why}"));
+            std::thread::sleep((begun.elapsed() / 10).clamp(Duration::from_millis(250), Duration::from_secs(3)));
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Replaces a claim by one of the same name with the new volume. Every step can be repeated, and both volumes are retained meanwhile.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::plan;
+use super::session::Session;
+use crate::error::CliError;
+use crate::kubectl::{Kubectl, name, text};
+
+const RECLAIM: &str = "persistentVolumeReclaimPolicy";
+
+/// All that is needed once the old claim is gone.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Switch {
+    pub(super) old_volume: String,
+    pub(super) owners: Vec<String>,
+    temporary: String,
+    successor: Value,
+    /// What the new volume gets in the end: `Retain` if either it or the old one had that.
+    reclaim: String,
+}
+
+impl Switch {
+    pub(super) fn prepare(session: &Session, claim: &Value, owners: Vec<String>) -> Result<Self, CliError> {
+        let temporary: Value = session.require("pvc", &plan::temporary_name(claim))?;
+        let [old, new] = [claim, &temporary].map(|claim| session.require("pv", text(&claim["spec"]["volumeName"])));
+        let is_retained: bool = [old?, new?].iter().any(|volume| volume["spec"][RECLAIM] == "Retain");
+        Ok(Self {
+            old_volume: text(&claim["spec"]["volumeName"]).to_owned(),
+            owners,
+            temporary: name(&temporary).to_owned(),
+            successor: plan::successor(claim, &temporary),
+            reclaim: if is_retained { "Retain" } else { "Delete" }.to_owned(),
+        })
+    }
+
+    pub(super) fn carry_out(&self, session: &Session) -> Result<(), CliError> {
+        let (kubectl, new): (&Kubectl, &str) = (&session.kubectl, text(&self.successor["spec"]["volumeName"]));
+        let claim = || kubectl.get(&["pvc", &session.claim]);
+        session.say("switching to the new volume");
+        if claim()?["spec"]["volumeName"] != new {
+            for volume in [&self.old_volume, new] {
+                kubectl.patch("pv", volume, &json!({"spec": {RECLAIM: "Retain"}}))?;
+            }
+            session.remove("pod", &self.temporary)?;
+            session.remove("pvc", &self.temporary)?;
+            session.remove("pvc", &session.claim)?;
+            kubectl.patch(
+                "pv",
+                new,
+                &json!({"spec": {"claimRef": {"name": session.claim, "uid": null, "resourceVersion": null}}}),
+            )?;
+        }
+        session.until("the claim is bound to the new volume", || match claim()? {
+            // A quota may still count the old one.
+            Value::Null => kubectl.send(&["create"], &self.successor).map(|_| false),
+            claim => Ok(claim["status"]["phase"] == "Bound" && claim["spec"]["volumeName"] == new),
+        })?;
+        kubectl.patch("pv", new, &json!({"spec": {RECLAIM: self.reclaim}}))
+    }
+}

@@ -1,0 +1,236 @@
+//! The checks of one machine. In a pod with the host's processes, the host's files are below the root of process 1.
+
+use std::fs::{self, OpenOptions};
+use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use cairn_api::units::ByteSize;
+use cairn_format::superblock::DEVICE_BYTES_MIN;
+
+use super::version;
+use crate::views::Check;
+
+const HOST: &str = "/proc/1/root";
+
+/// A file's text; empty if it cannot be read.
+type Files<'a> = &'a dyn Fn(&str) -> String;
+
+fn read(path: &str) -> String {
+    fs::read_to_string(path)
+        .or_else(|_| fs::read_to_string(format!("{HOST}{path}")))
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
+}
+
+pub(super) fn checks(kubelet_dir: Option<&Path>) -> Vec<Check> {
+    let io_uring: Check = match cairn_reactor::probe() {
+        Ok(()) => Check::new("io_uring", "usable"),
+        Err(error) => Check::new("io_uring", "not usable").fail(&error.to_string()),
+    };
+    let is_synchronised: Option<bool> = cairn_reactor::libc_state::is_clock_synchronised();
+    let clock: Check = Check::new(
+        "clock",
+        is_synchronised.map_or("unknown", |is| if is { "synchronised" } else { "not synchronised" }),
+    )
+    .warn_if(
+        is_synchronised != Some(true),
+        "run chrony or systemd-timesyncd: certificates and backups need the right time",
+    );
+    let mut checks: Vec<Check> = vec![
+        kernel(&read),
+        io_uring,
+        drivers(&read),
+        processors(&read),
+        memory(&read),
+        disks(),
+        clock,
+        selinux(&read),
+    ];
+    checks.extend(kubelet_dir.map(kubelet));
+    checks
+}
+
+fn kernel(read: Files<'_>) -> Check {
+    let release: String = read("/proc/sys/kernel/osrelease");
+    Check::new("kernel", &release).fail_if(version(&release) < (5, 15), "install Linux 5.15 or later")
+}
+
+fn drivers(read: Files<'_>) -> Check {
+    let loaded: String = format!("{} {}", read("/proc/devices"), read("/proc/misc"));
+    let modules: String = read(&format!(
+        "/lib/modules/{}/modules.dep",
+        read("/proc/sys/kernel/osrelease")
+    ));
+    let is_loaded = |name: &str| loaded.split_whitespace().any(|word| word == name);
+    let has = |name: &str| is_loaded(name) || modules.contains(&format!("/{name}.ko"));
+    let found = |text: &str| Check::new("modules", text);
+    if is_loaded("nbd") {
+        found("nbd is loaded")
+    } else if has("nbd") {
+        found("nbd is not loaded").warn_if(true, "modprobe nbd && echo nbd > /etc/modules-load.d/cairn.conf")
+    } else if is_loaded("ublk-control") {
+        found("ublk is loaded, nbd is missing")
+    } else if has("fuse") && has("loop") {
+        found("no nbd or ublk; FUSE is slower").warn_if(true, "install a kernel with the module nbd, and load it")
+    } else {
+        found("no nbd, ublk or FUSE").fail("install a kernel with the module nbd, and load it")
+    }
+}
+
+fn processors(read: Files<'_>) -> Check {
+    let info: String = read("/proc/cpuinfo");
+    let has = |flag: &str| info.split_whitespace().any(|word| word == flag);
+    let count: usize = info.lines().filter(|line| line.starts_with("processor")).count();
+    let is_fast: bool = has("aes") && (has("sse4_2") || has("crc32"));
+    Check::new(
+        "processors",
+        format!(
+            "{count}, {} AES and CRC instructions",
+            if is_fast { "with" } else { "without" }
+        ),
+    )
+    .warn_if(
+        !is_fast,
+        "checksums or encryption will be slow; give a virtual machine the CPU type of its host",
+    )
+    .warn_if(count < 2, "add a processor: a busy disk takes one")
+}
+
+fn memory(read: Files<'_>) -> Check {
+    let kib: u64 = read("/proc/meminfo")
+        .split_whitespace()
+        .skip_while(|word| *word != "MemAvailable:")
+        .nth(1)
+        .and_then(|kib| kib.parse().ok())
+        .unwrap_or(0);
+    Check::new("memory", format!("{} available", ByteSize(kib << 10)))
+        .warn_if(kib < 1 << 20, "keep 1 GiB free for each disk")
+}
+
+fn selinux(read: Files<'_>) -> Check {
+    let is_enforcing: bool = read("/sys/fs/selinux/enforce") == "1";
+    Check::new("selinux", if is_enforcing { "enforcing" } else { "not enforcing" }).warn_if(
+        is_enforcing,
+        "Cairn was not tested with it: try a claim, and look for denials with `ausearch -m avc`",
+    )
+}
+
+/// The size of a device that holds nothing and that nobody has. An engine looks closer before it takes one.
+fn empty_device(name: &str) -> std::io::Result<Option<ByteSize>> {
+    let node: PathBuf = Path::new("/dev").join(name);
+    let bytes: u64 = read(&format!("/sys/class/block/{name}/size")).parse().unwrap_or(0) * 512;
+    if bytes < DEVICE_BYTES_MIN
+        || ["ram", "zram", "nbd", "ublk", "rbd", "drbd", "sr"]
+            .iter()
+            .any(|kind| name.starts_with(kind))
+    {
+        return Ok(None);
+    }
+    fs::File::open(&node)?;
+    let is_empty: bool = matches!(cairn_reactor::disk::recognise(&node), Ok(None))
+        && OpenOptions::new()
+            .read(true)
+            .custom_flags(nix::libc::O_EXCL)
+            .open(&node)
+            .is_ok();
+    Ok(is_empty.then_some(ByteSize(bytes)))
+}
+
+fn disks() -> Check {
+    let (mut empty, mut is_denied): (Vec<String>, bool) = (Vec::new(), false);
+    for entry in fs::read_dir("/sys/class/block").into_iter().flatten().flatten() {
+        let name: String = entry.file_name().to_string_lossy().into_owned();
+        match empty_device(&name) {
+            Ok(size) => empty.extend(size.map(|size| format!("{name} ({size})"))),
+            Err(error) => is_denied |= error.kind() == ErrorKind::PermissionDenied,
+        }
+    }
+    empty.sort();
+    Check::new(
+        "disks",
+        if empty.is_empty() {
+            "no empty one found".to_owned()
+        } else {
+            format!("empty: {}", empty.join(", "))
+        },
+    )
+    .warn_if(is_denied, "run this as root: devices could not be read")
+    .warn_if(
+        empty.is_empty(),
+        "attach an empty disk, unless the node is only to use volumes of others",
+    )
+}
+
+fn kubelet(dir: &Path) -> Check {
+    let on_host = PathBuf::from(format!("{HOST}{}", dir.display()));
+    // An absolute link would be followed in this process's root.
+    let dir: PathBuf = fs::read_link(&on_host)
+        .ok()
+        .filter(|target| target.is_absolute())
+        .unwrap_or_else(|| dir.to_owned());
+    Check::new("kubelet", dir.display().to_string())
+        .fail_if(
+            !Path::new(&format!("{HOST}{}/pods", dir.display())).is_dir(),
+            "no kubelet uses that directory: give its --root-dir as --kubelet-dir here, and as kubeletDir to the chart",
+        )
+        .fail_if(
+            !is_shared(&read("/proc/1/mountinfo"), &dir),
+            "mounts below it do not propagate: mount --make-rshared /",
+        )
+}
+
+fn is_shared(mountinfo: &str, dir: &Path) -> bool {
+    let mounts = mountinfo
+        .lines()
+        .filter_map(|line| Some((line.split(' ').nth(4)?, line)));
+    mounts
+        .filter(|(point, _)| dir.starts_with(point))
+        .max_by_key(|(point, _)| point.len())
+        .is_some_and(|(_, line)| line.contains(" shared:"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::views::Verdict::{self, Failed, Ok, Warning};
+
+    type Case = (fn(Files<'_>) -> Check, &'static str, &'static str, Verdict);
+
+    #[test]
+    fn what_is_in_the_way_has_a_remedy() {
+        let cases: [Case; 11] = [
+            (kernel, "osrelease", "5.4.0-216-generic", Failed),
+            (kernel, "osrelease", "6.1.0", Ok),
+            (drivers, "devices", " 43 nbd", Ok),
+            (drivers, "modules.dep", "kernel/drivers/block/nbd.ko.xz:", Warning),
+            (drivers, "modules.dep", "a/fuse.ko:\nb/loop.ko:", Warning),
+            (drivers, "misc", "229 fuse", Failed),
+            (processors, "cpuinfo", "processor\nprocessor\nFeatures: aes crc32", Ok),
+            (processors, "cpuinfo", "processor\nprocessor\nFeatures: crc32", Warning),
+            (
+                memory,
+                "meminfo",
+                "MemTotal: 9000000 kB\nMemAvailable: 9000 kB",
+                Warning,
+            ),
+            (memory, "meminfo", "MemAvailable: 9000000 kB", Ok),
+            (selinux, "enforce", "1", Warning),
+        ];
+        for (check, file, text, verdict) in cases {
+            let found: Check = check(&|path| if path.ends_with(file) { text } else { "" }.to_owned());
+            assert_eq!(
+                (found.result, found.remedy.is_none()),
+                (verdict, verdict == Ok),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_innermost_mount_decides() {
+        let mounts: &str = "1 0 8:1 / / rw shared:1 - ext4\n2 1 8:2 / /var rw - xfs";
+        assert!(is_shared(mounts, Path::new("/variable")) && !is_shared(mounts, Path::new("/var/lib")));
+    }
+}

@@ -1,0 +1,59 @@
+//! The result of `cairn migrate`.
+
+use serde::Serialize;
+
+use super::table::{Column, layout};
+use super::{View, non_empty, or_nothing};
+
+/// What has become of a claim.
+#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[serde(rename_all = "lowercase")]
+pub enum MigrationState {
+    /// It would be moved.
+    #[default]
+    Planned,
+    /// It has the new volume.
+    Migrated,
+    /// It had the class already, or the migration was given up.
+    Unchanged,
+}
+
+/// One claim.
+#[derive(Serialize, Debug, Default)]
+pub struct MigrationView {
+    /// Its name.
+    pub claim: String,
+    /// What has become of it.
+    pub state: MigrationState,
+    /// The PersistentVolume that it had, and that is kept.
+    pub old_volume: Option<String>,
+    /// Those that were evicted, or would be.
+    pub pods: Vec<String>,
+    /// For how long no pod could be created with it.
+    pub downtime_seconds: Option<u64>,
+}
+
+/// All claims.
+#[derive(Serialize, Debug)]
+pub struct MigrationListView {
+    /// In the order given.
+    pub claims: Vec<MigrationView>,
+}
+
+impl View for MigrationListView {
+    fn table(&self) -> String {
+        let row = |one: &MigrationView| {
+            vec![
+                one.claim.clone(),
+                format!("{:?}", one.state).to_lowercase(),
+                or_nothing(one.downtime_seconds.map(|seconds| format!("{seconds} s")).as_deref()),
+                or_nothing(non_empty(&one.pods.join(",")).as_deref()),
+                or_nothing(one.old_volume.as_deref()),
+            ]
+        };
+        layout(
+            &["CLAIM", "STATE", "DOWNTIME", "PODS", "OLD VOLUME (KEPT)"].map(Column::Words),
+            self.claims.iter().map(row).collect(),
+        )
+    }
+}

@@ -1,0 +1,111 @@
+//! The result of `cairn preflight`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::View;
+use super::table::{Column, layout};
+
+/// How a check has ended.
+#[derive(Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// Nothing is in the way.
+    Ok,
+    /// Cairn runs, but not as well as it could.
+    Warning,
+    /// Cairn would not run.
+    Failed,
+}
+
+/// One check of one node.
+#[derive(Serialize, Deserialize, Debug, Clone)]
+pub struct Check {
+    /// The node; absent for this machine, and for a cluster as a whole.
+    pub node: Option<String>,
+    /// What was checked.
+    pub check: String,
+    /// How it has ended.
+    pub result: Verdict,
+    /// What was found.
+    pub found: String,
+    /// What to do, unless all is well.
+    pub remedy: Option<String>,
+}
+
+impl Check {
+    pub(crate) fn new(check: &str, found: impl Into<String>) -> Self {
+        Self {
+            node: None,
+            check: check.to_owned(),
+            result: Verdict::Ok,
+            found: found.into(),
+            remedy: None,
+        }
+    }
+
+    pub(crate) fn warn_if(self, holds: bool, remedy: &str) -> Self {
+        if holds {
+            self.raise(Verdict::Warning, remedy)
+        } else {
+            self
+        }
+    }
+
+    pub(crate) fn fail_if(self, holds: bool, remedy: &str) -> Self {
+        if holds { self.fail(remedy) } else { self }
+    }
+
+    pub(crate) fn fail(self, remedy: &str) -> Self {
+        self.raise(Verdict::Failed, remedy)
+    }
+
+    fn raise(self, result: Verdict, remedy: &str) -> Self {
+        if result > self.result {
+            Self {
+                result,
+                remedy: Some(remedy.to_owned()),
+                ..self
+            }
+        } else {
+            self
+        }
+    }
+}
+
+/// All checks.
+#[derive(Serialize, Deserialize, Debug)]
+pub struct PreflightView {
+    /// By node.
+    pub checks: Vec<Check>,
+}
+
+impl View for PreflightView {
+    fn table(&self) -> String {
+        let first: usize = usize::from(self.checks.iter().all(|check| check.node.is_none()));
+        let row = |check: &Check| {
+            let result: &str = match check.result {
+                Verdict::Ok => "ok",
+                Verdict::Warning => "warning",
+                Verdict::Failed => "FAILED",
+            };
+            [check.node.as_deref().unwrap_or("-"), &check.check, result, &check.found].map(str::to_owned)[first..]
+                .to_vec()
+        };
+        let table: String = layout(
+            &["NODE", "CHECK", "RESULT", "FOUND"].map(Column::Words)[first..],
+            self.checks.iter().map(row).collect(),
+        );
+        let remedies: BTreeSet<String> = self
+            .checks
+            .iter()
+            .filter_map(|check| Some(format!("\n  {}: {}", check.check, check.remedy.as_ref()?)))
+            .collect();
+        if remedies.is_empty() {
+            table
+        } else {
+            format!("{table}\n\nWhat to do:{}", String::from_iter(remedies))
+        }
+    }
+}
