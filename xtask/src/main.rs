@@ -16,6 +16,7 @@ mod packages;
 mod product;
 mod progress;
 mod proto;
+mod release;
 mod sim;
 mod steps;
 mod table;
@@ -62,6 +63,8 @@ enum Command {
     Image(image::Options),
     /// Write a Debian package of the engine and the command.
     Package(package::Options),
+    /// Write all that a release consists of into one folder, and push it to a registry.
+    Release(release::Options),
     /// Write the pages of the manual that list commands, metrics and settings.
     References,
     /// Write the definitions of the custom resources from the types of the operator.
@@ -85,6 +88,7 @@ fn main() -> ExitCode {
         Command::Kube(options) => kube::run(&options),
         Command::Image(options) => image::run(&options),
         Command::Package(options) => package::run(&options),
+        Command::Release(options) => release::run(&options),
         Command::References => test::references(),
         Command::Crdgen => crdgen::run(root()),
         Command::Tidy => tidy::run(root()),

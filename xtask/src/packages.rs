@@ -24,7 +24,7 @@ enum Proof {
 /// A package and its proof.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Package {
-    name: &'static str,
+    pub(crate) name: &'static str,
     proof: Proof,
 }
 
@@ -32,6 +32,36 @@ pub(crate) struct Package {
 pub(crate) const FIO: Package = Package {
     name: "fio",
     proof: Proof::Program("fio"),
+};
+/// Copies directories.
+pub(crate) const RSYNC: Package = Package {
+    name: "rsync",
+    proof: Proof::Program("rsync"),
+};
+/// For archives for Windows.
+pub(crate) const ZIP: Package = Package {
+    name: "zip",
+    proof: Proof::Program("zip"),
+};
+/// Installs Python packages.
+pub(crate) const PIP: Package = Package {
+    name: "python3-pip",
+    proof: Proof::PythonModule("pip"),
+};
+/// The C compiler for arm64.
+pub(crate) const GCC_ARM64: Package = Package {
+    name: "gcc-aarch64-linux-gnu",
+    proof: Proof::Program("aarch64-linux-gnu-gcc"),
+};
+/// Its C library.
+pub(crate) const LIBC_ARM64: Package = Package {
+    name: "libc6-dev-arm64-cross",
+    proof: Proof::File("/usr/aarch64-linux-gnu/lib/libc.a"),
+};
+/// Emulates arm64 machines.
+pub(crate) const QEMU_ARM64: Package = Package {
+    name: "qemu-system-arm",
+    proof: Proof::Program("qemu-system-aarch64"),
 };
 /// Callgrind, which counts instructions.
 pub(crate) const VALGRIND: Package = Package {

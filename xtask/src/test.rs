@@ -11,7 +11,7 @@ use clap::{Args, ValueEnum};
 
 use crate::packages::{
     self, BUSYBOX, CURL, E2FSPROGS, FIO, GCC, IPROUTE, KMOD, LIBNBD, NFTABLES, OPENSSL, PYTHON_LIBNBD, QEMU,
-    QEMU_SYSTEM, SOCAT, UTIL_LINUX, XFSPROGS, XZ,
+    QEMU_SYSTEM, RSYNC, SOCAT, UTIL_LINUX, XFSPROGS, XZ,
 };
 use crate::steps::{self, Counts, Report, Steps};
 use crate::{cost, kube, package, proto, root, sim, target_dir, tidy};
@@ -118,6 +118,7 @@ const PACKAGES: &[packages::Package] = &[
     XZ,
     SOCAT,
     CURL,
+    RSYNC,
 ];
 
 /// Runs the parts asked for, or all.

@@ -74,7 +74,7 @@ const PROGRAMS: [&str; 13] = [
 
 /// A root that can be changed, as in a container: that of the archive itself cannot.
 const INIT: &str = r#"#!/bin/dash
-export PATH=/bin
+export PATH=/usr/local/bin:/usr/sbin:/bin
 if [ "$1" != again ]; then
   mount -t proc proc /proc
   mount --bind / /root
@@ -99,11 +99,7 @@ pub(super) struct Image {
 pub(super) fn build(dir: &Path, programs: &[&Path], which: Kernel) -> Result<Image> {
     let kernel = kernel(which)?;
     let root = dir.join("guest");
-    for folder in [
-        "bin", "dev", "proc", "sys", "tmp", "run", "mnt", "etc", "modules", "root",
-    ] {
-        fs::create_dir_all(root.join(folder))?;
-    }
+    make_folders(&root)?;
     let mut paths = vec![find("busybox")?];
     for name in PROGRAMS {
         paths.push(find(name)?);
@@ -112,19 +108,44 @@ pub(super) fn build(dir: &Path, programs: &[&Path], which: Kernel) -> Result<Ima
     for path in &paths {
         add_program(&root, path)?;
     }
+    fs::copy("/etc/mke2fs.conf", root.join("etc/mke2fs.conf"))?;
+    symlink("/proc/mounts", root.join("etc/mtab"))?;
+    pack(dir, &root, &kernel, which.modules())
+}
+
+/// Of the folders `guest` and `kernel` in `dir`, which somebody has unpacked.
+pub(super) fn of_unpacked(dir: &Path) -> Result<Image> {
+    let [root, kernel] = ["guest", "kernel"].map(|name| dir.join(name));
+    make_folders(&root)?;
+    for version in fs::read_dir(kernel.join("lib/modules"))? {
+        Tool::new(system("depmod"))
+            .arg("-b")
+            .arg(&kernel)
+            .arg(version?.file_name())
+            .ok()?;
+    }
+    pack(dir, &root, &kernel, &["virtio_blk", "ext4", "crc32c_generic"])
+}
+
+fn make_folders(root: &Path) -> Result<()> {
+    Ok("bin dev proc sys tmp run mnt etc modules root"
+        .split(' ')
+        .try_for_each(|folder| fs::create_dir_all(root.join(folder)))?)
+}
+
+fn pack(dir: &Path, root: &Path, kernel: &Path, modules: &[&str]) -> Result<Image> {
     for applet in Tool::new("busybox").arg("--list").ok()?.stdout.lines() {
         if !root.join("bin").join(applet).exists() {
             symlink("busybox", root.join("bin").join(applet))?;
         }
     }
-    fs::copy("/etc/mke2fs.conf", root.join("etc/mke2fs.conf"))?;
-    symlink("/proc/mounts", root.join("etc/mtab"))?;
-    add_modules(&root, &kernel, which.modules())?;
+    add_modules(root, kernel, modules)?;
     fs::write(root.join("init"), INIT)?;
     fs::set_permissions(root.join("init"), fs::Permissions::from_mode(0o755))?;
     let files = dir.join("guest.cpio.gz");
-    let pack = "find . | busybox cpio -o -H newc | gzip -1 >\"$0\"";
-    Tool::new("sh").args(["-c", pack]).arg(&files).dir(&root).ok()?;
+    // The sidecars of an image are most of it, and of no use without Kubernetes.
+    let pack = "find . ! -name 'csi-*' | busybox cpio -o -H newc | gzip -1 >\"$0\"";
+    Tool::new("sh").args(["-c", pack]).arg(&files).dir(root).ok()?;
     let boot = fs::read_dir(kernel.join("boot"))?.flatten().map(|entry| entry.path());
     let mut images = boot.filter(|path| path.to_string_lossy().contains("vmlinuz"));
     let kernel = images.next().context("the kernel's package holds no kernel")?;

@@ -41,7 +41,35 @@ impl Machine {
     /// Starts a machine that has these programs in its path, beside those of [`image`], and waits until it can be used. Its files are
     /// in `dir`.
     pub fn start(dir: &Path, kernel: Kernel, programs: &[&Path], guest_ports: &[u16]) -> Result<Self> {
-        let image = image::build(dir, programs, kernel)?;
+        Self::boot(
+            dir,
+            &image::build(dir, programs, kernel)?,
+            &[
+                "qemu-system-x86_64",
+                "-cpu",
+                "max",
+                "-append",
+                "console=ttyS0 quiet panic=1",
+            ],
+            guest_ports,
+        )
+    }
+
+    /// Starts an arm64 machine from the folders `guest` and `kernel` in `dir`, with further flags for QEMU.
+    pub fn start_arm64(dir: &Path, flags: &[&str], guest_ports: &[u16]) -> Result<Self> {
+        let qemu: [&str; 7] = [
+            "qemu-system-aarch64",
+            "-machine",
+            "virt",
+            "-cpu",
+            "cortex-a72",
+            "-append",
+            "console=ttyAMA0 quiet panic=1 norandmaps",
+        ];
+        Self::boot(dir, &image::of_unpacked(dir)?, &[&qemu, flags].concat(), guest_ports)
+    }
+
+    fn boot(dir: &Path, image: &image::Image, qemu: &[&str], guest_ports: &[u16]) -> Result<Self> {
         let console = dir.join("console.log");
         let mut forwards = Vec::new();
         let mut network = "user,id=n".to_owned();
@@ -52,16 +80,10 @@ impl Machine {
         }
         let memory = std::env::var(MEMORY_MIB).unwrap_or_else(|_| "1024".to_owned());
         let mut command = Command::new("setpriv");
-        command.args([
-            "--pdeathsig",
-            "KILL",
-            "--",
-            "qemu-system-x86_64",
-            "-accel",
-            "tcg,thread=multi",
-            "-cpu",
-            "max",
-        ]);
+        command
+            .args(["--pdeathsig", "KILL", "--"])
+            .args(qemu)
+            .args(["-accel", "tcg,thread=multi"]);
         command.args([
             "-smp",
             "2",
@@ -78,7 +100,7 @@ impl Machine {
             .arg(&image.kernel)
             .arg("-initrd")
             .arg(&image.files);
-        command.args(["-append", "console=ttyS0 quiet panic=1", "-netdev", &network]);
+        command.args(["-netdev", &network]);
         command.args(["-device", "virtio-net-pci,netdev=n,romfile="]);
         let log = File::create(dir.join("qemu.log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);

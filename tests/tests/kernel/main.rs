@@ -1,6 +1,7 @@
 //! The kernel's own ways to a block device under the CSI driver, its NBD client and its ublk driver: in virtual machines, as this machine's kernel
 //! may have neither. The engines run here.
 
+mod arm64;
 #[path = "../csi/kubelet.rs"]
 mod kubelet;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]

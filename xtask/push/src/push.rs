@@ -21,21 +21,37 @@ pub async fn push(
 ) -> Result<String> {
     let archive = Archive::open(archive)?;
     let image = archive.manifest()?;
-    let bytes = archive.blob(&image.digest)?;
-    let manifest: Value = serde_json::from_slice(&bytes)?;
-    let mut blobs = descriptors(&manifest["layers"])?;
-    blobs.push(descriptor(&manifest["config"])?);
-
+    let top: Value = serde_json::from_slice(&archive.blob(&image.digest)?)?;
+    let parts: Vec<Descriptor> = top.get("manifests").map(descriptors).transpose()?.unwrap_or_default();
     let mut client = Client::new(&destination.url(""), account)?;
-    for blob in &blobs {
-        push_blob(&mut client, &archive, destination, blob, &tell).await?;
+    // The images of an index have no name but their digest.
+    for (part, name) in parts
+        .iter()
+        .map(|part| (part, part.digest.as_str()))
+        .chain([(&image, destination.tag())])
+    {
+        let bytes: Vec<u8> = archive.blob(&part.digest)?;
+        let manifest: Value = serde_json::from_slice(&bytes)?;
+        if let Some(config) = manifest.get("config") {
+            for blob in descriptors(&manifest["layers"])?
+                .into_iter()
+                .chain([descriptor(config)?])
+            {
+                push_blob(&mut client, &archive, destination, &blob, &tell).await?;
+            }
+        }
+        let content = Content::Bytes {
+            media_type: &part.media_type,
+            bytes: &bytes,
+        };
+        expect(
+            client
+                .ask(Method::PUT, &destination.url(&format!("manifests/{name}")), content)
+                .await?,
+            201,
+            "the manifest",
+        )?;
     }
-    let address = destination.url(&format!("manifests/{}", destination.tag()));
-    let content = Content::Bytes {
-        media_type: &image.media_type,
-        bytes: &bytes,
-    };
-    expect(client.ask(Method::PUT, &address, content).await?, 201, "the manifest")?;
     Ok(image.digest)
 }
 

@@ -1,9 +1,10 @@
-//! Programs of this machine's Debian packages, brought into an image at the place where Debian has them.
+//! Programs of Debian's packages, brought into an image at the place where Debian has them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
+use super::System;
 use super::elf::Libraries;
 use crate::oci::Layer;
 
@@ -11,30 +12,34 @@ use crate::oci::Layer;
 const SETTINGS: [(&str, &str); 1] = [("mkfs.ext4", "/etc/mke2fs.conf")];
 
 /// Adds a program with its libraries and settings, and returns the files that were new.
-pub(super) fn add_program(layer: &mut Layer, name: &str, libraries: &mut Libraries) -> Result<Vec<PathBuf>> {
-    let dirs = ["/usr/sbin", "/usr/bin"].map(Path::new);
+pub(super) fn add_program(layer: &mut Layer, name: &str, libraries: &mut Libraries<'_>) -> Result<Vec<PathBuf>> {
+    let system: &System = libraries.system;
+    let dirs = ["/usr/sbin", "/usr/bin"].map(|dir| system.file(dir));
     let found = dirs.iter().map(|dir| dir.join(name)).find(|path| path.exists());
     let path = found.with_context(|| format!("there is no {name} in /usr/sbin or /usr/bin"))?;
     let program = path.canonicalize()?;
     if program != path {
         // One program with several names asks by which one it was called.
-        layer.link(&path, program.file_name().context("a program without a name")?);
+        layer.link(
+            system.inside(&path)?,
+            program.file_name().context("a program without a name")?,
+        );
     }
-    layer.program(&program, &program);
+    layer.program(system.inside(&program)?, &program);
     let mut files = libraries.add(layer, &program)?;
     files.push(program);
     for (_, path) in SETTINGS.iter().filter(|(program, _)| *program == name) {
         layer.text(
             path,
-            std::fs::read(path).with_context(|| format!("{name} needs {path}"))?,
+            std::fs::read(system.file(path)).with_context(|| format!("{name} needs {path}"))?,
         );
     }
     Ok(files)
 }
 
 /// Adds the public certificate authorities, not those that somebody has added to this machine, and returns their folder.
-pub(super) fn add_authorities(layer: &mut Layer) -> Result<PathBuf> {
-    let folder = PathBuf::from("/usr/share/ca-certificates/mozilla");
+pub(super) fn add_authorities(layer: &mut Layer, system: &System) -> Result<PathBuf> {
+    let folder: PathBuf = system.file("/usr/share/ca-certificates/mozilla");
     let mut files: Vec<PathBuf> = std::fs::read_dir(&folder)?
         .map(|entry| Ok(entry?.path()))
         .collect::<Result<_>>()?;

@@ -9,6 +9,7 @@ use elf::ElfBytes;
 use elf::abi::{DT_NEEDED, DT_RPATH, DT_RUNPATH, PT_INTERP};
 use elf::endian::AnyEndian;
 
+use super::System;
 use crate::oci::Layer;
 
 /// What a file asks the dynamic loader for.
@@ -21,16 +22,19 @@ struct Wants {
 
 /// The system's libraries, each added to an image once.
 #[derive(Debug)]
-pub(super) struct Libraries {
+pub(super) struct Libraries<'a> {
+    pub(super) system: &'a System,
     dirs: Vec<PathBuf>,
     added: BTreeSet<PathBuf>,
 }
 
-impl Libraries {
+impl<'a> Libraries<'a> {
     /// Looks where the system's loader looks.
-    pub(super) fn find() -> Result<Self> {
+    pub(super) fn find(system: &'a System) -> Result<Self> {
         let mut dirs = Vec::new();
-        for entry in fs::read_dir("/etc/ld.so.conf.d").context("this system has no configuration of its loader")? {
+        for entry in
+            fs::read_dir(system.file("etc/ld.so.conf.d")).context("this system has no configuration of its loader")?
+        {
             let text = fs::read_to_string(entry?.path())?;
             dirs.extend(text.lines().filter(|line| line.starts_with('/')).map(PathBuf::from));
         }
@@ -39,7 +43,8 @@ impl Libraries {
         dirs.retain(|dir| dir.starts_with("/lib") || dir.starts_with("/usr/lib"));
         dirs.extend(["/lib", "/usr/lib"].map(PathBuf::from));
         Ok(Self {
-            dirs,
+            system,
+            dirs: dirs.iter().map(|dir| system.file(&dir.to_string_lossy())).collect(),
             added: BTreeSet::new(),
         })
     }
@@ -58,7 +63,7 @@ impl Libraries {
                 let dir = found.parent().context("a library in no folder")?.canonicalize()?;
                 let place = dir.join(found.file_name().context("a library without a name")?);
                 if self.added.insert(place.clone()) {
-                    layer.program(&place, found.canonicalize()?);
+                    layer.program(self.system.inside(&place)?, found.canonicalize()?);
                     waiting.push(place.clone());
                     new.push(place);
                 }
@@ -69,7 +74,7 @@ impl Libraries {
 
     fn locate(&self, name: &str) -> Result<PathBuf> {
         if name.starts_with('/') {
-            return Ok(PathBuf::from(name));
+            return Ok(self.system.file(name));
         }
         let mut places = self.dirs.iter().map(|dir| dir.join(name));
         places
@@ -121,7 +126,8 @@ mod tests {
     #[test]
     fn a_program_brings_its_libraries_and_their_loader() {
         let this = std::env::current_exe().unwrap();
-        let mut libraries = Libraries::find().unwrap();
+        let system = System::host();
+        let mut libraries = Libraries::find(&system).unwrap();
         let mut layer = Layer::default();
         let files = libraries.add(&mut layer, &this).unwrap();
         let has = |part: &str| files.iter().any(|file| file.to_string_lossy().contains(part));

@@ -6,14 +6,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::Tool;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::System;
 use crate::oci::{Layer, hex};
-use crate::root;
 use sha2::{Digest as _, Sha256};
 
-/// Where the list and the texts are in the image.
-const PLACE: &str = "usr/share/doc/cairn";
 /// What files with licences and notices are called, in capitals.
 const TEXTS: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "NOTICE", "COPYRIGHT"];
 
@@ -39,15 +37,16 @@ struct Package {
 
 impl Inventory {
     /// Adds the Debian packages that these files belong to.
-    pub(super) fn add_debian(&mut self, files: &[PathBuf]) -> Result<()> {
+    pub(super) fn add_debian(&mut self, system: &System, files: &[PathBuf]) -> Result<()> {
         for file in files {
-            let name = owner(file)?;
-            let version = Tool::new("dpkg-query")
+            let name = owner(system, &system.inside(file)?)?;
+            let version = system
+                .dpkg_query()
                 .args(["--show", "--showformat=${Version}", &name])
                 .ok()?
                 .stdout;
             let name = name.split(':').next().unwrap_or_default().to_owned();
-            let text = Path::new("/usr/share/doc").join(&name).join("copyright");
+            let text = system.file("usr/share/doc").join(&name).join("copyright");
             let licence = debian_licences(&fs::read_to_string(&text).with_context(|| text.display().to_string())?);
             let package = Package {
                 licence,
@@ -67,6 +66,19 @@ impl Inventory {
             "{} does not say what it is made of",
             program.display()
         );
+        let runtime: &str = told
+            .lines()
+            .next()
+            .and_then(|line| line.rsplit_once(" go"))
+            .map_or("", |(_, version)| version);
+        let texts: Vec<PathBuf> = texts_in(Path::new(Tool::new("go").args(["env", "GOROOT"]).ok()?.stdout.trim()));
+        self.packages.insert(
+            (From::Go, "stdlib".to_owned(), runtime.to_owned()),
+            Package {
+                licence: "BSD-3-Clause".to_owned(),
+                texts,
+            },
+        );
         let cache = Tool::new("go").args(["env", "GOMODCACHE"]).ok()?.stdout;
         for (name, version) in modules {
             let dir = Path::new(cache.trim()).join(format!("{}@{version}", escape(&name)));
@@ -79,17 +91,16 @@ impl Inventory {
         Ok(())
     }
 
-    /// Adds the crates that are linked into the program of a package of this tree.
-    pub(super) fn add_rust(&mut self, package: &str) -> Result<()> {
-        let target = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    /// Adds the crates that are linked into the program of a package of that tree.
+    pub(crate) fn add_rust(&mut self, source: &Path, target: &str, package: &str) -> Result<()> {
         let args = [
             "metadata",
             "--format-version=1",
             "--locked",
             "--filter-platform",
-            &target,
+            target,
         ];
-        let metadata = Tool::new("cargo").args(args).dir(root()).ok()?.json()?;
+        let metadata = Tool::new("cargo").args(args).dir(source).ok()?.json()?;
         for krate in linked(&metadata, package)? {
             let text = |key: &str| krate[key].as_str().unwrap_or_default().to_owned();
             let manifest = text("manifest_path");
@@ -128,29 +139,55 @@ impl Inventory {
         rows.collect()
     }
 
-    /// Writes the list and the texts into an image. Many packages have the same text, which is kept once.
-    pub(super) fn write(&self, layer: &mut Layer) -> Result<()> {
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.packages.extend(other.packages);
+    }
+
+    /// A software bill of materials in CycloneDX 1.5.
+    pub(crate) fn bill(&self, version: &str) -> Value {
+        let component = |((from, name, version), package): (&(From, String, String), &Package)| {
+            let kind: &str = match from {
+                From::Debian => "deb/debian",
+                From::Go => "golang",
+                From::Rust => "cargo",
+            };
+            let licence: Value = match from {
+                From::Rust => json!({"expression": package.licence.replace('/', " OR ")}),
+                From::Debian | From::Go => json!({"license": {"name": package.licence}}),
+            };
+            let purl: String = format!("pkg:{kind}/{name}@{version}").replace('+', "%2B");
+            json!({"type": "library", "name": name, "version": version, "purl": purl, "licenses": [licence]})
+        };
+        json!({
+            "bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
+            "metadata": {"component": {"type": "application", "name": "cairn", "version": version}},
+            "components": self.packages.iter().map(component).collect::<Vec<Value>>(),
+        })
+    }
+
+    /// Writes the list and the texts into a folder of an archive. Many packages have the same text, which is kept once.
+    pub(crate) fn write(&self, layer: &mut Layer, place: &str) -> Result<()> {
         let mut list = "package\tversion\tlicence\tfrom\ttexts\n".to_owned();
         for (row, package) in self.rows().into_iter().zip(self.packages.values()) {
             let mut names = Vec::new();
             for path in &package.texts {
                 let text = fs::read(path).with_context(|| path.display().to_string())?;
                 let name = format!("licences/{}.txt", hex(&Sha256::digest(&text)[..8]));
-                layer.text(Path::new(PLACE).join(&name), text);
+                layer.text(Path::new(place).join(&name), text);
                 names.push(name);
             }
             list += &format!("{}\t{}\n", row.join("\t"), names.join(" "));
         }
-        layer.text(Path::new(PLACE).join("packages.tsv"), list);
+        layer.text(Path::new(place).join("packages.tsv"), list);
         Ok(())
     }
 }
 
 /// The Debian package that a file belongs to. Packages may know it by its path from before `/lib` moved into `/usr`.
-fn owner(file: &Path) -> Result<String> {
+fn owner(system: &System, file: &Path) -> Result<String> {
     let old = Path::new("/").join(file.strip_prefix("/usr").unwrap_or(file));
     for path in [file, &old] {
-        let found = Tool::new("dpkg-query").arg("--search").arg(path).run()?;
+        let found = system.dpkg_query().arg("--search").arg(path).run()?;
         if let Some((name, _)) = found.stdout.split_once(": ").filter(|_| found.code == Some(0)) {
             return Ok(name.to_owned());
         }
@@ -178,7 +215,7 @@ fn go_modules(text: &str) -> Vec<(String, String)> {
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
-            ["dep", name, version, ..] => modules.push(((*name).to_owned(), (*version).to_owned())),
+            ["dep" | "mod", name, version, ..] => modules.push(((*name).to_owned(), (*version).to_owned())),
             ["=>", name, version, ..] => {
                 modules.pop();
                 modules.push(((*name).to_owned(), (*version).to_owned()));
@@ -281,8 +318,8 @@ mod tests {
     #[test]
     fn a_replaced_module_is_listed_as_what_it_was_replaced_with() {
         let text = "/x/csi: go1.26\n\tpath\ta/b\n\tmod\ta\tv1\n\tdep\tb.org/C\tv2.0.0\th1:x=\n\tdep\td\tv1.0.0\n\t=>\te\tv3.0.0\th1:y=\n";
-        let expected =
-            [("b.org/C", "v2.0.0"), ("e", "v3.0.0")].map(|(name, version)| (name.to_owned(), version.to_owned()));
+        let expected = [("a", "v1"), ("b.org/C", "v2.0.0"), ("e", "v3.0.0")]
+            .map(|(name, version)| (name.to_owned(), version.to_owned()));
         assert_eq!(go_modules(text), expected);
         assert_eq!(escape("b.org/CoD"), "b.org/!co!d");
     }

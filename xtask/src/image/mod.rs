@@ -6,10 +6,11 @@
 mod debian;
 mod elf;
 mod inventory;
+mod system;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::Tool;
@@ -18,22 +19,23 @@ use clap::{Args, ValueEnum};
 
 use crate::kube::programs::{self, Group};
 use crate::oci::{Image, Layer};
-use crate::packages::{self, CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, UTIL_LINUX, XFSPROGS};
+use crate::packages::{self, CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, Package, RSYNC, UTIL_LINUX, XFSPROGS};
 use crate::test::WHOLE;
 use crate::{progress, root, target_dir};
-use inventory::Inventory;
+pub(crate) use inventory::Inventory;
+pub(crate) use system::System;
 
 /// What the chart calls the image.
 pub(crate) const NAME: &str = concat!("localhost/cairn:", env!("CARGO_PKG_VERSION"));
 /// Cairn's packages and the program of each.
-const OWN: [(&str, &str); 4] = [
+pub(crate) const OWN: [(&str, &str); 4] = [
     ("cairn-engine", "cairn-engine"),
     ("cairn-csi", "cairn-csi"),
     ("cairn-operator", "cairn-operator"),
     ("cairn-cli", "cairn"),
 ];
-/// Debian's programs that a node needs for volumes.
-const TOOLS: [&str; 11] = [
+/// Debian's programs that volumes and their migration need.
+const TOOLS: [&str; 12] = [
     "mkfs.ext4",
     "e2fsck",
     "resize2fs",
@@ -45,7 +47,10 @@ const TOOLS: [&str; 11] = [
     "mount",
     "umount",
     "losetup",
+    "rsync",
 ];
+/// Which have them.
+pub(crate) const PACKAGES: [Package; 6] = [CA_CERTIFICATES, E2FSPROGS, MOUNT, RSYNC, UTIL_LINUX, XFSPROGS];
 /// Where Cairn's programs and the sidecars are in the image.
 const PROGRAMS: &str = "usr/local/bin";
 
@@ -106,28 +111,37 @@ fn parse_destination(text: &str) -> Result<String> {
     Ok(text.to_owned())
 }
 
-/// Pushes with a program of its own: its libraries would double the time to build this one.
-fn push(archive: &Path, destination: &str) -> Result<()> {
-    let mut command = cargo();
-    command.args(["run", "--quiet", "--package", "cairn-push", "--"]);
-    let archive = archive.canonicalize()?;
-    let status = command
-        .arg(archive)
-        .arg(destination)
+/// A program of its own pushes: its libraries would double the time to build this one.
+pub(crate) fn pusher() -> Result<PathBuf> {
+    let status = cargo()
+        .args(["build", "--quiet", "--package", "cairn-push"])
         .current_dir(root())
         .status()
         .context("cannot run cargo")?;
-    ensure!(status.success(), "the image was written, but not pushed");
+    ensure!(status.success(), "the program that pushes could not be built");
+    Ok(target_dir().join("debug/cairn-push"))
+}
+
+pub(crate) fn push(archive: &Path, destination: &str) -> Result<()> {
+    let status = Command::new(pusher()?).arg(archive).arg(destination).status()?;
+    ensure!(status.success(), "{} was written, but not pushed", archive.display());
     Ok(())
 }
 
 /// Builds everything that belongs into the image and writes it to `output`.
 pub(crate) fn build(profile: Profile, output: &Path) -> Result<Inventory> {
-    packages::ensure(&[CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, UTIL_LINUX, XFSPROGS])?;
+    packages::ensure(&[&PACKAGES[..], &[GCC]].concat())?;
     let sidecars = programs::ensure_built(&[Group::Sidecars])?;
     let own = build_own(profile)?;
     progress::during(&format!("{NAME} in {}", output.display()), |activity| {
-        let (image, inventory) = assemble(&sidecars, &own)?;
+        let (image, inventory) = assemble(&Parts {
+            system: &System::host(),
+            sidecars: &sidecars,
+            own: &own,
+            source: root(),
+            target: &format!("{}-unknown-linux-gnu", std::env::consts::ARCH),
+            version: env!("CARGO_PKG_VERSION"),
+        })?;
         let digest = image.write(output)?;
         activity.say(&digest);
         Ok(inventory)
@@ -171,23 +185,44 @@ fn strip(built: &Path) -> Result<PathBuf> {
 
 /// Adds programs of this machine's Debian, with the libraries that they load.
 pub(crate) fn add_programs(layer: &mut Layer, names: &[&str]) -> Result<()> {
-    let mut libraries = elf::Libraries::find()?;
+    let system = System::host();
+    let mut libraries = elf::Libraries::find(&system)?;
     for name in names {
         debian::add_program(layer, name, &mut libraries)?;
     }
     Ok(())
 }
 
+/// What the image for one architecture is put together from.
+pub(crate) struct Parts<'a> {
+    pub(crate) system: &'a System,
+    /// The folders with the sidecars and with Cairn's programs.
+    pub(crate) sidecars: &'a Path,
+    pub(crate) own: &'a Path,
+    /// The tree that those were built from, and Rust's target.
+    pub(crate) source: &'a Path,
+    pub(crate) target: &'a str,
+    pub(crate) version: &'a str,
+}
+
 /// The image, and what it is made of. What changes with each build of Cairn is a layer of its own, the last one.
-fn assemble(sidecars: &Path, own: &Path) -> Result<(Image, Inventory)> {
+pub(crate) fn assemble(parts: &Parts<'_>) -> Result<(Image, Inventory)> {
+    let Parts {
+        system,
+        sidecars,
+        own,
+        source,
+        target,
+        version,
+    } = *parts;
     let mut inventory = Inventory::default();
     let mut base = base();
-    let mut libraries = elf::Libraries::find()?;
+    let mut libraries = elf::Libraries::find(system)?;
     for tool in TOOLS {
         let files = debian::add_program(&mut base, tool, &mut libraries)?;
-        inventory.add_debian(&files)?;
+        inventory.add_debian(system, &files)?;
     }
-    inventory.add_debian(&[debian::add_authorities(&mut base)?])?;
+    inventory.add_debian(system, &[debian::add_authorities(&mut base, system)?])?;
     for program in programs::sidecars() {
         base.program(Path::new(PROGRAMS).join(program), sidecars.join(program));
         inventory.add_go(&sidecars.join(program))?;
@@ -196,16 +231,16 @@ fn assemble(sidecars: &Path, own: &Path) -> Result<(Image, Inventory)> {
     for (package, program) in OWN {
         let path = own.join(program);
         top.program(Path::new(PROGRAMS).join(program), &path);
-        inventory.add_debian(&libraries.add(&mut base, &path)?)?;
-        inventory.add_rust(package)?;
+        inventory.add_debian(system, &libraries.add(&mut base, &path)?)?;
+        inventory.add_rust(source, target, package)?;
     }
-    inventory.write(&mut top)?;
+    inventory.write(&mut top, "usr/share/doc/cairn")?;
     let image = Image {
         names: vec![NAME.to_owned()],
         entrypoint: Vec::new(),
         labels: vec![
             ("org.opencontainers.image.title", "Cairn".to_owned()),
-            ("org.opencontainers.image.version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("org.opencontainers.image.version", version.to_owned()),
             (
                 "org.opencontainers.image.licenses",
                 env!("CARGO_PKG_LICENSE").to_owned(),

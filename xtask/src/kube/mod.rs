@@ -168,6 +168,11 @@ pub(crate) fn test() -> Result<()> {
     proof::run(&target_dir().join("cairn-kubernetes-test"), &proof::Options::short())
 }
 
+/// Installs a release from a registry, as the README says.
+pub(crate) fn try_release(folder: &crate::release::folder::Folder) -> Result<()> {
+    proof::newcomer::run(&target_dir().join("cairn-kubernetes-test"), folder)
+}
+
 /// Helm, for the tests of the chart.
 pub(crate) fn helm() -> Result<PathBuf> {
     Ok(programs::ensure_built(&[Group::Cluster])?.join("helm"))

@@ -229,7 +229,7 @@ pub(crate) fn ensure_built(groups: &[Group]) -> Result<PathBuf> {
         );
         progress::during(&title, |activity| {
             for (batch, programs) in missing.drain(..) {
-                build(&dir, batch.module, &programs, activity)?;
+                build(&dir, go(batch.module), &programs, activity)?;
             }
             tests.iter().try_for_each(|test| build_test(&dir, test, activity))
         })?;
@@ -238,6 +238,20 @@ pub(crate) fn ensure_built(groups: &[Group]) -> Result<PathBuf> {
         copy_definitions(&dir)?;
     }
     Ok(dir)
+}
+
+/// Builds the sidecars of a source tree for an architecture, into `dir`.
+pub(crate) fn build_sidecars(source: &Path, architecture: &str, dir: &Path) -> Result<()> {
+    check_go()?;
+    progress::during(&format!("the storage sidecars for {architecture}"), |activity| {
+        SIDECARS.iter().try_for_each(|batch| {
+            let mut command: Command = go(batch.module);
+            command
+                .current_dir(source.join(MODULES).join(batch.module))
+                .env("GOARCH", architecture);
+            build(dir, command, &Vec::from_iter(batch.programs), activity)
+        })
+    })
 }
 
 fn absent(dir: &Path, programs: &'static [Program]) -> Vec<&'static Program> {
@@ -253,7 +267,7 @@ fn cache_dir() -> Result<PathBuf> {
 }
 
 /// Where things are kept that outlive a clone.
-pub(super) fn caches() -> Result<PathBuf> {
+pub(crate) fn caches() -> Result<PathBuf> {
     let caches = match std::env::var_os("XDG_CACHE_HOME") {
         Some(dir) if !dir.is_empty() => PathBuf::from(dir),
         _ => Path::new(&std::env::var_os("HOME").context("neither XDG_CACHE_HOME nor HOME is set")?).join(".cache"),
@@ -292,11 +306,10 @@ fn check_go() -> Result<()> {
     Ok(())
 }
 
-fn build(dir: &Path, module: &str, programs: &[&Program], activity: &progress::Activity) -> Result<()> {
+fn build(dir: &Path, mut command: Command, programs: &[&Program], activity: &progress::Activity) -> Result<()> {
     // Programs appear in their place when they are whole.
     let partial = dir.join("partial");
     fs::create_dir_all(&partial)?;
-    let mut command = go(module);
     command.arg("build").args(flags()).arg("-o").arg(&partial);
     command.args(programs.iter().map(|program| program.package));
     run(command, activity)?;

@@ -12,6 +12,9 @@ use super::plan::{CONTROL, Node, PODS, Plan};
 /// What keeps a pod's namespaces. Everything that runs pods must know it by this name.
 pub(super) const PAUSE: &str = "registry.k8s.io/pause:3.10.1";
 
+/// In the cluster's folder: a folder for each registry, with the certificate that nodes trust it by.
+pub(super) const REGISTRIES: &str = "registries";
+
 /// Where the files of a node are.
 pub(super) fn dir(plan: &Plan, node: &Node) -> PathBuf {
     plan.node_dir(node).join("config")
@@ -44,6 +47,8 @@ fn containerd(plan: &Plan, node: &Node) -> String {
         r#"version = 3
 [plugins."io.containerd.cri.v1.images".pinned_images]
 sandbox = "{PAUSE}"
+[plugins."io.containerd.cri.v1.images".registry]
+config_path = "{}"
 [plugins."io.containerd.cri.v1.runtime"]
 restrict_oom_score_adj = true
 [plugins."io.containerd.cri.v1.runtime".cni]
@@ -54,6 +59,7 @@ runtime_type = "io.containerd.runc.v2"
 [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc.options]
 BinaryName = "{}"
 "#,
+        plan.dir.join(REGISTRIES).display(),
         plan.programs.display(),
         cni.display(),
         runc.display()

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tar::{Builder, EntryType, Header};
 
 use super::Blob;
@@ -64,6 +65,18 @@ impl Layer {
         let mut digest = Digesting::new(io::sink());
         self.write(&mut digest)?;
         Ok(digest.finish())
+    }
+
+    /// Writes it as a `.tar.gz`.
+    pub(crate) fn compress(&self, output: &Path) -> Result<()> {
+        let mut gzip: Child = Command::new("gzip")
+            .arg("--no-name")
+            .stdin(Stdio::piped())
+            .stdout(File::create(output)?)
+            .spawn()?;
+        let written: Result<()> = self.write(&mut gzip.stdin.take().context("gzip takes no input")?);
+        ensure!(gzip.wait()?.success(), "cannot write {}", output.display());
+        written
     }
 
     /// Writes it as an archive.

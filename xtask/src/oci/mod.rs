@@ -1,10 +1,11 @@
 //! Container images written without a container engine: an archive in OCI layout, the same to the bit for the same contents.
 //!
-//! Layers are not compressed: the digest of a layer is then both its name as a blob and what the image's configuration lists.
+//! Layers for this machine are not compressed (those of a release are: [`Layout`]). The digest of a layer is then both its name as a blob and what the image's configuration lists.
 
 pub(crate) use digest::hex;
 mod digest;
 mod layer;
+mod layout;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 
 use digest::Digesting;
 pub(crate) use layer::Layer;
+pub(crate) use layout::Layout;
 
 /// What runs where an image does not say it otherwise.
 const PATH: &str = "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -53,7 +55,7 @@ impl Image {
     /// so that no temporary files are needed.
     pub(crate) fn write(&self, output: &Path) -> Result<String> {
         let layers = self.layers.iter().map(Layer::blob).collect::<Result<Vec<_>>>()?;
-        let config = serde_json::to_vec(&self.config(&layers))?;
+        let config = serde_json::to_vec(&self.config(&layers, architecture()))?;
         let config_blob = digest::of(&config);
         let manifest = serde_json::to_vec(&json!({
             "schemaVersion": 2,
@@ -90,7 +92,7 @@ impl Image {
         Ok(format!("sha256:{}", manifest_blob.digest))
     }
 
-    fn config(&self, layers: &[Blob]) -> Value {
+    fn config(&self, layers: &[Blob], architecture: &str) -> Value {
         let labels: serde_json::Map<_, _> = self
             .labels
             .iter()
@@ -98,7 +100,7 @@ impl Image {
             .collect();
         json!({
             "created": "1970-01-01T00:00:00Z",
-            "architecture": architecture(),
+            "architecture": architecture,
             "os": "linux",
             "config": {"Entrypoint": self.entrypoint, "Env": [PATH], "Labels": labels},
             "rootfs": {

@@ -55,12 +55,37 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     progress::during(&output.display().to_string(), |_| write(&binaries, &output))
 }
 
-/// Writes a package of these programs.
-pub(crate) fn write(binaries: &Binaries, output: &Path) -> Result<()> {
-    let dir = target_dir().join("cairn-package");
-    if dir.exists() {
-        fs::remove_dir_all(&dir)?;
-    }
+/// What a package is for.
+pub(crate) struct Edition<'a> {
+    pub(crate) version: &'a str,
+    pub(crate) architecture: &'a str,
+    /// The programs in it.
+    pub(crate) programs: &'a Binaries,
+    /// The time of its files.
+    pub(crate) unix_s: u64,
+    /// An archive with the licences of what they are made of.
+    pub(crate) licences: Option<&'a Path>,
+}
+
+/// Writes a package of these programs, for this machine.
+fn write(programs: &Binaries, output: &Path) -> Result<()> {
+    write_edition(
+        programs,
+        &Edition {
+            version: VERSION,
+            architecture: &architecture()?,
+            programs,
+            unix_s: std::time::UNIX_EPOCH.elapsed()?.as_secs(),
+            licences: None,
+        },
+        output,
+    )
+}
+
+/// `binaries` run on this machine, and write the manual pages.
+pub(crate) fn write_edition(binaries: &Binaries, edition: &Edition<'_>, output: &Path) -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let dir: PathBuf = scratch.path().join("cairn");
     let put = |place: &str, content: &[u8], mode: u32| -> Result<()> {
         let path = dir.join(place);
         let parent = path.parent().context("a file in no folder")?;
@@ -71,7 +96,7 @@ pub(crate) fn write(binaries: &Binaries, output: &Path) -> Result<()> {
     for (content, place, mode) in FILES {
         put(place, content.as_bytes(), mode)?;
     }
-    for program in [&binaries.engine, &binaries.cli] {
+    for program in [&edition.programs.engine, &edition.programs.cli] {
         let name = program
             .file_name()
             .context("a program without a name")?
@@ -79,7 +104,9 @@ pub(crate) fn write(binaries: &Binaries, output: &Path) -> Result<()> {
         let place = format!("usr/bin/{name}");
         put(&place, &fs::read(program)?, PROGRAM)?;
         // What is left out says where in the source a crash was, for which the addresses are enough.
-        Tool::new("strip").arg("--strip-debug").arg(dir.join(&place)).ok()?;
+        if edition.architecture == architecture()? {
+            Tool::new("strip").arg("--strip-debug").arg(dir.join(&place)).ok()?;
+        }
     }
     for (shell, place) in COMPLETIONS {
         let script = Tool::new(&binaries.cli).args(["completions", shell]).ok()?.stdout;
@@ -100,15 +127,22 @@ pub(crate) fn write(binaries: &Binaries, output: &Path) -> Result<()> {
         &fs::read(root().join("LICENSE"))?,
         TEXT,
     )?;
+    if let Some(licences) = edition.licences {
+        put("usr/share/doc/cairn/licences.tar.gz", &fs::read(licences)?, TEXT)?;
+    }
     put("DEBIAN/conffiles", format!("/{CONFIGURATION}\n").as_bytes(), TEXT)?;
-    put("DEBIAN/control", control()?.as_bytes(), TEXT)?;
+    put("DEBIAN/control", control(edition)?.as_bytes(), TEXT)?;
     // Harder compression saves a tenth, and takes half a minute.
     let build = Tool::new("dpkg-deb").args(["--root-owner-group", "-Zxz", "-z1", "--build"]);
-    build.arg(&dir).arg(output).ok()?;
-    Ok(fs::remove_dir_all(&dir)?)
+    build
+        .env("SOURCE_DATE_EPOCH", edition.unix_s.to_string())
+        .arg(&dir)
+        .arg(output)
+        .ok()
+        .map(drop)
 }
 
-fn control() -> Result<String> {
+fn control(edition: &Edition<'_>) -> Result<String> {
     // Older ones lack what the programs were linked against.
     let libc = Tool::new("dpkg-query")
         .args(["--show", "--showformat=${Version}", "libc6"])
@@ -118,7 +152,7 @@ fn control() -> Result<String> {
     ensure!(!libc.is_empty(), "dpkg knows no libc6: is this Debian?");
     Ok(format!(
         "Package: cairn
-Version: {VERSION}
+Version: {}
 Architecture: {}
 Maintainer: The Cairn authors <cairn@localhost>
 Depends: libc6 (>= {libc}), libgcc-s1
@@ -127,7 +161,9 @@ Priority: optional
 Description: replicated block volumes on the local disks of your machines
  The storage engine with its systemd unit, and the cairn command. The manual begins with cairn(1).
 ",
-        architecture()?
+        // For dpkg, only this sorts before the release itself.
+        edition.version.replace('-', "~"),
+        edition.architecture
     ))
 }
 

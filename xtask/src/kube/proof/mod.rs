@@ -9,9 +9,12 @@ mod claims;
 mod copies;
 mod faults;
 pub(super) mod installation;
+mod migration;
 mod mirrors;
 mod mistakes;
+pub(super) mod newcomer;
 mod nodes;
+mod plugin;
 mod recorders;
 mod report;
 mod snapshots;
@@ -137,6 +140,10 @@ fn end(cluster: &Cluster, dir: &Path, keep: bool, has_failed: bool) -> Result<()
 }
 
 fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
+    if !options.upkeep_only && !options.backups_only {
+        plugin::install_built(cluster)?;
+        progress::during("preflight", |_| plugin::preflight(cluster, image::NAME))?;
+    }
     report.install_s = progress::during("helm install, until the pool is ready", |_| {
         installation::install(cluster, &[TRIMS])
     })?;
@@ -154,6 +161,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         progress::during("a hundred claims at once", |_| claims::measure_many(cluster, report))?;
         progress::during("snapshots, restored and cloned", |_| snapshots::prove(cluster))?;
         backups()?;
+        progress::during("a claim migrated while it is written", |_| migration::prove(cluster))?;
     }
     let recorders = progress::during("three recorders and a raw block device", |_| Recorders::start(cluster))?;
     let result = (|| {

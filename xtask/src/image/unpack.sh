@@ -1,0 +1,25 @@
+# Unpacks packages for the architecture $2, with what they depend on, into $1: from this machine's sources, and without running any of them.
+root=$1 architecture=$2 apt=$1.apt
+shift 2
+rm -rf "$root" "$apt/archives"
+mkdir -p "$apt/lists/partial" "$apt/archives/partial" "$root/var/lib/dpkg/info"
+: >"$apt/status"
+get() {
+    apt-get -qq -o "APT::Architecture=$architecture" -o "APT::Architectures=$architecture" -o "Dir::State=$apt" \
+        -o "Dir::State::status=$apt/status" -o "Dir::Cache=$apt" "$@"
+}
+# A source that is not Debian's may lack the architecture; a package that is missing is named below.
+get update || true
+get install --download-only --no-install-recommends -y "$@"
+for dir in bin sbin lib lib64; do mkdir -p "$root/usr/$dir" && ln -s "usr/$dir" "$root/$dir"; done
+for package in "$apt"/archives/*.deb; do
+    # As much of dpkg's database as tells whose a file is.
+    dpkg-deb --fsys-tarfile "$package" | tar -xv --keep-directory-symlink -C "$root" >"$apt/files"
+    sed '1d; s,^\.,,; s,/$,,' "$apt/files" >"$root/var/lib/dpkg/info/$(dpkg-deb --field "$package" Package).list"
+    dpkg-deb --field "$package" Package Version Architecture Maintainer Description
+    printf 'Status: install ok installed\n\n'
+done >"$root/var/lib/dpkg/status"
+# Absolute links would lead out of it.
+find "$root" -lname '/*' | while read -r link; do
+    target=$(readlink "$link") && rm "$link" && ln -sr "$root$target" "$link"
+done
