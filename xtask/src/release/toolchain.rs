@@ -14,6 +14,15 @@ use crate::packages::{self, GCC, GCC_ARM64, LIBC_ARM64, PIP};
 const RUST: &str = "1.94.0";
 const ZIG: [&str; 2] = ["ziglang==0.15.2", "cargo-zigbuild==0.24.1"];
 const INSTALL_TIME_MAX: Duration = Duration::from_secs(1800);
+/// How the variables begin by which the caller's settings would get into a build.
+const OF_CALLER: [&str; 6] = [
+    "RUST",
+    "CARGO_PROFILE",
+    "CARGO_INCREMENTAL",
+    "CARGO_PKG",
+    "CARGO_MANIFEST",
+    "LD_LIBRARY_PATH",
+];
 
 /// A system and an architecture as Go and images call them, and Rust's target.
 #[derive(Clone, Copy)]
@@ -102,17 +111,7 @@ impl Toolchain {
             self.zig.join("bin/cargo-zigbuild")
         });
         for (name, _) in std::env::vars_os() {
-            if [
-                "RUST",
-                "CARGO_PROFILE",
-                "CARGO_INCREMENTAL",
-                "CARGO_PKG",
-                "CARGO_MANIFEST",
-                "LD_LIBRARY_PATH",
-            ]
-            .iter()
-            .any(|start| name.to_string_lossy().starts_with(start))
-            {
+            if OF_CALLER.iter().any(|start| name.to_string_lossy().starts_with(start)) {
                 command.env_remove(name);
             }
         }
