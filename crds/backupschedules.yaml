@@ -146,7 +146,7 @@ spec:
                 verify:
                   default:
                     restore: weekly
-                  description: How backups are proved.
+                  description: How backups are verified.
                   properties:
                     restore:
                       default: weekly
@@ -164,7 +164,7 @@ spec:
                 - target
               type: object
             status:
-              description: What became of it.
+              description: The observed state.
               nullable: true
               properties:
                 conditions:
@@ -198,12 +198,12 @@ spec:
                     - type
                   x-kubernetes-list-type: map
                 lastSuccess:
-                  description: "The instant of the newest backup of the claim whose newest one is the oldest; absent while a claim has none."
+                  description: "Every claim has a backup from this time or later; absent while a claim has none."
                   format: date-time
                   nullable: true
                   type: string
                 lastVerified:
-                  description: The same of backups that were verified.
+                  description: Every claim has a verified backup from this time or later.
                   format: date-time
                   nullable: true
                   type: string

@@ -138,12 +138,12 @@ spec:
                 - schedule
               type: object
             status:
-              description: What became of it.
+              description: The observed state.
               nullable: true
               properties:
                 claims:
                   default: 0
-                  description: How many claims it is about.
+                  description: The number of selected claims.
                   format: int64
                   type: integer
                 conditions:
@@ -177,12 +177,12 @@ spec:
                     - type
                   x-kubernetes-list-type: map
                 lastScheduled:
-                  description: "The last time that it was time, for which snapshots were asked for."
+                  description: The last scheduled time for which snapshots were requested.
                   format: date-time
                   nullable: true
                   type: string
                 lastSuccess:
-                  description: "When the last good snapshot was made of the claim whose last one is the oldest. Of a claim without any, when that was made."
+                  description: "Every claim has a ready snapshot from this time or later. For a claim without one, its creation counts."
                   format: date-time
                   nullable: true
                   type: string
@@ -193,12 +193,12 @@ spec:
                   type: string
                 observedGeneration:
                   default: 0
-                  description: The generation of the wish that this speaks of.
+                  description: The metadata.generation that this status reflects.
                   format: int64
                   type: integer
                 snapshots:
                   default: 0
-                  description: How many snapshots of them it has made that are still there.
+                  description: The number of its snapshots that exist.
                   format: int64
                   type: integer
               type: object

@@ -44,7 +44,7 @@ spec:
           description: "Storage engines on the nodes, made one cluster. Deleting this object deletes no data."
           properties:
             spec:
-              description: "Engines on the nodes, made one cluster. Deleting this object removes neither data nor the cluster that the engines are."
+              description: "A cluster of storage engines, one on each node. Deleting this object removes neither data nor the engines' membership."
               properties:
                 encryption:
                   description: Where the master keys of encrypted volumes are. Without it there can be no encrypted volumes.
@@ -108,7 +108,7 @@ spec:
                   type: array
                 logLevel:
                   default: info
-                  description: "What engines log: error, warn, info, debug or trace."
+                  description: "Log level of the engines: error, warn, info, debug or trace."
                   type: string
                   x-kubernetes-validations:
                     - message: "logLevel must be error, warn, info, debug or trace"
@@ -135,7 +135,7 @@ spec:
                   maxItems: 64
                   type: array
                 resources:
-                  description: "What an engine asks of its node, and may use of it."
+                  description: Resource requests and limits of each engine.
                   nullable: true
                   properties:
                     claims:
@@ -159,7 +159,7 @@ spec:
                       type: object
                   type: object
                 tolerations:
-                  description: "Which taints keep no engine away; without any, none does. Engines that run stay."
+                  description: "Tolerations of the engines; if empty, all taints are tolerated. Running engines are not evicted."
                   items:
                     properties:
                       effect:
@@ -184,7 +184,7 @@ spec:
                       rule: "self.startsWith('http://')"
               type: object
             status:
-              description: How the engines are.
+              description: The observed state.
               nullable: true
               properties:
                 clusterId:
@@ -193,7 +193,7 @@ spec:
                   type: string
                 conditions:
                   default: []
-                  description: "Ready: volumes can be made and used. EnginesRunning: each node has one. Founded: the engines are one cluster.\nUpToDate: all run with the image and settings that are wished for. Placed: engines run on the nodes that are selected.\nSelfHealing: nothing keeps the engines from putting replicas where they should be."
+                  description: "Ready: volumes can be made and used. EnginesRunning: each node has one. Founded: the engines are one cluster.\nUpToDate: all run with the desired image and settings. Placed: engines run on the nodes that are selected.\nSelfHealing: nothing keeps the engines from putting replicas where they should be."
                   items:
                     properties:
                       lastTransitionTime:
@@ -223,11 +223,11 @@ spec:
                   x-kubernetes-list-type: map
                 nodes:
                   default: ""
-                  description: "Nodes that serve, of those that should."
+                  description: "Ready nodes, of those desired."
                   type: string
                 observedGeneration:
                   default: 0
-                  description: The generation of the wish that this speaks of.
+                  description: The metadata.generation that this status reflects.
                   format: int64
                   type: integer
                 version:

@@ -54,12 +54,12 @@ spec:
                   type: boolean
               type: object
             status:
-              description: What the engine says.
+              description: The observed state.
               nullable: true
               properties:
                 address:
                   default: ""
-                  description: Where its control API answers.
+                  description: Address of its control API.
                   type: string
                 conditions:
                   default: []
@@ -111,7 +111,7 @@ spec:
                         type: array
                       model:
                         default: ""
-                        description: "Who made it, and what."
+                        description: Vendor and model.
                         type: string
                       name:
                         default: ""
@@ -122,14 +122,14 @@ spec:
                         type: string
                       reason:
                         default: ""
-                        description: Why not.
+                        description: "Why it cannot be claimed, or only by name."
                         type: string
                       rotational:
                         default: false
-                        description: Whether it has to turn.
+                        description: Whether it is a rotational disk.
                         type: boolean
                       size:
-                        description: "Its size, to be read."
+                        description: "Its size, with a unit."
                         type: string
                       sizeBytes:
                         description: Its size in bytes.
@@ -157,13 +157,13 @@ spec:
                     description: A disk that the engine uses.
                     properties:
                       capacity:
-                        description: How much data it takes.
+                        description: Usable capacity.
                         type: string
                       id:
                         description: "The id in its superblock, which stays the same whatever the device is called."
                         type: string
                       path:
-                        description: Where it is now.
+                        description: Its current device path.
                         type: string
                       pool:
                         default: ""
@@ -173,7 +173,7 @@ spec:
                         description: "\"ok\", perhaps with how full it is, \"recovering\", or \"failed\" with the reason."
                         type: string
                       used:
-                        description: How much it has.
+                        description: Used space.
                         type: string
                     required:
                       - capacity
@@ -194,7 +194,7 @@ spec:
                   type: string
                 observedGeneration:
                   default: 0
-                  description: The generation of the wish that this speaks of.
+                  description: The metadata.generation that this status reflects.
                   format: int64
                   type: integer
                 version:

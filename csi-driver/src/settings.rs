@@ -42,7 +42,7 @@ pub(crate) struct Controller {
         default_value = "cairn-engines:7400"
     )]
     pub(crate) engines: Vec<String>,
-    /// The folder with certificate.pem, key.pem and authority.pem, for engines that ask who somebody is.
+    /// The folder with certificate.pem, key.pem and authority.pem, for engines that require client certificates.
     #[arg(long, env = "CAIRN_IDENTITY", value_name = "DIR")]
     pub(crate) identity: Option<PathBuf>,
     /// The folder with a file for each backup target, as `cairn backup target add` writes them.

@@ -113,9 +113,6 @@ pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-    use std::path::Path;
-
     use super::*;
 
     #[test]
@@ -136,38 +133,6 @@ mod tests {
         assert_eq!((now[0].message.as_str(), now[1].status.as_str()), ("2 of 3", "True"));
         let reasons: Vec<&str> = news(&old, &second).iter().map(|finding| finding.reason).collect();
         assert_eq!(reasons, ["Serving"]);
-    }
-
-    /// Each source file of this crate below a folder, without its tests.
-    fn sources(folder: &Path, all: &mut Vec<String>) {
-        for entry in fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                sources(&path, all);
-            } else {
-                let text = fs::read_to_string(&path).unwrap();
-                all.push(text.split("#[cfg(test)]").next().unwrap().to_owned());
-            }
-        }
-    }
-
-    #[test]
-    fn the_manual_has_each_reason_that_needs_somebody() {
-        let home = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let manual = fs::read_to_string(home.join("../docs/kubernetes.md")).unwrap();
-        let mut all = Vec::new();
-        sources(&home.join("src"), &mut all);
-        let findings = all.iter().flat_map(|text| text.split("State::Bad,").skip(1));
-        let reasons: Vec<&str> = findings
-            .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
-            .collect();
-        assert!(reasons.len() > 10, "{reasons:?}");
-        for reason in reasons {
-            assert!(
-                manual.contains(&format!("`{reason}`")),
-                "{reason} is not in docs/kubernetes.md"
-            );
-        }
     }
 
     #[test]

@@ -44,7 +44,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-/// Carries out in Cairn's engines what StorageCluster and StoragePool objects wish for.
+/// Reconciles StorageCluster and StoragePool objects with Cairn's engines.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-operator", version)]
 struct Arguments {
@@ -54,9 +54,9 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Look after the cluster's objects until a signal ends it.
+    /// Run the controllers.
     Run(args::OperatorArgs),
-    /// Carry out BackupTarget and BackupSchedule objects until a signal ends it.
+    /// Run the controllers of BackupTarget and BackupSchedule objects.
     Backups(args::BackupArgs),
     /// Wait for a signal: what runs in the pods that keep nodes with replicas from being drained too early.
     Guard,

@@ -68,7 +68,7 @@ fn text(schedules: &[Arc<SnapshotSchedule>]) -> String {
     let mut registry = Registry::with_prefix("cairn");
     registry.register(
         "snapshot_schedule_last_success_timestamp_seconds",
-        "When the last good snapshot was made of the claim whose last one is the oldest",
+        "Every claim of the schedule has a ready snapshot from this Unix time or later",
         ages,
     );
     let mut text = String::new();

@@ -41,12 +41,12 @@ impl Metrics {
         let mut registry = Registry::default();
         registry.register(
             "cairn_backup_last_success_timestamp_seconds",
-            "The instant of the newest backup of the claim whose newest one is the oldest",
+            "Every claim of the schedule has a backup from this Unix time or later",
             success,
         );
         registry.register(
             "cairn_backup_last_verified_timestamp_seconds",
-            "The same of backups that were verified",
+            "Every claim of the schedule has a verified backup from this Unix time or later",
             verified,
         );
         registry.register(

@@ -45,17 +45,17 @@ pub(crate) struct BackupTargetSpec {
     pub(crate) scrub_days: Option<u8>,
 }
 
-/// What became of it.
+/// The observed state.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BackupTargetStatus {
     /// How many backups it has, of all clusters.
     #[serde(default)]
     pub(crate) backups: i64,
-    /// When it was last collected and a share of it was read.
+    /// Time of the last garbage collection and partial scrub.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_maintenance: Option<Time>,
-    /// The share that is read next.
+    /// The part of the data that is scrubbed next.
     #[serde(default)]
     pub(crate) next_share: u8,
     /// Ready: it answers, and no backup in it is known to be damaged.
@@ -106,7 +106,7 @@ pub(crate) struct BackupScheduleSpec {
     #[serde(default)]
     #[schemars(range(min = 0, max = 3660))]
     pub(crate) lock_days: u32,
-    /// How backups are proved.
+    /// How backups are verified.
     #[serde(default)]
     pub(crate) verify: Verify,
     /// The most MiB a second that are read from a volume; no limit if it is absent.
@@ -118,7 +118,7 @@ pub(crate) struct BackupScheduleSpec {
     pub(crate) suspend: bool,
 }
 
-/// How backups are proved.
+/// How backups are verified.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Verify {
@@ -138,14 +138,14 @@ pub(crate) enum Frequency {
     Never,
 }
 
-/// What became of it.
+/// The observed state.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BackupScheduleStatus {
-    /// The instant of the newest backup of the claim whose newest one is the oldest; absent while a claim has none.
+    /// Every claim has a backup from this time or later; absent while a claim has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_success: Option<Time>,
-    /// The same of backups that were verified.
+    /// Every claim has a verified backup from this time or later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_verified: Option<Time>,
     /// When the next ones are made.
@@ -182,10 +182,10 @@ pub(crate) struct BackupSpec {
     pub(crate) claim: Option<String>,
     /// The size of its volume.
     pub(crate) size_bytes: i64,
-    /// The instant that it holds.
+    /// The point in time that it captures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) created: Option<Time>,
-    /// When all of it was last read and found right.
+    /// When it was last verified in full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) verified: Option<Time>,
     /// Whether it needs something that was found damaged.

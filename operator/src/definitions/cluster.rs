@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-/// Engines on the nodes, made one cluster. Deleting this object removes neither data nor the cluster that the engines are.
+/// A cluster of storage engines, one on each node. Deleting this object removes neither data nor the engines' membership.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "cairn.storage",
@@ -48,7 +48,7 @@ pub(crate) struct StorageClusterSpec {
     /// runs stays until no volume needs its node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) node_selector: BTreeMap<String, String>,
-    /// Which taints keep no engine away; without any, none does. Engines that run stay.
+    /// Tolerations of the engines; if empty, all taints are tolerated. Running engines are not evicted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tolerations: Vec<Toleration>,
     /// Nodes that never come back from a drain, as in a managed pool that is upgraded by new machines: a cordon empties them. A node is meant
@@ -56,10 +56,10 @@ pub(crate) struct StorageClusterSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub(crate) replaceable_nodes: Vec<BTreeMap<String, String>>,
-    /// What an engine asks of its node, and may use of it.
+    /// Resource requests and limits of each engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resources: Option<ResourceRequirements>,
-    /// What engines log: error, warn, info, debug or trace.
+    /// Log level of the engines: error, warn, info, debug or trace.
     #[serde(default = "log_level_default")]
     #[x_kube(validation = Rule::new("self in ['error', 'warn', 'info', 'debug', 'trace']")
         .message("logLevel must be error, warn, info, debug or trace"))]
@@ -141,17 +141,17 @@ impl Default for StorageClusterSpec {
     }
 }
 
-/// How the engines are.
+/// The observed state.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StorageClusterStatus {
-    /// The generation of the wish that this speaks of.
+    /// The metadata.generation that this status reflects.
     #[serde(default)]
     pub(crate) observed_generation: i64,
     /// The id that engines know their cluster by, once there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_id: Option<String>,
-    /// Nodes that serve, of those that should.
+    /// Ready nodes, of those desired.
     #[serde(default)]
     pub(crate) nodes: String,
     /// How many volumes there are.
@@ -161,7 +161,7 @@ pub(crate) struct StorageClusterStatus {
     #[serde(default)]
     pub(crate) version: String,
     /// Ready: volumes can be made and used. EnginesRunning: each node has one. Founded: the engines are one cluster.
-    /// UpToDate: all run with the image and settings that are wished for. Placed: engines run on the nodes that are selected.
+    /// UpToDate: all run with the desired image and settings. Placed: engines run on the nodes that are selected.
     /// SelfHealing: nothing keeps the engines from putting replicas where they should be.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

@@ -46,14 +46,14 @@ pub(crate) struct StorageNodeSpec {
     pub(crate) retire: bool,
 }
 
-/// What the engine says.
+/// The observed state.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StorageNodeStatus {
-    /// The generation of the wish that this speaks of.
+    /// The metadata.generation that this status reflects.
     #[serde(default)]
     pub(crate) observed_generation: i64,
-    /// Where its control API answers.
+    /// Address of its control API.
     #[serde(default)]
     pub(crate) address: String,
     /// The id that other engines know it by.
@@ -87,16 +87,16 @@ pub(crate) struct StorageNodeStatus {
 pub(crate) struct DiskStatus {
     /// The id in its superblock, which stays the same whatever the device is called.
     pub(crate) id: String,
-    /// Where it is now.
+    /// Its current device path.
     pub(crate) path: String,
     /// The pool that it belongs to.
     #[serde(default)]
     pub(crate) pool: String,
     /// "ok", perhaps with how full it is, "recovering", or "failed" with the reason.
     pub(crate) state: String,
-    /// How much data it takes.
+    /// Usable capacity.
     pub(crate) capacity: String,
-    /// How much it has.
+    /// Used space.
     pub(crate) used: String,
 }
 
@@ -112,14 +112,14 @@ pub(crate) struct DeviceStatus {
     /// Its other names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) links: Vec<String>,
-    /// Who made it, and what.
+    /// Vendor and model.
     #[serde(default)]
     pub(crate) model: String,
     /// Its size in bytes.
     pub(crate) size_bytes: i64,
-    /// Its size, to be read.
+    /// Its size, with a unit.
     pub(crate) size: String,
-    /// Whether it has to turn.
+    /// Whether it is a rotational disk.
     #[serde(default)]
     pub(crate) rotational: bool,
     /// The id in its superblock, if it is a disk of Cairn already.
@@ -130,7 +130,7 @@ pub(crate) struct DeviceStatus {
     /// Whether a pool with `claim: true` takes it. A usable device that may be somebody's has to be named in a pool's `selector.devices`.
     #[serde(default)]
     pub(crate) claimable: bool,
-    /// Why not.
+    /// Why it cannot be claimed, or only by name.
     #[serde(default)]
     pub(crate) reason: String,
 }

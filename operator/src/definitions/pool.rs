@@ -42,7 +42,7 @@ pub(crate) struct StoragePoolSpec {
     pub(crate) regions: Option<i32>,
 }
 
-/// Devices, by what they are.
+/// Selects devices.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DeviceSelector {
@@ -60,13 +60,13 @@ pub(crate) struct DeviceSelector {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub(crate) models: Vec<String>,
-    /// At least so large: 100Gi.
+    /// Minimum size, such as 100Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20))]
     #[x_kube(validation = Rule::new("self.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')")
         .message("write sizes as a whole number with a unit: 100Gi, 2T"))]
     pub(crate) min_size: Option<String>,
-    /// At most so large.
+    /// Maximum size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20))]
     #[x_kube(validation = Rule::new("self.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')")
@@ -77,11 +77,11 @@ pub(crate) struct DeviceSelector {
     pub(crate) rotational: Option<bool>,
 }
 
-/// What the pool has.
+/// The observed state.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StoragePoolStatus {
-    /// The generation of the wish that this speaks of.
+    /// The metadata.generation that this status reflects.
     #[serde(default)]
     pub(crate) observed_generation: i64,
     /// How many disks it has.
@@ -90,10 +90,10 @@ pub(crate) struct StoragePoolStatus {
     /// How many nodes these are in.
     #[serde(default)]
     pub(crate) nodes: i64,
-    /// How much data its disks take together; each replica of a volume counts.
+    /// Usable capacity of all its disks, before replication.
     #[serde(default)]
     pub(crate) capacity: String,
-    /// How much they have.
+    /// Used space.
     #[serde(default)]
     pub(crate) used: String,
     /// The largest volume with three replicas that fits now.
@@ -102,7 +102,7 @@ pub(crate) struct StoragePoolStatus {
     /// Its disks.
     #[serde(default)]
     pub(crate) claimed: Vec<ClaimedDevice>,
-    /// Ready: volumes can be made in it. Claimed: every device that is wished for is a disk of it.
+    /// Ready: volumes can be created in it. Claimed: every selected device is a disk of it.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,
@@ -114,8 +114,8 @@ pub(crate) struct StoragePoolStatus {
 pub(crate) struct ClaimedDevice {
     /// The node that it is in.
     pub(crate) node: String,
-    /// Where it is there.
+    /// Its device path.
     pub(crate) path: String,
-    /// How it is.
+    /// Its state.
     pub(crate) state: String,
 }

@@ -95,26 +95,26 @@ impl Default for Keep {
     }
 }
 
-/// What became of it.
+/// The observed state.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SnapshotScheduleStatus {
-    /// The generation of the wish that this speaks of.
+    /// The metadata.generation that this status reflects.
     #[serde(default)]
     pub(crate) observed_generation: i64,
-    /// The last time that it was time, for which snapshots were asked for.
+    /// The last scheduled time for which snapshots were requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_scheduled: Option<Time>,
-    /// When the last good snapshot was made of the claim whose last one is the oldest. Of a claim without any, when that was made.
+    /// Every claim has a ready snapshot from this time or later. For a claim without one, its creation counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_success: Option<Time>,
     /// When the next ones are made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<Time>,
-    /// How many claims it is about.
+    /// The number of selected claims.
     #[serde(default)]
     pub(crate) claims: i64,
-    /// How many snapshots of them it has made that are still there.
+    /// The number of its snapshots that exist.
     #[serde(default)]
     pub(crate) snapshots: i64,
     /// Ready: snapshots are made as the schedule says. Recent: each claim has the one of the last time.

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-/// What is set here holds, whatever a class or a command says. What is absent stays as it is.
+/// Fields that are set override classes and commands; absent ones change nothing.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "cairn.storage",
@@ -53,11 +53,11 @@ pub(crate) struct VolumeSpec {
     pub(crate) bandwidth: Option<String>,
 }
 
-/// What the engines say.
+/// The observed state.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeStatus {
-    /// The generation of the wish that this speaks of.
+    /// The metadata.generation that this status reflects.
     #[serde(default)]
     pub(crate) observed_generation: i64,
     /// What the `cairn` command calls it.
@@ -69,7 +69,7 @@ pub(crate) struct VolumeStatus {
     /// healthy, degraded, unavailable, creating or deleting.
     #[serde(default)]
     pub(crate) health: String,
-    /// How large it is.
+    /// Its size.
     #[serde(default)]
     pub(crate) size: String,
     /// About how much of it holds data, on each replica.
@@ -90,7 +90,7 @@ pub(crate) struct VolumeStatus {
     /// The node or client that may write to it.
     #[serde(default)]
     pub(crate) used_by: String,
-    /// Since when no claim wants it.
+    /// Since when it has had no claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) orphaned_since: Option<Time>,
     /// Its limit of requests a second.
@@ -99,7 +99,7 @@ pub(crate) struct VolumeStatus {
     /// Its limit of bytes a second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bandwidth: Option<String>,
-    /// Where its data is.
+    /// Its replicas.
     #[serde(default)]
     pub(crate) replicas: Vec<ReplicaStatus>,
     /// Placed: its replicas are where they should be. WishesTaken: the engines have accepted the spec. HasRoom: its filesystem is not known to

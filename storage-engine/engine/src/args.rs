@@ -31,34 +31,34 @@ pub struct Args {
     /// Print the manual page, and exit.
     #[arg(long, hide = true)]
     pub print_manual: bool,
-    /// Instead of `name`.
+    /// Overrides the key `name`.
     #[arg(long, env = "CAIRN_NODE_NAME")]
     pub name: Option<String>,
-    /// Instead of `host`: the address or name at which others reach this machine.
+    /// Overrides the key `host`: the address or name at which others reach this machine.
     #[arg(long, env = "CAIRN_HOST")]
     pub host: Option<String>,
-    /// Instead of `data_dir`.
+    /// Overrides the key `data_dir`.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Instead of `control.listen`.
+    /// Overrides the key `control.listen`.
     #[arg(long, value_name = "ADDR")]
     pub control_listen: Option<String>,
-    /// Instead of `data.listen`.
+    /// Overrides the key `data.listen`.
     #[arg(long, value_name = "ADDR")]
     pub data_listen: Option<String>,
-    /// Instead of `nbd.listen`.
+    /// Overrides the key `nbd.listen`.
     #[arg(long, value_name = "ADDR")]
     pub nbd_listen: Option<String>,
-    /// Instead of `nbd.socket`.
+    /// Overrides the key `nbd.socket`.
     #[arg(long, value_name = "PATH")]
     pub nbd_socket: Option<PathBuf>,
-    /// Instead of `metrics.listen`.
+    /// Overrides the key `metrics.listen`.
     #[arg(long, value_name = "ADDR")]
     pub metrics_listen: Option<String>,
-    /// Instead of `log.format`.
+    /// Overrides the key `log.format`.
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
-    /// Instead of `log.level`.
+    /// Overrides the key `log.level`.
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
 }

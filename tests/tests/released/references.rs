@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool, metrics};
+use cairn_tests::{ClusterOptions, Tool, metrics};
 
 /// With this in the environment the pages are written, not looked at.
 const WRITES: &str = "CAIRN_UPDATE";
@@ -19,7 +19,13 @@ const MADE: &str = "<!-- Made by `cargo xtask references`. -->\n";
 fn references_are_fresh() -> Result<()> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let settings = fs::read_to_string(source.join("storage-engine/engine/src/config/default.toml"))?;
-    let mut pages = vec![("configuration.md", configuration(&settings))];
+    let mut pages = vec![
+        ("configuration.md", configuration(&settings)),
+        (
+            "conditions.md",
+            MADE.to_owned() + &crate::kubernetes::conditions(&source)?,
+        ),
+    ];
     // Engines with certificates have metrics of those, too.
     let options = ClusterOptions {
         is_certified: true,
@@ -27,8 +33,13 @@ fn references_are_fresh() -> Result<()> {
     };
     with_fresh(&options, |cluster| {
         let mut text = format!("{MADE}# Commands\n");
-        commands(cluster, &[], &mut text)?;
+        commands(&cluster.binaries().cli, &[], &mut text)?;
         pages.push(("commands.md", text));
+        let mut text: String = format!("{MADE}# Flags of the daemons\n");
+        for name in ["cairn-engine", "cairn-csi", "cairn-operator"] {
+            commands(&cluster.binaries().cli.with_file_name(name), &[], &mut text)?;
+        }
+        pages.push(("daemons.md", text));
         cluster.json(&["volume", "create", "data", "--size", "16MiB"])?;
         let mut scrapes = Vec::new();
         for engine in &cluster.engines {
@@ -53,8 +64,8 @@ fn references_are_fresh() -> Result<()> {
 }
 
 /// What a command says of itself, and then all below it. What every command takes is told once.
-fn commands(cluster: &Cluster, path: &[&str], text: &mut String) -> Result<()> {
-    let help = Tool::new(&cluster.binaries().cli).args(path).arg("--help").ok()?.stdout;
+fn commands(program: &Path, path: &[&str], text: &mut String) -> Result<()> {
+    let help = Tool::new(program).args(path).arg("--help").ok()?.stdout;
     let (mut below, mut part) = (Vec::new(), "");
     let mut told = String::new();
     for line in help.lines() {
@@ -71,11 +82,13 @@ fn commands(cluster: &Cluster, path: &[&str], text: &mut String) -> Result<()> {
             writeln!(told, "{}", line.trim_end())?;
         }
     }
-    let name = [&["cairn"], path].concat().join(" ");
+    let name = [&[&*program.file_name().unwrap_or_default().to_string_lossy()], path]
+        .concat()
+        .join(" ");
     write!(text, "\n## {name}\n\n```text\n{}\n```\n", told.trim_end())?;
     below
         .iter()
-        .try_for_each(|name| commands(cluster, &[path, &[*name]].concat(), text))
+        .try_for_each(|name| commands(program, &[path, &[*name]].concat(), text))
 }
 
 /// The metrics of engines, by their names.

@@ -45,7 +45,7 @@ spec:
                   nullable: true
                   type: string
                 created:
-                  description: The instant that it holds.
+                  description: The point in time that it captures.
                   format: date-time
                   nullable: true
                   type: string
@@ -60,7 +60,7 @@ spec:
                   format: int64
                   type: integer
                 verified:
-                  description: When all of it was last read and found right.
+                  description: When it was last verified in full.
                   format: date-time
                   nullable: true
                   type: string

@@ -63,7 +63,7 @@ spec:
                   type: string
               type: object
             status:
-              description: What became of it.
+              description: The observed state.
               nullable: true
               properties:
                 backups:
@@ -102,13 +102,13 @@ spec:
                     - type
                   x-kubernetes-list-type: map
                 lastMaintenance:
-                  description: When it was last collected and a share of it was read.
+                  description: Time of the last garbage collection and partial scrub.
                   format: date-time
                   nullable: true
                   type: string
                 nextShare:
                   default: 0
-                  description: The share that is read next.
+                  description: The part of the data that is scrubbed next.
                   maximum: 255.0
                   minimum: 0.0
                   type: integer

@@ -75,7 +75,7 @@ spec:
                         - message: "name devices by their path, such as /dev/disk/by-id/nvme-..."
                           rule: "self.all(name, name.startsWith('/dev/'))"
                     maxSize:
-                      description: At most so large.
+                      description: Maximum size.
                       maxLength: 20
                       nullable: true
                       type: string
@@ -83,7 +83,7 @@ spec:
                         - message: "write sizes as a whole number with a unit: 100Gi, 2T"
                           rule: "self.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
                     minSize:
-                      description: "At least so large: 100Gi."
+                      description: "Minimum size, such as 100Gi."
                       maxLength: 20
                       nullable: true
                       type: string
@@ -109,12 +109,12 @@ spec:
                   type: object
               type: object
             status:
-              description: What the pool has.
+              description: The observed state.
               nullable: true
               properties:
                 capacity:
                   default: ""
-                  description: "How much data its disks take together; each replica of a volume counts."
+                  description: "Usable capacity of all its disks, before replication."
                   type: string
                 claimed:
                   default: []
@@ -126,10 +126,10 @@ spec:
                         description: The node that it is in.
                         type: string
                       path:
-                        description: Where it is there.
+                        description: Its device path.
                         type: string
                       state:
-                        description: How it is.
+                        description: Its state.
                         type: string
                     required:
                       - node
@@ -139,7 +139,7 @@ spec:
                   type: array
                 conditions:
                   default: []
-                  description: "Ready: volumes can be made in it. Claimed: every device that is wished for is a disk of it."
+                  description: "Ready: volumes can be created in it. Claimed: every selected device is a disk of it."
                   items:
                     properties:
                       lastTransitionTime:
@@ -183,12 +183,12 @@ spec:
                   type: integer
                 observedGeneration:
                   default: 0
-                  description: The generation of the wish that this speaks of.
+                  description: The metadata.generation that this status reflects.
                   format: int64
                   type: integer
                 used:
                   default: ""
-                  description: How much they have.
+                  description: Used space.
                   type: string
               type: object
           required:

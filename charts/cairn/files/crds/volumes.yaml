@@ -48,7 +48,7 @@ spec:
           description: "A volume as the engines have it. The operator makes one for each: deleting it deletes no data."
           properties:
             spec:
-              description: "What is set here holds, whatever a class or a command says. What is absent stays as it is."
+              description: "Fields that are set override classes and commands; absent ones change nothing."
               properties:
                 bandwidth:
                   description: "Bytes a second, such as 200Mi; \"0\" for no limit."
@@ -82,7 +82,7 @@ spec:
                       rule: "self in [1, 3, 5]"
               type: object
             status:
-              description: What the engines say.
+              description: The observed state.
               nullable: true
               properties:
                 allocated:
@@ -150,11 +150,11 @@ spec:
                   type: string
                 observedGeneration:
                   default: 0
-                  description: The generation of the wish that this speaks of.
+                  description: The metadata.generation that this status reflects.
                   format: int64
                   type: integer
                 orphanedSince:
-                  description: Since when no claim wants it.
+                  description: Since when it has had no claim.
                   format: date-time
                   nullable: true
                   type: string
@@ -164,7 +164,7 @@ spec:
                   type: string
                 replicas:
                   default: []
-                  description: Where its data is.
+                  description: Its replicas.
                   items:
                     description: A replica of the volume.
                     properties:
@@ -184,7 +184,7 @@ spec:
                   type: array
                 size:
                   default: ""
-                  description: How large it is.
+                  description: Its size.
                   type: string
                 snapshots:
                   default: 0

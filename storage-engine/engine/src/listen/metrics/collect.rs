@@ -79,7 +79,7 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
         return Ok(());
     };
     let name = "cairn_certificate_ends_timestamp_seconds";
-    let help = "When the engine's certificate ends, in seconds since 1970";
+    let help = "Expiry of the engine's certificate, as Unix time";
     let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     ConstGauge::new(credentials.current().ends_unix_s).encode(metric)
 }
@@ -117,17 +117,17 @@ const VOLUME_GAUGES: [(&str, &str, ReadVolume); 6] = [
     ),
     (
         "cairn_volume_allocated_bytes",
-        "Data of a volume as it is, on each of its replicas",
+        "Allocated bytes of a volume per replica, without its snapshots",
         |volume| volume.space.allocated * BLOCK_BYTES,
     ),
     (
         "cairn_volume_shared_bytes",
-        "The part of a volume's data that a snapshot shows, too",
+        "Allocated bytes of a volume that are shared with a snapshot",
         |volume| volume.space.shared * BLOCK_BYTES,
     ),
     (
         "cairn_volume_exclusive_bytes",
-        "The part of a volume's data that no snapshot shows",
+        "Allocated bytes of a volume that are shared with no snapshot",
         |volume| volume.space.exclusive() * BLOCK_BYTES,
     ),
     (
@@ -195,28 +195,24 @@ const DISK_COUNTERS: [(&str, &str, Read); 8] = [
     ),
     (
         "cairn_map_pages_read",
-        "Parts of maps that were read back from the disk because they were not in memory",
+        "Pages of block maps read from the disk after a cache miss",
         |stats| stats.map_pages_read,
     ),
 ];
 
 /// Gauges of each disk.
 const DISK_GAUGES: [(&str, &str, Read); 10] = [
-    (
-        "cairn_disk_free_bytes",
-        "Bytes of data that the disk can still take",
-        |stats| stats.free_bytes,
-    ),
+    ("cairn_disk_free_bytes", "Free capacity of the disk", |stats| {
+        stats.free_bytes
+    }),
     (
         "cairn_disk_used_bytes",
         "Bytes of data on the disk that are in use",
         |stats| stats.used_bytes,
     ),
-    (
-        "cairn_disk_capacity_bytes",
-        "Bytes of data that the disk takes at most",
-        |stats| stats.capacity_bytes,
-    ),
+    ("cairn_disk_capacity_bytes", "Usable capacity of the disk", |stats| {
+        stats.capacity_bytes
+    }),
     (
         "cairn_disk_segments_free",
         "Segments of the disk that may be written to at once",
@@ -229,7 +225,7 @@ const DISK_GAUGES: [(&str, &str, Read); 10] = [
     ),
     (
         "cairn_map_memory_bytes",
-        "Memory of the maps that say where each block is, without the list of what is not in memory",
+        "Memory of the cached pages of block maps",
         |stats| stats.map_bytes,
     ),
     (
@@ -302,7 +298,7 @@ fn damage(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     for (name, help, value) in [
         (
             "cairn_blocks_damaged",
-            "Blocks that a disk did not return as they were written",
+            "Blocks that failed their checksum or could not be read",
             &metrics.blocks_damaged,
         ),
         (
@@ -312,7 +308,7 @@ fn damage(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         ),
         (
             "cairn_blocks_unrepairable",
-            "Damaged blocks that no other replica could give",
+            "Damaged blocks with no intact copy on another replica",
             &metrics.blocks_unrepairable,
         ),
         (
@@ -322,32 +318,28 @@ fn damage(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         ),
         (
             "cairn_blocks_flattened",
-            "Blocks that were copied into clones from what they were made of",
+            "Blocks copied into clones from their source",
             &metrics.filled_blocks,
         ),
         (
             "cairn_blocks_scrubbed",
-            "Blocks that were read through for damage",
+            "Blocks checked by scrubbing",
             &metrics.blocks_scrubbed,
         ),
-        (
-            "cairn_scrubs",
-            "Times that a disk was read through for damage from end to end",
-            &metrics.scrubs,
-        ),
+        ("cairn_scrubs", "Completed scrubs", &metrics.scrubs),
         (
             "cairn_blocks_moved",
-            "Live blocks that collection has moved out of segments",
+            "Live blocks relocated by garbage collection",
             &metrics.blocks_moved,
         ),
         (
             "cairn_blocks_ordered",
-            "Of the moved blocks, those of volumes that clients read in many pieces, which were put in order",
+            "Blocks relocated to defragment volumes that are read sequentially",
             &metrics.blocks_ordered,
         ),
         (
             "cairn_segments_emptied",
-            "Segments that collection has emptied",
+            "Segments freed by garbage collection",
             &metrics.segments_emptied,
         ),
         (
@@ -370,17 +362,13 @@ fn damage(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 fn keys(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let (done, failed) = engine.keys.requests();
     for (name, help, value) in [
-        ("cairn_key_requests", "Requests that key services have done", done),
-        (
-            "cairn_key_requests_failed",
-            "Requests that key services have not done",
-            failed,
-        ),
+        ("cairn_key_requests", "Successful requests to key services", done),
+        ("cairn_key_requests_failed", "Failed requests to key services", failed),
     ] {
         counter(encoder.encode_descriptor(name, help, None, MetricType::Counter)?, value)?;
     }
     let name = "cairn_key_token_ends_timestamp_seconds";
-    let help = "When the token for the key service ends, in seconds since 1970; absent if it does not";
+    let help = "Expiry of the token for the key service, as Unix time; absent if it has none";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     if let Some(end) = engine.keys.token_ends_unix_s() {
         gauge(family.encode_family(&[("service", "vault")])?, end)?;
@@ -399,7 +387,7 @@ fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 4] {
         ),
         (
             "cairn_clones_flattening",
-            "Clones that are not whole yet: what they were made of stays for them",
+            "Clones that still depend on their source",
             flattening(view),
         ),
         (
@@ -460,12 +448,12 @@ fn whole(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         ),
         (
             "cairn_frontend_writes",
-            "Writes that frontends asked for and got an answer to",
+            "Completed client writes",
             metrics.frontend_write.snapshot().1,
         ),
         (
             "cairn_frontend_reads",
-            "Reads that frontends asked for and got an answer to",
+            "Completed client reads",
             metrics.frontend_read.snapshot().1,
         ),
         (
@@ -485,7 +473,7 @@ fn whole(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     for (name, help, value) in [
         (
             "cairn_groups_led",
-            "Groups that a replica here leads",
+            "Raft groups whose leader is on this engine",
             metrics.groups_led() as u64,
         ),
         (
