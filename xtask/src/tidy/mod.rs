@@ -11,6 +11,7 @@
 //! | [`headers`] | every file says what it is |
 //! | [`settings`] | every configuration key explained |
 //! | [`pages`] | pages that name what exists |
+//! | [`prose`] | pages whose diffs can be read |
 
 mod banned;
 mod direction;
@@ -18,6 +19,7 @@ mod headers;
 mod lengths;
 mod modules;
 mod pages;
+mod prose;
 mod safety;
 mod settings;
 mod source;
@@ -56,7 +58,7 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [Rule; 9] = [
+const RULES: [Rule; 10] = [
     lengths::check,
     safety::check,
     banned::check,
@@ -66,6 +68,7 @@ const RULES: [Rule; 9] = [
     headers::check,
     settings::check,
     pages::check,
+    prose::check,
 ];
 
 /// Checks the whole tree below `root` and prints what breaks a rule.
