@@ -61,7 +61,7 @@ impl StageHistogram {
             .zip(&self.buckets)
             .map(|(bound, count)| (*bound as f64 / 1e9, count.load(Ordering::Relaxed)))
             .collect();
-        buckets.push((f64::MAX, self.beyond.load(Ordering::Relaxed)));
+        buckets.push((f64::INFINITY, self.beyond.load(Ordering::Relaxed)));
         let count = buckets.iter().map(|(_, count)| count).sum();
         (self.sum_ns.load(Ordering::Relaxed) as f64 / 1e9, count, buckets)
     }
@@ -79,6 +79,10 @@ mod tests {
         }
         let (sum, count, buckets) = histogram.snapshot();
         assert_eq!(count, 5);
+        assert!(
+            buckets[22].0.is_infinite(),
+            "without that bound Prometheus tells no quantile"
+        );
         assert!((sum - 99.000_302_001).abs() < 1e-6, "{sum}");
         assert_eq!((buckets[0].1, buckets[1].1, buckets[8].1, buckets[22].1), (2, 1, 1, 1));
     }
