@@ -1,22 +1,30 @@
 //! `cargo xtask crdgen`: the definitions of the custom resources, written from the types of the operator.
 
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
+use cairn_tests::Tool;
+
+use crate::steps::{self, Counts};
+use crate::target_dir;
+use crate::test::WHOLE;
 
 /// Where they go: for everybody, and for the chart, which can only hold what is in its own folder.
 const FOLDERS: [&str; 2] = ["crds", "charts/cairn/files/crds"];
 
 /// Asks the operator for them, so that this program need not be built with all that the operator needs.
 pub(crate) fn run(root: &Path) -> Result<()> {
-    let status = Command::new(env!("CARGO"))
-        .current_dir(root)
-        .args(["run", "--quiet", "--package", "cairn-operator", "--", "definitions"])
+    steps::command(
+        root,
+        "cargo",
+        &[&["build"][..], &WHOLE].concat(),
+        &mut Counts::default(),
+    )?;
+    Tool::new(target_dir().join("debug/cairn-operator"))
+        .arg("definitions")
         .args(FOLDERS)
-        .status()
-        .context("cargo cannot be started")?;
-    ensure!(status.success(), "the operator did not write its definitions");
+        .dir(root)
+        .ok()?;
     println!("wrote the definitions to {}", FOLDERS.join(" and "));
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::run::run;
 
@@ -19,10 +20,14 @@ fn stand_in(dir: &Path, script: &str) -> PathBuf {
     path
 }
 
-/// A base port whose ten ports were free a moment ago.
+/// A base port whose ten ports are free: from below the range that Linux gives to other tests' connections, and never the same twice.
 fn base_port() -> u16 {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    port.clamp(20_000, 60_000)
+    static NEXT: AtomicU16 = AtomicU16::new(31_000);
+    let is_free = |base: &u16| (*base..base + 10).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    (0..100)
+        .map(|_| NEXT.fetch_add(10, Ordering::Relaxed))
+        .find(is_free)
+        .unwrap()
 }
 
 #[test]
