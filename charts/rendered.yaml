@@ -460,7 +460,7 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller]
+    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer]
     verbs: [get, patch, delete]
   - apiGroups: [""]
     resources: [pods]
@@ -750,6 +750,8 @@ spec:
             capabilities: {drop: [ALL]}
             seccompProfile: {type: RuntimeDefault}
           terminationMessagePolicy: FallbackToLogsOnError
+          ports:
+            - {name: health, containerPort: 7410}
           livenessProbe: {httpGet: {path: /healthz, port: 7410}, periodSeconds: 10, timeoutSeconds: 3}
           readinessProbe: {httpGet: {path: /readyz, port: 7410}, periodSeconds: 5, timeoutSeconds: 3}
           resources:
@@ -924,6 +926,9 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: csi.cairn.storage
+  annotations:
+    # Where `kubectl cairn` looks for pods.
+    cairn.storage/namespace: "cairn-system"
   labels:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: csi

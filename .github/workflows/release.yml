@@ -25,7 +25,8 @@ jobs:
           CAIRN_REGISTRY_PASSWORD: ${{ secrets.CAIRN_REGISTRY_PASSWORD || github.token }}
         run: |
           git config --global --add safe.directory "$PWD"
-          cargo xtask release --version "${GITHUB_REF_NAME#v}" --output target/published --push "$REGISTRY"
+          cargo xtask release --version "${GITHUB_REF_NAME#v}" --output target/published --push "$REGISTRY" \
+            --downloads "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
       - name: Publish the files
         env:
           GH_TOKEN: ${{ github.token }}

@@ -85,13 +85,25 @@ backups:
     # 256 MiB for its job, as much for restores, and as much for a `cairn backup` that somebody runs in the pod.
     limits: {memory: 768Mi}
 
-# Alerts on backups, where the cluster has the definitions of the Prometheus Operator.
+# Scraping, alerts and dashboards for Grafana, where the cluster has the definitions of the Prometheus Operator (docs/monitoring.md).
 monitoring:
   enabled: true
-  # For the PodMonitor and the PrometheusRule: many installations take only those with their own label `release`.
+  # For the monitors and the rules: many installations take only those with their own label `release`.
   labels: {}
+  # A ConfigMap with the label `grafana_dashboard`, which Grafana's sidecar loads.
+  dashboards: true
+  # Where your people can read docs/runbooks.md. Each alert then links to its heading there.
+  runbookUrl: ""
   # Of a claim's newest backup, and of its newest verified one. These suit nightly schedules.
   maxAge: {backupHours: 48, verifiedHours: 216}
+
+# Pages that show the cluster and can change nothing, for who may forward a port in this namespace:
+#   kubectl -n cairn-system port-forward deployment/cairn-dashboard 7480
+dashboard:
+  enabled: false
+  resources:
+    requests: {cpu: 10m, memory: 16Mi}
+    limits: {memory: 256Mi}
 
 # The OpenTelemetry collector that the CSI driver and the engines send traces of calls to, such as http://collector.monitoring:4317. None are made if empty.
 tracing:

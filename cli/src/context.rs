@@ -9,7 +9,7 @@ use crate::contexts::{self, Contexts};
 use crate::error::{CliError, Kind};
 use crate::output::Output;
 use crate::progress;
-use crate::views::NodeNames;
+use crate::views::{ClaimNames, NodeNames, claim_of};
 
 /// What a command needs of the world.
 pub(crate) struct Context {
@@ -17,6 +17,8 @@ pub(crate) struct Context {
     pub(crate) engines: Engines,
     /// Where results go.
     pub(crate) output: Output,
+    /// The namespace whose claims are meant.
+    pub(crate) claims_in: Option<String>,
 }
 
 impl Context {
@@ -36,8 +38,11 @@ impl Context {
             _ => global.engines_or_default(),
         };
         Ok(Self {
-            engines: progress::engines(addresses, global.timeout).known_by(credentials),
+            engines: progress::engines(addresses, global.timeout)
+                .known_by(credentials)
+                .on_behalf_of(global.on_behalf_of.as_deref()),
             output: Output(global.output),
+            claims_in: global.claims_in.clone(),
         })
     }
 
@@ -63,6 +68,29 @@ impl Context {
             .into_iter()
             .map(|node| (node.node_id, node.name))
             .collect()
+    }
+
+    /// The claims of volumes; none after a failure, likewise. A list of volumes needs no majority, as the catalogue would.
+    pub(crate) async fn claims(&self) -> ClaimNames {
+        let volumes: Vec<control::Volume> = self.volumes().await.unwrap_or_default();
+        volumes
+            .iter()
+            .filter_map(|volume| Some((volume.name.clone(), claim_of(volume)?)))
+            .collect()
+    }
+
+    /// Whether a list is to show what belongs to this claim, or to none.
+    pub(crate) fn shows(&self, claim: Option<&str>) -> bool {
+        let namespace: Option<&str> = claim.and_then(|claim| claim.split('/').next());
+        self.claims_in.is_none() || self.claims_in.as_deref() == namespace
+    }
+
+    /// All volumes.
+    pub(crate) async fn volumes(&self) -> Result<Vec<control::Volume>, CliError> {
+        let all = self.engines.call("cannot list volumes", async |client| {
+            client.list_volumes(control::ListVolumesRequest::default()).await
+        });
+        Ok(all.await?.into_inner().volumes)
     }
 
     /// One volume.

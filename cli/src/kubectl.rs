@@ -56,18 +56,13 @@ pub(crate) fn cannot_run(error: &io::Error) -> CliError {
 
 impl Kubectl {
     pub(crate) fn new(global: &GlobalArgs) -> Self {
-        Self(
-            global
-                .context
-                .iter()
-                .map(|context| format!("--context={context}"))
-                .collect(),
-        )
+        let context = global.context.iter().map(|context| format!("--context={context}"));
+        Self(context.chain(global.kubectl_flags.iter().cloned()).collect())
     }
 
     /// Stays with the context that is current now, whichever the user chooses in another terminal meanwhile.
     pub(crate) fn pinned(mut self) -> Self {
-        if self.0.is_empty()
+        if !self.0.iter().any(|flag| flag.starts_with("--context="))
             && let Ok(context) = self.run(&["config", "current-context"])
         {
             self.0.push(format!("--context={}", context.trim()));
@@ -123,20 +118,24 @@ impl Kubectl {
         }
     }
 
-    /// The ready pods of a component of Cairn, wherever it is installed: one at least.
+    /// Where Cairn is installed. Any tenant can give a pod its labels; only an administrator can write this object.
+    pub(crate) fn own_namespace(&self) -> Result<String, CliError> {
+        let driver: Value = self.get(&["csidriver", DRIVER])?;
+        let namespace: Option<&str> = driver["metadata"]["annotations"]["cairn.storage/namespace"].as_str();
+        Ok(namespace.unwrap_or("cairn-system").to_owned())
+    }
+
+    /// The running pods of a component of Cairn, one at least, the ready ones first. Without a majority no engine is ready.
     pub(crate) fn pods_of(&self, component: &str) -> Result<Vec<Value>, CliError> {
         let labels: String = format!("--selector=app.kubernetes.io/name=cairn,app.kubernetes.io/component={component}");
-        // Any tenant can give a pod these labels; only an administrator can write this object.
-        let driver: Value = self.get(&["csidriver", DRIVER])?;
-        let namespace: &str = driver["metadata"]["annotations"]["cairn.storage/namespace"]
-            .as_str()
-            .unwrap_or("cairn-system");
-        let mut pods: Vec<Value> = self.list(&["pods", "--namespace", namespace, &labels])?;
-        pods.retain(is_ready);
+        let namespace: String = self.own_namespace()?;
+        let mut pods: Vec<Value> = self.list(&["pods", "--namespace", &namespace, &labels])?;
+        pods.retain(|pod| pod["status"]["phase"] == "Running");
+        pods.sort_by_key(|pod| !is_ready(pod));
         if pods.is_empty() {
             return Err(CliError::new(
                 Kind::Unavailable,
-                format!("namespace {namespace} has no ready {component} pod of Cairn"),
+                format!("namespace {namespace} has no running {component} pod of Cairn"),
                 "install Cairn, or see what it waits for: kubectl get cairn -o wide",
             ));
         }

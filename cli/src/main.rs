@@ -3,17 +3,15 @@
 
 use std::process::ExitCode;
 
-use cairn_cli::args::Cli;
 use cairn_cli::error::{CliError, exit_code, report};
 use cairn_cli::plugin;
-use clap::Parser;
 
 fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     if cfg!(target_feature = "crt-static") {
         cairn_reactor::libc_state::use_builtin_resolver();
     }
-    let cli = Cli::parse();
+    let cli = plugin::parse();
     if plugin::forwards(&cli.command) {
         return plugin::forward(&cli).unwrap_or_else(|error| fail(&error));
     }

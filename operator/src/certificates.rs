@@ -5,6 +5,7 @@
 //! | `cairn-authority` | the operator | `tls.crt` and `tls.key` of the authority. One that is there already is used, such as cert-manager's |
 //! | `cairn-engines` | engines | certificate and key of each node's engine, and the authority's certificate |
 //! | `cairn-csi-controller` | the CSI driver's controller | the same for it alone |
+//! | `cairn-viewer` | the dashboard, if there is one | the same |
 //!
 //! What is in them is replaced when a third of its time is left, one after the other, so that a fault shows at the first; whoever uses it takes
 //! the new files up without a restart. The CSI driver on a node needs none: it asks its own engine, on a socket that only root can open.
@@ -34,6 +35,8 @@ use crate::rotation::{self, BUNDLE, Rotation, Step, TAKEN_UP};
 const AUTHORITY: &str = "cairn-authority";
 pub(crate) const ENGINES: &str = "cairn-engines";
 pub(crate) const CSI_CONTROLLER: &str = "cairn-csi-controller";
+/// That of the dashboard, which may only look.
+pub(crate) const VIEWER: &str = "cairn-viewer";
 /// The cluster's name in certificates.
 const CLUSTER: &str = "cairn";
 /// How long a certificate holds.

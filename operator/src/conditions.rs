@@ -1,5 +1,6 @@
 //! Conditions: what a controller found, as Kubernetes shows it, and which of it is news.
 
+use cairn_client::problems;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
@@ -44,6 +45,15 @@ impl Finding {
         Self { about, ..self.clone() }
     }
 
+    /// The message in at most so many bytes. One that needs somebody ends with its runbook.
+    pub(crate) fn text(&self, bytes_max: usize) -> String {
+        let runbook = problems::named(self.reason).filter(|_| self.state == State::Bad);
+        let end: String = runbook
+            .map(|it| format!(" (cairn runbook {})", it.id))
+            .unwrap_or_default();
+        shortened(&self.message, bytes_max - end.len()) + &end
+    }
+
     const fn status(&self) -> &'static str {
         match self.state {
             State::Good => "True",
@@ -77,7 +87,7 @@ pub(crate) fn conditions(old: &[Condition], findings: &[Finding], generation: i6
                 type_: finding.about.to_owned(),
                 status: finding.status().to_owned(),
                 reason: finding.reason.to_owned(),
-                message: shortened(&finding.message, MESSAGE_BYTES_MAX),
+                message: finding.text(MESSAGE_BYTES_MAX),
                 last_transition_time: since,
                 observed_generation: Some(generation),
             }
@@ -133,6 +143,13 @@ mod tests {
         assert_eq!((now[0].message.as_str(), now[1].status.as_str()), ("2 of 3", "True"));
         let reasons: Vec<&str> = news(&old, &second).iter().map(|finding| finding.reason).collect();
         assert_eq!(reasons, ["Serving"]);
+    }
+
+    #[test]
+    fn what_needs_somebody_names_its_runbook_however_long_it_is() {
+        let text = |state: State| Finding::new("Ready", state, "Full", "x".repeat(100)).text(32);
+        assert_eq!(text(State::Bad), "xxxx... (cairn runbook PoolFull)");
+        assert!(!text(State::Underway).contains("runbook"));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 
 use crate::args::OperatorArgs;
 use crate::certificates::Certificates;
-use crate::conditions::{Finding, State, shortened};
+use crate::conditions::{Finding, State};
 pub(crate) use crate::error::Error;
 use crate::metrics::Metrics;
 
@@ -108,7 +108,7 @@ where
 /// Makes an event of each finding. What cannot be told is logged: the conditions say it, too.
 pub(crate) async fn tell<K: Resource<DynamicType = ()>>(recorder: &Recorder, object: &K, news: &[&Finding]) {
     for finding in news {
-        let note = shortened(&finding.message, NOTE_BYTES_MAX);
+        let note = finding.text(NOTE_BYTES_MAX);
         tracing::info!(object = object.name_any(), reason = finding.reason, note);
         let event = Event {
             type_: match finding.state {

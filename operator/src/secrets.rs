@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
-use crate::certificates::{CSI_CONTROLLER, ENGINES, identity, secret};
+use crate::certificates::{CSI_CONTROLLER, ENGINES, VIEWER, identity, secret};
 use crate::context::{Context, Error};
 use crate::rotation::Step;
 
@@ -24,7 +24,7 @@ const CERTIFICATE: &str = ".certificate.pem";
 
 type Files = BTreeMap<String, ByteString>;
 
-/// Gives each node's engine and the CSI driver's controller a certificate, if they have none that will hold for a while. Where there is no room for
+/// Gives each node's engine, the CSI driver's controller and the dashboard a certificate, if they have none that will hold for a while. Where there is no room for
 /// all nodes, those of `engines` come first; without it, those that have one. Returns the nodes of these for which there is none.
 pub(crate) async fn hand_out(
     context: &Context,
@@ -37,15 +37,22 @@ pub(crate) async fn hand_out(
     let whom = whom.map(|node| (format!("{node}."), identity(Role::Engine, &node)));
     let controller = vec![(String::new(), identity(Role::CsiController, "cairn-csi-controller"))];
     let [for_engines, for_controller] = [read(context, ENGINES).await?, read(context, CSI_CONTROLLER).await?];
+    let for_viewer: Kept = read(context, VIEWER).await?;
     let first = engines
         .cloned()
         .unwrap_or_else(|| nodes_in(&for_engines.data).collect());
-    let step = context.certificates.step(&[&for_engines.data, &for_controller.data]);
+    let step = context
+        .certificates
+        .step(&[&for_engines.data, &for_controller.data, &for_viewer.data]);
     let left_out = for_engines
         .complete(context, whom.collect(), &first, step, owners)
         .await?;
     for_controller
         .complete(context, controller, &BTreeSet::new(), step, owners)
+        .await?;
+    let viewer = vec![(String::new(), identity(Role::Viewer, "dashboard"))];
+    for_viewer
+        .complete(context, viewer, &BTreeSet::new(), step, owners)
         .await?;
     Ok(left_out)
 }

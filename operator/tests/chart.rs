@@ -10,6 +10,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
+use cairn_client::problems;
+
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -97,31 +99,55 @@ fn values_that_cannot_be_are_refused_by_name() {
 /// `CAIRN_PROMTOOL` names the program that judges them.
 #[test]
 fn alerts_fire_when_they_should_and_not_before() {
-    let kinds: &str = "monitoring.coreos.com/v1/PodMonitor,monitoring.coreos.com/v1/PrometheusRule";
+    let kinds: String = ["PodMonitor", "PrometheusRule", "ServiceMonitor"]
+        .map(|kind| format!("monitoring.coreos.com/v1/{kind}"))
+        .join(",");
     let rendered: Option<Output> = template(&[
         "--api-versions",
-        kinds,
-        "--show-only",
-        "templates/backups/monitoring.yaml",
+        &kinds,
+        "--set",
+        "monitoring.runbookUrl=https://wiki.example/r",
     ]);
     let Some((rendered, promtool)) = rendered.zip(std::env::var_os("CAIRN_PROMTOOL")) else {
         return eprintln!("without Helm and promtool the alerts are not checked");
     };
-    let rendered = String::from_utf8(rendered.stdout).unwrap();
-    let (rules, metrics): (&str, &str) = (
-        rendered.rsplit_once("\nspec:\n").unwrap().1,
-        include_str!("../src/backups/metrics.rs"),
+    let (rendered, dir) = (
+        String::from_utf8(rendered.stdout).unwrap(),
+        PathBuf::from(env!("CARGO_TARGET_TMPDIR")),
     );
-    for name in rules.split_whitespace().filter(|word| word.starts_with("cairn_")) {
-        assert!(metrics.contains(&format!("\"{name}\"")), "there is no metric {name}");
+    assert!(rendered.contains("kind: ServiceMonitor") && rendered.contains("cairn-volume.json"));
+    let metrics: String = ["metrics.md", "kubernetes-metrics.md"]
+        .map(|page| std::fs::read_to_string(root().join("docs/reference").join(page)).unwrap())
+        .concat();
+    for (name, tests) in [
+        ("cairn", include_str!("engine-alerts.yaml")),
+        ("cairn-backup", include_str!("alerts.yaml")),
+    ] {
+        let (_, rest) = rendered
+            .split_once(&format!("kind: PrometheusRule\nmetadata:\n  name: {name}\n"))
+            .unwrap();
+        let rules: &str = rest.split_once("\nspec:\n").unwrap().1.split("\n---").next().unwrap();
+        for word in rules.split(|letter: char| !letter.is_alphanumeric() && letter != '_') {
+            let metric: String = format!("`{}`", word.trim_end_matches("_bucket"));
+            assert!(
+                !word.starts_with("cairn_") || metrics.contains(&metric),
+                "there is no metric {word}"
+            );
+            if let Some(id) = word.strip_prefix("Cairn") {
+                let has_runbook: bool = problems::named(id).is_some_and(|runbook| runbook.alert.is_some());
+                assert!(
+                    has_runbook && rules.contains(&format!("/r#{}", id.to_lowercase())),
+                    "{word} has no runbook"
+                );
+            }
+        }
+        std::fs::write(dir.join("rules.yaml"), rules).unwrap();
+        std::fs::write(dir.join("alerts.yaml"), tests).unwrap();
+        let judged: Output = Command::new(&promtool)
+            .args(["test", "rules", "alerts.yaml"])
+            .current_dir(&dir)
+            .output()
+            .unwrap();
+        assert!(judged.status.success(), "{judged:?}");
     }
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    std::fs::write(dir.join("rules.yaml"), rules).unwrap();
-    std::fs::write(dir.join("alerts.yaml"), include_str!("alerts.yaml")).unwrap();
-    let judged: Output = Command::new(promtool)
-        .args(["test", "rules", "alerts.yaml"])
-        .current_dir(dir)
-        .output()
-        .unwrap();
-    assert!(judged.status.success(), "{judged:?}");
 }

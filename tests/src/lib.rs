@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod binaries;
+pub mod browser;
 pub mod chaos;
 pub mod cluster;
 pub mod command;
@@ -23,8 +24,10 @@ pub mod net;
 pub mod node;
 pub mod ports;
 pub mod procfs;
+pub mod prometheus;
 pub mod s3;
 pub mod samples;
+pub mod small;
 pub mod trace;
 pub mod verify;
 pub mod vm;

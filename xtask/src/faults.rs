@@ -31,6 +31,9 @@ pub(crate) struct Options {
     /// Writes the figures to this file, as a JSON object.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Instead of rounds: their kills and stops on one cluster that Prometheus watches. Fails if an alert fires.
+    #[arg(long, conflicts_with_all = ["json", "story"])]
+    alerts: bool,
 }
 
 /// Runs the rounds and prints the table.
@@ -38,16 +41,24 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     packages::ensure(&[GCC, IPROUTE, NFTABLES, UTIL_LINUX])?;
     let binaries = product::build_release()?;
     let start = Instant::now();
+    let time = Duration::from_secs(options.minutes * 60);
+    let tell = |line: &str| println!("[{:5.1} min] {line}", start.elapsed().as_secs_f64() / 60.0);
+    if options.alerts {
+        return chaos::pauses::run(
+            &binaries,
+            &packages::of_prometheus("prometheus")?,
+            options.seed,
+            time,
+            tell,
+        );
+    }
     let wanted = chaos::Options {
         seed: options.seed,
-        time: Some(Duration::from_secs(options.minutes * 60)),
+        time: Some(time),
         story: options.story,
         ..chaos::Options::default()
     };
-    let figures = chaos::run(&binaries, &wanted, |line| {
-        let minutes = start.elapsed().as_secs_f64() / 60.0;
-        println!("[{minutes:5.1} min] {line}");
-    })?;
+    let figures = chaos::run(&binaries, &wanted, tell)?;
     print(&figures);
     if let Some(path) = &options.json {
         let text = serde_json::to_string_pretty(&figures.to_json())?;

@@ -38,6 +38,16 @@ pub(crate) const RSYNC: Package = Package {
     name: "rsync",
     proof: Proof::Program("rsync"),
 };
+/// A browser, and what drives it.
+pub(crate) const CHROMIUM: Package = Package {
+    name: "chromium-driver",
+    proof: Proof::Program("chromedriver"),
+};
+/// Installs JavaScript packages.
+const NPM: Package = Package {
+    name: "npm",
+    proof: Proof::Program("npm"),
+};
 /// For archives for Windows.
 pub(crate) const ZIP: Package = Package {
     name: "zip",
@@ -215,24 +225,41 @@ pub(crate) fn ensure(packages: &[Package]) -> Result<()> {
     Ok(())
 }
 
-/// Its package is only unpacked: installed, it would start a server. From Debian 13 on it has one of its own.
-pub(crate) fn promtool() -> Result<PathBuf> {
-    let dir: PathBuf = target_dir().join("promtool");
-    let program: PathBuf = dir.join("usr/bin/promtool");
+/// `prometheus` or `promtool`. Their packages are only unpacked: installed, they would start a server. Before Debian 13 both are in one.
+pub(crate) fn of_prometheus(name: &str) -> Result<PathBuf> {
+    let dir: PathBuf = target_dir().join("prometheus");
+    let program: PathBuf = dir.join("usr/bin").join(name);
     if !program.is_file() {
-        println!("unpacking: prometheus");
+        println!("unpacking: {name}");
         std::fs::create_dir_all(&dir)?;
-        let script: &str = r#"cd "$0" && rm -f *.deb && { apt-get download promtool || apt-get download prometheus; } && dpkg -x *.deb . && rm *.deb"#;
+        let script: &str = r#"rm -f *.deb && { apt-get download "$0" || apt-get download prometheus; } && dpkg -x *.deb . && rm *.deb"#;
         let unpack = || {
             Tool::new("sh")
-                .args(["-c", script])
-                .arg(&dir)
+                .args(["-c", script, name])
+                .dir(&dir)
                 .timeout(Duration::from_secs(600))
                 .ok()
         };
         unpack().or_else(|_| apt(&["update"]).and_then(|()| unpack()))?;
     }
     Ok(program)
+}
+
+/// The script that finds what keeps people from using a page. Only tests run it.
+pub(crate) fn axe() -> Result<PathBuf> {
+    const PACKAGE: &str = "axe-core@4.14.1";
+    let dir: PathBuf = target_dir().join(PACKAGE);
+    let script: PathBuf = dir.join("node_modules/axe-core/axe.min.js");
+    if !script.is_file() {
+        ensure(&[NPM])?;
+        println!("installing: {PACKAGE}");
+        Tool::new("npm")
+            .args(["install", "--ignore-scripts", "--no-audit", PACKAGE, "--prefix"])
+            .arg(&dir)
+            .timeout(Duration::from_secs(600))
+            .ok()?;
+    }
+    Ok(script)
 }
 
 fn missing(packages: &[Package]) -> Vec<&'static str> {

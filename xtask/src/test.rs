@@ -7,10 +7,11 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use cairn_tests::Tool;
 use cairn_tests::binaries::DIR_VARIABLE;
+use cairn_tests::ports::BESIDE_VARIABLE;
 use clap::{Args, ValueEnum};
 
 use crate::packages::{
-    self, BUSYBOX, CURL, E2FSPROGS, FIO, GCC, IPROUTE, KMOD, LIBNBD, NFTABLES, OPENSSL, PYTHON_LIBNBD, QEMU,
+    self, BUSYBOX, CHROMIUM, CURL, E2FSPROGS, FIO, GCC, IPROUTE, KMOD, LIBNBD, NFTABLES, OPENSSL, PYTHON_LIBNBD, QEMU,
     QEMU_SYSTEM, RSYNC, SOCAT, UTIL_LINUX, XFSPROGS, XZ,
 };
 use crate::steps::{self, Counts, Report, Steps};
@@ -59,6 +60,8 @@ enum Part {
     Snapshots,
     /// Backups in a real S3 server, while everything is killed
     Backups,
+    /// The dashboard in a browser, and alerts in Prometheus
+    Watch,
     /// Volumes as pods get them, while engines and the CSI driver end and come back
     Csi,
     /// The same with the kernel's NBD client, in a virtual machine
@@ -74,7 +77,7 @@ enum Part {
 }
 
 /// The parts that run engines as processes: the suite of each, and what it is about.
-const SUITES: [(Part, &str, &str); 10] = [
+const SUITES: [(Part, &str, &str); 11] = [
     (Part::Clients, "nbd_clients", "real NBD clients"),
     (Part::BadInput, "bad_input", "bad input"),
     (Part::Released, "released", "what was released"),
@@ -82,10 +85,15 @@ const SUITES: [(Part, &str, &str); 10] = [
     (Part::Encryption, "encryption", "encrypted volumes"),
     (Part::Snapshots, "snapshots", "snapshots"),
     (Part::Backups, "backups", "backups"),
+    (Part::Watch, "watch", "dashboard and alerts"),
     (Part::Csi, "csi", "volumes of pods"),
     (Part::Kernel, "kernel", "volumes of pods, by the kernel's NBD client"),
     (Part::Chaos, "chaos", "every fault at random, three rounds"),
 ];
+
+/// The longest suite, which mostly waits for elections and time-outs. It runs beside the others, and has ended before these begin.
+const WAITS_MOST: Part = Part::Faults;
+const NEED_THE_MACHINE: [Part; 3] = [Part::Csi, Part::Kernel, Part::Chaos];
 
 /// The clusters that the real control plane runs in simulation.
 const CONTROL_PLANE_SEEDS: [&str; 3] = ["--control-plane", "--seeds", "100"];
@@ -165,18 +173,38 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             cargo(&[&["build"][..], &WHOLE].concat(), counts)
         });
     }
-    let simulations: Vec<Simulation> = Simulation::begin_all(wanted)?;
-    for (_, name, what) in SUITES.iter().filter(|(part, ..)| wanted(*part)) {
-        steps.run(what, |counts| suite(name, counts));
-    }
-    install(&mut steps, wanted);
-    for simulation in simulations {
-        steps.run(simulation.name, |counts| simulation.finish(counts));
-    }
+    run_suites(&mut steps, wanted)?;
     if wanted(Part::Deny) {
         deny(&mut steps, &mut ahead);
     }
     steps.finish()
+}
+
+/// All that runs engines or simulates them.
+fn run_suites(steps: &mut Steps, wanted: impl Fn(Part) -> bool + Copy) -> Result<()> {
+    let (beside, in_turn): (Vec<_>, Vec<_>) = SUITES
+        .iter()
+        .filter(|(part, ..)| wanted(*part))
+        .partition(|(part, ..)| *part == WAITS_MOST);
+    let mut beside: Vec<Beside> = beside
+        .iter()
+        .map(|(_, suite, what)| Beside::suite(suite, what))
+        .collect::<Result<_>>()?;
+    let simulations: Vec<Beside> = Beside::simulations(wanted)?;
+    let finish = |steps: &mut Steps, all: Vec<Beside>| {
+        all.into_iter()
+            .for_each(|one| steps.run(one.name, |counts| one.finish(counts)))
+    };
+    for (part, name, what) in in_turn {
+        if NEED_THE_MACHINE.contains(&part) {
+            finish(steps, std::mem::take(&mut beside));
+        }
+        steps.run(what, |counts| suite(name, counts));
+    }
+    finish(steps, beside);
+    install(steps, wanted);
+    finish(steps, simulations);
+    Ok(())
 }
 
 /// What later steps need from elsewhere, built meanwhile with the time that processors have left: most suites wait more than they compute.
@@ -223,16 +251,16 @@ impl Drop for Ahead {
     }
 }
 
-/// A step in simulated time, which runs with what the suites leave of the processors: its verdict depends on no clock.
-struct Simulation {
+/// A step that runs beside the suites. Those in simulated time get what these leave of the processors: their verdict depends on no clock.
+struct Beside {
     name: &'static str,
     child: Child,
     log: PathBuf,
 }
 
-impl Simulation {
+impl Beside {
     /// Begins those that are wanted.
-    fn begin_all(wanted: impl Fn(Part) -> bool) -> Result<Vec<Self>> {
+    fn simulations(wanted: impl Fn(Part) -> bool) -> Result<Vec<Self>> {
         // As it is for the seeded faults, of which no core has one here: to build the simulator twice takes longer than all of them.
         let simulator = |args: &[&'static str]| [&sim::MUTANTS[..], args].concat();
         let tests = vec![
@@ -269,22 +297,30 @@ impl Simulation {
         ];
         all.iter()
             .filter(|(part, ..)| wanted(*part))
-            .map(|(_, name, args)| Self::begin(name, args))
+            .map(|(_, name, args)| Self::begin(name, idle().arg("cargo").args(args)))
             .collect()
     }
 
-    fn begin(name: &'static str, args: &[&str]) -> Result<Self> {
+    /// A suite, on ports of its own.
+    fn suite(suite: &str, name: &'static str) -> Result<Self> {
+        let mut command = Command::new("cargo");
+        command
+            .args(suite_args(suite))
+            .env(DIR_VARIABLE, target_dir().join("debug"));
+        Self::begin(name, command.env(BESIDE_VARIABLE, "1"))
+    }
+
+    fn begin(name: &'static str, command: &mut Command) -> Result<Self> {
         let log: PathBuf = target_dir().join(format!("{}.log", name.replace(' ', "-")));
         let file = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
-        let mut command: Command = idle();
         for (variable, _) in cairn_tests::binaries::cargo().get_envs() {
             command.env_remove(variable);
         }
-        command.arg("cargo").args(args).current_dir(root());
+        command.current_dir(root());
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         Ok(Self {
             name,
-            child: command.spawn().context("cannot run chrt")?,
+            child: command.spawn().with_context(|| format!("cannot begin: {name}"))?,
             log,
         })
     }
@@ -336,15 +372,14 @@ fn chart(counts: &mut Counts) -> Result<Report> {
     let args = ["test", "--workspace", "--test", "chart"];
     let variables: [(&str, &Path); 2] = [
         ("CAIRN_HELM", &kube::helm()?),
-        ("CAIRN_PROMTOOL", &packages::promtool()?),
+        ("CAIRN_PROMTOOL", &packages::of_prometheus("promtool")?),
     ];
     steps::command_with(root(), "cargo", &args, &variables, counts).map(Into::into)
 }
 
-/// One integration suite, with the engines that were just built. One test at a time: each has the machine to itself, so that
-/// a stall is the fault it injected and not its neighbour.
-fn suite(name: &str, counts: &mut Counts) -> Result<Report> {
-    let args = [
+/// One test of a suite at a time, so that a stall is the fault it injected and not its neighbour.
+fn suite_args(name: &str) -> [&str; 8] {
+    [
         "test",
         "--workspace",
         "--test",
@@ -354,9 +389,21 @@ fn suite(name: &str, counts: &mut Counts) -> Result<Report> {
         "--test-threads=1",
         // What a suite counted is worth seeing when it passes, too.
         "--nocapture",
-    ];
-    let binaries = target_dir().join("debug");
-    let variables: [(&str, &Path); 1] = [(DIR_VARIABLE, &binaries)];
+    ]
+}
+
+/// One integration suite, with the engines that were just built.
+fn suite(name: &str, counts: &mut Counts) -> Result<Report> {
+    let args: [&str; 8] = suite_args(name);
+    let mut files: Vec<(&str, PathBuf)> = vec![(DIR_VARIABLE, target_dir().join("debug"))];
+    if name == "watch" {
+        packages::ensure(&[CHROMIUM])?;
+        files.extend([
+            ("CAIRN_PROMETHEUS", packages::of_prometheus("prometheus")?),
+            ("CAIRN_AXE", packages::axe()?),
+        ]);
+    }
+    let variables: Vec<(&str, &Path)> = files.iter().map(|(name, file)| (*name, file.as_path())).collect();
     steps::command_with(root(), "cargo", &args, &variables, counts).map(Into::into)
 }
 

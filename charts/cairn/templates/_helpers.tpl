@@ -18,6 +18,14 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- end }}
 
+{{/* With those by which an installation of Prometheus finds its objects. */}}
+{{- define "cairn.monitoringLabels" -}}
+{{ include "cairn.labels" . }}
+{{- with (index . 0).Values.monitoring.labels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
 {{- define "cairn.pullSecrets" -}}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets:

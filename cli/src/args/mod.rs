@@ -12,6 +12,7 @@ mod preflight;
 mod snapshot;
 mod values;
 mod volume;
+mod watch;
 
 pub use access::{
     AuthorityCommand, AuthorityCreateArgs, AuthorityIssueArgs, AuthorityTokenArgs, ContextCommand, ContextUseArgs,
@@ -36,6 +37,7 @@ pub use volume::{
     AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, MoveArgs, NameArgs,
     ReplicasArgs, ResizeArgs, Spread, VolumeCommand,
 };
+pub use watch::{AuditArgs, DashboardArgs, ReportArgs};
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -103,9 +105,38 @@ pub struct GlobalArgs {
     #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = parse_timeout,
           help_heading = "Global options")]
     pub timeout: Duration,
+    /// Take the names of volumes for names of claims in this namespace, and list only those. Without it, NAMESPACE/CLAIM names a claim's volume
+    #[arg(long, global = true, value_name = "NAMESPACE", help_heading = "Global options")]
+    pub claims_in: Option<String>,
+    /// For whom this is done; the audit log has it as a claim that nobody has checked
+    #[arg(long, global = true, value_name = "USER", help_heading = "Global options")]
+    pub on_behalf_of: Option<String>,
+    /// Those that `kubectl cairn` was given for kubectl.
+    #[arg(skip)]
+    pub kubectl_flags: Vec<String>,
 }
 
 impl GlobalArgs {
+    /// The same for these engines, and with another time.
+    pub(crate) fn with_engines(&self, addresses: &[String], timeout: Duration) -> Self {
+        Self {
+            addresses: addresses.to_vec(),
+            timeout,
+            ..self.clone()
+        }
+    }
+
+    /// What makes another process of this program ask the same engines, as the same user.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let named = [("context", &self.context), ("on-behalf-of", &self.on_behalf_of)].into_iter();
+        let named = named.filter_map(|(flag, value)| Some(format!("--{flag}={}", value.as_ref()?)));
+        let engines = self.addresses.iter().map(|address| format!("--engine={address}"));
+        named
+            .chain(engines)
+            .chain([format!("--timeout={}ms", self.timeout.as_millis())])
+            .collect()
+    }
+
     /// The engines to try: those named, or the default.
     pub fn engines_or_default(&self) -> Vec<String> {
         if self.addresses.is_empty() {
@@ -139,6 +170,21 @@ pub enum OutputFormat {
 /// The nouns.
 #[derive(Subcommand, Debug)]
 pub enum Command {
+    /// Say whether all is well, or list each problem with its remedy
+    ///
+    /// The exit code is 0 if there is no problem, 1 if there is one, and 5 if no engine answers.
+    #[command(after_help = "Examples:
+  cairn status
+  cairn status -o json | jq -r '.problems[].id'")]
+    Status,
+    /// Serve pages that show the cluster, on this machine only
+    ///
+    /// Prints a link that works once. The pages ask the engines with your own certificate, and each action runs the command that stands beside it.
+    #[command(after_help = "Examples:
+  cairn dashboard
+  cairn dashboard --read-only --port 7480
+  kubectl cairn dashboard")]
+    Dashboard(DashboardArgs),
     /// Format, add, list, scrub and replace disks
     #[command(
         subcommand,
@@ -210,6 +256,30 @@ pub enum Command {
   cairn backup restore vault/data data-restored"
     )]
     Backup(BackupCommand),
+    /// List who has asked for which change, from the audit logs of all engines
+    #[command(after_help = "Examples:
+  cairn audit --since 1d
+  cairn audit shop/data --all")]
+    Audit(AuditArgs),
+    /// Say what a problem means and what to do, or list all problems that there can be
+    #[command(after_help = "Examples:
+  cairn runbook
+  cairn runbook VolumesDegraded")]
+    Runbook {
+        /// A problem's id, the reason of a condition, or the name of an alert
+        id: Option<String>,
+    },
+    /// Print alerting rules for Prometheus
+    #[command(after_help = "Examples:
+  cairn alerts > /etc/prometheus/cairn.rules.yml")]
+    Alerts,
+    /// Write an archive for support: state, problems and changes; on Kubernetes also resources, events and logs
+    ///
+    /// It holds no keys, tokens, Secrets or data of volumes. It does hold the names of nodes, volumes, claims and users.
+    #[command(after_help = "Examples:
+  cairn report
+  kubectl cairn report --file /tmp/cairn.tar.gz")]
+    Report(ReportArgs),
     /// Create a certificate authority, certificates and join tokens
     #[command(
         subcommand,

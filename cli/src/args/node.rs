@@ -20,6 +20,7 @@ pub enum NodeCommand {
     /// node is not replaced, and no other node gets a permit that would take a majority. Clients that use volumes through this node's engine
     /// are yours to move. If the time runs out, the drain goes on, and the same command goes on waiting.
     #[command(after_help = "Examples:
+  cairn node drain node-b --dry-run
   cairn node drain node-b && ssh node-b reboot
   cairn node drain node-b --for 4h
   cairn node drain node-b --retire --timeout 60m     it leaves for good: all replicas move")]
@@ -47,6 +48,9 @@ pub struct DrainArgs {
     /// Begin the drain and say how far it is
     #[arg(long)]
     pub no_wait: bool,
+    /// Show which volumes would stop or lose a replica if the node went now; changes nothing
+    #[arg(long, conflicts_with = "no_wait")]
+    pub dry_run: bool,
 }
 
 /// Arguments of `cairn what-if`.

@@ -7,7 +7,8 @@ use super::init;
 use crate::args::{GlobalArgs, InitArgs, RemoveArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
-use crate::views::{ClusterView, RemovedView, ReplacementView};
+use crate::look::Look;
+use crate::views::{ClusterStatusView, RemovedView, ReplacementView};
 
 /// `cairn cluster remove`.
 pub(super) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), CliError> {
@@ -28,7 +29,8 @@ pub(super) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
 
 /// `cairn cluster status`.
 pub(super) async fn status(context: &Context) -> Result<(), CliError> {
-    context.output.show(&ClusterView::new(&context.cluster().await?))
+    let Look { cluster, problems, .. } = Look::take(&context.engines).await?;
+    context.output.show(&ClusterStatusView { cluster, problems })
 }
 
 /// `cairn cluster init`. A cluster is for ever, so its members are never guessed: they must be named.

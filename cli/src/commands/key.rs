@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use cairn_api::control;
 use tonic::Response;
 
-use super::volume;
 use crate::args::RewrapArgs;
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -85,7 +84,7 @@ pub(super) async fn rewrap(context: &Context, args: &RewrapArgs) -> Result<(), C
 /// The volumes whose keys can be rewrapped: not those that are being deleted, whose keys are gone, but those that were deleted while their snapshots stay.
 async fn encrypted_volumes(context: &Context, kept: Vec<String>) -> Result<Vec<String>, CliError> {
     let is_open = |volume: &control::Volume| volume.encryption.as_ref().is_some_and(|shown| !shown.erased);
-    let volumes = volume::all(context).await?.into_iter().filter(is_open);
+    let volumes = context.volumes().await?.into_iter().filter(is_open);
     Ok(volumes.map(|volume| volume.name).chain(kept).collect())
 }
 

@@ -11,13 +11,14 @@ pub(crate) mod init;
 mod key;
 mod manual;
 mod moves;
-mod node;
+pub(crate) mod node;
 mod replace;
 mod replicas;
 mod scrub;
 mod snapshot;
 pub(crate) mod volume;
 mod wait;
+pub(crate) mod watch;
 
 use crate::args::{
     AuthorityCommand, Cli, ClusterCommand, Command, ContextCommand, DiskCommand, KeyCommand, NodeCommand,
@@ -26,33 +27,21 @@ use crate::args::{
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::Output;
+use crate::{claims, dashboard, migrate, preflight, report};
 #[cfg(target_os = "linux")]
 use crate::{dev, disk as local, views::LocalDiskListView};
-use crate::{migrate, preflight};
 
 /// Runs one command to its end.
 ///
 /// # Errors
 /// What to tell the user, and the exit code.
-pub async fn run(cli: Cli) -> Result<(), CliError> {
+pub async fn run(mut cli: Cli) -> Result<(), CliError> {
+    claims::resolve(&mut cli).await?;
     let output = Output(cli.global.output);
     // Only where engines are asked: who is who, and who somebody is, can be mended without.
     let context = || Context::new(&cli.global);
     match &cli.command {
-        Command::Volume(VolumeCommand::Create(args)) => volume::create(&context()?, args).await,
-        Command::Volume(VolumeCommand::Clone(args)) => volume::clone(&context()?, args).await,
-        Command::Volume(VolumeCommand::List { orphaned }) => volume::list(&context()?, *orphaned).await,
-        Command::Volume(VolumeCommand::Explain(args)) => moves::explain(&context()?, &args.name).await,
-        Command::Volume(VolumeCommand::Move(args)) => moves::request(&context()?, args).await,
-        Command::Volume(VolumeCommand::Show(args)) => volume::show(&context()?, &args.name).await,
-        Command::Volume(VolumeCommand::Resize(args)) => volume::resize(&context()?, args).await,
-        Command::Volume(VolumeCommand::Limit(args)) => volume::limit(&context()?, args).await,
-        Command::Volume(VolumeCommand::Replicas(args)) => replicas::set(&context()?, args).await,
-        Command::Volume(VolumeCommand::Delete(args)) => volume::delete(&context()?, args).await,
-        Command::Volume(VolumeCommand::Export(args)) => volume::export(&context()?, &args.name).await,
-        Command::Volume(VolumeCommand::Detach(args)) => volume::detach(&context()?, args).await,
-        Command::Volume(VolumeCommand::Attach(args)) => attach::attach(&context()?, args).await,
-        Command::Volume(VolumeCommand::Rewrap(args)) => key::rewrap(&context()?, args).await,
+        Command::Volume(command) => run_volume(&context()?, command).await,
         Command::Key(KeyCommand::Status) => key::status(&context()?).await,
         Command::Snapshot(SnapshotCommand::Create(args)) => snapshot::create(&context()?, args).await,
         Command::Snapshot(SnapshotCommand::List(args)) => snapshot::list(&context()?, args).await,
@@ -80,6 +69,12 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Login(args) => access::login(&cli.global, args).await,
         Command::Context(ContextCommand::List) => access::list(output),
         Command::Context(ContextCommand::Use(args)) => access::choose(output, args),
+        Command::Status => watch::status(&context()?).await,
+        Command::Runbook { id } => watch::runbook(output, id.as_deref()),
+        Command::Alerts => watch::alerts(output),
+        Command::Audit(args) => watch::audit(&context()?, args).await,
+        Command::Dashboard(args) => dashboard::run(&cli.global, args).await,
+        Command::Report(args) => report::run(&cli.global, args),
         Command::Completions { shell } => manual::completions(*shell),
         Command::Manual { dir } => manual::write(dir),
         Command::Preflight(args) => preflight::run(&cli.global, args),
@@ -100,5 +95,24 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Disk(DiskCommand::Clear(args)) => output.show(&local::clear(&args.path, args.at)?),
         #[cfg(not(target_os = "linux"))]
         Command::Copy { .. } | Command::Dev(_) | Command::Disk(_) => Err(crate::error::needs_linux()),
+    }
+}
+
+async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), CliError> {
+    match command {
+        VolumeCommand::Create(args) => volume::create(context, args).await,
+        VolumeCommand::Clone(args) => volume::clone(context, args).await,
+        VolumeCommand::List { orphaned } => volume::list(context, *orphaned).await,
+        VolumeCommand::Explain(args) => moves::explain(context, &args.name).await,
+        VolumeCommand::Move(args) => moves::request(context, args).await,
+        VolumeCommand::Show(args) => volume::show(context, &args.name).await,
+        VolumeCommand::Resize(args) => volume::resize(context, args).await,
+        VolumeCommand::Limit(args) => volume::limit(context, args).await,
+        VolumeCommand::Replicas(args) => replicas::set(context, args).await,
+        VolumeCommand::Delete(args) => volume::delete(context, args).await,
+        VolumeCommand::Export(args) => volume::export(context, &args.name).await,
+        VolumeCommand::Detach(args) => volume::detach(context, args).await,
+        VolumeCommand::Attach(args) => attach::attach(context, args).await,
+        VolumeCommand::Rewrap(args) => key::rewrap(context, args).await,
     }
 }

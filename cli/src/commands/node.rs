@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_api::control;
+use cairn_client::Engines;
 use tonic::Response;
 
 use crate::args::{DrainArgs, WhatIfArgs};
@@ -37,6 +38,15 @@ pub(super) async fn list(context: &Context) -> Result<(), CliError> {
 /// `cairn node drain`.
 pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
     let node: &str = &args.node;
+    if args.dry_run {
+        return what_if(
+            context,
+            &WhatIfArgs {
+                without: vec![node.to_owned()],
+            },
+        )
+        .await;
+    }
     let request = control::DrainNodeRequest {
         node: node.to_owned(),
         holder: HOLDER.to_owned(),
@@ -91,14 +101,15 @@ pub(super) async fn end_drain(context: &Context, node: &str) -> Result<(), CliEr
 
 /// `cairn what-if`.
 pub(super) async fn what_if(context: &Context, args: &WhatIfArgs) -> Result<(), CliError> {
-    let request = control::WhatIfRequest {
-        without: args.without.clone(),
-    };
-    let reply = context
-        .engines
-        .call("cannot tell what would be", async |client| {
-            client.what_if(request.clone()).await
-        })
-        .await?;
-    context.output.show(&WhatIfView::new(reply.into_inner()))
+    let told: WhatIfView = without(&context.engines, args.without.clone()).await?;
+    context.output.show(&told.with_claims(&context.claims().await))
+}
+
+/// What would be without these nodes, zones and racks.
+pub(crate) async fn without(engines: &Engines, without: Vec<String>) -> Result<WhatIfView, CliError> {
+    let request = control::WhatIfRequest { without };
+    let reply = engines.call("cannot tell what would be", async move |client| {
+        client.what_if(request.clone()).await
+    });
+    Ok(WhatIfView::new(reply.await?.into_inner()))
 }

@@ -102,8 +102,13 @@ pub(super) async fn list(context: &Context, args: &SnapshotListArgs) -> Result<(
     let listed = context.engines.call("cannot list snapshots", async |client| {
         client.list_snapshots(request.clone()).await.map(Response::into_inner)
     });
-    let reply = listed.await.map_err(list_remedy)?;
-    context.output.show(&SnapshotListView::new(&reply.snapshots))
+    let mut list = SnapshotListView::new(&listed.await.map_err(list_remedy)?.snapshots);
+    let claims = context.claims().await;
+    list.snapshots.retain_mut(|snapshot| {
+        snapshot.claim = claims.get(&snapshot.volume).cloned();
+        context.shows(snapshot.claim.as_deref())
+    });
+    context.output.show(&list)
 }
 
 /// `cairn snapshot diff`.

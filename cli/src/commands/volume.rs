@@ -237,30 +237,17 @@ async fn wait_until_heard(context: &Context, name: &str, revision: u64) -> Resul
     }
 }
 
-/// Every volume of the cluster.
-pub(super) async fn all(context: &Context) -> Result<Vec<control::Volume>, CliError> {
-    let reply = context
-        .engines
-        .call("cannot list volumes", async |client| {
-            client
-                .list_volumes(control::ListVolumesRequest::default())
-                .await
-                .map(Response::into_inner)
-        })
-        .await?;
-    Ok(reply.volumes)
-}
-
 /// `cairn volume list`.
 pub(super) async fn list(context: &Context, only_orphans: bool) -> Result<(), CliError> {
-    let volumes = all(context).await?;
+    let volumes = context.volumes().await?;
     // Node names only appear in the JSON's replicas, so people need not wait for them.
     let names = if context.output.is_json() {
         context.node_names().await
     } else {
         NodeNames::new()
     };
-    let list = VolumeListView::new(&volumes, &names);
+    let mut list = VolumeListView::new(&volumes, &names);
+    list.volumes.retain(|volume| context.shows(volume.claim.as_deref()));
     if only_orphans {
         let now_unix_s: u64 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         return context.output.show(&OrphanListView::new(list.volumes, now_unix_s));

@@ -101,6 +101,7 @@ async fn bring_up(global: &GlobalArgs, args: &DevArgs, engines: &[EnginePlan]) -
     init::init(&progress::engines(addresses.clone(), global.timeout), None).await?;
     if let Some(name) = &args.volume {
         let context = Context {
+            claims_in: None,
             engines: progress::engines(addresses, global.timeout),
             output: Output(global.output),
         };

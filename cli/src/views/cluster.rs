@@ -38,6 +38,8 @@ pub struct NodeView {
     pub reachable: bool,
     /// Why not, if it did not.
     pub problem: Option<String>,
+    /// Whether its disks are given up.
+    pub gone: bool,
     /// `uninitialised`, `recovering`, `ready`, `draining` or `unknown`.
     pub state: String,
     /// The engine's version, if it answered.
@@ -112,6 +114,7 @@ impl NodeView {
         Self {
             node_id: spec.node_id.clone(),
             reachable: status.reachable,
+            gone: status.gone,
             problem: non_empty(&status.problem),
             state: info.map_or("unknown", |info| state_name(info.state())).to_owned(),
             version: info.and_then(|info| non_empty(&info.version)),
@@ -125,6 +128,11 @@ impl NodeView {
             disks,
             name: spec.name,
         }
+    }
+
+    /// Why it does not answer, without the number of the error.
+    pub(crate) fn trouble(&self) -> Option<&str> {
+        self.problem.as_ref()?.split(" (os error").next()
     }
 
     fn row(&self) -> Vec<String> {
@@ -200,25 +208,6 @@ impl ClusterView {
         });
         Some(told.collect::<Vec<_>>().join("; "))
     }
-
-    /// One line for each thing that is not as it should be.
-    fn problems(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        for node in &self.nodes {
-            if !node.reachable {
-                let why = node.problem.as_deref().unwrap_or("it does not answer");
-                lines.push(format!("node {}: {why}", node.name));
-            }
-            let is_bad = |disk: &&DiskView| disk.state.starts_with("failed") || disk.state == "missing";
-            for disk in node.disks.iter().filter(is_bad) {
-                lines.push(format!("node {}: disk {}: {}", node.name, disk.path, disk.state));
-            }
-        }
-        if self.meta_leader.is_none() {
-            lines.push("the meta group has no leader: volumes cannot be created or deleted until a majority of its members runs".to_owned());
-        }
-        lines
-    }
 }
 
 impl View for ClusterView {
@@ -233,12 +222,7 @@ impl View for ClusterView {
             volumes: self.volumes.clone(),
         }
         .table();
-        let mut sections = vec![head, self.nodes_table(), volumes];
-        let problems = self.problems();
-        if !problems.is_empty() {
-            sections.push(format!("Problems:\n  {}", problems.join("\n  ")));
-        }
-        sections.join("\n\n")
+        [head, self.nodes_table(), volumes].join("\n\n")
     }
 }
 

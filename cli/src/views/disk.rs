@@ -106,7 +106,12 @@ impl DiskView {
         self
     }
 
-    fn state_words(&self) -> String {
+    /// How much of its capacity is in use, while its node answers.
+    pub(crate) fn used_percent(&self) -> Option<u64> {
+        (self.used_bytes? * 100).checked_div(self.capacity_bytes?)
+    }
+
+    pub(crate) fn state_words(&self) -> String {
         match &self.given_up {
             None => self.state.clone(),
             Some(given_up) if given_up.replaced_by.is_empty() => match given_up.done {

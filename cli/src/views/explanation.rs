@@ -4,7 +4,7 @@ use cairn_api::control;
 use serde::Serialize;
 
 use super::table::properties;
-use super::{View, non_empty};
+use super::{ClaimNames, View, non_empty};
 
 /// Sentences of one kind that a table shows; JSON has all.
 const SHOWN_MAX: usize = 20;
@@ -14,6 +14,9 @@ const SHOWN_MAX: usize = 20;
 pub struct FindingView {
     /// The volume; absent for the meta group.
     pub volume: Option<String>,
+    /// Its claim, where that was looked up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
     /// The sentence.
     pub text: String,
 }
@@ -24,6 +27,7 @@ impl FindingView {
             .into_iter()
             .map(|finding| Self {
                 volume: non_empty(&finding.volume),
+                claim: None,
                 text: finding.text,
             })
             .collect()
@@ -34,7 +38,10 @@ impl FindingView {
         let mut lines: Vec<String> = findings
             .iter()
             .take(SHOWN_MAX)
-            .map(|finding| finding.text.clone())
+            .map(|finding| match &finding.claim {
+                Some(claim) => format!("{claim}: {}", finding.text),
+                None => finding.text.clone(),
+            })
             .collect();
         if findings.len() > SHOWN_MAX {
             lines.push(format!("and {} more (-o json)", findings.len() - SHOWN_MAX));
@@ -94,6 +101,16 @@ impl WhatIfView {
             degraded: FindingView::all(reply.degraded),
             unrestorable: FindingView::all(reply.unrestorable),
         }
+    }
+
+    pub(crate) fn with_claims(mut self, claims: &ClaimNames) -> Self {
+        for finding in [&mut self.stopped, &mut self.degraded, &mut self.unrestorable]
+            .into_iter()
+            .flatten()
+        {
+            finding.claim = finding.volume.as_ref().and_then(|volume| claims.get(volume)).cloned();
+        }
+        self
     }
 }
 

@@ -4,6 +4,7 @@
 mod access;
 mod backup;
 mod backup_target;
+mod change;
 mod cluster;
 mod device;
 mod diff;
@@ -16,15 +17,18 @@ mod migration;
 mod node;
 mod orphan;
 mod preflight;
+mod problem;
 mod replacement;
 mod scrub;
 mod snapshot;
 mod table;
 mod volume;
+mod watch;
 
 pub use access::{AuthorityView, ContextListView, ContextView, IssuedView, LoginView, TokenView};
 pub use backup::{BackupListView, BackupView, BackupsMadeView, ListedBackupView, ObjectListView, RestoredView};
 pub use backup_target::{CollectedView, TargetAddedView, TargetListView, TargetView};
+pub use change::{ChangeListView, ChangeView};
 pub use cluster::{AddedView, ClusterView, InitView, NodeView};
 pub use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView, PoolView};
 pub use diff::{ChangedExtentView, SnapshotDiffView};
@@ -38,10 +42,13 @@ pub use migration::{MigrationListView, MigrationState, MigrationView};
 pub use node::{DrainView, HealthView, NodeHealthView, ReturnedView};
 pub use orphan::{OrphanListView, OrphanView};
 pub use preflight::{Check, PreflightView, Verdict};
+pub use problem::{AlertsView, ClusterStatusView, ProblemView, RunbookListView, StatusView};
 pub use replacement::{ReplacementItemView, ReplacementView};
 pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
 pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
-pub use volume::{NodeNames, ReplicaView, VolumeListView, VolumeView};
+pub(crate) use volume::claim_of;
+pub use volume::{ClaimNames, NodeNames, ReplicaView, VolumeListView, VolumeView};
+pub use watch::{DashboardView, ReportView};
 
 use serde::Serialize;
 
@@ -63,7 +70,7 @@ fn or_nothing(text: Option<&str>) -> String {
     text.unwrap_or(NOTHING).to_owned()
 }
 
-fn size(bytes: Option<u64>) -> String {
+pub(crate) fn size(bytes: Option<u64>) -> String {
     or_nothing(
         bytes
             .map(|bytes| cairn_api::units::ByteSize(bytes).to_string())
@@ -72,11 +79,21 @@ fn size(bytes: Option<u64>) -> String {
 }
 
 /// Seconds in the largest unit of which they are at least two.
-fn span(seconds: u64) -> String {
+pub(crate) fn span(seconds: u64) -> String {
     let units: [(u64, &str); 3] = [(86_400, "d"), (3600, "h"), (60, "m")];
     let (length, unit) = units
         .into_iter()
         .find(|(length, _)| seconds >= 2 * length)
         .unwrap_or((1, "s"));
     format!("{}{unit}", seconds / length)
+}
+
+/// `1 volume`, `2 volumes`.
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Somebody else's text, without what a terminal would take for a command.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
 }

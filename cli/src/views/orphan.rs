@@ -1,15 +1,11 @@
 //! Volumes that no claim of Kubernetes wants any more, by the labels that the operator gives them.
 
+use cairn_api::labels::{CLAIM, ORPHANED};
 use cairn_api::units::ByteSize;
 use serde::Serialize;
 
 use super::table::{Column, layout};
 use super::{View, VolumeView, or_nothing, size, span};
-
-/// Since when nobody wants it, in seconds since 1970.
-const ORPHANED: &str = "cairn.storage/orphaned";
-/// The claim that it was made for.
-const CLAIM: &str = "cairn.storage/claim";
 
 /// All of them.
 #[derive(Serialize, Clone, PartialEq, Debug)]

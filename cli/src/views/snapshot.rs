@@ -12,6 +12,9 @@ use super::{View, size};
 pub struct SnapshotView {
     /// The volume.
     pub volume: String,
+    /// Its claim, in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
     /// Its name, unique among the volume's.
     pub name: String,
     /// Its number, never used again.
@@ -45,6 +48,7 @@ impl SnapshotView {
         };
         Self {
             volume: snapshot.volume.clone(),
+            claim: None,
             name: snapshot.name.clone(),
             snapshot_id: snapshot.snapshot_id,
             state: state.to_owned(),
@@ -120,7 +124,7 @@ impl View for SnapshotListView {
         if self.snapshots.is_empty() {
             return "No snapshots yet: `cairn snapshot create VOLUME --name NAME` makes one.".to_owned();
         }
-        let columns = [
+        let mut columns = vec![
             Column::Words("VOLUME"),
             Column::Words("SNAPSHOT"),
             Column::Words("STATE"),
@@ -129,8 +133,10 @@ impl View for SnapshotListView {
             Column::Number("KEPT"),
             Column::Number("EXCLUSIVE"),
         ];
+        let has_claims: bool = self.snapshots.iter().any(|snapshot| snapshot.claim.is_some());
+        columns.extend(has_claims.then_some(Column::Words("CLAIM")));
         let row = |snapshot: &SnapshotView| {
-            vec![
+            let mut row: Vec<String> = vec![
                 snapshot.volume.clone(),
                 snapshot.name.clone(),
                 snapshot.state.clone(),
@@ -138,7 +144,9 @@ impl View for SnapshotListView {
                 ByteSize(snapshot.size_bytes).to_string(),
                 size(snapshot.kept_bytes),
                 size(snapshot.exclusive_bytes),
-            ]
+            ];
+            row.extend(has_claims.then(|| super::or_nothing(snapshot.claim.as_deref())));
+            row
         };
         layout(&columns, self.snapshots.iter().map(row).collect())
     }

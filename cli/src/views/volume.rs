@@ -2,23 +2,32 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::control;
 use cairn_api::limits::BURST_MS_DEFAULT;
 use cairn_api::units::ByteSize;
+use cairn_api::{control, labels};
 use serde::Serialize;
 
 use super::key::EncryptionView;
 use super::table::{Column, layout, properties};
-use super::{View, non_empty, or_nothing};
+use super::{View, non_empty, or_nothing, printable, size};
 
 /// Node names by node id.
 pub type NodeNames = BTreeMap<String, String>;
+
+/// NAMESPACE/NAME of claims, by the names of their volumes.
+pub type ClaimNames = BTreeMap<String, String>;
+
+pub(crate) fn claim_of(volume: &control::Volume) -> Option<String> {
+    volume.labels.get(labels::CLAIM).map(|claim| printable(claim))
+}
 
 /// A volume, with its replicas.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub struct VolumeView {
     /// Its name.
     pub name: String,
+    /// NAMESPACE/NAME of the claim that has it on Kubernetes, or had it last.
+    pub claim: Option<String>,
     /// Its number, never used again.
     pub volume_id: u64,
     /// Capacity.
@@ -94,7 +103,7 @@ impl OriginView {
     }
 
     /// How far it is on its own.
-    fn progress(&self) -> String {
+    pub(crate) fn progress(&self) -> String {
         match self.filled_bytes {
             _ if self.whole => "whole".to_owned(),
             Some(filled) => format!("{} % its own", percent(filled, self.size_bytes)),
@@ -126,7 +135,7 @@ impl LimitsView {
     }
 
     /// In a few words; nothing if there are none.
-    fn words(&self) -> Option<String> {
+    pub(crate) fn words(&self) -> Option<String> {
         let iops = self.iops.map(|iops| format!("{iops} IOPS"));
         let bytes = self.bytes_per_s.map(|bytes| format!("{}/s", ByteSize(bytes)));
         let words: Vec<String> = iops.into_iter().chain(bytes).collect();
@@ -206,6 +215,7 @@ impl VolumeView {
         };
         Self {
             name: volume.name.clone(),
+            claim: claim_of(volume),
             volume_id: volume.volume_id,
             size_bytes: volume.size_bytes,
             served_bytes: (volume.served_bytes > 0).then_some(volume.served_bytes),
@@ -245,6 +255,29 @@ impl VolumeView {
                 .as_ref()
                 .map(|origin| OriginView::new(origin, leader.is_some())),
         }
+    }
+
+    /// What people know it by.
+    pub(crate) fn title(&self) -> &str {
+        self.claim.as_deref().unwrap_or(&self.name)
+    }
+
+    /// What to write for it in a command: its claim, if that leads to it and needs no quotes.
+    pub(crate) fn word(&self) -> &str {
+        let is_plain = |claim: &&str| {
+            let is_part = |part: &str| {
+                part.starts_with(char::is_alphanumeric)
+                    && part
+                        .bytes()
+                        .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+            };
+            claim.split('/').map(is_part).eq([true; 2])
+        };
+        let claim: Option<&str> = self
+            .claim
+            .as_deref()
+            .filter(|_| !self.labels.contains_key(labels::ORPHANED));
+        claim.filter(is_plain).unwrap_or(&self.name)
     }
 
     /// Its size, and how much of it is not there yet.
@@ -296,6 +329,18 @@ impl ReplicaView {
         }
     }
 
+    /// What it does.
+    pub(crate) fn state_words(&self) -> String {
+        match (self.created, self.answering) {
+            (_, true) => match (&self.role, self.catch_up) {
+                (Some(role), Some(CatchUpView { percent, .. })) => format!("{role}, catching up: {percent} %"),
+                (role, _) => or_nothing(role.as_deref()),
+            },
+            (true, false) => "not answering".to_owned(),
+            (false, false) => "not made yet".to_owned(),
+        }
+    }
+
     /// What keeps it behind, and what helps.
     fn problem(&self) -> Option<String> {
         let lacking = ByteSize(self.lacking_bytes?);
@@ -308,18 +353,10 @@ impl ReplicaView {
 
     fn row(&self) -> Vec<String> {
         let number = |value: Option<u64>| or_nothing(value.map(|value| value.to_string()).as_deref());
-        let role = match (self.created, self.answering) {
-            (_, true) => match (&self.role, self.catch_up) {
-                (Some(role), Some(CatchUpView { percent, .. })) => format!("{role}, catching up: {percent} %"),
-                (role, _) => or_nothing(role.as_deref()),
-            },
-            (true, false) => "not answering".to_owned(),
-            (false, false) => "not made yet".to_owned(),
-        };
         vec![
             self.replica_id.to_string(),
             self.node.clone(),
-            role,
+            self.state_words(),
             number(self.term),
             number(self.applied),
             number(self.lag),
@@ -332,10 +369,6 @@ impl ReplicaView {
 /// How much `part` is of `whole`, never all of it: what is done is not shown.
 fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0).min(99)
-}
-
-fn size(bytes: Option<u64>) -> String {
-    or_nothing(bytes.map(|bytes| ByteSize(bytes).to_string()).as_deref())
 }
 
 impl View for VolumeView {
@@ -365,6 +398,9 @@ impl View for VolumeView {
                 },
             ),
         ];
+        if let Some(claim) = &self.claim {
+            pairs.insert(1, ("Claim", claim.clone()));
+        }
         if let Some(origin) = &self.origin {
             pairs.push((
                 if origin.backup { "Restored from" } else { "Clone of" },
@@ -445,6 +481,13 @@ impl View for VolumeListView {
                 row.push(or_nothing(
                     volume.encryption.as_ref().map(EncryptionView::master).as_deref(),
                 ));
+            }
+        }
+        // Behind the others, so that scripts find those where they were.
+        if self.volumes.iter().any(|volume| volume.claim.is_some()) {
+            columns.push(Column::Words("CLAIM"));
+            for (row, volume) in rows.iter_mut().zip(&self.volumes) {
+                row.push(or_nothing(volume.claim.as_deref()));
             }
         }
         layout(&columns, rows)

@@ -95,9 +95,11 @@ NODE  REACHABLE  STATE    META    CONTROL        PEERS          NBD             
 
 No volumes yet: `cairn volume create NAME --size 10GiB` makes one.
 
-Problems:
-  node 3: connection refused
-  the meta group has no leader: volumes cannot be created or deleted until a majority of its members runs
+Problems (`cairn runbook ID` says more):
+  critical NoMajority: The meta group has no leader: volumes cannot be created or deleted until a majority of its members runs
+    try: cairn cluster status
+  warning EngineSilent: Node 3 does not answer: connection refused
+    try: cairn node list
 "
     );
     let json = run(&format!("--engine {} -o json cluster status", fake.address)).json();

@@ -162,6 +162,14 @@ impl Control for Service {
         Ok(Response::new(state.replacement.get_or_insert(begun).clone()))
     }
 
+    async fn get_activity(&self, _: Request<GetActivityRequest>) -> Answer<Activity> {
+        Err(Status::unimplemented("as an engine of an earlier release"))
+    }
+
+    async fn list_changes(&self, _: Request<ListChangesRequest>) -> Answer<ListChangesReply> {
+        Err(Status::unimplemented("as an engine of an earlier release"))
+    }
+
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Answer<Health> {
         Err(Status::unimplemented(""))
     }

@@ -7,6 +7,7 @@
 
 mod backup;
 mod cluster;
+mod dashboard;
 mod dev;
 mod disk;
 mod engines;

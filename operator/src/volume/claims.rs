@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use cairn_api::control::{UpdateVolumeRequest, Volume, VolumeState};
+use cairn_api::labels::{CLAIM, ORPHANED};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -15,10 +16,6 @@ use crate::conditions::shortened;
 use crate::context::{Context, Error};
 use crate::health::Heard;
 
-/// The label with the Unix time in seconds since when no claim wants the volume.
-pub(super) const ORPHANED: &str = "cairn.storage/orphaned";
-/// The label with NAMESPACE/NAME of its last claim.
-const CLAIM: &str = "cairn.storage/claim";
 const LABEL_BYTES_MAX: usize = 255;
 const DRIVER: &str = "csi.cairn.storage";
 

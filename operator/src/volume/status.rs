@@ -1,11 +1,11 @@
 //! What to show of a volume: computation only. Nothing in it changes with each write or election.
 
 use cairn_api::control::{Health, Replica, Volume};
+use cairn_api::labels::ORPHANED;
 use cairn_api::units::ByteSize;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
-use super::claims::ORPHANED;
 use crate::conditions::{Finding, State, conditions};
 use crate::definitions::{ReplicaStatus, VolumeStatus};
 use crate::hash::hash;

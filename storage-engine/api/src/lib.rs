@@ -1,10 +1,12 @@
 //! The vocabulary every other crate shares: identifiers, units, what a block device does, and the control API.
 #![forbid(unsafe_code)]
 
+pub mod agent;
 pub mod block;
 pub mod client;
 #[cfg(feature = "grpc")]
 pub mod control;
 pub mod ids;
+pub mod labels;
 pub mod limits;
 pub mod units;

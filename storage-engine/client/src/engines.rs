@@ -42,6 +42,7 @@ pub struct Engines {
     deadline: Instant,
     connector: Connector,
     shown_by: fn() -> Box<dyn Waiting>,
+    agent: Option<String>,
 }
 
 /// Why one engine did not do what was asked.
@@ -79,6 +80,7 @@ impl Engines {
             deadline: Instant::now() + timeout,
             connector: Connector::default(),
             shown_by: || Box::new(Silence),
+            agent: None,
         }
     }
 
@@ -86,6 +88,13 @@ impl Engines {
     #[must_use]
     pub fn known_by(mut self, credentials: Option<Credentials>) -> Self {
         self.connector = Connector::new(credentials.map(Arc::new), false);
+        self
+    }
+
+    /// Tells engines for whom it asks, for their audit log.
+    #[must_use]
+    pub fn on_behalf_of(mut self, user: Option<&str>) -> Self {
+        self.agent = user.map(cairn_api::agent::for_user);
         self
     }
 
@@ -302,6 +311,7 @@ impl Engines {
             None => format!("http://{address}"),
         };
         let endpoint = Endpoint::from_shared(uri)
+            .and_then(|endpoint| self.agent.iter().try_fold(endpoint, Endpoint::user_agent))
             .map_err(|error| Attempt::Silent(format!("not an address: {}", root_cause(&error))))?
             .connect_timeout(time)
             .tcp_nodelay(true)

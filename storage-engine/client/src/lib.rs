@@ -7,6 +7,7 @@ mod failure;
 pub mod founding;
 pub mod joining;
 pub mod nbd;
+pub mod problems;
 pub mod regions;
 pub mod tunnel;
 mod waiting;

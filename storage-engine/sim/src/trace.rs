@@ -33,7 +33,7 @@ impl Trace {
         self.mix(now);
         self.mix(node as u64);
         self.mix_effect(effect);
-        if self.is_printing && !matches!(effect, Effect::Report(Report::Measured { .. })) {
+        if self.is_printing && !matches!(effect, Effect::Report(Report::Measured { .. } | Report::Served { .. })) {
             self.say(now, format_args!("n{node} {}", brief(effect)));
         }
     }
@@ -85,7 +85,7 @@ impl Trace {
                     pieces.iter().for_each(|piece| self.mix(piece.len()));
                 }
             }
-            Effect::Report(Report::Measured { nanos, .. }) => self.mix(*nanos),
+            Effect::Report(Report::Measured { nanos, .. } | Report::Served { nanos, .. }) => self.mix(*nanos),
             Effect::Report(Report::Apply { index, data, .. }) => {
                 self.mix(index.get());
                 self.mix(u64::from(crc32c::crc32c(data)));

@@ -25,6 +25,7 @@ mod figures;
 mod filler;
 mod finale;
 mod load;
+pub mod pauses;
 mod plan;
 mod recorder;
 mod round;

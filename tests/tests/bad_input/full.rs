@@ -1,9 +1,6 @@
 //! A full disk: writes that need space are refused, reads go on, and what was acknowledged stays. A full filesystem below `data_dir`: volumes serve, and
 //! the catalogue changes.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -12,7 +9,8 @@ use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Failure, Load, Plan};
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::{Client, wire};
-use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, verify, wait};
+use cairn_tests::small::SmallFilesystem;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, verify, wait};
 
 /// Small disks, and a volume larger than they are.
 const DISK_BYTES: u64 = 256 << 20;
@@ -65,40 +63,6 @@ fn a_full_disk_answers_enospc_and_loses_nothing() -> Result<()> {
         let verified = verify::region(&cluster.engines[1].nbd_tcp(), "v", &mut ledger)?;
         verify::expect_clean(&verified.mismatches)
     })
-}
-
-/// A small filesystem of its own, for as long as this lives.
-struct SmallFilesystem(PathBuf);
-
-impl SmallFilesystem {
-    fn mount(at: &Path) -> Result<Self> {
-        fs::create_dir_all(at)?;
-        let mount = Tool::new("mount").args(["-t", "tmpfs", "-o", "size=8M", "none"]);
-        mount.arg(at).ok()?;
-        Ok(Self(at.to_owned()))
-    }
-
-    fn other_log(&self) -> PathBuf {
-        self.0.join("other.log")
-    }
-
-    /// Somebody's log takes all that is left.
-    fn fill(&self) -> Result<()> {
-        let mut file = File::create(self.other_log())?;
-        while file.write_all(&[0; 4096]).is_ok() {}
-        Ok(())
-    }
-
-    fn make_room(&self) -> Result<()> {
-        Ok(fs::remove_file(self.other_log())?)
-    }
-}
-
-impl Drop for SmallFilesystem {
-    fn drop(&mut self) {
-        // An engine may have files open there.
-        let _ = Tool::new("umount").arg("--lazy").arg(&self.0).run();
-    }
 }
 
 /// Waits until each engine says that it has the catalogue in memory only, or that it has not.

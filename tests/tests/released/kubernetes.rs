@@ -1,10 +1,11 @@
 //! The references of what runs only in a cluster, held against its sources: conditions and metrics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
+use serde_json::Value;
 
 /// The text of all files below a path, without their tests.
 fn sources(path: &Path) -> Result<String> {
@@ -25,42 +26,42 @@ fn after<'a>(text: &'a str, mark: &str) -> BTreeSet<&'a str> {
         .collect()
 }
 
-/// The page, if every reason that needs somebody has a remedy, and every remedy a reason.
-pub(crate) fn conditions(root: &Path) -> Result<String> {
-    let (code, remedies): (String, String) = (
-        sources(&root.join("operator/src"))?,
-        fs::read_to_string(root.join("operator/remedies.txt"))?,
-    );
-    let (mut open, mut tables): (BTreeSet<&str>, BTreeMap<&str, BTreeSet<String>>) =
-        (after(&code, "State::Bad,"), BTreeMap::new());
+/// The page, if every reason that needs somebody has a runbook, and every runbook's reason exists. `all` is what `cairn runbook` prints.
+pub(crate) fn runbooks(root: &Path, all: &Value) -> Result<String> {
+    let code: String = sources(&root.join("operator/src"))?;
+    let mut open: BTreeSet<&str> = after(&code, "State::Bad,");
     ensure!(open.len() > 10, "only {open:?} were found");
-    for line in remedies.lines().filter(|line| !line.starts_with('#')) {
-        let [reason, kinds, remedy] = line.split(" | ").collect::<Vec<&str>>()[..] else {
-            bail!("not three fields: {line}")
-        };
-        ensure!(
-            code.contains(&format!("{reason:?}")),
-            "the operator never says {reason}"
+    let mut page: String =
+        "# Runbooks\n\nEvery problem that `cairn status`, the dashboard, an alert, a condition or an event may name.\n\
+                            `cairn runbook ID` prints the same. On Kubernetes, type `kubectl cairn` for `cairn`.\n"
+            .to_owned();
+    for one in all["runbooks"].as_array().into_iter().flatten() {
+        let [id, severity, sentence, command, advice] =
+            ["id", "severity", "sentence", "command", "advice"].map(|field| one[field].as_str().unwrap_or_default());
+        page += &format!("\n## {id}\n\n{sentence}\n\n    {command}\n\n{advice}\n\n- Severity: {severity}\n");
+        let (reason, resources): (&str, Vec<String>) = (
+            one["reason"].as_str().unwrap_or(id),
+            serde_json::from_value(one["resources"].clone())?,
         );
-        open.remove(reason);
-        for kind in kinds.split(' ') {
-            tables
-                .entry(kind)
-                .or_default()
-                .insert(format!("| `{reason}` | {remedy} |\n"));
+        if !resources.is_empty() {
+            ensure!(
+                code.contains(&format!("{reason:?}")),
+                "the operator never says {reason}"
+            );
+            open.remove(reason);
+            page += &format!(
+                "- Reason `{reason}` in the conditions and events of: {}\n",
+                resources.join(", ")
+            );
+        }
+        match one["alert"]["for"].as_str() {
+            Some("" | "0m") => page += &format!("- Alert `Cairn{id}`\n"),
+            Some(time) => page += &format!("- Alert `Cairn{id}`, after {time}\n"),
+            None => {}
         }
     }
-    ensure!(open.is_empty(), "operator/remedies.txt lacks {open:?}");
-    let mut text: String =
-        "# Conditions\n\nThe reasons that need somebody, as `kubectl get cairn -o wide` and events show them.\n"
-            .to_owned();
-    for (kind, rows) in tables.into_iter().rev() {
-        text += &format!(
-            "\n## {kind}\n\n| reason | what to do |\n|---|---|\n{}",
-            String::from_iter(rows)
-        );
-    }
-    Ok(text)
+    ensure!(open.is_empty(), "storage-engine/client/problems.toml lacks {open:?}");
+    Ok(page)
 }
 
 #[test]

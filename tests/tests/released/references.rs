@@ -9,6 +9,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
 use cairn_tests::{ClusterOptions, Tool, metrics};
 
 /// With this in the environment the pages are written, not looked at.
@@ -19,13 +20,7 @@ const MADE: &str = "<!-- Made by `cargo xtask references`. -->\n";
 fn references_are_fresh() -> Result<()> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let settings = fs::read_to_string(source.join("storage-engine/engine/src/config/default.toml"))?;
-    let mut pages = vec![
-        ("configuration.md", configuration(&settings)),
-        (
-            "conditions.md",
-            MADE.to_owned() + &crate::kubernetes::conditions(&source)?,
-        ),
-    ];
+    let mut pages = vec![("docs/reference/configuration.md", configuration(&settings))];
     // Engines with certificates have metrics of those, too.
     let options = ClusterOptions {
         is_certified: true,
@@ -34,30 +29,34 @@ fn references_are_fresh() -> Result<()> {
     with_fresh(&options, |cluster| {
         let mut text = format!("{MADE}# Commands\n");
         commands(&cluster.binaries().cli, &[], &mut text)?;
-        pages.push(("commands.md", text));
+        pages.push(("docs/reference/commands.md", text));
         let mut text: String = format!("{MADE}# Flags of the daemons\n");
         for name in ["cairn-engine", "cairn-csi", "cairn-operator"] {
             commands(&cluster.binaries().cli.with_file_name(name), &[], &mut text)?;
         }
-        pages.push(("daemons.md", text));
+        pages.push(("docs/reference/daemons.md", text));
         cluster.json(&["volume", "create", "data", "--size", "16MiB"])?;
+        Client::connect(&cluster.engines[0].nbd_tcp(), "data")?.read(0, 4096)?;
+        let runbooks: String = crate::kubernetes::runbooks(&source, &cluster.json(&["runbook"])?)?;
+        pages.push(("docs/runbooks.md", format!("{MADE}{runbooks}")));
+        pages.push((
+            "charts/cairn/files/alerts.yaml",
+            cluster.cairn().arg("alerts").ok()?.stdout,
+        ));
         let mut scrapes = Vec::new();
         for engine in &cluster.engines {
             scrapes.push(metrics::get(engine.config.at(engine.config.metrics), "/metrics")?.1);
         }
-        pages.push(("metrics.md", measured(&scrapes)));
+        pages.push(("docs/reference/metrics.md", measured(&scrapes)));
         Ok(())
     })?;
     for (name, text) in pages {
-        let page = source.join("docs/reference").join(name);
+        let page = source.join(name);
         if std::env::var_os(WRITES).is_some() {
             fs::write(&page, text)?;
         } else {
             let is_fresh = fs::read_to_string(&page).is_ok_and(|there| there == text);
-            ensure!(
-                is_fresh,
-                "docs/reference/{name} is out of date: run `cargo xtask references`"
-            );
+            ensure!(is_fresh, "{name} is out of date: run `cargo xtask references`");
         }
     }
     Ok(())
@@ -107,7 +106,7 @@ fn measured(scrapes: &[String]) -> String {
         }
     }
     let mut text = format!(
-        "{MADE}# Metrics\n\nWhat an engine tells at `/metrics`. [Operating](../operating.md#watch) says which are worth an alert.\n\n\
+        "{MADE}# Metrics\n\nWhat an engine tells at `/metrics`. [Monitoring](../monitoring.md) has alerts and dashboards.\n\n\
          | metric | kind | labels | what it is |\n|---|---|---|---|\n"
     );
     for (name, help) in rows {

@@ -28,6 +28,11 @@ impl Folder {
         self.dir.join(format!("cairn-{}.tgz", self.version))
     }
 
+    /// As krew wants it.
+    pub(super) fn krew(&self) -> PathBuf {
+        self.dir.join("cairn.yaml")
+    }
+
     fn names(&self) -> Result<Vec<String>> {
         let mut names: Vec<String> = fs::read_dir(&self.dir)?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -43,7 +48,7 @@ impl Folder {
         if let Some(name) = names.iter().find(|name| {
             *name != SUMS
                 && !name.trim_start_matches("kubectl-").starts_with(&start)
-                && self.dir.join(name) != self.chart()
+                && ![self.chart(), self.krew()].contains(&self.dir.join(name))
         }) {
             bail!(
                 "{} holds {name}, which is no part of this release: name an empty folder with --output",

@@ -7,6 +7,7 @@ mod arm64;
 mod artifacts;
 pub(crate) mod chart;
 pub(crate) mod folder;
+mod krew;
 mod source;
 mod toolchain;
 
@@ -40,6 +41,9 @@ pub(crate) struct Options {
     /// The registry that the chart names, without pushing there.
     #[arg(long, default_value = "localhost", value_parser = parse_registry, conflicts_with = "push")]
     registry: String,
+    /// The URL below which the files will be, for the manifest of krew.
+    #[arg(long, value_name = "URL", default_value = "https://localhost")]
+    downloads: String,
     /// Builds nothing, but tests the release that is in the folder.
     #[arg(long = "try", value_delimiter = ',', conflicts_with = "push")]
     trials: Vec<Trial>,
@@ -51,6 +55,8 @@ enum Trial {
     Arm64,
     /// The README's commands on a real cluster, with a registry of its own
     Kubernetes,
+    /// The plugin of each platform, installed by krew
+    Krew,
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
@@ -72,10 +78,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         return options.trials.iter().try_for_each(|trial| match trial {
             Trial::Arm64 => arm64::run(&folder, &work),
             Trial::Kubernetes => kube::try_release(&folder),
+            Trial::Krew => krew::run(&folder),
         });
     }
     folder.clear()?;
     artifacts::write(&folder, &work, options.push.as_ref().unwrap_or(&options.registry))?;
+    krew::write(&folder, &options.downloads)?;
     folder.seal()?;
     println!("the release is in {}", folder.dir.display());
     if let Some(registry) = &options.push {

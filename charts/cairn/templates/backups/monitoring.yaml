@@ -6,10 +6,7 @@ kind: PodMonitor
 metadata:
   name: cairn-backup
   labels:
-    {{- include "cairn.labels" $this | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- include "cairn.monitoringLabels" $this | nindent 4 }}
 spec:
   selector:
     matchLabels:
@@ -22,10 +19,7 @@ kind: PrometheusRule
 metadata:
   name: cairn-backup
   labels:
-    {{- include "cairn.labels" $this | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- include "cairn.monitoringLabels" $this | nindent 4 }}
 spec:
   groups:
     - name: cairn-backup
@@ -35,27 +29,39 @@ spec:
           for: 1h
           labels: {severity: warning}
           annotations:
-            summary: A claim of this schedule has no recent backup.
-            description: "`kubectl describe backupschedule` says why."
+            summary: A claim of a schedule has no recent backup.
+            description: "`cairn runbook BackupOverdue` says what to do."
+            {{- with $.Values.monitoring.runbookUrl }}
+            runbook_url: {{ printf "%s#backupoverdue" . | quote }}
+            {{- end }}
         - alert: CairnBackupUnverified
           expr: time() - cairn_backup_last_verified_timestamp_seconds > {{ int64 $ages.verifiedHours }} * 3600
           for: 1h
           labels: {severity: warning}
           annotations:
-            summary: A claim of this schedule has no recent backup that is known to restore.
-            description: "`kubectl describe backupschedule` says why."
+            summary: A claim of a schedule has no recent backup that is known to restore.
+            description: "`cairn runbook BackupUnverified` says what to do."
+            {{- with $.Values.monitoring.runbookUrl }}
+            runbook_url: {{ printf "%s#backupunverified" . | quote }}
+            {{- end }}
         - alert: CairnBackupTargetNotReady
           expr: cairn_backup_target_ready == 0
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: The target does not answer, refuses, or has a damaged backup.
-            description: "`kubectl describe backuptarget` says why."
+            summary: A backup target does not answer, refuses, or has a damaged backup.
+            description: "`cairn runbook BackupTargetNotReady` says what to do."
+            {{- with $.Values.monitoring.runbookUrl }}
+            runbook_url: {{ printf "%s#backuptargetnotready" . | quote }}
+            {{- end }}
         - alert: CairnBackupWorkerDown
           expr: absent(up{job="{{ .Release.Namespace }}/cairn-backup"} == 1)
           for: 15m
           labels: {severity: warning}
           annotations:
             summary: No backups are made, and the other alerts on them are silent.
-            description: "`kubectl -n {{ .Release.Namespace }} describe deployment cairn-backup` says why."
+            description: "`cairn runbook BackupWorkerDown` says what to do."
+            {{- with $.Values.monitoring.runbookUrl }}
+            runbook_url: {{ printf "%s#backupworkerdown" . | quote }}
+            {{- end }}
 {{- end }}

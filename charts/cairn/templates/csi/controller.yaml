@@ -58,6 +58,8 @@ spec:
           securityContext:
             {{- include "cairn.confined" . | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
+          ports:
+            - {name: health, containerPort: 7410}
           livenessProbe: {httpGet: {path: /healthz, port: 7410}, periodSeconds: 10, timeoutSeconds: 3}
           readinessProbe: {httpGet: {path: /readyz, port: 7410}, periodSeconds: 5, timeoutSeconds: 3}
           resources:

@@ -160,7 +160,7 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller]
+    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer]
     verbs: [get, patch, delete]
   - apiGroups: [""]
     resources: [pods]

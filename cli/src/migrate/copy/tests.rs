@@ -43,7 +43,7 @@ fn the_last_pass_finds_every_change_and_reads_little_else() {
     let most: Cell<u64> = Cell::new(0);
     let note = |what: &str, _: u64, all: u64| {
         if what != "copying" {
-            most.update(|most| most.max(all))
+            most.update(|most| most.max(all));
         }
     };
     tree.pass(Pass::Last, &note).unwrap();
@@ -64,7 +64,7 @@ fn a_writer_during_the_last_pass_fails_it() {
     sh(dir.path(), "mkdir s t; echo 1 >s/f; touch -d @1000 s/f");
     let meddle = |what: &str, _: u64, _: u64| {
         if what == "verifying" {
-            sh(&source, "echo 2 >f; touch -d @1000 f")
+            sh(&source, "echo 2 >f; touch -d @1000 f");
         }
     };
     assert!(

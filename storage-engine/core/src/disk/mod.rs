@@ -464,9 +464,23 @@ impl Shared {
     }
 
     pub(crate) fn measured(&mut self, stage: Stage, since: Timestamp) {
-        #[allow(clippy::cast_possible_truncation, reason = "584 years of nanoseconds fit in 64 bits")]
-        let nanos = self.now.since(since).as_nanos() as u64;
+        let nanos: u64 = self.nanos_since(since);
         self.report(Report::Measured { stage, nanos });
+    }
+
+    pub(crate) fn answered(&mut self, group: GroupId, is_write: bool, bytes: u32, since: Timestamp) {
+        let nanos: u64 = self.nanos_since(since);
+        self.report(Report::Served {
+            group,
+            is_write,
+            bytes,
+            nanos,
+        });
+    }
+
+    #[allow(clippy::cast_possible_truncation, reason = "584 years of nanoseconds fit in 64 bits")]
+    fn nanos_since(&self, since: Timestamp) -> u64 {
+        self.now.since(since).as_nanos() as u64
     }
 
     /// A number below `bound`, from the core's seed (splitmix64: Steele, Lea, Flood, 2014).

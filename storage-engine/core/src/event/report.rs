@@ -85,6 +85,17 @@ pub enum Report {
     Collected(CollectionReport),
     /// What the disk's space is used for: at the start, and at most once a second, when it has changed.
     Space(SpaceStatus),
+    /// A client's read or write was answered: for the counters.
+    Served {
+        /// The volume.
+        group: GroupId,
+        /// Whether it was a write.
+        is_write: bool,
+        /// Its length.
+        bytes: u32,
+        /// Nanoseconds from its arrival to its reply.
+        nanos: u64,
+    },
     /// A stage of a write took so long: for the histograms.
     Measured {
         /// Which stage.
@@ -105,10 +116,6 @@ pub enum Stage {
     Replication,
     /// From proposal to apply.
     Commit,
-    /// From a frontend's write to its reply.
-    Write,
-    /// From a frontend's read to its reply.
-    Read,
 }
 
 /// What recovery found.

@@ -8,7 +8,7 @@ use super::cipher::Seal;
 use super::plan;
 use super::{Client, Gateway, Operation};
 use crate::disk::Shared;
-use crate::event::{Base, CommandError, CommandReply, Decryption, Effect, Stage};
+use crate::event::{Base, CommandError, CommandReply, Decryption, Effect};
 use crate::mutation::mutated;
 
 /// Bytes of the shortest read of an encrypted volume that may be decrypted on another thread: to wake that costs as much as to decrypt
@@ -148,8 +148,11 @@ impl Gateway {
             return;
         }
         match &operation.op {
-            BlockOp::Write { .. } => shared.measured(Stage::Write, since),
-            BlockOp::Read { .. } => shared.measured(Stage::Read, since),
+            BlockOp::Write { data, .. } => {
+                let bytes: u32 = u32::try_from(data.len()).unwrap_or(u32::MAX);
+                shared.answered(self.spec.group, true, bytes, since);
+            }
+            BlockOp::Read { length, .. } => shared.answered(self.spec.group, false, *length, since),
             _ => {}
         }
         let is_long_read = matches!(operation.op, BlockOp::Read { length, .. } if length >= DECRYPTED_APART_MIN);

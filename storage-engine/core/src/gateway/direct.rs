@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::Gateway;
 use super::limit::Held;
 use crate::disk::{ReadPurpose, Shared, blocks_match};
-use crate::event::{DeviceId, Effect, Stage};
+use crate::event::{DeviceId, Effect};
 use crate::group::Group;
 use crate::time::Timestamp;
 
@@ -98,7 +98,7 @@ impl Gateway {
                 },
             );
         };
-        shared.measured(Stage::Read, since);
+        shared.answered(self.spec.group, false, length, since);
         let piece = ReadPiece::Data(self.seal.open_blocks(Lba(offset / BLOCK_BYTES), data));
         shared.effects.push(Effect::DeviceReply {
             device,

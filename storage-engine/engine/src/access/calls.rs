@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 2] = ["OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 50] = [
+pub(crate) const CALLS: [(&str, Nature); 52] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -36,6 +36,7 @@ pub(crate) const CALLS: [(&str, Nature); 50] = [
     ("DiffSnapshots", Reads),
     ("DrainNode", Changes(&[Operator])),
     ("ExplainVolume", Reads),
+    ("GetActivity", Reads),
     ("GetCatalogue", Reads),
     ("GetCluster", Reads),
     ("GetHealth", Reads),
@@ -48,6 +49,7 @@ pub(crate) const CALLS: [(&str, Nature); 50] = [
     ("InitCluster", Changes(&[Operator])),
     ("JoinCluster", Changes(&[Operator])),
     ("LimitVolume", Changes(&[Operator, CsiController])),
+    ("ListChanges", Reads),
     ("ListDevices", Reads),
     ("ListLocalReplicas", Internal),
     ("ListPools", Reads),

@@ -74,7 +74,7 @@ where
             .log
             .clone()
             .filter(|_| is_written)
-            .map(|log| Entry::new(log, call.clone(), caller.told()));
+            .map(|log| Entry::new(log, call.clone(), caller.told(request.headers())));
         if let Err(refusal) = caller.check(&call) {
             if let Some(mut entry) = entry {
                 entry.end(Some(&refusal));

@@ -8,10 +8,12 @@ mod gate;
 mod links;
 mod quota;
 
+use cairn_api::agent;
 use cairn_tls::{Identity, Peer, Role};
 use serde_json::{Value, json};
 use tonic::Status;
-use tonic::codegen::http::Extensions;
+use tonic::codegen::http::header::USER_AGENT;
+use tonic::codegen::http::{Extensions, HeaderMap};
 use tonic::transport::server::UdsConnectInfo;
 
 pub(crate) use gate::Gate;
@@ -42,8 +44,12 @@ impl Caller {
     }
 
     /// For the audit log.
-    pub(crate) fn told(&self) -> Value {
+    pub(crate) fn told(&self, headers: &HeaderMap) -> Value {
         let mut told = self.from.clone();
+        let agent: Option<&str> = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
+        if let (Value::Object(fields), Some(user)) = (&mut told, agent.and_then(agent::user)) {
+            fields.insert("on_behalf_of".to_owned(), user.into());
+        }
         if let (Value::Object(fields), Some(identity)) = (&mut told, &self.identity) {
             fields.insert("identity".to_owned(), Value::String(identity.to_string()));
         }

@@ -47,7 +47,7 @@ impl Rotated {
 
     fn rename_all(&self) -> io::Result<()> {
         for number in (1..self.files_max).rev() {
-            match fs::rename(self.numbered(number - 1), self.numbered(number)) {
+            match fs::rename(numbered(&self.path, number - 1), numbered(&self.path, number)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -57,15 +57,15 @@ impl Rotated {
         }
         Ok(())
     }
+}
 
-    fn numbered(&self, number: u32) -> PathBuf {
-        if number == 0 {
-            return self.path.clone();
-        }
-        let mut name = self.path.clone().into_os_string();
+/// The file that was written so many before the one at `path`.
+pub(super) fn numbered(path: &Path, number: u32) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    if number > 0 {
         name.push(format!(".{number}"));
-        name.into()
     }
+    name.into()
 }
 
 fn open(path: &Path) -> io::Result<(File, u64)> {

@@ -5,6 +5,7 @@
 
 mod calls;
 mod file;
+mod read;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use file::Rotated;
+pub(crate) use read::newest;
 
 /// Where the audit log is, and how much of it is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,7 @@
 //! The gRPC service of `api/proto/control.proto`. Any engine answers any request; what the catalogue must decide goes to the
 //! meta group's leader ([`route`]).
 
+mod activity;
 pub(crate) mod attach;
 pub mod clones;
 mod cluster;
@@ -301,6 +302,14 @@ impl Control for ControlService {
         on_leader!(&self.engine, request, what_if, |engine, request| {
             health::what_if(&engine, request)
         })
+    }
+
+    async fn get_activity(&self, request: Request<api::GetActivityRequest>) -> Reply<api::Activity> {
+        Ok(Response::new(activity::get(&self.engine, &request).await))
+    }
+
+    async fn list_changes(&self, request: Request<api::ListChangesRequest>) -> Reply<api::ListChangesReply> {
+        activity::changes(&self.engine, &request).await.map(Response::new)
     }
 
     async fn report_silence(&self, request: Request<api::ReportSilenceRequest>) -> Reply<api::ReportSilenceReply> {

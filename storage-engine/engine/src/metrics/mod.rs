@@ -1,16 +1,33 @@
-//! What the engine measures, for Prometheus. The hot path touches atomics only; everything else is gathered at a scrape.
+//! What the engine measures, for Prometheus. The hot path touches atomics and a lock of its own thread; everything else is gathered at a
+//! scrape.
 
+mod disk;
 mod histogram;
+mod recent;
+mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::{CheckpointReport, CollectionReport, Damage, Stage};
 use cairn_core::map::HeadSpace;
 
+pub(crate) use disk::{DiskMetrics, Harm, Tally, ThreadTraffic, Traffic};
 pub use histogram::StageHistogram;
+use recent::Recent;
+pub(crate) use recent::{Counts, WINDOW};
+pub(crate) use space::SpaceHistory;
+
+/// A commit that takes longer is slow, here as for the alert.
+const SLOW: Duration = Duration::from_millis(500);
+
+/// Counters stay usable whatever has panicked while it held them.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Counters and histograms that are fed from the disks' threads.
 #[derive(Debug, Default)]
@@ -35,8 +52,11 @@ pub struct Metrics {
     pub(crate) checkpoints: AtomicU64,
     pub(crate) checkpoint_bytes: AtomicU64,
     led: Mutex<BTreeSet<(DiskId, GroupId)>>,
-    /// Of each limited volume, the requests that have waited here and the nanoseconds in all.
-    throttled: Mutex<BTreeMap<GroupId, (u64, u64)>>,
+    disks: Mutex<BTreeMap<DiskId, Arc<DiskMetrics>>>,
+    /// By the disk or the region whose thread it is.
+    traffic: Mutex<BTreeMap<DiskId, Arc<ThreadTraffic>>>,
+    recent: Mutex<Recent>,
+    space: Mutex<SpaceHistory>,
     /// What the volumes take that are led here, as their disks said at the last scrape.
     volumes: Mutex<BTreeMap<GroupId, VolumeSpace>>,
     /// NBD connections that are negotiating.
@@ -61,11 +81,11 @@ pub struct VolumeSpace {
 impl Metrics {
     /// The disks have said what the volumes take that are led here.
     pub fn volumes_told(&self, volumes: BTreeMap<GroupId, VolumeSpace>) {
-        *self.volumes.lock().unwrap_or_else(PoisonError::into_inner) = volumes;
+        *locked(&self.volumes) = volumes;
     }
 
     pub(crate) fn volumes(&self) -> BTreeMap<GroupId, VolumeSpace> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.volumes).clone()
     }
 
     /// A stage took so long.
@@ -79,8 +99,6 @@ impl Metrics {
             Stage::Disk => &self.disk,
             Stage::Replication => &self.replication,
             Stage::Commit => &self.commit,
-            Stage::Write => &self.frontend_write,
-            Stage::Read => &self.frontend_read,
         }
     }
 
@@ -135,23 +153,80 @@ impl Metrics {
         self.scrubs.fetch_add(u64::from(is_over), Ordering::Relaxed);
     }
 
-    /// A request has waited so long for its volume's limits. Such requests are as rare as the limits say, so that a lock does
-    /// no harm.
-    pub fn throttled(&self, group: GroupId, nanos: u64) {
-        let mut throttled = self.throttled.lock().unwrap_or_else(PoisonError::into_inner);
-        let (requests, waited) = throttled.entry(group).or_default();
-        (*requests, *waited) = (*requests + 1, *waited + nanos);
+    /// A client's read or write took so long.
+    pub fn served(&self, is_write: bool, nanos: u64) {
+        if is_write {
+            &self.frontend_write
+        } else {
+            &self.frontend_read
+        }
+        .observe(nanos);
     }
 
-    /// Of each limited volume, the requests that have waited here and for how many nanoseconds in all.
-    pub(crate) fn throttled_by_volume(&self) -> BTreeMap<GroupId, (u64, u64)> {
-        self.throttled.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Of the disk that this is, or is a region of.
+    pub(crate) fn disk(&self, disk: DiskId) -> Arc<DiskMetrics> {
+        Arc::clone(locked(&self.disks).entry(disk.whole()).or_default())
+    }
+
+    pub(crate) fn disks(&self) -> BTreeMap<DiskId, Arc<DiskMetrics>> {
+        locked(&self.disks).clone()
+    }
+
+    /// Where the thread of a disk or a region counts.
+    pub(crate) fn traffic_of(&self, region: DiskId) -> Arc<ThreadTraffic> {
+        Arc::clone(locked(&self.traffic).entry(region).or_default())
+    }
+
+    /// Of each volume that was used through this engine.
+    pub(crate) fn traffic(&self) -> BTreeMap<GroupId, Traffic> {
+        let mut sums: BTreeMap<GroupId, Traffic> = BTreeMap::new();
+        for thread in locked(&self.traffic).values() {
+            // Its thread waits meanwhile, so the sums are made of a copy.
+            let counted: BTreeMap<GroupId, Traffic> = thread.lock().clone();
+            for (group, traffic) in counted {
+                let sum: &mut Traffic = sums.entry(group).or_default();
+                *sum = sum.with(traffic, u64::wrapping_add);
+            }
+        }
+        sums
+    }
+
+    pub(crate) fn forget_volumes(&self, is_gone: impl Fn(GroupId) -> bool) {
+        let gone: Vec<GroupId> = self.traffic().into_keys().filter(|group| is_gone(*group)).collect();
+        for thread in locked(&self.traffic).values() {
+            gone.iter().for_each(|group| _ = thread.lock().remove(group));
+        }
+    }
+
+    /// What [`Self::recent`] follows, but for the keys.
+    pub(crate) fn counts(&self) -> Counts {
+        let writes = |(disk, metrics): (DiskId, Arc<DiskMetrics>)| {
+            let (seconds, count, _) = metrics.writes.snapshot();
+            (disk, (count, seconds))
+        };
+        let (_, commits, buckets) = self.commit.snapshot();
+        let slow = buckets.iter().filter(|(bound, _)| *bound > SLOW.as_secs_f64());
+        Counts {
+            volumes: self.traffic(),
+            disks: self.disks().into_iter().map(writes).collect(),
+            commits,
+            slow_commits: slow.map(|(_, count)| count).sum(),
+            key_failures: 0,
+        }
+    }
+
+    pub(crate) fn recent(&self) -> MutexGuard<'_, Recent> {
+        locked(&self.recent)
+    }
+
+    pub(crate) fn space(&self) -> MutexGuard<'_, SpaceHistory> {
+        locked(&self.space)
     }
 
     /// A group's leader, as known on that disk, changed.
     pub fn leader_changed(&self, disk: DiskId, group: GroupId, is_local: bool) {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
-        let mut led = self.led.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut led = locked(&self.led);
         if is_local {
             led.insert((disk, group));
         } else {
@@ -161,13 +236,10 @@ impl Metrics {
 
     /// A disk serves no more, and leads nothing.
     pub fn disk_failed(&self, disk: DiskId) {
-        self.led
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|(of, _)| *of != disk);
+        locked(&self.led).retain(|(of, _)| *of != disk);
     }
 
     pub(crate) fn groups_led(&self) -> usize {
-        self.led.lock().unwrap_or_else(PoisonError::into_inner).len()
+        locked(&self.led).len()
     }
 }

@@ -18,6 +18,7 @@ macro_rules! on_leader {
 pub(crate) use on_leader;
 
 pub mod convert;
+pub(crate) mod gather;
 pub(crate) mod lookup;
 pub(crate) mod node;
 pub(crate) mod observe;

@@ -25,9 +25,18 @@ pub struct Survey {
     pub replicas: BTreeMap<ReplicaId, api::ReplicaStatus>,
     /// The engines that answered.
     pub answered: BTreeSet<NodeId>,
+    /// The names of clients, by their ids, as far as those engines know them.
+    holders: BTreeMap<String, String>,
 }
 
 impl Survey {
+    fn add(&mut self, replica: ReplicaId, status: api::ReplicaStatus) {
+        if !status.holder_name.is_empty() {
+            self.holders.insert(status.holder.clone(), status.holder_name.clone());
+        }
+        self.replicas.insert(replica, status);
+    }
+
     /// Whether the replica's engine answers, and its disk has it.
     pub fn is_alive(&self, replica: ReplicaId) -> bool {
         is_alive(self.replicas.get(&replica))
@@ -124,10 +133,12 @@ fn damaged(
     told: &BTreeMap<DiskId, Vec<GroupStatus>>,
     wanted: impl Fn(GroupId) -> bool,
 ) -> Vec<api::LocalReplica> {
-    let is_missing = |replica: &ReplicaRecord| {
-        let groups = told.get(&replica.disk);
-        groups.is_some_and(|groups| groups.iter().all(|status| status.replica != replica.id))
-    };
+    let there: BTreeSet<(DiskId, ReplicaId)> = told
+        .iter()
+        .flat_map(|(disk, groups)| groups.iter().map(|status| (*disk, status.replica)))
+        .collect();
+    let is_missing =
+        |replica: &ReplicaRecord| told.contains_key(&replica.disk) && !there.contains(&(replica.disk, replica.id));
     view.volumes
         .values()
         .filter(|volume| wanted(volume.group) && volume.phase() != VolumePhase::Deleting)
@@ -241,7 +252,7 @@ async fn ask_engines(
                 survey.answered.insert(node);
                 for replica in replicas {
                     if let Some(status) = replica.status {
-                        survey.replicas.insert(ReplicaId(replica.replica_id), status);
+                        survey.add(ReplicaId(replica.replica_id), status);
                     }
                 }
             }
@@ -338,10 +349,9 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
 
 /// The name of the node or the client that has a volume; the number of a client that nobody knows who was asked.
 fn holder_name(catalogue: &Catalogue, survey: &Survey, holder: &str) -> String {
-    let mut told = survey.replicas.values().filter(|status| status.holder == holder);
-    match (holder.parse(), told.find(|status| !status.holder_name.is_empty())) {
+    match (holder.parse(), survey.holders.get(holder)) {
         (Err(_), _) => String::new(),
-        (Ok(_), Some(status)) => status.holder_name.clone(),
+        (Ok(_), Some(name)) => name.clone(),
         (Ok(holder), None) => catalogue.holder_name(holder),
     }
 }
@@ -400,9 +410,9 @@ mod tests {
             holder_name: holder_name.to_owned(),
             ..status("follower", 1)
         };
-        survey.replicas.insert(ReplicaId(1), tell(""));
+        survey.add(ReplicaId(1), tell(""));
         assert_eq!(holder_name(&catalogue, &survey, &client), client, "nobody knows it");
-        survey.replicas.insert(ReplicaId(2), tell("db-1"));
+        survey.add(ReplicaId(2), tell("db-1"));
         assert_eq!(holder_name(&catalogue, &survey, &client), "db-1");
         let node = cairn_catalogue::samples::node(2).to_string();
         assert_eq!(holder_name(&catalogue, &survey, &node), "n2");

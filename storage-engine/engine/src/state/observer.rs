@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
-use cairn_core::event::{RecoverySummary, Report};
+use cairn_core::event::{RecoverySummary, Report, Stage};
 use tokio::sync::mpsc;
 
 use crate::meta::group::ApplyQueue;
-use crate::metrics::Metrics;
+use crate::metrics::{DiskMetrics, Metrics, ThreadTraffic};
 
 /// Something that happened on a disk's thread.
 #[derive(Debug)]
@@ -35,6 +35,8 @@ pub struct DiskReporter {
     events: mpsc::UnboundedSender<DiskEvent>,
     apply: ApplyQueue,
     metrics: Arc<Metrics>,
+    own: Arc<DiskMetrics>,
+    traffic: Arc<ThreadTraffic>,
 }
 
 impl DiskReporter {
@@ -49,6 +51,8 @@ impl DiskReporter {
             disk,
             events,
             apply,
+            own: metrics.disk(disk),
+            traffic: metrics.traffic_of(disk),
             metrics,
         }
     }
@@ -82,9 +86,26 @@ impl DiskReporter {
                     self.tell(DiskEvent::MetaLeader { disk, leader, is_local });
                 }
             }
-            Report::Measured { stage, nanos } => self.metrics.measured(stage, nanos),
-            Report::Throttled { group, nanos } => self.metrics.throttled(group, nanos),
-            Report::Damage { damage, blocks, .. } => self.metrics.damaged(damage, blocks),
+            Report::Measured { stage, nanos } => {
+                self.metrics.measured(stage, nanos);
+                if stage == Stage::Disk {
+                    self.own.writes.observe(nanos);
+                }
+            }
+            Report::Served {
+                group,
+                is_write,
+                bytes,
+                nanos,
+            } => {
+                self.metrics.served(is_write, nanos);
+                self.traffic.served(group, is_write, bytes, nanos);
+            }
+            Report::Throttled { group, nanos } => self.traffic.throttled(group, nanos),
+            Report::Damage { damage, blocks, .. } => {
+                self.metrics.damaged(damage, blocks);
+                self.own.damaged(damage, blocks);
+            }
             Report::CaughtUp { bytes } => self.metrics.caught_up(bytes),
             Report::Filled { blocks } => self.metrics.filled(blocks),
             Report::Collected(report) => self.metrics.collected(report),

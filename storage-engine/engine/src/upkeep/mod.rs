@@ -17,6 +17,7 @@ mod planner;
 pub mod reconcile;
 mod replicas;
 mod resolve;
+mod sampling;
 mod silence;
 mod snapshots;
 mod tell;

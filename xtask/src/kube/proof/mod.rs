@@ -21,6 +21,7 @@ mod snapshots;
 mod typing;
 mod upkeep;
 mod volumes;
+mod watch;
 pub(super) mod year;
 
 use std::path::{Path, PathBuf};
@@ -145,7 +146,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         progress::during("preflight", |_| plugin::preflight(cluster, image::NAME))?;
     }
     report.install_s = progress::during("helm install, until the pool is ready", |_| {
-        installation::install(cluster, &[TRIMS])
+        installation::install(cluster, &[TRIMS, "dashboard.enabled=true"])
     })?;
     let backups = || {
         progress::during(
@@ -166,6 +167,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
     let recorders = progress::during("three recorders and a raw block device", |_| Recorders::start(cluster))?;
     let result = (|| {
         if !options.upkeep_only {
+            progress::during("kubectl cairn, and the dashboards", |_| watch::prove(cluster))?;
             progress::during("a volume grows while it is written", |_| {
                 recorders.grow(cluster, "recorder-0")
             })?;

@@ -34,13 +34,13 @@ impl fmt::Debug for EngineCollector {
     }
 }
 
-type Encoded = Result<(), fmt::Error>;
+pub(super) type Encoded = Result<(), fmt::Error>;
 
-fn counter(metric: MetricEncoder<'_>, value: u64) -> Encoded {
+pub(super) fn counter(metric: MetricEncoder<'_>, value: u64) -> Encoded {
     ConstCounter::new(value).encode(metric)
 }
 
-fn gauge(metric: MetricEncoder<'_>, value: u64) -> Encoded {
+pub(super) fn gauge(metric: MetricEncoder<'_>, value: u64) -> Encoded {
     ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)
 }
 
@@ -52,7 +52,7 @@ impl Collector for EngineCollector {
         stages(&engine, &mut encoder)?;
         disks(&engine, &mut encoder)?;
         damage(&engine, &mut encoder)?;
-        limits(&engine, &mut encoder)?;
+        super::each::encode(&engine, &mut encoder)?;
         volumes(&engine, &mut encoder)?;
         keys(&engine, &mut encoder)?;
         certificate(&engine, &mut encoder)?;
@@ -82,28 +82,6 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
     let help = "Expiry of the engine's certificate, as Unix time";
     let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     ConstGauge::new(credentials.current().ends_unix_s).encode(metric)
-}
-
-/// What volumes' limits have made requests through this engine wait. Volumes that are gone are left out.
-fn limits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
-    let view = engine.meta.view();
-    let waited = engine.metrics.throttled_by_volume();
-    let named: Vec<(&str, u64, u64)> = waited
-        .iter()
-        .filter_map(|(group, (requests, nanos))| Some((view.volumes.get(group)?.name.as_str(), *requests, *nanos)))
-        .collect();
-    let help = "Requests that have waited for their volume's limits";
-    let mut family = encoder.encode_descriptor("cairn_volume_throttled_requests", help, None, MetricType::Counter)?;
-    for (volume, requests, _) in &named {
-        counter(family.encode_family(&[("volume", *volume)])?, *requests)?;
-    }
-    let help = "Microseconds that requests have waited for their volume's limits";
-    let name = "cairn_volume_throttled_microseconds";
-    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-    for (volume, _, nanos) in &named {
-        counter(family.encode_family(&[("volume", *volume)])?, nanos / 1000)?;
-    }
-    Ok(())
 }
 
 type ReadVolume = fn(&VolumeSpace) -> u64;
@@ -285,8 +263,9 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let mut family = encoder.encode_descriptor("cairn_disk_up", help, None, MetricType::Gauge)?;
     for regions in engine.disks.views().chunk_by(|_, next| !next.is_first()) {
         let path = regions[0].config.path.display().to_string();
+        let disk: String = regions[0].id().map(|disk| disk.whole().to_string()).unwrap_or_default();
         gauge(
-            family.encode_family(&[("path", path.as_str())])?,
+            family.encode_family(&[("path", path.as_str()), ("disk", disk.as_str())])?,
             u64::from(regions.iter().all(|view| view.state == DiskState::Ok)),
         )?;
     }

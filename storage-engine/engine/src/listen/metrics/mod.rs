@@ -1,6 +1,7 @@
 //! `/metrics`, `/healthz` and `/readyz` over HTTP.
 
 mod collect;
+mod each;
 
 use std::sync::Arc;
 

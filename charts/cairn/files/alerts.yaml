@@ -1,0 +1,84 @@
+# Made by `cairn alerts`. Name the job that scrapes the engines `cairn-engines`.
+groups:
+  - name: cairn
+    rules:
+      - alert: "CairnVolumesUnavailable"
+        expr: "max by (volume, claim) (cairn_volume_info) unless on (volume) cairn_volume_replicas_away"
+        for: "2m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook VolumesUnavailable` says what to do.","summary":"Volumes do not serve: a majority of their replicas is out of reach."}
+      - alert: "CairnNoMajority"
+        expr: "(sum(cairn_meta_is_leader) or vector(0)) == 0 unless on () max(cairn_meta_applied_index) == 0"
+        for: "2m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"The whole cluster. `cairn runbook NoMajority` says what to do.","summary":"The meta group has no leader: nothing can be created, changed, deleted or repaired."}
+      - alert: "CairnBlocksLost"
+        expr: "increase(cairn_blocks_unrepairable_total[1h]) > 0"
+        for: "0m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook BlocksLost` says what to do.","summary":"A block is damaged, and no other replica that answers has a good copy."}
+      - alert: "CairnDiskFailed"
+        expr: "cairn_disk_up == 0"
+        for: "5m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Disk {{ $labels.path }} of {{ $labels.instance }}. `cairn runbook DiskFailed` says what to do.","summary":"A disk does not serve."}
+      - alert: "CairnDiskNearlyFull"
+        expr: "cairn_disk_fullness >= 2"
+        for: "5m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook DiskNearlyFull` says what to do.","summary":"A disk is nearly full. When it is full, writes that need room are refused."}
+      - alert: "CairnNoRoomForReplica"
+        expr: "cairn_disk_replicas_without_room > 0"
+        for: "5m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook NoRoomForReplica` says what to do.","summary":"Replicas cannot keep up, because their disk is full."}
+      - alert: "CairnKeysOutOfReach"
+        expr: "increase(cairn_key_requests_failed_total[5m]) > 0"
+        for: "10m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook KeysOutOfReach` says what to do.","summary":"An engine cannot use its master keys: encrypted volumes will not open there."}
+      - alert: "CairnCertificateEnds"
+        expr: "cairn_certificate_ends_timestamp_seconds - time() < 7 * 86400"
+        for: "1h"
+        labels: {"severity":"critical"}
+        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook CertificateEnds` says what to do.","summary":"An engine's certificate ends within a week."}
+      - alert: "CairnEngineSilent"
+        expr: "up{job=\"cairn-engines\"} == 0"
+        for: "2m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook EngineSilent` says what to do.","summary":"A node's engine does not answer: volumes with a replica there have one fewer."}
+      - alert: "CairnVolumesDegraded"
+        expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_replicas_away > 0"
+        for: "5m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook VolumesDegraded` says what to do.","summary":"Volumes serve with fewer working replicas than they should have."}
+      - alert: "CairnBlocksDamaged"
+        expr: "increase(cairn_disk_blocks_damaged_total[1d]) > 0"
+        for: "0m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook BlocksDamaged` says what to do.","summary":"A disk has returned damaged blocks, and may be dying."}
+      - alert: "CairnDiskFullSoon"
+        expr: "predict_linear(cairn_disk_used_bytes[2d], 5 * 86400) > cairn_disk_capacity_bytes and cairn_disk_used_bytes / cairn_disk_capacity_bytes > 0.6"
+        for: "1h"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook DiskFullSoon` says what to do.","summary":"At its present pace, a disk is full within five days."}
+      - alert: "CairnWritesSlow"
+        expr: "histogram_quantile(0.99, sum without (op, stage) (rate(cairn_stage_seconds_bucket{stage=\"commit\"}[2m]))) > 0.5"
+        for: "10m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Volumes led by {{ $labels.instance }}. `cairn runbook WritesSlow` says what to do.","summary":"For minutes, more than one write in a hundred has taken half a second."}
+      - alert: "CairnKeyTokenEnds"
+        expr: "cairn_key_token_ends_timestamp_seconds - time() < 7 * 86400"
+        for: "1h"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook KeyTokenEnds` says what to do.","summary":"Vault's token ends within a week."}
+      - alert: "CairnCatalogueUnwritten"
+        expr: "cairn_meta_unwritten == 1"
+        for: "10m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook CatalogueUnwritten` says what to do.","summary":"An engine cannot write the catalogue to its data directory."}
+      - alert: "CairnSnapshotsOverdue"
+        expr: "time() - cairn_snapshot_schedule_last_success_timestamp_seconds > 2 * 86400"
+        for: "1h"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Schedule {{ $labels.namespace }}/{{ $labels.schedule }}. `cairn runbook SnapshotsOverdue` says what to do.","summary":"A schedule has made no good snapshot of a claim in time."}

@@ -1,0 +1,112 @@
+//! Volumes by the names of their claims: wherever a command takes a volume that exists, NAMESPACE/CLAIM does as well.
+
+use cairn_api::{control, labels};
+
+use crate::args::{BackupCommand, Cli, Command, SnapshotCommand, VolumeCommand};
+use crate::context::Context;
+use crate::error::{CliError, Kind};
+
+/// The words of a command that name volumes which exist, some with `@SNAPSHOT` behind them.
+fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
+    use VolumeCommand as V;
+    match command {
+        Command::Volume(V::Explain(args) | V::Show(args) | V::Export(args)) => vec![&mut args.name],
+        Command::Volume(V::Clone(args)) => vec![&mut args.source],
+        Command::Volume(V::Move(args)) => vec![&mut args.name],
+        Command::Volume(V::Resize(args)) => vec![&mut args.name],
+        Command::Volume(V::Limit(args)) => vec![&mut args.name],
+        Command::Volume(V::Replicas(args)) => vec![&mut args.name],
+        Command::Volume(V::Delete(args)) => vec![&mut args.name],
+        Command::Volume(V::Detach(args)) => vec![&mut args.name],
+        Command::Volume(V::Attach(args)) => vec![&mut args.name],
+        Command::Volume(V::Rewrap(args)) => args.name.iter_mut().collect(),
+        Command::Snapshot(SnapshotCommand::Create(args)) => args.volumes.iter_mut().collect(),
+        Command::Snapshot(SnapshotCommand::List(args)) => args.volume.iter_mut().collect(),
+        Command::Snapshot(SnapshotCommand::Show(args)) => vec![&mut args.volume],
+        Command::Snapshot(SnapshotCommand::Diff(args)) => vec![&mut args.volume],
+        Command::Snapshot(SnapshotCommand::Delete(args)) => vec![&mut args.snapshot.volume],
+        Command::Backup(BackupCommand::Create(args)) => args.volumes.iter_mut().collect(),
+        Command::Audit(args) => args.volume.iter_mut().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Puts volumes' names in the place of claims'. Engines are asked only if a claim is named.
+pub(crate) async fn resolve(cli: &mut Cli) -> Result<(), CliError> {
+    let namespace: Option<&str> = cli.global.claims_in.as_deref();
+    let mut words: Vec<&mut String> = volumes_mut(&mut cli.command);
+    words.retain(|word| namespace.is_some() || word.split('@').next().is_some_and(|name| name.contains('/')));
+    if words.is_empty() {
+        return Ok(());
+    }
+    let volumes: Vec<control::Volume> = Context::new(&cli.global)?.volumes().await?;
+    for word in words {
+        let (name, snapshot): (&str, &str) = word.split_at(word.find('@').unwrap_or(word.len()));
+        let claim: String = match namespace.filter(|_| !name.contains('/')) {
+            Some(namespace) => format!("{namespace}/{name}"),
+            None => name.to_owned(),
+        };
+        *word = format!("{}{snapshot}", volume_of(&volumes, &claim)?);
+    }
+    Ok(())
+}
+
+/// An earlier claim of the same name may have left its volume behind. That one is never meant, nor is anything guessed.
+fn volume_of<'a>(volumes: &'a [control::Volume], claim: &str) -> Result<&'a str, CliError> {
+    let named = volumes
+        .iter()
+        .filter(|volume| volume.labels.get(labels::CLAIM).is_some_and(|own| own == claim));
+    let (orphans, bound): (Vec<&control::Volume>, Vec<&control::Volume>) =
+        named.partition(|volume| volume.labels.contains_key(labels::ORPHANED));
+    let names =
+        |volumes: &[&control::Volume]| Vec::from_iter(volumes.iter().map(|volume| volume.name.as_str())).join(", ");
+    match (&bound[..], orphans.is_empty()) {
+        ([only], _) => Ok(&only.name),
+        ([], true) => Err(CliError::new(
+            Kind::NotFound,
+            format!("no volume has the claim '{claim}'"),
+            "`cairn volume list` shows the claims",
+        )),
+        ([], false) => Err(CliError::new(
+            Kind::NotFound,
+            format!("the claim '{claim}' is gone, and has left {}", names(&orphans)),
+            "name the volume itself",
+        )),
+        _ => Err(CliError::new(
+            Kind::Conflict,
+            format!("several volumes have had the claim '{claim}': {}", names(&bound)),
+            "name the volume itself",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_never_leads_to_the_volume_of_an_earlier_one() {
+        let volume = |name: &str, claim: &str, more: &str| control::Volume {
+            name: name.to_owned(),
+            labels: [
+                (labels::CLAIM.to_owned(), claim.to_owned()),
+                (more.to_owned(), "1".to_owned()),
+            ]
+            .into(),
+            ..Default::default()
+        };
+        let volumes: [control::Volume; 5] = [
+            volume("old", "shop/data", labels::ORPHANED),
+            volume("new", "shop/data", ""),
+            volume("left", "shop/gone", labels::ORPHANED),
+            volume("one", "shop/twice", ""),
+            volume("two", "shop/twice", ""),
+        ];
+        let found = ["shop/data", "shop/gone", "shop/twice", "other/data"]
+            .map(|claim| volume_of(&volumes, claim).map_err(|error| error.kind));
+        assert_eq!(
+            found,
+            [Ok("new"), Err(Kind::NotFound), Err(Kind::Conflict), Err(Kind::NotFound)]
+        );
+    }
+}

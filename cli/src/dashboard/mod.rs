@@ -1,0 +1,176 @@
+//! `cairn dashboard`: pages that show what the commands print, rendered here from the same views.
+//!
+//! It is no part of an engine, which is on the way of data, nor of the operator, which holds the authority's key. It has no rights of its own: it
+//! asks with its user's certificate, and an action runs the very command that its page shows.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`access`] | who gets in |
+//! | [`source`] | one look at the cluster for all who watch |
+//! | [`actions`] | the commands that pages offer |
+//! | [`pages`] | HTML, which works without a script; `assets/live.js` keeps it current |
+
+mod access;
+mod actions;
+mod pages;
+mod source;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse as _, Response};
+use tokio::net::TcpListener;
+
+use crate::args::{DashboardArgs, GlobalArgs};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::views::DashboardView;
+use access::{Access, Verdict};
+use actions::Runner;
+use source::Source;
+
+/// More than any form has.
+const BODY_BYTES_MAX: usize = 16 << 10;
+const HEADERS: [(header::HeaderName, &str); 4] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
+         frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    // With `no-referrer` a browser would not name the origin of its own forms.
+    (header::REFERRER_POLICY, "same-origin"),
+    (header::CACHE_CONTROL, "no-store"),
+];
+/// Name, type and content.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("style.css", "text/css", include_str!("assets/style.css")),
+    ("live.js", "text/javascript", include_str!("assets/live.js")),
+    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+/// The fields of a query or of a form.
+#[derive(Default)]
+struct Fields(BTreeMap<String, String>);
+
+impl Fields {
+    fn parse(encoded: &[u8]) -> Self {
+        Self(url::form_urlencoded::parse(encoded).into_owned().collect())
+    }
+
+    /// Empty if there is none.
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", |value| value.trim())
+    }
+}
+
+struct Dashboard {
+    access: Access,
+    source: Arc<Source>,
+    /// None if it may only look.
+    runner: Option<Runner>,
+    /// What its user types for `cairn`.
+    program: &'static str,
+    output: Output,
+    port: u16,
+}
+
+pub(crate) async fn run(global: &GlobalArgs, args: &DashboardArgs) -> Result<(), CliError> {
+    let (wanted, context): (u16, Context) = (args.port.unwrap_or(0), Context::new(global)?);
+    let cannot_listen = |error: io::Error| {
+        CliError::failed(
+            format!("cannot listen on 127.0.0.1:{wanted}: {error}"),
+            "name another --port",
+        )
+    };
+    let listener: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted))
+        .await
+        .map_err(cannot_listen)?;
+    // It stays with these engines, whichever context its user chooses later.
+    let global: GlobalArgs = global.with_engines(context.engines.addresses(), global.timeout);
+    let dashboard = Arc::new(Dashboard {
+        access: Access::new(!args.no_sign_in)?,
+        source: Source::open(&global, args.no_sign_in).await?,
+        runner: (!args.read_only).then(|| Runner::new(&global)),
+        program: if args.forwarded || args.no_sign_in {
+            "kubectl cairn"
+        } else {
+            "cairn"
+        },
+        output: context.output,
+        port: listener.local_addr().map_err(cannot_listen)?.port(),
+    });
+    dashboard.tell_link()?;
+    if args.forwarded {
+        // It shares the memory of an engine's pod, where it is the one to be killed. Only Linux has that file.
+        let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+        std::thread::spawn(|| {
+            let _ = io::copy(&mut io::stdin(), &mut io::sink());
+            std::process::exit(0)
+        });
+    }
+    let router: Router = Router::new()
+        .fallback(handle)
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .with_state(dashboard);
+    axum::serve(listener, router).await.map_err(cannot_listen)
+}
+
+/// Pages wait for engines and for commands, each on a thread of its own.
+async fn handle(
+    State(dashboard): State<Arc<Dashboard>>,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
+    let answer = tokio::task::spawn_blocking(move || dashboard.answer(&method, &uri, &headers, &body)).await;
+    let mut response: Response =
+        answer.unwrap_or_else(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response());
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+impl Dashboard {
+    fn tell_link(&self) -> Result<(), CliError> {
+        self.output.show_line(&DashboardView {
+            port: self.port,
+            path: self.access.entry(),
+        })
+    }
+
+    fn answer(&self, method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Response {
+        let query = Fields::parse(uri.query().unwrap_or_default().as_bytes());
+        let page: &str = match self.access.judge(method, uri.path(), query.get("token"), headers) {
+            Verdict::Admitted(page) => page,
+            Verdict::Refused(why) => return (StatusCode::FORBIDDEN, why).into_response(),
+            Verdict::SignedIn { home, cookie } => {
+                // For another browser. Who has closed the terminal loses nothing by it.
+                let _ = self.tell_link();
+                return (
+                    StatusCode::SEE_OTHER,
+                    [(header::LOCATION, home), (header::SET_COOKIE, cookie)],
+                )
+                    .into_response();
+            }
+        };
+        if let Some((_, kind, content)) = ASSETS.iter().find(|(name, ..)| *name == page) {
+            return ([(header::CONTENT_TYPE, *kind)], *content).into_response();
+        }
+        let (status, html): (StatusCode, String) = match *method {
+            Method::GET | Method::HEAD => pages::show(self, page, &query),
+            Method::POST if page == "do" => pages::carry_out(self, &Fields::parse(body)),
+            _ => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
+        };
+        (status, axum::response::Html(html)).into_response()
+    }
+}

@@ -1,0 +1,87 @@
+//! Lines over time, as SVG. Only the lines are stretched to the width: their labels are text, which keeps its size on a phone.
+
+use maud::{Markup, html};
+
+/// Rows of the table that stands for a chart where it cannot be seen.
+const ROWS: usize = 6;
+
+/// A name, and points: seconds ago with the value then, the newest first.
+pub(super) type Series<'a> = (&'a str, Vec<(u64, f64)>);
+
+pub(super) struct Chart<'a> {
+    pub(super) title: &'a str,
+    /// Seconds from its left edge until now.
+    pub(super) span_s: u64,
+    /// The value at its upper edge; a little above the highest one if none.
+    pub(super) top: Option<f64>,
+    pub(super) unit: fn(f64) -> String,
+    /// At most two.
+    pub(super) series: &'a [Series<'a>],
+}
+
+/// The next of 1, 2, 4, 6 and 8 times a power of ten.
+fn round_up(value: f64) -> f64 {
+    let power: f64 = 10_f64.powf(value.log10().floor());
+    [1.0, 2.0, 4.0, 6.0, 8.0]
+        .iter()
+        .map(|step| step * power)
+        .find(|top| *top >= value)
+        .unwrap_or(10.0 * power)
+}
+
+impl Chart<'_> {
+    pub(super) fn render(&self) -> Markup {
+        let highest: f64 = self
+            .series
+            .iter()
+            .flat_map(|(_, points)| points)
+            .fold(0.0, |most, (_, value)| value.max(most));
+        let top: f64 = self
+            .top
+            .unwrap_or_else(|| if highest > 0.0 { round_up(highest * 1.05) } else { 1.0 })
+            .max(highest);
+        let x = |ago_s: u64| 1000.0 - ago_s as f64 * 1000.0 / self.span_s.max(1) as f64;
+        let line = |points: &[(u64, f64)]| -> String {
+            points
+                .iter()
+                .map(|(ago_s, value)| format!("{:.0},{:.1} ", x(*ago_s), 100.0 - value * 100.0 / top))
+                .collect()
+        };
+        let toned = || self.series.iter().zip(["first", "second"]);
+        html! {
+            figure .chart {
+                figcaption {
+                    b { (self.title) }
+                    @if self.series.len() > 1 { @for ((name, _), tone) in toned() { span class={ "key " (tone) } { (name) } } }
+                }
+                div .plot aria-hidden="true" {
+                    div .values { @for part in [1.0, 0.5, 0.0] { span { ((self.unit)(top * part)) } } }
+                    svg viewBox="0 0 1000 100" preserveAspectRatio="none" {
+                        path .grid d="M0,0H1000M0,50H1000M0,100H1000" {}
+                        @for ((_, points), tone) in toned() {
+                            @if let (Some(newest), Some(oldest), 1) = (points.first(), points.last(), self.series.len()) {
+                                polygon points={ (line(&[(newest.0, 0.0)])) (line(points)) (line(&[(oldest.0, 0.0)])) } {}
+                            }
+                            polyline class=(tone) points=(line(points)) {}
+                        }
+                    }
+                    div .times { span { (crate::views::span(self.span_s)) " ago" } span { "now" } }
+                }
+                div .unseen { (self.table()) }
+            }
+        }
+    }
+
+    fn table(&self) -> Markup {
+        html! {
+            table {
+                tr { th scope="col" { "What" } th scope="col" { "When" } th scope="col" { "Value" } }
+                @for (name, points) in self.series {
+                    @for (ago_s, value) in points.iter().step_by(points.len().div_ceil(ROWS).max(1)) {
+                        tr { td { (name) } td { (crate::views::span(*ago_s)) " ago" } td { ((self.unit)(*value)) } }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The pages, and the frame around them. All links are relative, and `maud` escapes all text.
+
+mod action;
+mod changes;
+mod chart;
+mod nodes;
+mod now;
+mod parts;
+mod problem;
+mod slowness;
+mod space;
+mod volume;
+mod volumes;
+
+use axum::http::StatusCode;
+use maud::{DOCTYPE, Markup, html};
+
+use super::source::Seen;
+use super::{Dashboard, Fields};
+use crate::error::CliError;
+use crate::look::Look;
+use crate::views::{ProblemView, span};
+
+/// Seconds after which what a page shows is marked as old.
+const STALE_S: u64 = 15;
+/// Where each leads, and what it is called.
+const SECTIONS: [(&str, &str); 5] = [
+    ("./", "Now"),
+    ("volumes", "Volumes"),
+    ("space", "Space"),
+    ("nodes", "Nodes"),
+    ("changes", "Changes"),
+];
+
+/// What a page is made from.
+struct Scene<'a> {
+    dashboard: &'a Dashboard,
+    seen: &'a Seen,
+    look: &'a Look,
+    fields: &'a Fields,
+}
+
+struct Page {
+    title: String,
+    /// The one of [`SECTIONS`] that it belongs to.
+    section: &'static str,
+    status: StatusCode,
+    /// Whether it is fetched again every few seconds.
+    is_live: bool,
+    body: Markup,
+}
+
+impl Page {
+    fn new(section: &'static str, title: impl Into<String>, body: Markup) -> Self {
+        Self {
+            title: title.into(),
+            section,
+            status: StatusCode::OK,
+            is_live: true,
+            body,
+        }
+    }
+
+    fn missing(what: &str) -> Self {
+        let body: Markup =
+            html! { h1 { "Not found" } p { "There is no " (what) ". " a href="./" { "Go to the start page" } "." } };
+        Self {
+            status: StatusCode::NOT_FOUND,
+            ..Self::new("", "Not found", body)
+        }
+    }
+}
+
+pub(super) fn show(dashboard: &Dashboard, name: &str, query: &Fields) -> (StatusCode, String) {
+    let page: fn(&Scene<'_>) -> Page = match name {
+        "" => now::page,
+        "problem" => problem::page,
+        "volumes" => volumes::page,
+        "volume" => volume::page,
+        "space" => space::page,
+        "nodes" => nodes::page,
+        "without" => nodes::without,
+        "changes" => changes::page,
+        "do" => action::form,
+        _ => |_| Page::missing("such page"),
+    };
+    render(dashboard, query, page)
+}
+
+pub(super) fn carry_out(dashboard: &Dashboard, form: &Fields) -> (StatusCode, String) {
+    render(dashboard, form, action::carry_out)
+}
+
+fn render(dashboard: &Dashboard, fields: &Fields, make: fn(&Scene<'_>) -> Page) -> (StatusCode, String) {
+    let (seen, error): (Option<Seen>, Option<CliError>) = dashboard.source.seen();
+    let page: Page = match &seen {
+        Some(seen) => make(&Scene {
+            dashboard,
+            seen,
+            look: &seen.look,
+            fields,
+        }),
+        None => Page::new("Now", "No cluster", html! { h1 { "No cluster answers yet" } }),
+    };
+    (page.status, frame(&page, seen.as_ref(), error.as_ref()).into_string())
+}
+
+fn frame(page: &Page, seen: Option<&Seen>, error: Option<&CliError>) -> Markup {
+    let cluster: &str = seen.map_or("", |seen| &seen.look.cluster.cluster_name);
+    let found: &[ProblemView] = seen.map_or(&[], |seen| &seen.look.problems);
+    let problems: usize = found.len();
+    let age_s: u64 = seen.map_or(0, |seen| seen.at.elapsed().as_secs());
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { @if problems > 0 { "(" (problems) ") " } (page.title) " · " (cluster) " · Cairn" }
+                link rel="icon" href="icon.svg";
+                link rel="stylesheet" href="style.css";
+                script src="live.js" defer {}
+            }
+            body .stale[page.is_live && age_s > STALE_S] data-age=[page.is_live.then_some(age_s)] data-stale-after=(STALE_S) {
+                a .skip href="#main" { "Skip to the content" }
+                header .top {
+                    a .brand href="./" { img src="icon.svg" alt="" width="26" height="26"; b { "Cairn" } " " span { (cluster) } }
+                    nav aria-label="Pages" {
+                        @for (path, name) in SECTIONS {
+                            a href=(path) aria-current=[(name == page.section).then_some("page")] {
+                                (name)
+                                @if let Some(worst) = found.first().filter(|_| name == "Now") {
+                                    " " span class={ "count " (worst.severity.word()) } { (problems) span .unseen { " to look at" } }
+                                }
+                            }
+                        }
+                    }
+                    @if page.is_live && seen.is_some() { p .age { "as of " span #age { (span(age_s)) } " ago" } }
+                }
+                div #trouble role="status" {
+                    @if let Some(error) = error { p .banner { b { "The engines do not answer. " } (error.what) } }
+                    p #offline .banner hidden { b { "The dashboard does not answer." } " What you see is old." }
+                }
+                main #main tabindex="-1" { (page.body) }
+            }
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Nodes with their disks, and what would happen without one.
+
+use cairn_api::units::ByteSize;
+use maud::{Markup, html};
+
+use super::parts::{badge, disk_state, figure, fullness, latency, link, number, or_nothing, volume_link};
+use super::{Page, Scene};
+use crate::commands::node;
+use crate::views::{DiskView, FindingView, NodeView, VolumeView, WhatIfView, count, span};
+
+const LENGTH: usize = 20;
+/// Volumes that are named for each consequence.
+const NAMED_MAX: usize = 50;
+
+pub(super) fn page(scene: &Scene<'_>) -> Page {
+    let name: &str = scene.fields.get("name");
+    let mut nodes: Vec<&NodeView> = scene
+        .look
+        .cluster
+        .nodes
+        .iter()
+        .filter(|node| !node.gone && (name.is_empty() || node.name == name))
+        .collect();
+    nodes.sort_by_key(|node| node.reachable);
+    let (shown, more): (&[&NodeView], Markup) = scene.page_of(&nodes, LENGTH, "nodes", &[]);
+    let body: Markup = html! {
+        div .heading {
+            h1 { "Nodes " span .quiet { (number(nodes.len())) } }
+            @if !name.is_empty() { div .actions { a .button href="nodes" { "Show all" } } }
+        }
+        @for node in shown { (card(scene, node)) }
+        (more)
+    };
+    Page::new("Nodes", "Nodes", body)
+}
+
+fn card(scene: &Scene<'_>, node: &NodeView) -> Markup {
+    let health = scene.look.health_of(node).cloned().unwrap_or_default();
+    let state: Markup = match () {
+        () if !node.reachable && health.silent_ms > 0 => {
+            badge("critical", &format!("silent for {}", span(health.silent_ms / 1000)))
+        }
+        () if !node.reachable => badge("critical", "silent"),
+        () if health.retiring => badge("notice", "retiring"),
+        () if health.permitted => badge("notice", "drained"),
+        () if !health.holders.is_empty() => badge("notice", "being drained"),
+        () => badge(if node.state == "ready" { "good" } else { "notice" }, &node.state),
+    };
+    let leads: bool = scene.look.cluster.meta_leader.as_ref() == Some(&node.name);
+    let facts: [Option<String>; 5] = [
+        Some(node.control_address.clone()),
+        Some(format!("zone {}", health.zone)).filter(|_| !health.zone.is_empty()),
+        Some(format!("rack {}", health.rack)).filter(|_| !health.rack.is_empty()),
+        node.meta_member.then(|| {
+            if leads {
+                "leads the meta group"
+            } else {
+                "in the meta group"
+            }
+            .to_owned()
+        }),
+        node.version
+            .as_ref()
+            .map(|version| format!("version {version}"))
+            .or_else(|| node.trouble().map(str::to_owned)),
+    ];
+    let own = [("node", node.name.as_str())];
+    html! {
+        section .card data-key=(node.node_id) {
+            div .heading {
+                h2 { (node.name) } (state)
+                div .actions {
+                    a .button href=(link("without", &own)) { "What if it goes?" span .unseen { " " (node.name) } }
+                    @if health.holders.is_empty() { (scene.action("drain", "Drain", &node.name, &own)) }
+                    @else { (scene.action("return", "End the drain", &node.name, &own)) }
+                    (scene.action("add-disk", "Add a disk", &node.name, &own))
+                }
+            }
+            p .quiet { (Vec::from_iter(facts.into_iter().flatten()).join(" · ")) }
+            @if node.disks.is_empty() { p .quiet { "It has no disks, and only serves volumes of others." } } @else {
+                table .disks {
+                    thead { tr {
+                        th scope="col" { "Disk" } th scope="col" { "State" } th scope="col" { "Used" }
+                        th .number .wide scope="col" { "Replicas" } th .number scope="col" { "Latency" }
+                        th scope="col" { span .unseen { "Actions" } }
+                    } }
+                    tbody { @for one in &node.disks { (disk(scene, one)) } }
+                }
+            }
+        }
+    }
+}
+
+fn disk(scene: &Scene<'_>, disk: &DiskView) -> Markup {
+    let place: String = format!("{}:{}", disk.node, disk.path);
+    html! {
+        tr {
+            th scope="row" { (disk.path) small { (ByteSize(disk.size_bytes)) @if let Some(pool) = &disk.pool { ", pool " (pool) } } }
+            td { (disk_state(disk)) }
+            td .gauge {
+                (or_nothing(disk.used_percent().map(|percent| format!("{percent} %"))))
+                (fullness(disk.used_bytes.unwrap_or(0), disk.capacity_bytes.unwrap_or(0)))
+            }
+            td .number .wide { (or_nothing(disk.replicas.map(|replicas| number(replicas as usize)))) }
+            td .number { (or_nothing(scene.disk_latency(&disk.disk_id).map(latency))) }
+            td { @if disk.given_up.is_none() { div .actions { (scene.action("replace-disk", "Replace", &place, &[("disk", &disk.disk_id)])) } } }
+        }
+    }
+}
+
+/// Not live: each answer makes the meta leader ask every engine for all its replicas.
+pub(super) fn without(scene: &Scene<'_>) -> Page {
+    let name: &str = scene.fields.get("node");
+    if scene.look.cluster.nodes.iter().all(|node| node.name != name) {
+        return Page::missing("such node");
+    }
+    let title: String = format!("If node {name} goes now");
+    let body: Markup = html! {
+        div .heading { h1 { (title) } div .actions { (scene.action("drain", "Drain it", "", &[("node", name)])) } }
+        (consequences(scene, name))
+        (scene.command(&format!("cairn what-if --without {name}")))
+    };
+    Page {
+        is_live: false,
+        ..Page::new("Nodes", title, body)
+    }
+}
+
+fn used_on(scene: &Scene<'_>, node: &str) -> Vec<FindingView> {
+    let all = scene.look.cluster.volumes.iter();
+    let finding = |volume: &VolumeView| FindingView {
+        volume: Some(volume.name.clone()),
+        claim: None,
+        text: String::new(),
+    };
+    all.filter(|volume| volume.attached_to.as_deref() == Some(node))
+        .map(finding)
+        .collect()
+}
+
+/// Volumes by what they would suffer.
+pub(super) fn consequences(scene: &Scene<'_>, name: &str) -> Markup {
+    let told: WhatIfView = match scene
+        .dashboard
+        .source
+        .ask(async |engines| node::without(engines, vec![name.to_owned()]).await)
+    {
+        Ok(told) => told,
+        Err(error) => return html! { p .card .critical { (error.what) } },
+    };
+    let users: Vec<FindingView> = used_on(scene, name);
+    let kinds: [(&str, &str, &str, &[FindingView]); 4] = [
+        (
+            "Would stop",
+            "critical",
+            "They would have no majority. A drain first moves what they need.",
+            &told.stopped,
+        ),
+        (
+            "Would lose a replica",
+            "",
+            "They go on serving. If the node stays away, their replicas are made anew.",
+            &told.degraded,
+        ),
+        (
+            "Could get no new one",
+            "warning",
+            "There is no other place for a replica: add a node, or room.",
+            &told.unrestorable,
+        ),
+        (
+            "Are used there",
+            "",
+            "Their clients have to move to another node.",
+            &users,
+        ),
+    ];
+    let volumes = |found: &[FindingView]| found.iter().filter(|finding| finding.volume.is_some()).count();
+    let unharmed: usize = scene
+        .look
+        .cluster
+        .volumes
+        .len()
+        .saturating_sub(volumes(&told.stopped) + volumes(&told.degraded));
+    let item = |finding: &FindingView| match finding.volume.as_deref() {
+        None => html! { "the meta group" },
+        Some(name) => scene.volume(name).map_or_else(|| html! { (name) }, volume_link),
+    };
+    html! {
+        p .lead {
+            @if told.stopped.is_empty() { "Nothing would stop." } @else { b { "Do not take it away without a drain." } }
+            @if unharmed > 0 { " " (count(unharmed, "volume")) " would keep all replicas." }
+        }
+        dl .figures .card { @for (title, .., found) in kinds { (figure(title, &number(volumes(found)), &html! {})) } }
+        @for (title, tone, advice, found) in kinds.into_iter().filter(|kind| !kind.3.is_empty()) {
+            section class={ "card " (tone) } {
+                h2 { (title) }
+                p { (advice) }
+                ul .names {
+                    @for finding in found.iter().take(NAMED_MAX) { li { (item(finding)) } }
+                    @if found.len() > NAMED_MAX { li { "and " (number(found.len() - NAMED_MAX)) " more" } }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The start page: is everything well, and if not, what is to be done.
+
+use cairn_api::control::Load;
+use cairn_api::units::ByteSize;
+use maud::{Markup, html};
+
+use super::parts::{bytes, fullness, latency, link, mean_of, number, or_nothing, rate, severity, volume_link};
+use super::space::Room;
+use super::{Page, Scene, changes};
+use crate::look;
+use crate::views::{ProblemView, VolumeView, count};
+
+/// An outage has one for each node; the rest is a click away.
+const PROBLEMS_MAX: usize = 12;
+const BUSIEST: usize = 5;
+
+pub(super) fn page(scene: &Scene<'_>) -> Page {
+    let problems: &[ProblemView] = &scene.look.problems;
+    let (shown, more): (&[ProblemView], Markup) = scene.page_of(problems, PROBLEMS_MAX, "./", &[]);
+    let body: Markup = html! {
+        @if let Some(worst) = problems.first() {
+            h1 class={ "verdict " (worst.severity.word()) } { (count(problems.len(), "problem")) }
+            ul .problems { @for one in shown { (problem(scene, one)) } }
+            (more)
+        } @else {
+            h1 .verdict .good { "All is well" }
+            p .lead { "Every node answers, and every volume has its replicas." }
+        }
+        (tiles(scene))
+        div .columns {
+            section .card { h2 { "Busiest volumes" } (busiest(scene)) }
+            section .card {
+                h2 { "Changes of the last day" }
+                (changes::list(scene, scene.seen.changes()))
+                p { a href="changes" { "All changes" } }
+            }
+        }
+    };
+    Page::new("Now", "Now", body)
+}
+
+fn problem(scene: &Scene<'_>, problem: &ProblemView) -> Markup {
+    html! {
+        li class={ "card " (problem.severity.word()) } {
+            p { (severity(problem.severity)) " " b { (problem.sentence) } }
+            (scene.command(&problem.command))
+            a href=(link("problem", &[("id", problem.id)])) { "What to do about " (problem.id) }
+        }
+    }
+}
+
+fn tiles(scene: &Scene<'_>) -> Markup {
+    let volumes: &[VolumeView] = &scene.look.cluster.volumes;
+    let states: Vec<String> = ["unavailable", "degraded", "creating", "deleting", "healthy"]
+        .iter()
+        .map(|health| (volumes.iter().filter(|volume| volume.health == *health).count(), health))
+        .filter(|(found, _)| *found > 0)
+        .map(|(found, health)| format!("{} {health}", number(found)))
+        .collect();
+    let nodes = || scene.look.cluster.nodes.iter().filter(|node| !node.gone);
+    let (room, mut load): (Room, Load) = (Room::of(scene, scene.disks()), Load::default());
+    scene.look.loads.values().for_each(|more| look::add(&mut load, more));
+    let tile = |to: &str, name: &str, value: &str, below: Markup| html! { li { a .card .tile href=(to) { span { (name) } b { (value) } (below) } } };
+    html! {
+        ul .tiles {
+            (tile("volumes", "Volumes", &number(volumes.len()), html! { small { (states.join(", ")) } }))
+            (tile("space", "Space used", &room.percent(), html! {
+                (fullness(room.used, room.capacity))
+                small { (room.forecast().unwrap_or_else(|| format!("{} of {}", ByteSize(room.used), ByteSize(room.capacity)))) }
+            }))
+            (tile("nodes", "Nodes that answer", &format!("{} of {}", nodes().filter(|node| node.reachable).count(), nodes().count()), html! {
+                small { (count(scene.disks().count(), "disk")) }
+            }))
+            (tile("volumes?sort=requests", "Requests a second", &rate(load.reads + load.writes), html! {
+                small { (bytes(load.read_bytes + load.write_bytes)) "/s" @if let Some(each) = mean_of(&load) { ", " (latency(each)) " each" } }
+            }))
+        }
+    }
+}
+
+fn busiest(scene: &Scene<'_>) -> Markup {
+    let all = scene.look.cluster.volumes.iter();
+    let mut busy: Vec<(&VolumeView, &Load)> = all
+        .filter_map(|volume| Some((volume, scene.look.loads.get(&volume.volume_id)?)))
+        .collect();
+    busy.sort_by(|(_, one), (_, other)| (other.reads + other.writes).total_cmp(&(one.reads + one.writes)));
+    html! {
+        @if busy.is_empty() { p .quiet { "No volume is being read or written." } } @else {
+            table {
+                thead { tr { th scope="col" { "Volume" } th .number scope="col" { "Requests/s" } th .number scope="col" { "Latency" } } }
+                tbody {
+                    @for (volume, load) in busy.iter().take(BUSIEST) {
+                        tr {
+                            th scope="row" { (volume_link(volume)) }
+                            td .number { (rate(load.reads + load.writes)) }
+                            td .number { (or_nothing(mean_of(load).map(latency))) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

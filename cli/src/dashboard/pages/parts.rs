@@ -1,0 +1,194 @@
+//! What several pages show: links, figures, states and commands.
+
+use cairn_api::control::Load;
+use cairn_api::units::ByteSize;
+use cairn_client::problems::Severity;
+use maud::{Markup, html};
+
+use super::Scene;
+use crate::views::{DiskView, VolumeView};
+
+/// Where there is nothing to say.
+pub(super) const NOTHING: &str = "–";
+
+/// A page with a query, less its empty fields.
+pub(super) fn link(page: &str, fields: &[(&str, &str)]) -> String {
+    let mut query = url::form_urlencoded::Serializer::new(String::new());
+    query.extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty()));
+    format!("{page}?{}", query.finish()).trim_end_matches('?').to_owned()
+}
+
+/// With commas between thousands.
+pub(super) fn number(value: usize) -> String {
+    match value {
+        ..1000 => value.to_string(),
+        _ => format!("{},{:03}", number(value / 1000), value % 1000),
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "it is rounded, and saturates")]
+pub(super) fn rate(per_s: f64) -> String {
+    if per_s > 0.0 && per_s < 9.95 {
+        format!("{per_s:.1}")
+    } else {
+        number(per_s.round() as usize)
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "it saturates")]
+pub(super) fn bytes(value: f64) -> String {
+    ByteSize(value as u64).to_string()
+}
+
+pub(super) fn latency(seconds: f64) -> String {
+    match seconds * 1e3 {
+        ms if ms >= 1000.0 => format!("{seconds:.1} s"),
+        ms if ms >= 9.95 || ms == 0.0 => format!("{ms:.0} ms"),
+        ms if ms >= 1.0 => format!("{ms:.1} ms"),
+        ms => format!("{ms:.2} ms"),
+    }
+}
+
+/// Seconds that a request took on average.
+pub(super) fn mean(seconds: f64, requests: f64) -> Option<f64> {
+    (requests > 0.0).then(|| seconds / requests)
+}
+
+pub(super) fn mean_of(load: &Load) -> Option<f64> {
+    mean(load.read_seconds + load.write_seconds, load.reads + load.writes)
+}
+
+pub(super) fn or_nothing(text: Option<String>) -> String {
+    text.unwrap_or_else(|| NOTHING.to_owned())
+}
+
+/// A word in a colour. The word says it, too.
+pub(super) fn badge(tone: &str, word: &str) -> Markup {
+    html! { span class={ "badge " (tone) } { (word) } }
+}
+
+pub(super) fn severity(severity: Severity) -> Markup {
+    badge(severity.word(), severity.word())
+}
+
+pub(super) fn health(volume: &VolumeView) -> Markup {
+    let tone: &str = match volume.health.as_str() {
+        "healthy" => "good",
+        "degraded" => "warning",
+        "unavailable" => "critical",
+        _ => "notice",
+    };
+    badge(tone, &volume.health)
+}
+
+pub(super) fn disk_state(disk: &DiskView) -> Markup {
+    let words: String = disk.state_words();
+    let (word, why): (&str, &str) = words.split_once(": ").unwrap_or((&words, ""));
+    let tone: &str = match word {
+        "ok" => "good",
+        "ok, filling up" => "warning",
+        "ok, nearly full" | "ok, full" | "failed" | "missing" => "critical",
+        _ => "notice",
+    };
+    html! { (badge(tone, word.trim_start_matches("ok, "))) @if !why.is_empty() { small { (why) } } }
+}
+
+/// By its claim, where it has one.
+pub(super) fn volume_link(volume: &VolumeView) -> Markup {
+    html! { a href=(link("volume", &[("name", &volume.name)])) { @for part in volume.title().split_inclusive('/') { (part) wbr; } } }
+}
+
+/// A bar of parts, each with its tone. The text beside it has the figures.
+pub(super) fn bar(parts: &[(&str, u64)], whole: u64) -> Markup {
+    let percent = |part: u64| format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64);
+    let starts = parts
+        .iter()
+        .scan(0, |sum, (_, part)| Some(std::mem::replace(sum, *sum + part)));
+    html! {
+        svg .bar aria-hidden="true" {
+            @for ((tone, part), start) in parts.iter().zip(starts) { rect class=(tone) x=(percent(start)) width=(percent(*part)) height="100%" {} }
+        }
+    }
+}
+
+/// How full something is.
+pub(super) fn fullness(used: u64, capacity: u64) -> Markup {
+    let tone: &str = match (used * 100).checked_div(capacity) {
+        Some(90..) => "critical",
+        Some(80..) => "warning",
+        _ => "first",
+    };
+    bar(&[(tone, used)], capacity)
+}
+
+/// A figure with its name, and what belongs below it.
+pub(super) fn figure(name: &str, value: &str, below: &Markup) -> Markup {
+    html! { div { dt { (name) } dd { b { (value) } (below) } } }
+}
+
+impl Scene<'_> {
+    /// A command, with a button that copies it.
+    pub(super) fn command(&self, line: &str) -> Markup {
+        let line: String = line
+            .strip_prefix("cairn ")
+            .map_or_else(|| line.to_owned(), |rest| format!("{} {rest}", self.dashboard.program));
+        html! {
+            div .command {
+                // No line ends within a word that fits.
+                code { @for (index, word) in line.split(' ').enumerate() { @if index > 0 { " " } span { (word) } } }
+                button type="button" data-copy aria-label={ "Copy " (line) } { "Copy" }
+            }
+        }
+    }
+
+    /// Leads to the page of an action. `of` tells a screen reader which of several it is.
+    pub(super) fn action(&self, id: &str, label: &str, of: &str, fields: &[(&str, &str)]) -> Markup {
+        let target: String = link("do", &[&[("action", id)], fields].concat());
+        html! { a .button .danger[id.starts_with("delete")] href=(target) { (label) @if !of.is_empty() { span .unseen { " " (of) } } } }
+    }
+
+    pub(super) fn volume(&self, name: &str) -> Option<&VolumeView> {
+        let volumes: &[VolumeView] = &self.look.cluster.volumes;
+        volumes
+            .binary_search_by(|volume| volume.name.as_str().cmp(name))
+            .ok()
+            .map(|index| &volumes[index])
+    }
+
+    /// Those that are not given up.
+    pub(super) fn disks(&self) -> impl Iterator<Item = &DiskView> {
+        let nodes = self.look.cluster.nodes.iter().filter(|node| !node.gone);
+        nodes
+            .flat_map(|node| &node.disks)
+            .filter(|disk| disk.state != "removed")
+    }
+
+    /// The mean of a disk's durable writes.
+    pub(super) fn disk_latency(&self, id: &str) -> Option<f64> {
+        self.look.disks.get(id)?.write_seconds
+    }
+
+    /// One page of a long list, and the links to its neighbours. `query` is what these keep.
+    pub(super) fn page_of<'a, T>(
+        &self,
+        all: &'a [T],
+        length: usize,
+        page: &str,
+        query: &[(&str, &str)],
+    ) -> (&'a [T], Markup) {
+        let last: usize = all.len().div_ceil(length).max(1);
+        let own: usize = self.fields.get("page").parse().unwrap_or(1).clamp(1, last);
+        let (start, end): (usize, usize) = ((own - 1) * length, all.len().min(own * length));
+        let to = |other: usize| link(page, &[query, &[("page", &other.to_string())]].concat());
+        let links: Markup = html! {
+            @if last > 1 {
+                nav .pages aria-label="More of this list" {
+                    span { (number(start + 1)) " to " (number(end)) " of " (number(all.len())) }
+                    @if own > 1 { a .button href=(to(own - 1)) rel="prev" { "Previous" } }
+                    @if own < last { a .button href=(to(own + 1)) rel="next" { "Next" } }
+                }
+            }
+        };
+        (&all[start..end], links)
+    }
+}

@@ -1,0 +1,50 @@
+//! One kind of problem: where the cluster has it, and its runbook.
+
+use cairn_client::problems;
+use maud::{Markup, html};
+
+use super::parts::{link, severity};
+use super::{Page, Scene};
+use crate::views::ProblemView;
+
+const LENGTH: usize = 50;
+
+pub(super) fn page(scene: &Scene<'_>) -> Page {
+    let Some(runbook) = problems::named(scene.fields.get("id")) else {
+        return Page::missing("such problem");
+    };
+    let found: Vec<&ProblemView> = scene
+        .look
+        .problems
+        .iter()
+        .filter(|problem| problem.id == runbook.id)
+        .collect();
+    let (shown, more): (&[&ProblemView], Markup) = scene.page_of(&found, LENGTH, "problem", &[("id", &runbook.id)]);
+    let next: (String, &str) = match runbook.id.as_str() {
+        "VolumesUnavailable" => (link("volumes", &[("health", "unavailable")]), "Show these volumes"),
+        "VolumesDegraded" => (link("volumes", &[("health", "degraded")]), "Show these volumes"),
+        "DiskNearlyFull" | "DiskFullSoon" | "NoRoomForReplica" | "PoolFull" => {
+            ("space".to_owned(), "Show what takes the space")
+        }
+        _ => ("nodes".to_owned(), "Show nodes and disks"),
+    };
+    let body: Markup = html! {
+        div .heading { h1 { (runbook.id) } (severity(runbook.severity)) }
+        p .lead { (runbook.sentence) }
+        section .card {
+            h2 { "In this cluster" }
+            @if found.is_empty() {
+                p { "The engines tell of nothing like it now." }
+                (scene.command(&runbook.command))
+            }
+            @for problem in shown { p { b { (problem.sentence) } } (scene.command(&problem.command)) }
+            (more)
+        }
+        section .card {
+            h2 { "What to do" }
+            p .prose { @for (index, part) in runbook.advice.split('`').enumerate() { @if index % 2 == 0 { (part) } @else { code { (part) } } } }
+            p { a .button href=(next.0) { (next.1) } }
+        }
+    };
+    Page::new("Now", &runbook.id, body)
+}

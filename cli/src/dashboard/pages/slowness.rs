@@ -1,0 +1,105 @@
+//! Why a volume is slow, in words, the likeliest cause first.
+
+use cairn_api::control::Load;
+
+use super::Scene;
+use super::parts::{latency, mean};
+use crate::views::{ReplicaView, VolumeView};
+
+/// A durable write of a disk that takes longer is worth a word; an SSD takes a hundredth of it.
+const DISK_SLOW_S: f64 = 0.02;
+/// Limits are named if they make this part of the time.
+const LIMITED_PART: f64 = 0.2;
+
+/// A sentence, and the command that helps or says more.
+pub(super) type Cause = (String, String);
+
+fn standstill(volume: &VolumeView) -> Cause {
+    let mut sentence: String =
+        "It does not serve: no majority of its replicas follows a leader. Its clients wait.".to_owned();
+    for replica in volume.replicas.iter().filter(|replica| !replica.answering) {
+        sentence += &format!(" Node {} is missing.", replica.node);
+    }
+    (sentence, "cairn status".to_owned())
+}
+
+pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec<Cause> {
+    let (mut causes, name): (Vec<Cause>, &str) = (Vec::new(), volume.word());
+    let explain = || format!("cairn volume explain {name}");
+    if volume.health == "unavailable" {
+        return vec![standstill(volume)];
+    }
+    let share: f64 = mean(load.throttled_seconds, load.read_seconds + load.write_seconds)
+        .unwrap_or(0.0)
+        .min(1.0);
+    if let Some(limits) = volume.limits.words().filter(|_| share > LIMITED_PART) {
+        let sentence: String = format!(
+            "Requests wait for its limit of {limits}: that is {:.0} % of their time.",
+            share * 100.0
+        );
+        causes.push((
+            sentence,
+            format!("cairn volume limit {name} --iops none --bandwidth none"),
+        ));
+    }
+    for disk in scene
+        .disks()
+        .filter(|disk| disk.state == "ok, full" || disk.state == "ok, nearly full")
+    {
+        if volume.replicas.iter().any(|replica| replica.disk_id == disk.disk_id) {
+            let sentence: String = format!(
+                "Its disk on node {} is {}: writes wait until room is collected.",
+                disk.node,
+                &disk.state["ok, ".len()..]
+            );
+            causes.push((sentence, "cairn runbook DiskNearlyFull".to_owned()));
+        }
+    }
+    if let Some((seconds, replica)) =
+        deciding_disk(scene, volume).filter(|(seconds, _)| *seconds > DISK_SLOW_S && load.writes > 0.0)
+    {
+        causes.push((
+            format!(
+                "Writes wait for the disk on node {}, which takes {} for each.",
+                replica.node,
+                latency(seconds)
+            ),
+            explain(),
+        ));
+    }
+    if volume.health == "degraded" {
+        causes.push((
+            "A replica is away or behind, so each write waits for the slowest of the others.".to_owned(),
+            explain(),
+        ));
+    }
+    if let Some(origin) = volume.origin.as_ref().filter(|origin| !origin.whole) {
+        let sentence: String = format!("It is {}, and reads the rest from {}.", origin.progress(), origin.name);
+        causes.push((sentence, format!("cairn volume show {name}")));
+    }
+    let is_node = |name: &&String| scene.look.cluster.nodes.iter().any(|node| node.name == **name);
+    if let Some((user, leader)) = volume.attached_to.as_ref().filter(is_node).zip(volume.leader.as_ref())
+        && volume.replicas.iter().all(|replica| replica.node != *user)
+    {
+        let sentence: String =
+            format!("It is used on node {user}, which has no replica: each request crosses the network to {leader}.");
+        causes.push((
+            sentence,
+            format!("cairn volume move {name} --from {leader} --to {user}"),
+        ));
+    }
+    causes
+}
+
+/// A write waits for the leader's disk, and for the slowest of the quickest majority.
+fn deciding_disk<'a>(scene: &Scene<'_>, volume: &'a VolumeView) -> Option<(f64, &'a ReplicaView)> {
+    let answering = volume.replicas.iter().filter(|replica| replica.answering);
+    let mut disks: Vec<(f64, &ReplicaView)> = answering
+        .filter_map(|replica| Some((scene.disk_latency(&replica.disk_id)?, replica)))
+        .collect();
+    disks.sort_by(|one, other| one.0.total_cmp(&other.0));
+    let counts = |(place, (_, replica)): &(usize, (f64, &ReplicaView))| {
+        *place <= volume.replicas.len() / 2 || Some(&replica.node) == volume.leader.as_ref()
+    };
+    disks.into_iter().enumerate().rfind(counts).map(|(_, disk)| disk)
+}

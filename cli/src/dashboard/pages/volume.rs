@@ -1,0 +1,214 @@
+//! One volume: its load and what slows it, its space, its replicas and its snapshots.
+
+use std::time::UNIX_EPOCH;
+
+use cairn_api::control::{GetActivityRequest, ListSnapshotsRequest, Load, Snapshot};
+use cairn_api::units::ByteSize;
+use maud::{Markup, html};
+
+use super::chart::{Chart, Series};
+use super::parts::{badge, bar, bytes, figure, health, latency, link, mean, or_nothing, rate};
+use super::{Page, Scene, slowness};
+use crate::error::CliError;
+use crate::look;
+use crate::views::{ReplicaView, VolumeView, count, size, span};
+
+/// The length of the engines' windows.
+const WINDOW_S: u64 = 5;
+const SNAPSHOTS: usize = 20;
+
+pub(super) fn page(scene: &Scene<'_>) -> Page {
+    let Some(volume) = scene.volume(scene.fields.get("name")) else {
+        return Page::missing("such volume");
+    };
+    let load: Load = scene.look.loads.get(&volume.volume_id).copied().unwrap_or_default();
+    let (causes, own) = (
+        slowness::causes(scene, volume, &load),
+        [("volume", volume.name.as_str())],
+    );
+    let traffic = |name: &str, requests: f64, moved: f64, seconds: f64| {
+        figure(
+            name,
+            &rate(requests),
+            &html! { small { (bytes(moved)) "/s" @if let Some(each) = mean(seconds, requests) { ", " (latency(each)) " each" } } },
+        )
+    };
+    let body: Markup = html! {
+        div .heading {
+            h1 { (volume.title()) } (health(volume))
+            div .actions {
+                (scene.action("snapshot", "Snapshot", "", &own)) (scene.action("grow", "Grow", "", &own))
+                (scene.action("limit", "Limit", "", &own)) (scene.action("delete", "Delete", "", &own))
+            }
+        }
+        p .lead { (summary(volume)) }
+        @if !causes.is_empty() {
+            section class={ "card " (if volume.health == "unavailable" { "critical" } else { "warning" }) } {
+                h2 { "What slows it" }
+                @for (sentence, command) in &causes { p { b { (sentence) } } (scene.command(command)) }
+            }
+        }
+        section .card {
+            h2 { "Load" }
+            dl .figures {
+                (traffic("Reads a second", load.reads, load.read_bytes, load.read_seconds))
+                (traffic("Writes a second", load.writes, load.write_bytes, load.write_seconds))
+                (figure("Limits", volume.limits.words().as_deref().unwrap_or("none"), &html! {}))
+            }
+            (charts(scene, volume))
+        }
+        div .columns {
+            section .card { h2 { "Space of each replica" } (space(volume)) }
+            section .card { h2 { "Replicas" } (replicas(scene, volume)) }
+        }
+        section .card { h2 { "Snapshots" } (snapshots(scene, volume)) }
+        p { a href=(link("changes", &own)) { "Who has changed this volume" } }
+    };
+    Page::new("Volumes", volume.title(), body)
+}
+
+fn summary(volume: &VolumeView) -> String {
+    let user: String = volume
+        .attached_to
+        .as_ref()
+        .map_or_else(|| "not in use".to_owned(), |user| format!("used on {user}"));
+    let parts: [Option<String>; 5] = [
+        Some(ByteSize(volume.size_bytes).to_string()),
+        Some(user).filter(|_| volume.leader.is_some()),
+        volume.pool.as_ref().map(|pool| format!("pool {pool}")),
+        volume.encryption.as_ref().map(|_| "encrypted".to_owned()),
+        volume.claim.as_ref().map(|_| volume.name.clone()),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(" · ")
+}
+
+fn charts(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
+    let request = GetActivityRequest {
+        volume_id: volume.volume_id,
+        with_space: false,
+    };
+    let activity = scene
+        .dashboard
+        .source
+        .ask(async |engines| Ok(look::activity(engines, request).await));
+    let mut windows: Vec<Load> = Vec::new();
+    for engine in activity.unwrap_or_default().engines {
+        windows.resize(windows.len().max(engine.recent.len()), Load::default());
+        windows
+            .iter_mut()
+            .zip(&engine.recent)
+            .for_each(|(sum, more)| look::add(sum, more));
+    }
+    if windows.is_empty() {
+        return html! { p .quiet { "Nobody has read or written it in the last five minutes." } };
+    }
+    let series = |name: &'static str, value: fn(&Load) -> Option<f64>| -> Series<'static> {
+        (
+            name,
+            (0..)
+                .zip(&windows)
+                .filter_map(|(number, load)| Some((number * WINDOW_S, value(load)?)))
+                .collect(),
+        )
+    };
+    let chart = |title: &str, unit: fn(f64) -> String, series: &[Series<'_>]| {
+        Chart {
+            title,
+            span_s: (windows.len() as u64 - 1).max(1) * WINDOW_S,
+            top: None,
+            unit,
+            series,
+        }
+        .render()
+    };
+    html! {
+        div .columns {
+            (chart("Requests a second", rate, &[series("reads", |load| Some(load.reads)), series("writes", |load| Some(load.writes))]))
+            (chart("Mean latency", latency, &[
+                series("reads", |load| mean(load.read_seconds, load.reads)),
+                series("writes", |load| mean(load.write_seconds, load.writes)),
+            ]))
+        }
+    }
+}
+
+/// Snapshots stand beside the data: together they may be more than the size.
+fn space(volume: &VolumeView) -> Markup {
+    let (data, kept): (u64, u64) = (volume.allocated_bytes.unwrap_or(0), volume.snapshot_bytes.unwrap_or(0));
+    html! {
+        (bar(&[("first", data), ("second", kept)], volume.size_bytes.max(data + kept)))
+        dl .facts {
+            dt { span .key .first { "Data" } } dd { (size(volume.allocated_bytes)) }
+            dt { span .key .second { "Kept by snapshots" } } dd { (size(volume.snapshot_bytes)) }
+            dt { "Size" } dd { (ByteSize(volume.size_bytes)) }
+        }
+    }
+}
+
+fn replicas(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
+    let state = |replica: &ReplicaView| match replica.role.as_deref() {
+        Some("leader" | "follower") if replica.catch_up.is_none() => html! { (replica.state_words()) },
+        _ => badge("warning", &replica.state_words()),
+    };
+    html! {
+        table {
+            thead { tr { th scope="col" { "Node" } th scope="col" { "Role" } th .number scope="col" { "Disk's latency" } } }
+            tbody {
+                @for replica in volume.replicas.iter().chain(&volume.joining) {
+                    tr {
+                        th scope="row" { a href=(link("nodes", &[("name", &replica.node)])) { (replica.node) } }
+                        td { (state(replica)) @if let Some(catch_up) = replica.catch_up { small { (ByteSize(catch_up.bytes)) " so far" } } }
+                        td .number { (or_nothing(scene.disk_latency(&replica.disk_id).map(latency))) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn snapshots(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
+    if volume.snapshots == Some(0) {
+        return html! { p .quiet { "It has none." } };
+    }
+    let request = ListSnapshotsRequest {
+        volume: volume.name.clone(),
+        ..Default::default()
+    };
+    let listed: Result<Vec<Snapshot>, CliError> = scene.dashboard.source.ask(async |engines| {
+        let reply = engines.call_once("They cannot be listed", async |client| {
+            client.list_snapshots(request.clone()).await
+        });
+        Ok(reply.await?.into_inner().snapshots)
+    });
+    let mut all: Vec<Snapshot> = match listed {
+        Ok(all) if all.is_empty() => return html! { p .quiet { "It has none." } },
+        Ok(all) => all,
+        Err(error) => return html! { p { (error.what) } },
+    };
+    all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.snapshot_id));
+    let (shown, more): (&[Snapshot], Markup) = scene.page_of(&all, SNAPSHOTS, "volume", &[("name", &volume.name)]);
+    let now_s: u64 = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    html! {
+        table {
+            caption .unseen { (count(all.len(), "snapshot")) }
+            thead { tr {
+                th scope="col" { "Name" } th .wide scope="col" { "Taken" } th .number scope="col" { "Deleting frees" }
+                th scope="col" { span .unseen { "Actions" } }
+            } }
+            tbody {
+                @for snapshot in shown {
+                    @let own = [("volume", volume.name.as_str()), ("snapshot", snapshot.name.as_str())];
+                    tr data-key=(snapshot.snapshot_id) {
+                        th scope="row" { (snapshot.name) }
+                        td .wide { (span(now_s.saturating_sub(snapshot.created_unix_s))) " ago" }
+                        td .number { (size(snapshot.exclusive_bytes)) }
+                        td { div .actions {
+                            (scene.action("restore", "Restore", &snapshot.name, &own)) (scene.action("delete-snapshot", "Delete", &snapshot.name, &own))
+                        } }
+                    }
+                }
+            }
+        }
+        (more)
+    }
+}

@@ -1,0 +1,135 @@
+//! All volumes: filtered, sorted and cut into pages here, so that ten thousand are as quick as ten.
+
+use cairn_api::control::Load;
+use cairn_api::units::ByteSize;
+use maud::{Markup, html};
+
+use super::parts::{NOTHING, bytes, health, latency, link, mean_of, number, or_nothing, rate, volume_link};
+use super::{Page, Scene};
+use crate::views::VolumeView;
+
+const LENGTH: usize = 50;
+const HEALTHS: [&str; 5] = ["unavailable", "degraded", "creating", "deleting", "healthy"];
+
+type Row<'a> = (&'a VolumeView, Option<&'a Load>);
+/// What a list may be sorted by, the largest first.
+type Key = fn(&Row<'_>) -> Option<f64>;
+
+/// Name in the query, heading, classes and key of the columns with figures.
+const FIGURES: [(&str, &str, &str, Key); 5] = [
+    ("requests", "Requests/s", "number wide", |(_, load)| {
+        load.map(|load| load.reads + load.writes)
+    }),
+    ("bytes", "Bytes/s", "number wide", |(_, load)| {
+        load.map(|load| load.read_bytes + load.write_bytes)
+    }),
+    ("latency", "Latency", "number", |(_, load)| mean_of((*load)?)),
+    ("data", "Data", "number wide", |(volume, _)| {
+        volume.allocated_bytes.map(|bytes| bytes as f64)
+    }),
+    ("size", "Size", "number wide", |(volume, _)| {
+        Some(volume.size_bytes as f64)
+    }),
+];
+
+/// Those that are asked for, in their order: without a wish, what is ill comes first.
+fn select<'a>(scene: &'a Scene<'_>) -> Vec<Row<'a>> {
+    let (text, wanted): (String, &str) = (scene.fields.get("q").to_lowercase(), scene.fields.get("health"));
+    let has_text = |volume: &VolumeView| {
+        let nodes = volume.replicas.iter().map(|replica| &replica.node);
+        [&volume.name]
+            .into_iter()
+            .chain(&volume.claim)
+            .any(|name| name.contains(&text))
+            || nodes.chain(&volume.attached_to).any(|node| *node == text)
+    };
+    let all = scene.look.cluster.volumes.iter();
+    let mut rows: Vec<Row<'a>> = all
+        .filter(|volume| (wanted.is_empty() || volume.health == wanted) && has_text(volume))
+        .map(|volume| (volume, scene.look.loads.get(&volume.volume_id)))
+        .collect();
+    rows.sort_by_key(|(volume, _)| volume.title());
+    match (
+        scene.fields.get("sort"),
+        FIGURES.iter().find(|figure| figure.0 == scene.fields.get("sort")),
+    ) {
+        (_, Some((.., key))) => {
+            rows.sort_by(|one, other| key(other).unwrap_or(-1.0).total_cmp(&key(one).unwrap_or(-1.0)));
+        }
+        ("name", _) => {}
+        _ => rows.sort_by_cached_key(|(volume, _)| HEALTHS.iter().position(|health| volume.health == *health)),
+    }
+    rows
+}
+
+pub(super) fn page(scene: &Scene<'_>) -> Page {
+    let (rows, [text, wanted, sort]) = (
+        select(scene),
+        ["q", "health", "sort"].map(|name| scene.fields.get(name)),
+    );
+    let (shown, more): (&[Row<'_>], Markup) = scene.page_of(
+        &rows,
+        LENGTH,
+        "volumes",
+        &[("q", text), ("health", wanted), ("sort", sort)],
+    );
+    let heading = |key: &str, name: &str, class: &str| {
+        let order: &str = if key.is_empty() || key == "name" {
+            "ascending"
+        } else {
+            "descending"
+        };
+        html! {
+            th scope="col" class=(class) aria-sort=[(key == sort).then_some(order)] {
+                a href=(link("volumes", &[("q", text), ("health", wanted), ("sort", key)])) { (name) }
+            }
+        }
+    };
+    let body: Markup = html! {
+        div .heading {
+            h1 { "Volumes " span .quiet { (number(rows.len())) } }
+            div .actions { (scene.action("create", "Create a volume", "", &[])) }
+        }
+        form .filter action="volumes" role="search" {
+            input type="search" name="q" value=(text) placeholder="Claim, volume or node" aria-label="Claim, volume or node";
+            select name="health" aria-label="Health" {
+                option value="" { "any health" }
+                @for health in HEALTHS { option selected[health == wanted] { (health) } }
+            }
+            input type="hidden" name="sort" value=(sort);
+            button { "Filter" }
+        }
+        div .card {
+            @if rows.is_empty() {
+                p .quiet { @if scene.look.cluster.volumes.is_empty() { "There are no volumes yet." } @else { "No volume matches." } }
+            } @else {
+                table {
+                    thead { tr {
+                        (heading("name", "Volume", "")) (heading("", "Health", ""))
+                        th .wide scope="col" { "Used on" }
+                        @for (key, name, class, _) in FIGURES { (heading(key, name, class)) }
+                    } }
+                    tbody { @for one in shown { (row(one)) } }
+                }
+            }
+        }
+        (more)
+    };
+    Page::new("Volumes", "Volumes", body)
+}
+
+fn row((volume, load): &Row<'_>) -> Markup {
+    let is_limited: bool = load.is_some_and(|load| load.throttled_seconds > 0.0);
+    html! {
+        tr data-key=(volume.volume_id) {
+            th scope="row" { (volume_link(volume)) }
+            td { (health(volume)) }
+            td .wide { (volume.attached_to.as_deref().unwrap_or(NOTHING)) }
+            td .number .wide { (or_nothing(load.map(|load| rate(load.reads + load.writes)))) }
+            td .number .wide { (or_nothing(load.map(|load| bytes(load.read_bytes + load.write_bytes)))) }
+            td .number { @if is_limited { span .note { "limited " } } (or_nothing(load.and_then(mean_of).map(latency))) }
+            td .number .wide { (or_nothing(volume.allocated_bytes.map(|bytes| ByteSize(bytes).to_string()))) }
+            td .number .wide { (ByteSize(volume.size_bytes)) }
+        }
+    }
+}

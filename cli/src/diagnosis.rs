@@ -1,0 +1,293 @@
+//! What is wrong with a cluster, in the words of [the catalogue](cairn_client::problems). It asks nobody.
+
+use cairn_api::control::{DiskActivity, EngineActivity};
+use cairn_client::problems;
+
+use crate::look::Look;
+use crate::views::{DiskView, NodeView, ProblemView, VolumeView, count, span};
+
+const DAY_S: u64 = 86_400;
+/// These four are those of the alerts.
+const ENDS_WITHIN_S: i64 = 7 * 86_400;
+const FULL_WITHIN_S: u64 = 5 * DAY_S;
+const FULL_FROM_PERCENT: u64 = 60;
+const LOST_WITHIN_S: u64 = 3600;
+/// Volumes that a sentence names.
+const NAMED_MAX: usize = 3;
+
+#[derive(Default)]
+struct Found(Vec<ProblemView>);
+
+impl Found {
+    /// `places` fill in the runbook's command.
+    fn add(&mut self, id: &str, sentence: String, places: &[(&str, &str)]) {
+        let Some(runbook) = problems::named(id) else {
+            unreachable!("{id} is not in the catalogue")
+        };
+        let word = |word| {
+            places
+                .iter()
+                .find(|(place, _)| *place == word)
+                .map_or(word, |(_, name)| *name)
+        };
+        let words = runbook
+            .command
+            .split(' ')
+            .map(|part| Vec::from_iter(part.split('/').map(word)).join("/"));
+        self.0.push(ProblemView {
+            id: &runbook.id,
+            severity: runbook.severity,
+            sentence,
+            command: Vec::from_iter(words).join(" "),
+        });
+    }
+}
+
+/// The most urgent first.
+pub(crate) fn problems(look: &Look) -> Vec<ProblemView> {
+    let mut found = Found::default();
+    volumes(
+        &mut found,
+        look,
+        "unavailable",
+        "VolumesUnavailable",
+        ["does not serve", "do not serve"],
+    );
+    if look.cluster.meta_leader.is_none() {
+        let sentence: &str =
+            "The meta group has no leader: volumes cannot be created or deleted until a majority of its members runs";
+        found.add("NoMajority", sentence.to_owned(), &[]);
+    }
+    if !look.health.outage.is_empty() {
+        found.add("Outage", format!("Nothing is replaced: {}", look.health.outage), &[]);
+    }
+    for node in look.cluster.nodes.iter().filter(|node| !node.gone) {
+        if !node.reachable {
+            found.add("EngineSilent", silence(look, node), &[]);
+        }
+        // One that is given up is being dealt with, and its volumes tell the rest.
+        for one in node
+            .disks
+            .iter()
+            .filter(|disk| disk.given_up.as_ref().is_none_or(|it| !it.done))
+        {
+            disk(&mut found, one, look.disks.get(&one.disk_id));
+        }
+    }
+    look.engines.iter().for_each(|one| engine(&mut found, one));
+    volumes(
+        &mut found,
+        look,
+        "degraded",
+        "VolumesDegraded",
+        ["lacks a replica", "lack a replica"],
+    );
+    if let Some(first) = look.health.waiting.first() {
+        found.add(
+            "VolumesWaiting",
+            format!("Replicas cannot be where they should: {}", first.text),
+            &[],
+        );
+    }
+    found.0.sort_by_key(|problem| problem.severity);
+    found.0
+}
+
+fn volumes(found: &mut Found, look: &Look, health: &str, id: &str, verb: [&str; 2]) {
+    let all: Vec<&VolumeView> = look
+        .cluster
+        .volumes
+        .iter()
+        .filter(|volume| volume.health == health)
+        .collect();
+    let Some(first) = all.first() else { return };
+    let mut names: String = Vec::from_iter(all.iter().take(NAMED_MAX).map(|volume| volume.title())).join(", ");
+    if all.len() > NAMED_MAX {
+        names += &format!(" and {} more", all.len() - NAMED_MAX);
+    }
+    let sentence: String = format!(
+        "{} {}: {names}",
+        count(all.len(), "volume"),
+        verb[usize::from(all.len() > 1)]
+    );
+    found.add(id, sentence, &[("VOLUME", first.word())]);
+}
+
+fn silence(look: &Look, node: &NodeView) -> String {
+    let silent_s: u64 = look.health_of(node).map_or(0, |health| health.silent_ms / 1000);
+    let since: String = if silent_s > 0 {
+        format!(", for {}", span(silent_s))
+    } else {
+        String::new()
+    };
+    let why: String = node.trouble().map(|why| format!(": {why}")).unwrap_or_default();
+    format!("Node {} does not answer{since}{why}", node.name)
+}
+
+/// Seconds until so much is used up at this pace.
+pub(crate) fn full_in_s(free_bytes: u64, growth_bytes_per_s: f64) -> Option<u64> {
+    #[expect(clippy::cast_possible_truncation, reason = "it saturates")]
+    (growth_bytes_per_s > 0.0).then(|| (free_bytes as f64 / growth_bytes_per_s) as u64)
+}
+
+fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
+    let mut add = |id: &str, what: &str| {
+        found.add(
+            id,
+            format!("Disk {} of node {} {what}", disk.path, disk.node),
+            &[("DISK", &disk.disk_id)],
+        );
+    };
+    let percent: u64 = disk.used_percent().unwrap_or(0);
+    let full_in: Option<u64> = activity.and_then(|it| full_in_s(disk.free_bytes?, it.growth_bytes_per_s?));
+    match disk.state.as_str() {
+        "missing" => add("DiskFailed", "is missing"),
+        state if state.starts_with("failed") => add("DiskFailed", &format!("has {state}")),
+        "ok, full" => add("DiskNearlyFull", "is full, and refuses writes that need room"),
+        "ok, nearly full" => add("DiskNearlyFull", &format!("is {percent} % full")),
+        _ => {
+            if let Some(seconds) = full_in.filter(|seconds| *seconds < FULL_WITHIN_S && percent > FULL_FROM_PERCENT) {
+                add("DiskFullSoon", &format!("will be full in about {}", span(seconds)));
+            }
+        }
+    }
+    let Some(activity) = activity else { return };
+    if activity.replicas_without_room > 0 {
+        add(
+            "NoRoomForReplica",
+            &format!(
+                "has no room for {} of its replicas to keep up",
+                activity.replicas_without_room
+            ),
+        );
+    }
+    if let Some(ago) = activity.lost_s_ago.filter(|ago| *ago < LOST_WITHIN_S) {
+        add(
+            "BlocksLost",
+            &format!("has lost a block that no other replica had, {} ago", span(ago)),
+        );
+    }
+    if let Some(ago) = activity.damaged_s_ago.filter(|ago| *ago < DAY_S) {
+        add(
+            "BlocksDamaged",
+            &format!("has returned a damaged block, {} ago", span(ago)),
+        );
+    }
+}
+
+fn engine(found: &mut Found, engine: &EngineActivity) {
+    let node: &str = &engine.node;
+    for (id, what, in_s) in [
+        ("CertificateEnds", "certificate", engine.certificate_ends_in_s),
+        ("KeyTokenEnds", "token for Vault", engine.key_token_ends_in_s),
+    ] {
+        if let Some(in_s) = in_s.filter(|in_s| *in_s < ENDS_WITHIN_S) {
+            let when: String =
+                u64::try_from(in_s).map_or_else(|_| "has ended".to_owned(), |in_s| format!("ends in {}", span(in_s)));
+            found.add(id, format!("The {what} of node {node} {when}"), &[("NODE", node)]);
+        }
+    }
+    for (id, holds, what) in [
+        (
+            "KeysOutOfReach",
+            engine.key_requests_fail,
+            "could not use a master key in the last five minutes",
+        ),
+        (
+            "WritesSlow",
+            engine.writes_slow,
+            "leads volumes whose writes take more than half a second",
+        ),
+        (
+            "CatalogueUnwritten",
+            engine.catalogue_unwritten,
+            "cannot write the catalogue to its data directory",
+        ),
+    ] {
+        if holds {
+            found.add(id, format!("Node {node} {what}"), &[]);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::control as api;
+
+    use super::*;
+
+    fn found(state: &str, disk: DiskActivity, engine: EngineActivity) -> Vec<ProblemView> {
+        let disks: Vec<api::Disk> = vec![api::Disk {
+            disk_id: "d1".to_owned(),
+            state: state.to_owned(),
+            size_bytes: 1_100_000,
+            capacity_bytes: 1_000_000,
+            used_bytes: 700_000,
+            free_bytes: 300_000,
+            ..Default::default()
+        }];
+        let node = api::NodeStatus {
+            reachable: true,
+            info: Some(api::NodeInfo {
+                disks,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let status = api::ClusterStatus {
+            meta_leader: "a".to_owned(),
+            nodes: vec![node],
+            ..Default::default()
+        };
+        let engine = EngineActivity {
+            node: "a".to_owned(),
+            disks: vec![DiskActivity {
+                disk_id: "d1".to_owned(),
+                ..disk
+            }],
+            ..engine
+        };
+        Look::new(&status, api::Health::default(), api::Activity { engines: vec![engine] }).problems
+    }
+
+    #[test]
+    fn what_is_past_or_far_away_is_no_problem() {
+        let disk = DiskActivity {
+            damaged_s_ago: Some(DAY_S),
+            lost_s_ago: Some(DAY_S),
+            growth_bytes_per_s: Some(0.5),
+            ..Default::default()
+        };
+        let engine = EngineActivity {
+            certificate_ends_in_s: Some(ENDS_WITHIN_S),
+            ..Default::default()
+        };
+        assert_eq!(found("ok, filling up", disk, engine), []);
+    }
+
+    #[test]
+    fn all_that_an_engine_tells_is_found_and_the_critical_comes_first() {
+        let disk = DiskActivity {
+            damaged_s_ago: Some(1),
+            lost_s_ago: Some(1),
+            growth_bytes_per_s: Some(1.0),
+            replicas_without_room: 1,
+            ..Default::default()
+        };
+        let engine = EngineActivity {
+            certificate_ends_in_s: Some(-1),
+            key_token_ends_in_s: Some(1),
+            key_requests_fail: true,
+            writes_slow: true,
+            catalogue_unwritten: true,
+            ..Default::default()
+        };
+        let all: Vec<ProblemView> = found("ok", disk, engine);
+        assert_eq!(
+            Vec::from_iter(all.iter().map(|problem| problem.id)).join(" "),
+            "NoRoomForReplica BlocksLost CertificateEnds KeysOutOfReach DiskFullSoon BlocksDamaged KeyTokenEnds WritesSlow CatalogueUnwritten"
+        );
+        assert_eq!(all[1].command, "cairn disk scrub d1 --wait");
+        assert!(all[2].command.contains(" engine/a "), "{}", all[2].command);
+    }
+}

@@ -1,0 +1,89 @@
+//! One look at a whole cluster: what it has, what its engines have measured, and what is wrong.
+
+use std::collections::BTreeMap;
+
+use cairn_api::control as api;
+use cairn_client::{Engines, joining};
+use tonic::Response;
+
+use crate::diagnosis;
+use crate::error::CliError;
+use crate::views::{ClusterView, NodeView, ProblemView};
+
+/// See the module. What engines of earlier releases or without a majority cannot tell is empty.
+pub(crate) struct Look {
+    pub(crate) cluster: ClusterView,
+    pub(crate) health: api::Health,
+    pub(crate) engines: Vec<api::EngineActivity>,
+    /// By their ids.
+    pub(crate) disks: BTreeMap<String, api::DiskActivity>,
+    /// Of the volumes that are in use, by their numbers.
+    pub(crate) loads: BTreeMap<u64, api::Load>,
+    pub(crate) problems: Vec<ProblemView>,
+}
+
+/// Adds the load at one more engine.
+pub(crate) fn add(sum: &mut api::Load, more: &api::Load) {
+    sum.reads += more.reads;
+    sum.writes += more.writes;
+    sum.read_bytes += more.read_bytes;
+    sum.write_bytes += more.write_bytes;
+    sum.read_seconds += more.read_seconds;
+    sum.write_seconds += more.write_seconds;
+    sum.throttled_seconds += more.throttled_seconds;
+}
+
+/// Empty if no engine tells it.
+pub(crate) async fn activity(engines: &Engines, request: api::GetActivityRequest) -> api::Activity {
+    let told = engines.glance(async move |client| client.get_activity(request).await);
+    told.await.map(Response::into_inner).unwrap_or_default()
+}
+
+impl Look {
+    pub(crate) async fn take(engines: &Engines) -> Result<Self, CliError> {
+        let (status, activity) = tokio::join!(
+            joining::cluster(engines),
+            activity(engines, api::GetActivityRequest::default())
+        );
+        let status: api::ClusterStatus = status?;
+        // Each engine would look for a leader for seconds.
+        let health: Option<Response<api::Health>> = match status.meta_leader.is_empty() {
+            true => None,
+            false => {
+                engines
+                    .glance(async |client| client.get_health(api::GetHealthRequest {}).await)
+                    .await
+            }
+        };
+        Ok(Self::new(
+            &status,
+            health.map(Response::into_inner).unwrap_or_default(),
+            activity,
+        ))
+    }
+
+    pub(crate) fn new(status: &api::ClusterStatus, health: api::Health, mut activity: api::Activity) -> Self {
+        activity.engines.sort_by(|one, other| one.node.cmp(&other.node));
+        let (mut disks, mut loads) = (BTreeMap::new(), BTreeMap::new());
+        for engine in &mut activity.engines {
+            disks.extend(engine.disks.drain(..).map(|disk| (disk.disk_id.clone(), disk)));
+            for (volume, load) in &engine.volumes {
+                add(loads.entry(*volume).or_default(), load);
+            }
+        }
+        let mut look = Self {
+            cluster: ClusterView::new(status),
+            health,
+            engines: activity.engines,
+            disks,
+            loads,
+            problems: Vec::new(),
+        };
+        look.problems = diagnosis::problems(&look);
+        look
+    }
+
+    pub(crate) fn health_of(&self, node: &NodeView) -> Option<&api::NodeHealth> {
+        self.health.nodes.iter().find(|health| health.node_id == node.node_id)
+    }
+}

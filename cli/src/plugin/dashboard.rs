@@ -1,0 +1,87 @@
+//! `kubectl cairn dashboard`: the dashboard runs in an engine's pod for as long as this holds its input open, and kubectl forwards its port.
+
+use std::io::{BufRead as _, BufReader, Lines};
+use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::thread;
+
+use super::pod::Pod;
+use crate::args::{DashboardArgs, GlobalArgs};
+use crate::error::{CliError, Kind};
+use crate::kubectl::cannot_run;
+use crate::output::Output;
+use crate::views::DashboardView;
+
+/// Ends with this value.
+struct Running(Child);
+
+impl Running {
+    fn start(command: &mut Command) -> Result<(Self, Lines<BufReader<ChildStdout>>), CliError> {
+        let mut child: Child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(|error| cannot_run(&error))?;
+        let output: ChildStdout = child
+            .stdout
+            .take()
+            .ok_or_else(|| CliError::failed("kubectl has no output", ""))?;
+        Ok((Self(child), BufReader::new(output).lines()))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+pub(super) fn forward(pod: &Pod, global: &GlobalArgs, args: &DashboardArgs) -> Result<ExitStatus, CliError> {
+    if args.no_sign_in {
+        let what: &str = "--no-sign-in would let in every process of an engine's node";
+        return Err(CliError::new(
+            Kind::Usage,
+            what,
+            "leave it out, or set the chart's dashboard.enabled",
+        ));
+    }
+    let mut command: Command = pod.cairn(true);
+    command
+        .args(["dashboard", "--forwarded", "--output=json"])
+        .args(args.read_only.then_some("--read-only"));
+    command.args(global.on_behalf_of.iter().map(|user| format!("--on-behalf-of={user}")));
+    let (mut server, links) = Running::start(&mut command)?;
+    let mut forwarded: Option<(Running, u16)> = None;
+    for link in links
+        .map_while(Result::ok)
+        .filter_map(|line| serde_json::from_str::<DashboardView>(&line).ok())
+    {
+        let (_, port) = match &forwarded {
+            Some(forwarded) => forwarded,
+            None => forwarded.insert(forward_port(pod, args.port, link.port)?),
+        };
+        Output(global.output).show_line(&DashboardView { port: *port, ..link })?;
+    }
+    server.0.wait().map_err(|error| cannot_run(&error))
+}
+
+/// Says which port it is here.
+fn forward_port(pod: &Pod, wanted: Option<u16>, remote: u16) -> Result<(Running, u16), CliError> {
+    let ports: String = format!("{}:{remote}", wanted.map(|port| port.to_string()).unwrap_or_default());
+    let (running, mut said) =
+        Running::start(
+            &mut pod
+                .kubectl
+                .command(&["port-forward", "--address=127.0.0.1", &pod.name, &ports]),
+        )?;
+    // "Forwarding from 127.0.0.1:40000 -> 7480"
+    let port: Option<u16> = said
+        .next()
+        .and_then(|line| line.ok()?.split_once(':')?.1.split(' ').next()?.parse().ok());
+    // It goes on with a line for each connection.
+    thread::spawn(move || said.map_while(Result::ok).count());
+    Ok((
+        running,
+        port.ok_or_else(|| CliError::failed("kubectl forwards no port", "name another --port"))?,
+    ))
+}

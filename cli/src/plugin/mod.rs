@@ -1,0 +1,85 @@
+//! `kubectl cairn`: this program under the name `kubectl-cairn`. Commands for engines run in a pod of Cairn, which has the certificate for them.
+
+mod dashboard;
+pub(crate) mod pod;
+mod words;
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::{ExitCode, ExitStatus};
+
+use clap::Parser as _;
+
+use crate::args::{Cli, Command};
+use crate::error::CliError;
+use crate::kubectl::{Kubectl, cannot_run};
+use pod::Pod;
+use words::Words;
+
+pub(crate) fn is_active() -> bool {
+    std::env::args_os().next().is_some_and(|program| {
+        Path::new(&program)
+            .file_stem()
+            .is_some_and(|stem| stem == "kubectl-cairn")
+    })
+}
+
+/// This process's command line. Ends the process if it is wrong, or asks for help.
+pub fn parse() -> Cli {
+    if !is_active() {
+        return Cli::parse();
+    }
+    let words = Words::sort(std::env::args_os().skip(1));
+    let mut cli = Cli::parse_from([OsString::from("kubectl cairn")].into_iter().chain(words.for_cairn));
+    cli.global.kubectl_flags = words.for_kubectl;
+    cli
+}
+
+/// Whether the command is to run in a pod.
+pub fn forwards(command: &Command) -> bool {
+    use Command::{Audit, Backup, Cluster, Dashboard, Disk, Key, Node, Snapshot, Status, Volume, WhatIf};
+    is_active()
+        && matches!(
+            command,
+            Audit(_)
+                | Backup(_)
+                | Cluster(_)
+                | Dashboard(_)
+                | Disk(_)
+                | Key(_)
+                | Node(_)
+                | Snapshot(_)
+                | Status
+                | Volume(_)
+                | WhatIf(_)
+        )
+}
+
+/// Runs this process's command line there.
+///
+/// # Errors
+/// If no pod answers.
+pub fn forward(cli: &Cli) -> Result<ExitCode, CliError> {
+    let component: &str = if matches!(cli.command, Command::Backup(_)) {
+        "backup"
+    } else {
+        "engine"
+    };
+    let pod = Pod::find(
+        &Kubectl::new(&cli.global).pinned(),
+        component,
+        cli.global.on_behalf_of.is_none(),
+    )?;
+    let status: ExitStatus = match &cli.command {
+        Command::Dashboard(args) => dashboard::forward(&pod, &cli.global, args)?,
+        _ => pod
+            .cairn(false)
+            .args(Words::sort(std::env::args_os().skip(1)).for_cairn)
+            .status()
+            .map_err(|error| cannot_run(&error))?,
+    };
+    Ok(status
+        .code()
+        .and_then(|code| u8::try_from(code).ok())
+        .map_or(ExitCode::FAILURE, ExitCode::from))
+}

@@ -1,0 +1,162 @@
+//! `cairn report`: what somebody who is to help needs, in one archive.
+//!
+//! It is made of a fixed list of commands, none of which can print a secret: the control API tells no key and no token, and Kubernetes is never
+//! asked for Secrets or ConfigMaps. What cannot be had is named in the archive, for a cluster that needs a report may be half dead.
+
+use std::fs::File;
+use std::io;
+use std::process::{Command, Output as Ran, Stdio};
+use std::time::UNIX_EPOCH;
+
+use cairn_tls::pem;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use crate::args::{GlobalArgs, ReportArgs};
+use crate::error::CliError;
+use crate::kubectl::{Kubectl, name};
+use crate::output::Output;
+use crate::plugin::{self, pod::Pod};
+use crate::progress::StepBar;
+use crate::views::ReportView;
+
+/// Each file, and the words behind `cairn` that print it.
+const OF_ENGINES: [(&str, &str); 8] = [
+    ("version.txt", "--version"),
+    ("status.txt", "cluster status"),
+    ("cluster.json", "cluster status -o json"),
+    ("nodes.json", "node list -o json"),
+    ("pools.json", "disk pools -o json"),
+    ("snapshots.json", "snapshot list -o json"),
+    ("keys.json", "key status -o json"),
+    ("changes.json", "audit --limit 1000 -o json"),
+];
+/// The same behind `kubectl`, in Cairn's namespace.
+const OF_KUBERNETES: [(&str, &str); 7] = [
+    ("version.txt", "version"),
+    ("nodes.txt", "get nodes -o wide"),
+    (
+        "resources.yaml",
+        "get cairn,volumes.cairn.storage --all-namespaces -o yaml",
+    ),
+    ("driver.yaml", "get csidriver csi.cairn.storage -o yaml"),
+    (
+        "pods.txt",
+        "get pods,daemonsets,deployments,poddisruptionbudgets -o wide --selector=app.kubernetes.io/name=cairn",
+    ),
+    ("events.txt", "get events --sort-by=.lastTimestamp"),
+    (
+        "warnings.txt",
+        "get events --all-namespaces --field-selector=type=Warning,involvedObject.apiVersion=cairn.storage/v1alpha1",
+    ),
+];
+/// Of each container, within a time that a dead node cannot stretch.
+const LOGS: [&str; 6] = [
+    "--all-containers",
+    "--prefix",
+    "--timestamps",
+    "--tail=2000",
+    "--ignore-errors",
+    "--request-timeout=10s",
+];
+
+/// Files by their names, each with the command that prints it.
+type Parts = Vec<(String, Command)>;
+
+fn of_engines(cairn: impl Fn() -> Command) -> Parts {
+    let part = |(file, words): &(&str, &str)| {
+        let mut command: Command = cairn();
+        command.args(words.split(' '));
+        ((*file).to_owned(), command)
+    };
+    OF_ENGINES.iter().map(part).collect()
+}
+
+fn of_kubernetes(global: &GlobalArgs, missing: &mut Vec<String>) -> Result<Parts, CliError> {
+    let kubectl: Kubectl = Kubectl::new(global).pinned();
+    let own: Kubectl = kubectl.clone().in_namespace(&kubectl.own_namespace()?);
+    let mut parts: Parts = match Pod::find(&kubectl, "engine", false) {
+        Ok(pod) => of_engines(|| pod.cairn(false)),
+        Err(error) => {
+            missing.push(format!("what the engines say: {}", error.what));
+            Vec::new()
+        }
+    };
+    parts.extend(OF_KUBERNETES.map(|(file, words)| {
+        (
+            format!("kubernetes/{file}"),
+            own.command(&Vec::from_iter(words.split(' '))),
+        )
+    }));
+    for pod in own.list(&["pods", "--selector=app.kubernetes.io/name=cairn"])? {
+        let logs = |more: &[&str]| own.command(&[&["logs", name(&pod)], &LOGS[..], more].concat());
+        parts.push((format!("logs/{}.log", name(&pod)), logs(&[])));
+        if crate::kubectl::items(&pod["status"]["containerStatuses"])
+            .iter()
+            .any(|status| status["restartCount"] != 0)
+        {
+            parts.push((format!("logs/{}.previous.log", name(&pod)), logs(&["--previous"])));
+        }
+    }
+    Ok(parts)
+}
+
+pub(crate) fn run(global: &GlobalArgs, args: &ReportArgs) -> Result<(), CliError> {
+    let cannot_write = |error: io::Error| {
+        CliError::failed(
+            format!("cannot write {}: {error}", args.file.display()),
+            "name another --file",
+        )
+    };
+    let mut view = ReportView {
+        file: args.file.display().to_string(),
+        ..ReportView::default()
+    };
+    let parts: Parts = if plugin::is_active() {
+        of_kubernetes(global, &mut view.missing)?
+    } else {
+        let program = std::env::current_exe().map_err(|error| CliError::failed(error.to_string(), ""))?;
+        of_engines(|| {
+            let mut command = Command::new(&program);
+            command.args(global.flags());
+            command
+        })
+    };
+    let file: File = pem::private_options()
+        .write(true)
+        .create_new(true)
+        .open(&args.file)
+        .map_err(cannot_write)?;
+    write(file, parts, &mut view).map_err(cannot_write)?;
+    Output(global.output).show(&view)
+}
+
+fn write(file: File, parts: Parts, view: &mut ReportView) -> io::Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+    let mut add = |name: &str, content: &[u8]| {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o644);
+        header.set_mtime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        archive.append_data(&mut header, format!("cairn-report/{name}"), content)
+    };
+    let (bar, all): (StepBar, u64) = (StepBar::start(), parts.len() as u64);
+    for (done, (name, mut command)) in (0..).zip(parts) {
+        bar.say(done, all, &name);
+        let Ran { status, stdout, stderr } = command.stdin(Stdio::null()).output()?;
+        if !status.success() {
+            view.missing.push(format!(
+                "{name}: {}",
+                String::from_utf8_lossy(&stderr).lines().next().unwrap_or_default()
+            ));
+        }
+        if status.success() || !stdout.is_empty() {
+            add(&name, &stdout)?;
+            view.files.push(name);
+        }
+    }
+    if !view.missing.is_empty() {
+        add("missing.txt", view.missing.join("\n").as_bytes())?;
+    }
+    archive.into_inner()?.finish()?.sync_all()
+}

@@ -1,0 +1,161 @@
+//! Problems: those that a cluster has, and the runbooks of all that it may have.
+
+use cairn_client::problems::{Runbook, Severity};
+use serde::Serialize;
+
+use super::table::{Column, layout};
+use super::{ClusterView, View, count};
+
+/// Something that is wrong now.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct ProblemView {
+    /// That of its runbook.
+    pub id: &'static str,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// What is wrong, and with what.
+    pub sentence: String,
+    /// The first thing to run.
+    pub command: String,
+}
+
+fn lines(problems: &[ProblemView]) -> String {
+    let told = problems.iter().map(|it| {
+        format!(
+            "\n  {} {}: {}\n    try: {}",
+            it.severity.word(),
+            it.id,
+            it.sentence,
+            it.command
+        )
+    });
+    format!("Problems (`cairn runbook ID` says more):{}", String::from_iter(told))
+}
+
+/// A cluster, with what is wrong with it.
+#[derive(Serialize, Debug)]
+pub struct ClusterStatusView {
+    /// The cluster.
+    #[serde(flatten)]
+    pub cluster: ClusterView,
+    /// The most urgent first.
+    pub problems: Vec<ProblemView>,
+}
+
+impl View for ClusterStatusView {
+    fn table(&self) -> String {
+        match self.problems.is_empty() {
+            true => self.cluster.table(),
+            false => format!("{}\n\n{}", self.cluster.table(), lines(&self.problems)),
+        }
+    }
+}
+
+/// Whether all is well.
+#[derive(Serialize, Debug)]
+pub struct StatusView {
+    /// The cluster's name.
+    pub cluster_name: String,
+    /// How many nodes it has.
+    pub nodes: usize,
+    /// And volumes.
+    pub volumes: usize,
+    /// The most urgent first.
+    pub problems: Vec<ProblemView>,
+}
+
+impl View for StatusView {
+    fn table(&self) -> String {
+        let head: String = format!(
+            "Cluster {}: {}, {}.",
+            self.cluster_name,
+            count(self.nodes, "node"),
+            count(self.volumes, "volume")
+        );
+        match self.problems.is_empty() {
+            true => format!("{head} All is well."),
+            false => format!("{head}\n\n{}", lines(&self.problems)),
+        }
+    }
+}
+
+impl View for Runbook {
+    fn table(&self) -> String {
+        format!(
+            "{} ({}): {}\n\n    {}\n\n{}",
+            self.id,
+            self.severity.word(),
+            self.sentence,
+            self.command,
+            self.advice
+        )
+    }
+}
+
+/// The whole catalogue.
+#[derive(Serialize, Debug)]
+pub struct RunbookListView {
+    /// Those of engines first.
+    pub runbooks: &'static [Runbook],
+}
+
+impl View for RunbookListView {
+    fn table(&self) -> String {
+        let row = |one: &Runbook| vec![one.id.clone(), one.severity.word().to_owned(), one.sentence.clone()];
+        layout(
+            &["ID", "SEVERITY", "MEANING"].map(Column::Words),
+            self.runbooks.iter().map(row).collect(),
+        )
+    }
+}
+
+/// A file of rules, as Prometheus reads it.
+#[derive(Serialize, Debug)]
+pub struct AlertsView {
+    groups: [RuleGroup; 1],
+}
+
+#[derive(Serialize, Debug)]
+struct RuleGroup {
+    name: &'static str,
+    rules: Vec<serde_json::Value>,
+}
+
+impl AlertsView {
+    /// The alerts of these runbooks.
+    pub fn new(runbooks: &[Runbook]) -> Self {
+        let rule = |one: &Runbook| {
+            let alert = one.alert.as_ref().filter(|alert| !alert.expr.is_empty())?;
+            Some(serde_json::json!({
+                "alert": format!("Cairn{}", one.id), "expr": alert.expr, "for": alert.lasting, "labels": {"severity": one.severity},
+                "annotations": {
+                    "summary": one.sentence,
+                    "description": format!("{}. `cairn runbook {}` says what to do.", alert.place, one.id),
+                },
+            }))
+        };
+        Self {
+            groups: [RuleGroup {
+                name: "cairn",
+                rules: runbooks.iter().filter_map(rule).collect(),
+            }],
+        }
+    }
+}
+
+impl View for AlertsView {
+    /// YAML, whose values may be written as JSON.
+    fn table(&self) -> String {
+        let [RuleGroup { name, rules }] = &self.groups;
+        let mut text: String = format!(
+            "# Made by `cairn alerts`. Name the job that scrapes the engines `cairn-engines`.\ngroups:\n  - name: {name}\n    rules:\n"
+        );
+        for rule in rules {
+            text += &format!("      - alert: {}\n", rule["alert"]);
+            for key in ["expr", "for", "labels", "annotations"] {
+                text += &format!("        {key}: {}\n", rule[key]);
+            }
+        }
+        text
+    }
+}

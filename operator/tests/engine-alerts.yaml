@@ -1,0 +1,65 @@
+# For `promtool test rules`: how long each alert waits. That it fires for its fault is tried on real engines.
+rule_files: [rules.yaml]
+evaluation_interval: 1m
+tests:
+  - name: for two minutes nothing answers, or everything is amiss; that is a restart
+    interval: 1m
+    input_series:
+      - {series: 'up{job="cairn-engines"}', values: 1x4 0x1 1x30}
+      - {series: cairn_meta_is_leader, values: 1x4 0x1 1x30}
+      - {series: 'cairn_volume_info{volume="v"}', values: 1x40}
+      - {series: 'cairn_volume_replicas_away{volume="v"}', values: 0x4 stale _ 1x3 0x30}
+      - {series: cairn_disk_up, values: 1x4 0x3 1x30}
+      - {series: cairn_key_requests_failed_total, values: 0x4 1x30}
+      - {series: cairn_meta_unwritten, values: 0x4 1x5 0x30}
+      - {series: 'cairn_stage_seconds_bucket{stage="commit", le="0.5"}', values: 0+10x4 40+10x30}
+      - {series: 'cairn_stage_seconds_bucket{stage="commit", le="2"}', values: 0+10x35}
+      - {series: 'cairn_stage_seconds_bucket{stage="commit", le="+Inf"}', values: 0+10x35}
+    promql_expr_test:
+      - {eval_time: 30m, expr: &fired 'group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1y]))', exp_samples: []}
+
+  - name: all volumes stand still, so that nobody tells of a replica that is away
+    interval: 1m
+    input_series:
+      - {series: 'cairn_volume_info{volume="v", claim="shop/data"}', values: 1x10}
+      - {series: cairn_meta_is_leader, values: 0x10}
+      - {series: cairn_meta_applied_index, values: 7x10}
+    promql_expr_test:
+      - {eval_time: 1m, expr: *fired, exp_samples: []}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: CairnVolumesUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical, volume: v, claim: shop/data}
+            exp_annotations:
+              summary: "Volumes do not serve: a majority of their replicas is out of reach."
+              description: "Volume shop/data. `cairn runbook VolumesUnavailable` says what to do."
+              runbook_url: "https://wiki.example/r#volumesunavailable"
+
+  - name: no engine is scraped at all
+    interval: 1m
+    input_series: []
+    promql_expr_test:
+      - {eval_time: 2m, expr: *fired, exp_samples: [{labels: '{alertname="CairnNoMajority"}', value: 1}]}
+
+  - name: engines wait for their first disks, and a new disk fills quickly
+    interval: 1m
+    input_series:
+      - {series: cairn_meta_is_leader, values: 0x200}
+      - {series: cairn_meta_applied_index, values: 0x200}
+      - {series: cairn_disk_used_bytes, values: 0+2x200}
+      - {series: cairn_disk_capacity_bytes, values: 1000x200}
+    promql_expr_test:
+      - {eval_time: 3h, expr: *fired, exp_samples: []}
+
+  - name: a token and a schedule run out
+    interval: 1m
+    input_series:
+      - {series: cairn_meta_is_leader, values: 1x3000}
+      - {series: cairn_key_token_ends_timestamp_seconds, values: 777600x3000}
+      - {series: cairn_snapshot_schedule_last_success_timestamp_seconds, values: 0x3000}
+    promql_expr_test:
+      - {eval_time: 48h, expr: *fired, exp_samples: []}
+      - eval_time: 50h
+        expr: *fired
+        exp_samples: [{labels: '{alertname="CairnKeyTokenEnds"}', value: 1}, {labels: '{alertname="CairnSnapshotsOverdue"}', value: 1}]

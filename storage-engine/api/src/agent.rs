@@ -1,0 +1,31 @@
+//! For whom a client says that it asks, in the user agent of its calls. Engines write that into the audit log, and believe none of it.
+
+const START: &str = "cairn-for/";
+/// Characters of a name that are kept.
+const LENGTH_MAX: usize = 128;
+
+/// The user agent for a user. What a header cannot hold becomes `_`.
+pub fn for_user(user: &str) -> String {
+    let fit = |letter: char| if letter.is_ascii_graphic() { letter } else { '_' };
+    START.chars().chain(user.chars().take(LENGTH_MAX).map(fit)).collect()
+}
+
+/// The user that a user agent names.
+pub fn user(agent: &str) -> Option<&str> {
+    let user: &str = agent.strip_prefix(START)?.split(' ').next()?;
+    Some(user.get(..LENGTH_MAX).unwrap_or(user))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_name_fits_a_header() {
+        assert_eq!(
+            user(&format!("{} tonic/1", for_user("oidc:Zo\u{eb} B\n"))),
+            Some("oidc:Zo__B_")
+        );
+        assert_eq!(user("tonic/1"), None);
+    }
+}

@@ -1,0 +1,6 @@
+//! Labels of volumes that several programs know.
+
+/// NAMESPACE/NAME of the claim that has the volume, or had it last.
+pub const CLAIM: &str = "cairn.storage/claim";
+/// The Unix time in seconds since when no claim wants the volume.
+pub const ORPHANED: &str = "cairn.storage/orphaned";

@@ -1,0 +1,118 @@
+//! Metrics that tell volumes and disks apart: whose a volume is, what is asked of it, and how quick and sound a disk is.
+
+use cairn_api::labels;
+use cairn_catalogue::{VolumePhase, VolumeRecord};
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+
+use super::collect::{Encoded, counter, gauge};
+use crate::metrics::{Tally, Traffic};
+use crate::state::Engine;
+
+pub(super) fn encode(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let help: &str = "1, with the engine's version";
+    let mut family = encoder.encode_descriptor("cairn_build_info", help, None, MetricType::Gauge)?;
+    gauge(family.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?, 1)?;
+    owners(engine, encoder)?;
+    traffic(engine, encoder)?;
+    disks(engine, encoder)
+}
+
+/// Several engines tell of each volume, so that somebody still does when it has stopped.
+fn owners(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let (view, leads) = (engine.meta.view(), engine.meta.is_leader());
+    let is_told = |volume: &&VolumeRecord| {
+        let is_here: bool = volume.members().iter().any(|member| member.node == engine.node());
+        volume.phase() != VolumePhase::Deleting && (leads || is_here)
+    };
+    let help: &str =
+        "1 for each volume that has a replica here, and on the meta leader for all, with NAMESPACE/NAME of its claim";
+    let mut family = encoder.encode_descriptor("cairn_volume_info", help, None, MetricType::Gauge)?;
+    for volume in view.volumes.values().filter(is_told) {
+        let claim: &str = volume.policy.labels.get(labels::CLAIM).map_or("", String::as_str);
+        gauge(
+            family.encode_family(&[("volume", volume.name.as_str()), ("claim", claim)])?,
+            1,
+        )?;
+    }
+    Ok(())
+}
+
+type Read = fn(Tally) -> u64;
+
+/// Counters of reads and of writes: name, help, how to read it.
+const SERVED: [(&str, &str, Read); 3] = [
+    (
+        "cairn_volume_requests",
+        "Reads and writes of a volume's clients at this engine",
+        |tally| tally.requests,
+    ),
+    ("cairn_volume_request_bytes", "Bytes of those requests", |tally| {
+        tally.bytes
+    }),
+    (
+        "cairn_volume_request_microseconds",
+        "Time from their arrival to their replies",
+        |tally| tally.nanos / 1000,
+    ),
+];
+const THROTTLED: [(&str, &str, Read); 2] = [
+    (
+        "cairn_volume_throttled_requests",
+        "Requests that have waited for their volume's limits",
+        |tally| tally.requests,
+    ),
+    (
+        "cairn_volume_throttled_microseconds",
+        "Microseconds that requests have waited for their volume's limits",
+        |tally| tally.nanos / 1000,
+    ),
+];
+
+/// Of the volumes that were used through this engine. Those that are gone are left out.
+fn traffic(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let view = engine.meta.view();
+    let all = engine.metrics.traffic().into_iter();
+    let named: Vec<(&str, Traffic)> = all
+        .filter_map(|(group, traffic)| Some((view.volumes.get(&group)?.name.as_str(), traffic)))
+        .collect();
+    for (name, help, read) in SERVED {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (volume, traffic) in &named {
+            for (operation, tally) in [("read", traffic.read), ("write", traffic.write)] {
+                counter(
+                    family.encode_family(&[("volume", *volume), ("op", operation)])?,
+                    read(tally),
+                )?;
+            }
+        }
+    }
+    for (name, help, read) in THROTTLED {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (volume, traffic) in named.iter().filter(|(_, traffic)| traffic.throttled.requests > 0) {
+            counter(family.encode_family(&[("volume", *volume)])?, read(traffic.throttled))?;
+        }
+    }
+    Ok(())
+}
+
+fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let disks = engine.metrics.disks();
+    let help: &str = "Time that a durable write to the disk took";
+    let mut family = encoder.encode_descriptor("cairn_disk_write_seconds", help, None, MetricType::Histogram)?;
+    for (disk, metrics) in &disks {
+        let (sum, count, buckets) = metrics.writes.snapshot();
+        family
+            .encode_family(&[("disk", disk.to_string())])?
+            .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
+    }
+    let help: &str = "Blocks of the disk that failed their checksum or could not be read";
+    let mut family = encoder.encode_descriptor("cairn_disk_blocks_damaged", help, None, MetricType::Counter)?;
+    for (disk, metrics) in &disks {
+        counter(
+            family.encode_family(&[("disk", disk.to_string())])?,
+            metrics.harm().blocks,
+        )?;
+    }
+    Ok(())
+}

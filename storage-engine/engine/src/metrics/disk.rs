@@ -1,0 +1,113 @@
+//! What is measured of one disk, and of the volumes whose clients its thread serves.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Instant;
+
+use cairn_api::ids::GroupId;
+use cairn_core::event::Damage;
+
+use super::{StageHistogram, locked};
+
+/// Requests of one kind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) requests: u64,
+    pub(crate) bytes: u64,
+    pub(crate) nanos: u64,
+}
+
+impl Tally {
+    fn count(&mut self, bytes: u32, nanos: u64) {
+        self.requests += 1;
+        self.bytes += u64::from(bytes);
+        self.nanos = self.nanos.wrapping_add(nanos);
+    }
+
+    fn with(self, other: Self, join: fn(u64, u64) -> u64) -> Self {
+        Self {
+            requests: join(self.requests, other.requests),
+            bytes: join(self.bytes, other.bytes),
+            nanos: join(self.nanos, other.nanos),
+        }
+    }
+}
+
+/// What clients have asked of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) read: Tally,
+    pub(crate) write: Tally,
+    /// Those that have waited for the volume's limits, and for how long.
+    pub(crate) throttled: Tally,
+}
+
+impl Traffic {
+    /// Joins each count with the other's: a sum, or a difference.
+    pub(super) fn with(self, other: Self, join: fn(u64, u64) -> u64) -> Self {
+        Self {
+            read: self.read.with(other.read, join),
+            write: self.write.with(other.write, join),
+            throttled: self.throttled.with(other.throttled, join),
+        }
+    }
+}
+
+/// The damage that a disk has shown.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Harm {
+    pub(crate) blocks: u64,
+    pub(crate) last_found: Option<Instant>,
+    pub(crate) last_lost: Option<Instant>,
+}
+
+/// See the module. The regions of a disk share one.
+#[derive(Debug, Default)]
+pub(crate) struct DiskMetrics {
+    /// Its durable writes.
+    pub(crate) writes: StageHistogram,
+    harm: Mutex<Harm>,
+}
+
+impl DiskMetrics {
+    /// Blocks that the disk had lost were noticed or repaired.
+    pub(crate) fn damaged(&self, damage: Damage, blocks: u64) {
+        let mut harm = locked(&self.harm);
+        match damage {
+            Damage::Found => (harm.blocks, harm.last_found) = (harm.blocks + blocks, Some(Instant::now())),
+            Damage::Unrepairable => harm.last_lost = Some(Instant::now()),
+            Damage::Repaired => {}
+        }
+    }
+
+    pub(crate) fn harm(&self) -> Harm {
+        *locked(&self.harm)
+    }
+}
+
+/// The traffic that one thread has served. Others take its lock for a moment every few seconds.
+#[derive(Debug, Default)]
+pub(crate) struct ThreadTraffic(Mutex<BTreeMap<GroupId, Traffic>>);
+
+impl ThreadTraffic {
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Traffic>> {
+        locked(&self.0)
+    }
+
+    /// A read or a write was answered.
+    pub(crate) fn served(&self, group: GroupId, is_write: bool, bytes: u32, nanos: u64) {
+        let mut volumes = self.lock();
+        let traffic: &mut Traffic = volumes.entry(group).or_default();
+        if is_write {
+            &mut traffic.write
+        } else {
+            &mut traffic.read
+        }
+        .count(bytes, nanos);
+    }
+
+    /// A request has waited for its volume's limits.
+    pub(crate) fn throttled(&self, group: GroupId, nanos: u64) {
+        self.lock().entry(group).or_default().throttled.count(0, nanos);
+    }
+}

@@ -1,0 +1,152 @@
+//! The last five minutes of the counters, so that rates can be told to who looks once, and without Prometheus.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, GroupId};
+
+use super::Traffic;
+
+/// The length of a window.
+pub(crate) const WINDOW: Duration = Duration::from_secs(5);
+/// Windows that are kept. Each takes 100 bytes for a volume that was used in it.
+const WINDOWS: usize = 60;
+
+/// The counters at one moment, or what they have grown by in a window.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) volumes: BTreeMap<GroupId, Traffic>,
+    /// Of each disk: its durable writes, and their seconds.
+    pub(crate) disks: BTreeMap<DiskId, (u64, f64)>,
+    pub(crate) commits: u64,
+    pub(crate) slow_commits: u64,
+    pub(crate) key_failures: u64,
+}
+
+impl Counts {
+    /// Without the volumes and disks that did nothing.
+    fn since(&self, before: &Self) -> Self {
+        let volume = |(group, now): (&GroupId, &Traffic)| {
+            let more: Traffic = now.with(
+                before.volumes.get(group).copied().unwrap_or_default(),
+                u64::saturating_sub,
+            );
+            (more != Traffic::default()).then_some((*group, more))
+        };
+        let disk = |(disk, now): (&DiskId, &(u64, f64))| {
+            let then: (u64, f64) = before.disks.get(disk).copied().unwrap_or_default();
+            (now.0 > then.0).then(|| (*disk, (now.0 - then.0, now.1 - then.1)))
+        };
+        Self {
+            volumes: self.volumes.iter().filter_map(volume).collect(),
+            disks: self.disks.iter().filter_map(disk).collect(),
+            commits: self.commits - before.commits,
+            slow_commits: self.slow_commits - before.slow_commits,
+            key_failures: self.key_failures - before.key_failures,
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    last: Option<(Instant, Counts)>,
+    /// The newest first, each with its length.
+    windows: VecDeque<(Duration, Counts)>,
+}
+
+fn load(traffic: Traffic, took: Duration) -> api::Load {
+    let rate = |count: u64| count as f64 / took.as_secs_f64();
+    api::Load {
+        reads: rate(traffic.read.requests),
+        writes: rate(traffic.write.requests),
+        read_bytes: rate(traffic.read.bytes),
+        write_bytes: rate(traffic.write.bytes),
+        read_seconds: rate(traffic.read.nanos) / 1e9,
+        write_seconds: rate(traffic.write.nanos) / 1e9,
+        throttled_seconds: rate(traffic.throttled.nanos) / 1e9,
+    }
+}
+
+impl Recent {
+    /// Ends a window, and begins the next.
+    pub(crate) fn note(&mut self, now: Instant, counts: Counts) {
+        if let Some((then, before)) = self.last.as_ref().filter(|(then, _)| *then < now) {
+            self.windows.push_front((now - *then, counts.since(before)));
+            self.windows.truncate(WINDOWS);
+        }
+        self.last = Some((now, counts));
+    }
+
+    /// Of the volumes that were used in the last window.
+    pub(crate) fn loads(&self) -> impl Iterator<Item = (u64, api::Load)> {
+        self.windows.front().into_iter().flat_map(|(took, counts)| {
+            let volumes = counts.volumes.iter();
+            volumes.map(|(group, traffic)| (group.get(), load(*traffic, *took)))
+        })
+    }
+
+    /// Of one volume in each window, the newest first; nothing if it was used in none.
+    pub(crate) fn loads_of(&self, group: GroupId) -> Vec<api::Load> {
+        if !self
+            .windows
+            .iter()
+            .any(|(_, counts)| counts.volumes.contains_key(&group))
+        {
+            return Vec::new();
+        }
+        let of =
+            |(took, counts): &(Duration, Counts)| load(counts.volumes.get(&group).copied().unwrap_or_default(), *took);
+        self.windows.iter().map(of).collect()
+    }
+
+    /// The mean of a disk's writes, in the last window in which it had any.
+    pub(crate) fn write_seconds(&self, disk: DiskId) -> Option<f64> {
+        let (writes, seconds) = self.windows.iter().find_map(|(_, counts)| counts.disks.get(&disk))?;
+        Some(seconds / *writes as f64)
+    }
+
+    /// A single stall is not enough for that.
+    pub(crate) fn are_writes_slow(&self) -> bool {
+        let is_slow = |(_, counts): &&(Duration, Counts)| counts.slow_commits * 100 > counts.commits;
+        self.windows.iter().filter(is_slow).count() * 2 >= WINDOWS
+    }
+
+    pub(crate) fn has_key_failures(&self) -> bool {
+        self.windows.iter().any(|(_, counts)| counts.key_failures > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_of_the_last_window_and_slowness_must_last() {
+        let (mut recent, mut counts, mut now) = (Recent::default(), Counts::default(), Instant::now());
+        let mut pass = |recent: &mut Recent, writes: u64, slow: u64| {
+            counts.volumes.entry(GroupId(7)).or_default().write.requests += writes;
+            (counts.commits, counts.slow_commits) = (counts.commits + writes, counts.slow_commits + slow);
+            now += WINDOW;
+            recent.note(now, counts.clone());
+        };
+        pass(&mut recent, 1000, 0);
+        assert_eq!(recent.loads().count(), 0, "what was before the first look is no rate");
+        pass(&mut recent, 50, 50);
+        assert_eq!(
+            Vec::from_iter(recent.loads().map(|(id, load)| (id, load.writes))),
+            [(7, 10.0)]
+        );
+        pass(&mut recent, 0, 0);
+        assert_eq!(
+            Vec::from_iter(recent.loads_of(GroupId(7)).iter().map(|load| load.writes)),
+            [0.0, 10.0]
+        );
+        assert!(recent.loads().count() == 0 && !recent.are_writes_slow());
+        (0..WINDOWS / 2).for_each(|_| pass(&mut recent, 50, 1));
+        assert!(recent.are_writes_slow());
+        (0..WINDOWS).for_each(|_| pass(&mut recent, 0, 0));
+        assert!(!recent.are_writes_slow() && recent.loads_of(GroupId(7)).is_empty());
+    }
+}

@@ -1,0 +1,49 @@
+//! Calls that each engine answers for itself, and the one that is asked for all.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tonic::{Request, Response};
+
+use super::route::{self, Call, Client};
+use crate::state::Engine;
+
+/// Each other node's name with its answer, if one came in time. Nobody is asked for a request that another engine has passed on.
+pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
+    engine: &Arc<Engine>,
+    request: &Request<Q>,
+    patience: Duration,
+    call: fn(Client, Request<Q>) -> Call<'static, Response<A>>,
+) -> Vec<(String, Option<A>)> {
+    if route::was_passed_on(request) {
+        return Vec::new();
+    }
+    let view = engine.meta.view();
+    let mut asked: Vec<(String, JoinHandle<Option<A>>)> = Vec::new();
+    for node in view
+        .nodes
+        .values()
+        .filter(|node| node.id != engine.node() && !view.is_gone(node))
+    {
+        let (client, request) = (
+            engine.channels.client(&node.control_address),
+            route::pass_on(request.get_ref().clone()),
+        );
+        let answer = async move {
+            Some(
+                tokio::time::timeout(patience, call(client.ok()?, request))
+                    .await
+                    .ok()?
+                    .ok()?
+                    .into_inner(),
+            )
+        };
+        asked.push((node.name.clone(), tokio::spawn(answer)));
+    }
+    let mut told: Vec<(String, Option<A>)> = Vec::with_capacity(asked.len());
+    for (name, answer) in asked {
+        told.push((name, answer.await.ok().flatten()));
+    }
+    told
+}

@@ -1,0 +1,88 @@
+//! A real Prometheus that scrapes a cluster's engines, with the alerts that `cairn alerts` prints.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use crate::{Cluster, Tool, metrics, ports, wait};
+
+/// It ends with this value.
+#[derive(Debug)]
+pub struct Prometheus {
+    child: Child,
+    address: SocketAddr,
+}
+
+impl Prometheus {
+    /// One in a hurry looks each second, and its alerts fire as soon as their expressions hold.
+    pub fn start(program: &Path, cluster: &Cluster, is_hurried: bool) -> Result<Self> {
+        let dir: PathBuf = cluster.dir().join("prometheus");
+        fs::create_dir_all(&dir)?;
+        let rules: String = cluster.cairn().arg("alerts").ok()?.stdout;
+        let rules = rules
+            .split_inclusive('\n')
+            .filter(|line| !is_hurried || !line.trim_start().starts_with("for:"));
+        fs::write(dir.join("rules.yml"), String::from_iter(rules))?;
+        let targets: Vec<SocketAddr> = cluster
+            .engines
+            .iter()
+            .map(|engine| engine.config.at(engine.config.metrics))
+            .collect();
+        let every: &str = if is_hurried { "1s" } else { "15s" };
+        let settings: Value = json!({
+            "global": {"scrape_interval": every, "evaluation_interval": every}, "rule_files": ["rules.yml"],
+            "scrape_configs": [{"job_name": "cairn-engines", "static_configs": [{"targets": targets}]}],
+        });
+        fs::write(dir.join("prometheus.yml"), settings.to_string())?;
+        let address = SocketAddr::from(([127, 0, 0, 1], ports::free()?));
+        let line: String = format!(
+            r#"exec "$0" --config.file=prometheus.yml --storage.tsdb.path=data --web.listen-address={address} >log 2>&1"#
+        );
+        let started = Self {
+            child: Tool::new("sh").args(["-c", &line]).arg(program).dir(&dir).start()?,
+            address,
+        };
+        wait::until("Prometheus has scraped all engines", Duration::from_secs(120), || {
+            ensure!(
+                started.query("cairn_build_info")?.len() == targets.len(),
+                "{}",
+                fs::read_to_string(dir.join("log"))?
+            );
+            Ok(())
+        })?;
+        Ok(started)
+    }
+
+    /// The series of an expression now.
+    pub fn query(&self, expression: &str) -> Result<Vec<Value>> {
+        let encoded: String = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let (_, body) = metrics::get(self.address, &format!("/api/v1/query?query={encoded}"))?;
+        let told: Value = serde_json::from_str(&body).with_context(|| body.clone())?;
+        told["data"]["result"]
+            .as_array()
+            .cloned()
+            .with_context(|| format!("{expression}: {body}"))
+    }
+
+    /// The ids of the problems whose alerts were `pending` or `firing` within so long, such as `5s`.
+    pub fn alerts(&self, state: &str, within: &str) -> Result<BTreeSet<String>> {
+        let found: Vec<Value> = self.query(&format!(r#"max_over_time(ALERTS{{alertstate="{state}"}}[{within}])"#))?;
+        Ok(found
+            .iter()
+            .filter_map(|one| Some(one["metric"]["alertname"].as_str()?.strip_prefix("Cairn")?.to_owned()))
+            .collect())
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}

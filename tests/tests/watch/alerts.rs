@@ -1,0 +1,224 @@
+//! Each alert on engines fires when its fault is made, and `cairn status` names the same problem. How long each waits first is tried with the
+//! chart's rules.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::nbd::{Client, Command};
+use cairn_tests::prometheus::Prometheus;
+use cairn_tests::small::SmallFilesystem;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, keys, wait};
+
+use crate::scene::{PATIENCE, create_claimed, named_file, problems};
+
+/// These need Vault, or Kubernetes and two days.
+const NOT_MADE: [&str; 2] = ["KeyTokenEnds", "SnapshotsOverdue"];
+/// Engines tell of these after minutes and after hours.
+const NOT_IN_STATUS: [&str; 2] = ["WritesSlow", "DiskFullSoon"];
+/// The engine whose disk is too small.
+const SMALL: usize = 2;
+/// More than that holds.
+const FILLED_MIB: u64 = 260;
+
+struct Trial {
+    cluster: Cluster,
+    prometheus: Prometheus,
+    fired: BTreeSet<String>,
+}
+
+impl Trial {
+    /// Makes the fault again and again, until these fire that have not before.
+    fn fires(&mut self, ids: &[&str], mut fault: impl FnMut(&mut Cluster) -> Result<()>) -> Result<()> {
+        for id in ids {
+            wait::until(&format!("{id} fires"), PATIENCE, || {
+                fault(&mut self.cluster)?;
+                sleep(Duration::from_millis(300));
+                let (firing, told) = (self.prometheus.alerts("firing", "5s")?, problems(&self.cluster)?);
+                ensure!(
+                    firing.contains(*id) && (told.contains(*id) || NOT_IN_STATUS.contains(id)),
+                    "alerts: {firing:?}, status: {told:?}"
+                );
+                Ok(())
+            })?;
+            self.fired.insert((*id).to_owned());
+        }
+        Ok(())
+    }
+
+    fn has_never_fired(&self, ids: &[&str]) -> Result<()> {
+        let fired: BTreeSet<String> = self.prometheus.alerts("firing", "1h")?;
+        ensure!(
+            ids.iter().all(|id| !fired.contains(*id)),
+            "{fired:?} have fired before their faults"
+        );
+        Ok(())
+    }
+
+    /// A write, while both followers stand still for less than an election takes.
+    fn slow_writes(&mut self) -> Result<()> {
+        self.fires(&["WritesSlow"], |cluster| {
+            let leader: usize = cluster.leader("v")?;
+            let mut client = Client::connect(&cluster.engines[leader].nbd_tcp(), "v")?;
+            client.write(0, &[1; 4096])?;
+            let others = || cluster.engines.iter().enumerate().filter(|(index, _)| *index != leader);
+            others().try_for_each(|(_, engine)| engine.pause())?;
+            let sent: Result<u64> = client.send(Command::Write, 0, 0, 4096, &[2; 4096]);
+            sleep(Duration::from_millis(600));
+            others().try_for_each(|(_, engine)| engine.resume())?;
+            sent.and_then(|_| client.receive()).and_then(|_| client.disconnect())
+        })
+    }
+
+    /// The only copy of a block rots.
+    fn rot(&mut self) -> Result<()> {
+        self.cluster.json(&[
+            "volume",
+            "create",
+            "alone",
+            "--size",
+            "1MiB",
+            "--replicas",
+            "1",
+            "--near",
+            "a",
+        ])?;
+        let block: Vec<u8> = b"the only copy 16".repeat(256);
+        let mut client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "alone")?;
+        client.write(0, &block)?;
+        let disk = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(&self.cluster.engines[0].config.disks[0])?;
+        let mut bytes: Vec<u8> = vec![0; 96 << 20];
+        disk.read_exact_at(&mut bytes, 0)?;
+        let place: usize = bytes
+            .chunks(4096)
+            .position(|there| there == block)
+            .context("the block is not on the disk")?;
+        disk.write_all_at(b"rot", place as u64 * 4096)
+            .and_then(|()| disk.sync_all())?;
+        ensure!(client.read(0, 4096).is_err(), "a rotten block was read");
+        self.fires(&["BlocksDamaged", "BlocksLost"], |_| Ok(()))
+    }
+
+    /// The small disk is filled, and then falls behind by more than it could take.
+    fn fill(&mut self) -> Result<()> {
+        let mut client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "v")?;
+        let mut write = |mib: u64| client.write(mib << 20, &vec![3; 1 << 20]);
+        let taken: u64 = (0..FILLED_MIB).find(|mib| write(*mib).is_err()).unwrap_or(FILLED_MIB);
+        self.fires(&["DiskFullSoon", "DiskNearlyFull"], |_| Ok(()))?;
+        self.cluster.engines[SMALL].kill()?;
+        self.fires(&["EngineSilent", "VolumesDegraded"], |_| Ok(()))?;
+        (taken..FILLED_MIB).try_for_each(|mib| wait::until("a majority has room", PATIENCE, || write(mib)))?;
+        self.cluster.start_engines()?;
+        self.fires(&["NoRoomForReplica"], |_| Ok(()))
+    }
+
+    fn make_all(&mut self, data_dir: &SmallFilesystem) -> Result<()> {
+        create_claimed(&self.cluster, "v", "shop/data", 400 << 20)?;
+        wait::until("all is well", PATIENCE, || {
+            ensure!(
+                self.prometheus.alerts("firing", "2s")?.is_empty() && problems(&self.cluster)?.is_empty(),
+                "not yet"
+            );
+            Ok(())
+        })?;
+        self.slow_writes()?;
+        self.has_never_fired(&[
+            "BlocksDamaged",
+            "BlocksLost",
+            "KeysOutOfReach",
+            "CertificateEnds",
+            "DiskNearlyFull",
+            "CatalogueUnwritten",
+        ])?;
+        let issue = self.cluster.cairn().args([
+            "authority",
+            "issue",
+            "engine/a",
+            "--days",
+            "3",
+            "--authority",
+            "tls/authority",
+            "--to",
+            "tls/a",
+        ]);
+        issue.dir(self.cluster.dir()).ok()?;
+        self.rot()?;
+        fs::remove_file(keys::path(self.cluster.dir()))?;
+        self.fires(&["KeysOutOfReach"], |cluster| {
+            cluster
+                .run(&["volume", "create", "e", "--size", "1MiB", "--encrypted"])
+                .map(drop)
+        })?;
+        data_dir.fill()?;
+        let mut number: u32 = 0;
+        self.fires(&["CatalogueUnwritten"], |cluster| {
+            (0..10).try_for_each(|_| {
+                number += 1;
+                cluster
+                    .json(&["snapshot", "create", "alone", "--name", &format!("s{number}")])
+                    .map(drop)
+            })
+        })?;
+        data_dir.make_room()?;
+        self.fill()?;
+        self.fires(&["CertificateEnds"], |_| Ok(()))?;
+
+        self.cluster.engines[SMALL].kill()?;
+        self.cluster.engines[1].kill()?;
+        self.fires(&["VolumesUnavailable", "NoMajority"], |_| Ok(()))?;
+        wait::until("an alert names the claim", PATIENCE, || {
+            let named: &str = r#"ALERTS{alertname="CairnVolumesUnavailable", claim="shop/data"}"#;
+            ensure!(self.prometheus.query(named)?.len() == 1, "none does");
+            Ok(())
+        })?;
+        let missing: PathBuf = self.cluster.dir().join("unplugged.img");
+        self.cluster.engines[1].config.disks.push(missing);
+        self.cluster.start_engines()?;
+        self.fires(&["DiskFailed"], |_| Ok(()))
+    }
+}
+
+#[test]
+fn each_alert_fires_for_its_fault() -> Result<()> {
+    let options = ClusterOptions {
+        is_certified: true,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    let data_dir = SmallFilesystem::mount(&cluster.engines[0].config.data_dir)?;
+    keys::write(cluster.dir(), 1)?;
+    for index in 0..3 {
+        cluster.engines[index].config.master_keys = Some(keys::path(cluster.dir()));
+        cluster.format(index, if index == SMALL { 256 << 20 } else { 768 << 20 })?;
+    }
+    cluster
+        .start_engines()
+        .and_then(|()| cluster.init())
+        .and_then(|()| cluster.wait_ready())?;
+    let mut trial = Trial {
+        prometheus: Prometheus::start(&named_file("CAIRN_PROMETHEUS")?, &cluster, true)?,
+        cluster,
+        fired: BTreeSet::new(),
+    };
+    trial.make_all(&data_dir).with_context(|| trial.cluster.story())?;
+    let rules = trial.cluster.json(&["alerts"])?;
+    let names = rules["groups"][0]["rules"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|rule| rule["alert"].as_str()?.strip_prefix("Cairn"));
+    let left: Vec<&str> = names.filter(|id| !trial.fired.contains(*id)).collect();
+    println!(
+        "{} alerts fired for their faults; not made: {left:?}",
+        trial.fired.len()
+    );
+    ensure!(left == NOT_MADE, "no fault is made for {left:?}");
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Claims by their names, who has changed what, and an archive for support.
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::{Cluster, ClusterOptions, Tool, keys, wait};
+use serde_json::Value;
+
+use crate::scene::{PATIENCE, create_claimed, problems};
+
+fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
+    create_claimed(cluster, "pvc-1", "shop/data", 16 << 20)?;
+    let grow = [
+        "--on-behalf-of",
+        "alice",
+        "volume",
+        "resize",
+        "data",
+        "--claims-in",
+        "shop",
+        "--size",
+        "32MiB",
+    ];
+    cluster.cairn_to(&[1]).args(grow).ok()?;
+    cluster
+        .cairn_to(&[2])
+        .args(["snapshot", "create", "shop/data", "--name", "s"])
+        .ok()?;
+    ensure!(cluster.json(&["snapshot", "show", "shop/data@s"])?["volume"] == "pvc-1");
+    for (line, count) in [
+        ("snapshot list", 1),
+        ("node drain a --dry-run", 2),
+        ("volume list --claims-in shop", 1),
+        ("volume list --claims-in ci", 0),
+    ] {
+        let said: String = cluster.cairn().args(line.split(' ')).ok()?.stdout;
+        ensure!(said.matches("shop/data").count() == count, "{line}: {said}");
+    }
+    ensure!(cluster.run(&["volume", "delete", "other/data"])?.code == Some(3));
+    let told: Value = cluster.json(&["audit", "shop/data"])?;
+    let words = |change: &Value| {
+        format!(
+            "{} {} {} {}",
+            change["node"], change["call"], change["claim"], change["on_behalf_of"]
+        )
+        .replace('"', "")
+    };
+    let lines: Vec<String> = told["changes"]
+        .as_array()
+        .context("no changes")?
+        .iter()
+        .map(words)
+        .collect();
+    ensure!(
+        lines
+            == [
+                "c CreateSnapshot shop/data null",
+                "b ResizeVolume shop/data alice",
+                "a CreateVolume shop/data null"
+            ],
+        "{lines:?}"
+    );
+    wait::until("all is well", PATIENCE, || cluster.cairn().arg("status").ok())?;
+
+    cluster.engines[1].kill().and_then(|()| cluster.engines[2].kill())?;
+    ensure!(
+        cluster.json(&["audit"])?["silent"]
+            .as_array()
+            .is_some_and(|silent| silent.len() == 2)
+    );
+    ensure!(cluster.run(&["status"])?.code == Some(1));
+    wait::until("the last engine has stepped down", PATIENCE, || {
+        ensure!(problems(cluster)?.contains("NoMajority"), "not yet");
+        Ok(())
+    })
+}
+
+fn a_report_has_what_can_be_had_and_no_key(cluster: &Cluster) -> Result<()> {
+    let report = || cluster.cairn().args(["report", "--timeout", "6s"]).dir(cluster.dir());
+    report().ok()?;
+    ensure!(report().run()?.code == Some(1), "an archive was overwritten");
+    let all: String = Tool::new("tar")
+        .args(["-xzOf", "cairn-report.tar.gz"])
+        .dir(cluster.dir())
+        .ok()?
+        .stdout;
+    ensure!(
+        all.contains("VolumesUnavailable") && all.contains("CreateVolume") && all.contains("nodes.json: error"),
+        "{all}"
+    );
+    ensure!(!all.contains(&keys::digits(1)) && !all.contains("PRIVATE KEY"));
+    Ok(())
+}
+
+#[test]
+fn a_cluster_tells_who_changed_it_and_what_is_wrong_even_without_a_majority() -> Result<()> {
+    let options = ClusterOptions {
+        is_certified: true,
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = keys::cluster(&options, |_| Ok(()))?;
+    keys::create_encrypted(&cluster, "secret", 1 << 20)?;
+    changes_are_told_with_their_askers(&mut cluster)
+        .and_then(|()| a_report_has_what_can_be_had_and_no_key(&cluster))
+        .with_context(|| cluster.story())
+}

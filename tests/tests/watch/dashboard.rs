@@ -1,0 +1,286 @@
+//! Each page in Chromium, on a desk and on a phone, while a cluster is used and fails. With `CAIRN_SCREENSHOTS` set to a folder, each is kept there.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::Child;
+use std::time::UNIX_EPOCH;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::browser::Browser;
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::load::Load;
+use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, ports, wait};
+use serde_json::{Value, json};
+
+use crate::scene::{PATIENCE, create_claimed, load, named_file};
+
+const SCRIPT: &str = "<script>document.title='run'</script>";
+const TAB: char = '\u{e004}';
+const ENTER: char = '\u{e007}';
+
+/// `cairn dashboard`, for as long as this lives.
+struct Server(Child);
+
+impl Server {
+    /// With the port and the path that it prints.
+    fn start(cluster: &Cluster, flags: &[&str]) -> Result<(Self, Value)> {
+        let mut server = Self(cluster.cairn().args(["dashboard", "-o", "json"]).args(flags).start()?);
+        let mut line: String = String::new();
+        BufReader::new(server.0.stdout.as_mut().context("no output")?).read_line(&mut line)?;
+        Ok((server, serde_json::from_str(&line).context("the dashboard has ended")?))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+struct Visitor {
+    browser: Browser,
+    axe: String,
+}
+
+impl Visitor {
+    /// Holds the page to all that every page owes.
+    fn inspect(&self, name: &str) -> Result<()> {
+        let browser: &Browser = &self.browser;
+        browser.run(&self.axe)?;
+        for (screen, width, is_dark) in [("phone", 360, true), ("desk", 1200, false)] {
+            browser.set_screen(width, 800, is_dark)?;
+            let found: Value = browser.run(
+                "return axe.run({preload: false}).then(found => ({
+                    barriers: found.violations.flatMap(rule => rule.nodes.map(node => rule.id + ' ' + node.html)),
+                    width: document.documentElement.scrollWidth,
+                    foreign: performance.getEntriesByType('resource').map(it => it.name).filter(url => !url.startsWith(location.origin)),
+                    scripts: document.scripts.length,
+                }))",
+            )?;
+            if let Some(dir) = std::env::var_os("CAIRN_SCREENSHOTS") {
+                browser.screenshot(&PathBuf::from(dir).join(format!("{name}-{screen}.png")))?;
+            }
+            ensure!(
+                found == json!({"barriers": [], "width": width, "foreign": [], "scripts": 1}),
+                "{name} on a {screen}: {found}"
+            );
+        }
+        // Forms that are refused say so by their status.
+        let complaints: Vec<String> = browser
+            .console()?
+            .into_iter()
+            .filter(|line| !line.contains("status of 422"))
+            .collect();
+        ensure!(complaints.is_empty(), "{name}: {complaints:?}");
+        Ok(())
+    }
+
+    /// Clicks these, waits for a text, and inspects that page.
+    fn visit(&self, clicks: &[&str], text: &str, name: &str) -> Result<()> {
+        clicks.iter().try_for_each(|click| self.browser.click(click))?;
+        self.browser.sees(text).and_then(|()| self.inspect(name))
+    }
+
+    fn look_around(&self) -> Result<()> {
+        let browser: &Browser = &self.browser;
+        browser.sees("shop/orders-db")?;
+        self.visit(&[], "All is well", "now")?;
+        // By keyboard: past the link that skips, the name and Now.
+        [TAB, TAB, TAB, TAB, ENTER]
+            .into_iter()
+            .try_for_each(|key| browser.press(key))?;
+        self.visit(&[], "Create a volume", "volumes")?;
+        // What is typed, and the focus, outlive the next figures.
+        browser.fill("q", "orders")?;
+        wait::until("the page has fetched itself", PATIENCE, || {
+            ensure!(
+                browser.run("return performance.getEntriesByName(location.href, 'resource').length")? != 0,
+                "not yet"
+            );
+            Ok(())
+        })?;
+        browser.fill("q", "-")?;
+        browser.press(ENTER).and_then(|()| browser.sees("Volumes 1\n"))?;
+        self.visit(&["shop/orders-db"], "Requests wait for its limit of 200 IOPS", "volume")?;
+        self.visit(&["Space"], "full in about", "space")?;
+        self.visit(&["Nodes"], "leads the meta group", "nodes")?;
+        self.visit(&["What if it goes? a"], "Nothing would stop.", "without")?;
+        self.visit(&["Drain it"], "cairn node drain a", "drain")?;
+        self.visit(&["Changes"], "alice (claimed by", "changes")
+    }
+
+    fn act(&self, cluster: &Cluster) -> Result<()> {
+        let browser: &Browser = &self.browser;
+        ["Volumes", "Create a volume"]
+            .iter()
+            .try_for_each(|click| browser.click(click))?;
+        browser
+            .fill("new", SCRIPT)
+            .and_then(|()| browser.fill("size", "16MiB"))?;
+        browser.sees("</script>' --size 16MiB --replicas 3")?;
+        self.visit(&["Create a volume"], "error: ", "refused")?;
+        browser.run("document.querySelector('[name=new]').value = 'scratch'")?;
+        self.visit(&["Create a volume"], "Done", "done")?;
+        ensure!(cluster.volume("scratch")?["size_bytes"] == 16 << 20);
+        ["Go on", "Delete"].iter().try_for_each(|click| browser.click(click))?;
+        browser.fill("confirm", "scr")?;
+        self.visit(&["Delete the volume"], "Nothing was done", "delete")?;
+        cluster.volume("scratch")?;
+        browser
+            .fill("confirm", "scratch")
+            .and_then(|()| browser.click("Delete the volume"))
+            .and_then(|()| browser.sees("Done"))?;
+        ensure!(cluster.volume("scratch").is_err(), "it is not deleted");
+
+        create_claimed(cluster, "pvc-odd", SCRIPT, 1 << 20)?;
+        self.visit(&["Changes"], SCRIPT, "odd-changes")?;
+        self.visit(&["Volumes", "<script>"], "pvc-odd", "odd-volume")?;
+        cluster.json(&["volume", "delete", "pvc-odd"]).map(drop)
+    }
+
+    fn see_a_node_go_and_return(&self, cluster: &mut Cluster) -> Result<()> {
+        self.browser.click("Now")?;
+        cluster.engines[2].kill()?;
+        // Without another click.
+        self.browser.sees("Node c does not answer, for")?;
+        self.visit(&[], "4 volumes lack a replica", "now-degraded")?;
+        self.visit(
+            &["What to do about VolumesDegraded"],
+            "cairn volume explain shop/orders-db",
+            "problem",
+        )?;
+        cluster.start_engines()?;
+        self.browser.sees("nothing like it now")
+    }
+
+    fn see_it_fail(&self, cluster: &mut Cluster) -> Result<()> {
+        cluster.engines[1..].iter_mut().try_for_each(Engine::kill)?;
+        self.visit(&["Now"], "4 volumes do not serve", "now-stopped")?;
+        self.visit(&["Nodes"], "silent", "nodes-silent")?;
+        cluster.engines[0].kill()?;
+        self.visit(&["Now"], "The engines do not answer", "now-old")
+    }
+}
+
+/// Volumes as a small shop might have them, on disks that have been filling for a month.
+fn furnish(cluster: &mut Cluster) -> Result<Vec<Load>> {
+    let now_s: u64 = UNIX_EPOCH.elapsed()?.as_secs();
+    for index in 0..3 {
+        let disk: String = cluster.disk_id(index)?;
+        let line = |hour: u64| format!("{disk} {} {}\n", now_s - (720 - hour) * 3600, hour * hour * 80);
+        cluster.engines[index].kill()?;
+        fs::write(
+            cluster.engines[index].config.data_dir.join("space.log"),
+            String::from_iter((0..=720).map(line)),
+        )?;
+    }
+    cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+    for (number, claim) in [
+        "shop/orders-db",
+        "shop/search-index",
+        "monitoring/prometheus",
+        "ci/cache",
+    ]
+    .iter()
+    .enumerate()
+    {
+        create_claimed(
+            cluster,
+            &format!("pvc-{:08x}", 0x1f2e_3d4c * (number + 1)),
+            claim,
+            64 << 20,
+        )?;
+    }
+    cluster.json(&[
+        "--on-behalf-of",
+        "alice",
+        "volume",
+        "limit",
+        "shop/orders-db",
+        "--iops",
+        "200",
+    ])?;
+    let loads = [
+        (0, "pvc-1f2e3d4c", 0),
+        (1, "pvc-3e5c7a98", 20),
+        (0, "pvc-5d8ab7e4", 100),
+    ];
+    let loads: Vec<Load> = loads
+        .into_iter()
+        .map(|(engine, volume, pause_ms)| load(cluster, engine, volume, pause_ms))
+        .collect::<Result<_>>()?;
+    loads[0].goes_on(300, PATIENCE)?;
+    cluster.json(&["snapshot", "create", "shop/orders-db", "--name", "before-upgrade"])?;
+    Ok(loads)
+}
+
+#[test]
+fn every_page_can_be_used_by_everybody_and_tells_the_truth() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        let loads: Vec<Load> = furnish(cluster)?;
+        let (server, link): (Server, Value) = Server::start(cluster, &[])?;
+        let visitor = Visitor {
+            browser: Browser::start(cluster.dir())?,
+            axe: fs::read_to_string(named_file("CAIRN_AXE")?)?,
+        };
+        let (port, path): (u16, &str) = (
+            serde_json::from_value(link["port"].clone())?,
+            link["path"].as_str().context("no path")?,
+        );
+        visitor.browser.open(&format!("http://127.0.0.1:{port}{path}"))?;
+        ensure!(
+            metrics::get(([127, 0, 0, 1], port).into(), path)?.0 == 403,
+            "the link works twice"
+        );
+        visitor.look_around()?;
+        visitor.see_a_node_go_and_return(cluster)?;
+        visitor.act(cluster)?;
+        loads.into_iter().try_for_each(|load| load.stop().map(drop))?;
+        visitor.see_it_fail(cluster)?;
+        drop(server);
+        visitor.browser.sees("The dashboard does not answer")?;
+        wait::until("old figures are grey", PATIENCE, || {
+            ensure!(
+                visitor
+                    .browser
+                    .run("return getComputedStyle(document.querySelector('main')).filter")?
+                    != "none",
+                "not yet"
+            );
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn one_that_may_only_look_runs_nothing() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        cluster.create_volume("v", 1 << 20)?;
+        let port: String = ports::free()?.to_string();
+        let _server = Server::start(cluster, &["--read-only", "--no-sign-in", "--port", &port])?;
+        let curl = || {
+            cairn_tests::Tool::new("curl").args([
+                "--silent",
+                "--noproxy",
+                "*",
+                "--header",
+                &format!("Origin: http://127.0.0.1:{port}"),
+            ])
+        };
+        let page: String = curl()
+            .args([
+                "--data",
+                "action=delete&volume=v&confirm=v",
+                &format!("http://127.0.0.1:{port}/do"),
+            ])
+            .ok()?
+            .stdout;
+        ensure!(
+            page.contains("can only look") && page.contains("kubectl cairn volume delete v "),
+            "{page}"
+        );
+        cluster.volume("v").map(drop)
+    })
+}
