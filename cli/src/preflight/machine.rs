@@ -12,6 +12,7 @@ use super::version;
 use crate::views::Check;
 
 const HOST: &str = "/proc/1/root";
+const DEVICES: &str = "/sys/class/block";
 
 /// A file's text; empty if it cannot be read.
 type Files<'a> = &'a dyn Fn(&str) -> String;
@@ -118,9 +119,9 @@ fn selinux(read: Files<'_>) -> Check {
 }
 
 /// The size of a device that holds nothing and that nobody has. An engine looks closer before it takes one.
-fn empty_device(name: &str) -> std::io::Result<Option<ByteSize>> {
+fn empty_device(devices: &str, name: &str) -> std::io::Result<Option<ByteSize>> {
     let node: PathBuf = Path::new("/dev").join(name);
-    let bytes: u64 = read(&format!("/sys/class/block/{name}/size")).parse().unwrap_or(0) * 512;
+    let bytes: u64 = read(&format!("{devices}/{name}/size")).parse().unwrap_or(0) * 512;
     if bytes < DEVICE_BYTES_MIN
         || ["ram", "zram", "nbd", "ublk", "rbd", "drbd", "sr"]
             .iter()
@@ -140,9 +141,16 @@ fn empty_device(name: &str) -> std::io::Result<Option<ByteSize>> {
 
 fn disks() -> Check {
     let (mut empty, mut is_denied): (Vec<String>, bool) = (Vec::new(), false);
-    for entry in fs::read_dir("/sys/class/block").into_iter().flatten().flatten() {
+    // The host's list, which is what an engine is given. Only root may look there.
+    let of_host: String = format!("{HOST}{DEVICES}");
+    let devices: &str = if Path::new(&of_host).is_dir() {
+        &of_host
+    } else {
+        DEVICES
+    };
+    for entry in fs::read_dir(devices).into_iter().flatten().flatten() {
         let name: String = entry.file_name().to_string_lossy().into_owned();
-        match empty_device(&name) {
+        match empty_device(devices, &name) {
             Ok(size) => empty.extend(size.map(|size| format!("{name} ({size})"))),
             Err(error) => is_denied |= error.kind() == ErrorKind::PermissionDenied,
         }
