@@ -193,7 +193,7 @@ fn run_suites(steps: &mut Steps, wanted: impl Fn(Part) -> bool + Copy) -> Result
     let simulations: Vec<Beside> = Beside::simulations(wanted)?;
     let finish = |steps: &mut Steps, all: Vec<Beside>| {
         all.into_iter()
-            .for_each(|one| steps.run(one.name, |counts| one.finish(counts)))
+            .for_each(|one| steps.run(one.name, |counts| one.finish(counts)));
     };
     for (part, name, what) in in_turn {
         if NEED_THE_MACHINE.contains(&part) {

@@ -51,6 +51,8 @@ pub(super) fn forward(pod: &Pod, global: &GlobalArgs, args: &DashboardArgs) -> R
         .args(args.read_only.then_some("--read-only"));
     command.args(global.on_behalf_of.iter().map(|user| format!("--on-behalf-of={user}")));
     let (mut server, links) = Running::start(&mut command)?;
+    #[cfg(unix)]
+    pass_on_termination(server.0.id());
     let mut forwarded: Option<(Running, u16)> = None;
     for link in links
         .map_while(Result::ok)
@@ -63,6 +65,21 @@ pub(super) fn forward(pod: &Pod, global: &GlobalArgs, args: &DashboardArgs) -> R
         Output(global.output).show_line(&DashboardView { port: *port, ..link })?;
     }
     server.0.wait().map_err(|error| cannot_run(&error))
+}
+
+/// Ctrl-C reaches every kubectl, but `kill` only this process, which would leave its port forwarded for good.
+/// Without the server the links end, and the forwarding with them.
+#[cfg(unix)]
+fn pass_on_termination(server: u32) {
+    use nix::sys::signal::{Signal, kill};
+    use nix::unistd::Pid;
+    use tokio::signal::unix::{SignalKind, signal};
+
+    thread::spawn(move || -> std::io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        runtime.block_on(async { std::io::Result::Ok(signal(SignalKind::terminate())?.recv().await) })?;
+        Ok(kill(Pid::from_raw(server.cast_signed()), Signal::SIGKILL)?)
+    });
 }
 
 /// Says which port it is here.

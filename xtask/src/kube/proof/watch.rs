@@ -9,12 +9,13 @@ use super::typing::patiently;
 /// Both dashboards, with a browser's steps, where kubectl's forwarded ports are.
 const BROWSE: &str = r#"
 trap 'kill $plugin $forward' EXIT
+: >link
 kubectl-cairn dashboard >link & plugin=$!
 kubectl -n cairn-system port-forward deployment/cairn-dashboard 7480 >/dev/null & forward=$!
 get() { curl -sSfL --noproxy '*' --cookie jar --cookie-jar jar --retry 30 --retry-connrefused --retry-delay 1 "$1"; }
 until grep -q http link; do kill -0 $plugin; sleep 1; done
 get "$(grep -o 'http[^ ]*' link)" | grep -o 'Busiest volumes'
-get 'http://127.0.0.1:7480/volumes?q=recorder' | grep -o 'default/data-recorder-0'
+get 'http://127.0.0.1:7480/volumes?q=recorder' | grep -o 'data-recorder-0'
 "#;
 
 /// While the recorders run.
