@@ -82,7 +82,8 @@ END"#
     )
 }
 
-fn load(guest: &Machine) -> Result<()> {
+/// Says what it has done.
+fn load(guest: &Machine) -> Result<String> {
     let kubelet: Kubelet = install(guest)?;
     kubelet.start()?;
     let dir: String = kubelet.target().display().to_string();
@@ -102,11 +103,11 @@ fn load(guest: &Machine) -> Result<()> {
         records.saturating_sub(50),
         records - 1
     ))?;
-    println!(
+    kubelet.stop()?;
+    Ok(format!(
         "{}: 32 MiB and {records} records written, all engines killed meanwhile, all read back",
         guest.run("uname -rm")?.trim()
-    );
-    kubelet.stop()
+    ))
 }
 
 #[test]
@@ -139,7 +140,9 @@ fn an_encrypted_volume_survives_its_engines_and_uses_the_processor_s_instruction
         &flags.iter().map(String::as_str).collect::<Vec<&str>>(),
         &[DRIVER],
     )?;
-    load(&guest).with_context(|| format!("{}{}", log(&guest), guest.run("tail /tmp/e?.log").unwrap_or_default()))?;
+    let done: String = load(&guest)
+        .with_context(|| format!("{}{}", log(&guest), guest.run("tail /tmp/e?.log").unwrap_or_default()))?;
+    println!("{done}");
     let reached: String = fs::read_to_string(&trace)?;
     // Only the volume's cipher decrypts with AES: keys are wrapped in a counter mode.
     for instruction in [" aese ", " aesd ", " crc32cx "] {

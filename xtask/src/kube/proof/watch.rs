@@ -8,9 +8,9 @@ use super::typing::patiently;
 
 /// Both dashboards, with a browser's steps, where kubectl's forwarded ports are.
 const BROWSE: &str = r#"
-trap 'kill $plugin $forward' EXIT
+trap 'cat complaints >&2; kill $plugin $forward' EXIT
 : >link
-kubectl-cairn dashboard >link & plugin=$!
+kubectl-cairn dashboard >link 2>complaints & plugin=$!
 kubectl -n cairn-system port-forward deployment/cairn-dashboard 7480 >/dev/null & forward=$!
 get() { curl -sSfL --noproxy '*' --cookie jar --cookie-jar jar --retry 30 --retry-connrefused --retry-delay 1 "$1"; }
 until grep -q http link; do kill -0 $plugin; sleep 1; done
