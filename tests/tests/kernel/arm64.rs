@@ -65,7 +65,7 @@ END"#
         guest,
         "driver",
         &format!(
-            "cairn-csi node --name e0 --engine 127.0.0.1:7400 --nbd-socket /run/cairn/0.sock --kubelet-dir {KUBELET_DIR} --device nbd"
+            "cairn-csi node --name e0 --engine 127.0.0.1:7400 --nbd-socket /run/cairn/0.sock --kubelet-dir {KUBELET_DIR} --device nbd --health 127.0.0.1:7430"
         ),
     )?;
     background(
