@@ -219,15 +219,16 @@ fn ends(cluster: &Cluster, guest: &Machine, kubelet: &Kubelet, way: Way) -> Resu
 
 /// Stages and publishes a pod's volume, or the way back.
 async fn go(mut driver: NodeClient<Channel>, pod: Kubelet, there: bool) -> Result<(), Status> {
-    if there {
-        driver.node_stage_volume(pod.stage()).await?;
-        driver.node_publish_volume(pod.publish()).await?;
-    } else {
-        driver.node_unpublish_volume(pod.unpublish()).await?;
-        driver.node_unstage_volume(pod.unstage()).await?;
-    }
-    // It has a runtime of its own, which must not end among the tasks of another.
+    let (stage, publish, unpublish, unstage) = (pod.stage(), pod.publish(), pod.unpublish(), pod.unstage());
+    // It has a runtime of its own, which must not end among the tasks of another, not even when a call fails.
     std::thread::spawn(move || drop(pod));
+    if there {
+        driver.node_stage_volume(stage).await?;
+        driver.node_publish_volume(publish).await?;
+    } else {
+        driver.node_unpublish_volume(unpublish).await?;
+        driver.node_unstage_volume(unstage).await?;
+    }
     Ok(())
 }
 
