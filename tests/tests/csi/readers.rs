@@ -23,7 +23,7 @@ fn two_nodes_read_a_copy_whose_journal_was_not_written_back_and_neither_writes()
         let dir = cluster.dir().to_owned();
         let mut nodes = Vec::new();
         for (name, engine) in [("node-1", 0), ("node-2", 1)] {
-            let mut node = Node::new(cluster.binaries(), &dir.join(name), name, &cluster.engines[engine])?;
+            let mut node = Node::new(cluster.binaries(), &dir, name, &cluster.engines[engine])?;
             node.start_driver(&["--device", "fuse"])?;
             nodes.push(node);
         }
