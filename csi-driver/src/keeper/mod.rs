@@ -123,7 +123,8 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     device.make(&keeper)?;
     root.enter().context("cannot enter its folders")?;
     talk::serve(&listener, |question| keeper.answer(&*device, question));
-    Ok(())
+    // The device's threads never end by themselves.
+    std::process::exit(0)
 }
 
 impl Keeper {
@@ -172,11 +173,6 @@ impl Keeper {
         }
         if done.is_ok() && question == Question::End {
             tracing::info!("the volume is let go");
-            // After the answer, which the driver waits for.
-            std::thread::spawn(|| {
-                sleep(Duration::from_millis(20));
-                std::process::exit(0);
-            });
         }
         told
     }

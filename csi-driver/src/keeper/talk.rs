@@ -60,20 +60,24 @@ pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(path)
 }
 
-/// Answers questions for ever.
+/// Answers questions, until it has told that the device is gone.
 pub(super) fn serve(listener: &UnixListener, answer: impl Fn(Question) -> Status) {
     for stream in listener.incoming().flatten() {
         // Whoever asks wrongly, or does not wait, gets no answer.
-        let _ = answer_one(&stream, &answer);
+        let Ok(question) = question_of(&stream) else { continue };
+        let status: Status = answer(question);
+        let _ = line_of(&status).and_then(|line| (&stream).write_all(&line));
+        if question == Question::End && status.problem.is_empty() {
+            return;
+        }
     }
 }
 
-fn answer_one(mut stream: &UnixStream, answer: impl Fn(Question) -> Status) -> io::Result<()> {
+fn question_of(stream: &UnixStream) -> io::Result<Question> {
     stream.set_read_timeout(Some(PATIENCE))?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
-    let status = answer(serde_json::from_str(&line)?);
-    stream.write_all(&line_of(&status)?)
+    Ok(serde_json::from_str(&line)?)
 }
 
 /// Whether an error of [`ask`] says that there is no keeper. Any other one says nothing: a keeper may be slow, stopped, or of a release that
@@ -129,9 +133,12 @@ mod tests {
             problem: String::new(),
             is_passing: false,
         };
-        std::thread::spawn(move || serve(&listener, status));
+        let serving = std::thread::spawn(move || serve(&listener, status));
         assert_eq!(ask(&dir, Question::Status).unwrap().size_bytes, 4);
         assert_eq!(ask(&dir, Question::Grow(5)).unwrap(), status(Question::Grow(5)));
+        // The process ends when that returns, so the answer has to be out by then.
+        assert_eq!(ask(&dir, Question::End).unwrap(), status(Question::End));
+        serving.join().unwrap();
     }
 
     #[test]
