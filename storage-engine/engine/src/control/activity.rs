@@ -67,7 +67,11 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
             .credentials
             .as_ref()
             .map(|own| from_now(own.current().ends_unix_s)),
-        key_token_ends_in_s: engine.keys.token_ends_unix_s().map(|end| from_now(end.cast_signed())),
+        key_token_ends_in_s: engine
+            .keys
+            .token_end()
+            .filter(|end| end.life(now_s).is_ending())
+            .map(|end| from_now(end.unix_s.cast_signed())),
         key_requests_fail: recent.has_key_failures(),
         writes_slow: recent.are_writes_slow(),
         catalogue_unwritten: !engine.meta.is_written(),

@@ -24,7 +24,7 @@ pub(crate) use http::Endpoint;
 pub(crate) use name::is_key_name;
 pub use ring::{Keyring, Rewrapped};
 pub use service::{KeyError, KeyService};
-pub use token::TokenLife;
+pub use token::{TokenEnd, TokenLife};
 pub use vault::{Vault, VaultConfig};
 
 #[cfg(test)]

@@ -48,8 +48,8 @@ pub struct Keyring {
     opened: Mutex<BTreeMap<GroupId, Weak<VolumeCipher>>>,
     done: AtomicU64,
     failed: AtomicU64,
-    /// When the first of the services' tokens ends; 0 if none does.
-    pub(super) token_ends_unix_s: AtomicU64,
+    /// When the first of the services' tokens ends.
+    pub(super) token_end: Mutex<Option<super::TokenEnd>>,
 }
 
 impl Keyring {

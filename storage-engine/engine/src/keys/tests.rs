@@ -273,7 +273,7 @@ async fn vault_s_token_is_renewed_and_its_end_is_known() {
     let renewals = |shared: &Shared| lock(shared).requests.iter().filter(|one| *one == "renew-self").count();
     assert_eq!(vault.keep_token().await, Ok(None), "a root token does not end");
     keys.look_at_tokens().await;
-    assert_eq!(keys.token_ends_unix_s(), None);
+    assert_eq!(keys.token_end(), None);
 
     lock(&shared).token_left = TOKEN_FULL - 10;
     lock(&shared).token_renewed = TOKEN_FULL;
@@ -294,6 +294,12 @@ async fn vault_s_token_is_renewed_and_its_end_is_known() {
         "it is looked at again before it ends: {pause:?}"
     );
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let ends = keys.token_ends_unix_s().unwrap();
+    let ends = keys.token_end().unwrap().unix_s;
     assert!((now + 500..=now + 600).contains(&ends), "{ends}, and it is {now}");
+
+    // A look that fails forgets no end, and the next one comes while a token of an hour can still be renewed.
+    lock(&shared).failures = vec![403; 2];
+    let (fresh, minute): (Keyring, Duration) = (ring(vault), Duration::from_secs(60));
+    assert!(keys.look_at_tokens().await <= minute && fresh.look_at_tokens().await <= minute);
+    assert_eq!(keys.token_end().map(|end| end.unix_s), Some(ends));
 }

@@ -5,13 +5,15 @@
 //! life is left all the same, somebody has to write another one to the file. Several engines may have one token, and a program beside them may renew it,
 //! too: each renewal is good for all.
 
-use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::Keyring;
 
 /// The longest pause between two looks, so that a token which was replaced is known soon.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The longest after a look that has failed: the token may be a short one, and has to be renewed in time all the same.
+const PAUSE_FAILED: Duration = Duration::from_secs(60);
 /// The shortest.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Looks in the time that is left.
@@ -38,6 +40,31 @@ impl TokenLife {
     }
 }
 
+/// When a token ends unless it is renewed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TokenEnd {
+    /// In seconds since 1970.
+    pub unix_s: u64,
+    /// The life that it has when it is fresh.
+    pub full: Duration,
+}
+
+impl TokenEnd {
+    /// Its life at a time.
+    pub const fn life(&self, now_unix_s: u64) -> TokenLife {
+        TokenLife {
+            left: Duration::from_secs(self.unix_s.saturating_sub(now_unix_s)),
+            full: self.full,
+        }
+    }
+}
+
+fn now_unix_s() -> u64 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs())
+}
+
 impl Keyring {
     /// Looks after what the services are entered with, for as long as it is waited for.
     pub async fn keep_tokens(&self) {
@@ -50,14 +77,15 @@ impl Keyring {
     /// Renews what is to be renewed, and tells what ends. Returns when to look again.
     pub(super) async fn look_at_tokens(&self) -> Duration {
         let mut pause = PAUSE_MAX;
-        let mut first_end = None;
+        let mut ends: Vec<TokenEnd> = Vec::new();
         for service in self.services() {
             match service.keep_token().await {
                 Ok(None) => {}
                 Ok(Some(life)) => {
-                    let end = SystemTime::now() + life.left;
-                    first_end = Some(first_end.map_or(end, |first: SystemTime| first.min(end)));
-                    pause = pause.min(life.left / LOOKS).max(PAUSE_MIN);
+                    ends.push(TokenEnd {
+                        unix_s: now_unix_s().saturating_add(life.left.as_secs()),
+                        full: life.full,
+                    });
                     if life.is_ending() {
                         tracing::warn!(
                             service = service.describe(),
@@ -69,17 +97,28 @@ impl Keyring {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot see to it that the token for the key service lasts");
+                    // Vault says nothing of a token that has ended: what was known stays, so that the alert does.
+                    ends.extend(self.token_end());
+                    pause = PAUSE_FAILED;
                 }
             }
         }
-        let seconds = |end: SystemTime| end.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        self.token_ends_unix_s
-            .store(first_end.map_or(0, seconds), Ordering::Relaxed);
-        pause
+        let first: Option<TokenEnd> = ends.into_iter().min_by_key(|end| end.unix_s);
+        *self.known_end() = first;
+        let left: Option<Duration> = first.map(|end| end.life(now_unix_s()).left);
+        match left {
+            Some(Duration::ZERO) => PAUSE_FAILED,
+            Some(left) => pause.min(left / LOOKS).max(PAUSE_MIN),
+            None => pause,
+        }
     }
 
-    /// When the first token ends, in seconds since 1970; none if none does, as far as is known.
-    pub fn token_ends_unix_s(&self) -> Option<u64> {
-        Some(self.token_ends_unix_s.load(Ordering::Relaxed)).filter(|end| *end > 0)
+    /// Of the token that ends first; none if none does, as far as is known.
+    pub fn token_end(&self) -> Option<TokenEnd> {
+        *self.known_end()
+    }
+
+    fn known_end(&self) -> MutexGuard<'_, Option<TokenEnd>> {
+        self.token_end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

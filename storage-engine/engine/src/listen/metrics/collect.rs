@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::disks::{DiskState, DiskStats};
+use crate::keys::TokenEnd;
 use crate::metrics::VolumeSpace;
 use crate::state::Engine;
 
@@ -346,11 +347,23 @@ fn keys(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     ] {
         counter(encoder.encode_descriptor(name, help, None, MetricType::Counter)?, value)?;
     }
-    let name = "cairn_key_token_ends_timestamp_seconds";
-    let help = "Expiry of the token for the key service, as Unix time; absent if it has none";
-    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    if let Some(end) = engine.keys.token_ends_unix_s() {
-        gauge(family.encode_family(&[("service", "vault")])?, end)?;
+    let end: Option<TokenEnd> = engine.keys.token_end();
+    for (name, help, value) in [
+        (
+            "cairn_key_token_ends_timestamp_seconds",
+            "Expiry of the token for the key service, as Unix time; absent if it has none",
+            end.map(|end| end.unix_s),
+        ),
+        (
+            "cairn_key_token_lifetime_seconds",
+            "Time to live of that token when it is new or fully renewed",
+            end.map(|end| end.full.as_secs()),
+        ),
+    ] {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        if let Some(value) = value {
+            gauge(family.encode_family(&[("service", "vault")])?, value)?;
+        }
     }
     Ok(())
 }
