@@ -57,9 +57,21 @@ tests:
     input_series:
       - {series: cairn_meta_is_leader, values: 1x3000}
       - {series: cairn_key_token_ends_timestamp_seconds, values: 777600x3000}
-      - {series: cairn_snapshot_schedule_last_success_timestamp_seconds, values: 0x3000}
+      - {series: cairn_key_token_lifetime_seconds, values: 2764800x3000}
+      - {series: cairn_snapshot_schedule_due_timestamp_seconds, values: 172800x3000}
     promql_expr_test:
       - {eval_time: 48h, expr: *fired, exp_samples: []}
       - eval_time: 50h
         expr: *fired
         exp_samples: [{labels: '{alertname="CairnKeyTokenEnds"}', value: 1}, {labels: '{alertname="CairnSnapshotsOverdue"}', value: 1}]
+
+  - name: a token of an hour is renewed, and snapshots are made each minute and each week
+    interval: 1m
+    input_series:
+      - {series: cairn_meta_is_leader, values: 1x4000}
+      - {series: cairn_key_token_ends_timestamp_seconds, values: 2400+60x4000}
+      - {series: cairn_key_token_lifetime_seconds, values: 3600x4000}
+      - {series: 'cairn_snapshot_schedule_due_timestamp_seconds{schedule="often"}', values: -65+60x4000}
+      - {series: 'cairn_snapshot_schedule_due_timestamp_seconds{schedule="weekly"}', values: 604800x4000}
+    promql_expr_test:
+      - {eval_time: 66h, expr: *fired, exp_samples: []}

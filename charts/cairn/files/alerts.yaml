@@ -68,17 +68,17 @@ groups:
         labels: {"severity":"warning"}
         annotations: {"description":"Volumes led by {{ $labels.instance }}. `cairn runbook WritesSlow` says what to do.","summary":"For minutes, more than one write in a hundred has taken half a second."}
       - alert: "CairnKeyTokenEnds"
-        expr: "cairn_key_token_ends_timestamp_seconds - time() < 7 * 86400"
+        expr: "cairn_key_token_ends_timestamp_seconds - time() < clamp_max(cairn_key_token_lifetime_seconds / 2, 7 * 86400)"
         for: "1h"
         labels: {"severity":"warning"}
-        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook KeyTokenEnds` says what to do.","summary":"Vault's token ends within a week."}
+        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook KeyTokenEnds` says what to do.","summary":"Vault's token ends within a week, and renewing no longer extends it."}
       - alert: "CairnCatalogueUnwritten"
         expr: "cairn_meta_unwritten == 1"
         for: "10m"
         labels: {"severity":"warning"}
         annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook CatalogueUnwritten` says what to do.","summary":"An engine cannot write the catalogue to its data directory."}
       - alert: "CairnSnapshotsOverdue"
-        expr: "time() - cairn_snapshot_schedule_last_success_timestamp_seconds > 2 * 86400"
+        expr: "time() - cairn_snapshot_schedule_due_timestamp_seconds > 120"
         for: "1h"
         labels: {"severity":"warning"}
         annotations: {"description":"Schedule {{ $labels.namespace }}/{{ $labels.schedule }}. `cairn runbook SnapshotsOverdue` says what to do.","summary":"A schedule has made no good snapshot of a claim in time."}

@@ -23,7 +23,7 @@ const NAME_BYTES_MAX: usize = 253;
 /// A claim with a volume of ours.
 pub(super) struct Claim {
     pub(super) name: String,
-    uid: String,
+    pub(super) uid: String,
     pub(super) since: Timestamp,
 }
 

@@ -5,6 +5,7 @@
 
 mod calendar;
 mod claims;
+mod metrics;
 mod snapshot;
 
 use std::collections::BTreeMap;
@@ -34,13 +35,15 @@ const LATER: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(5);
 /// How long a snapshot may take until somebody has to know.
 const GRACE: SignedDuration = SignedDuration::from_mins(5);
+/// Snapshots are dated by the API server, whose clock may be behind this one.
+const SKEW: SignedDuration = SignedDuration::from_secs(30);
 
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let schedules = Api::<SnapshotSchedule>::all(context.watching.clone());
     let controller = Controller::new(schedules, watcher::Config::default());
-    let metrics = context.metrics.clone();
-    let _told = metrics.tell(controller.store());
+    let (port, store) = (context.metrics.clone(), controller.store());
+    let _telling = port.tell(move || metrics::text(&store.state()));
     controller
         .run(reconcile, on_error, context)
         .for_each(async |_| ())
@@ -108,7 +111,7 @@ async fn carry_out(
         .filter(|claim| asked.is_some_and(|asked| claim.since <= asked));
     let last = had_a_chance.map(|claim| last_good(claim, &taken).unwrap_or(claim.since));
     status.last_success = last.min().map(Time);
-    let (recent, is_all_ready) = recent(&claims, &taken, asked, now);
+    let (recent, is_all_ready) = recent(&claims, &taken, asked, first_due(schedule, status), now);
     let pause = if is_all_ready { LATER } else { SOON };
     let good = match (&status.next, spec.suspend) {
         (_, true) => Finding::new(
@@ -170,19 +173,40 @@ fn last_good(claim: &Claim, taken: &[ScheduledSnapshot]) -> Option<Timestamp> {
     good.map(|snapshot| snapshot.at).max()
 }
 
+/// The first scheduled time of which a claim has no good snapshot yet: in the future while all is well, however seldom or often the schedule is due.
+/// None if nothing is to be made.
+fn first_due(schedule: &SnapshotSchedule, status: &SnapshotScheduleStatus) -> Option<Timestamp> {
+    let spec = &schedule.spec;
+    let last: Option<&Time> = status.last_success.as_ref().or(status.last_scheduled.as_ref());
+    let done: Option<Timestamp> = last.and_then(|last| last.0.checked_add(SKEW).ok());
+    let since: Timestamp = done
+        .max(schedule.creation_timestamp().map(|made| made.0))
+        .filter(|_| !spec.suspend)?;
+    // One that cannot be read makes no snapshots either.
+    Calendar::new(&spec.schedule, spec.time_zone.as_deref()).map_or(Some(since), |calendar| calendar.next(since))
+}
+
 /// Whether each claim that was there has the snapshot that was asked for at `asked`, and whether nothing of that is to come.
-fn recent(claims: &[Claim], taken: &[ScheduledSnapshot], asked: Option<Timestamp>, now: Timestamp) -> (Finding, bool) {
+fn recent(
+    claims: &[Claim],
+    taken: &[ScheduledSnapshot],
+    asked: Option<Timestamp>,
+    first_due: Option<Timestamp>,
+    now: Timestamp,
+) -> (Finding, bool) {
     // One reason for all that is well: snapshots come and go without an event each.
     let good = |message: String| Finding::new("Recent", State::Good, "AsScheduled", message);
     let Some(asked) = asked else {
         return (good("it was not time yet since this was made".to_owned()), true);
     };
-    let lacks = |claim: &&Claim| claim.since <= asked && last_good(claim, taken).is_none_or(|last| last < asked);
+    let lacks = |claim: &&Claim| {
+        claim.since <= asked && last_good(claim, taken).is_none_or(|last| asked.duration_since(last) > SKEW)
+    };
     let missing: Vec<&Claim> = claims.iter().filter(lacks).collect();
     let Some(first) = missing.first() else {
         return (good(format!("every claim has its snapshot of {asked}")), true);
     };
-    if now.duration_since(asked) < GRACE {
+    if now.duration_since(first_due.unwrap_or(asked).min(asked)) < GRACE {
         let message = format!("{} snapshots of {asked} are being made", missing.len());
         return (good(message), false);
     }
@@ -204,4 +228,63 @@ fn on_error(schedule: Arc<SnapshotSchedule>, error: &Error, _: Arc<Context>) -> 
     let (namespace, name) = (schedule.namespace().unwrap_or_default(), schedule.name_any());
     tracing::warn!(namespace, schedule = name, %error, "a schedule could not be carried out; trying again");
     Action::requeue(RETRY_PAUSE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definitions::SnapshotScheduleSpec;
+
+    fn at(time: &str) -> Timestamp {
+        format!("2026-12-{time}Z").parse().unwrap()
+    }
+
+    /// Of a schedule that was made on Tuesday the 1st.
+    fn due(times: &str, last_success: Option<&str>, suspend: bool) -> Option<Timestamp> {
+        let spec = SnapshotScheduleSpec {
+            schedule: times.to_owned(),
+            suspend,
+            ..SnapshotScheduleSpec::default()
+        };
+        let mut schedule = SnapshotSchedule::new("s", spec);
+        schedule.metadata.creation_timestamp = Some(Time(at("01T12:00:00")));
+        let status = SnapshotScheduleStatus {
+            last_success: last_success.map(|last| Time(at(last))),
+            ..SnapshotScheduleStatus::default()
+        };
+        first_due(&schedule, &status)
+    }
+
+    #[test]
+    fn a_schedule_is_late_by_its_own_times() {
+        assert_eq!(due("@weekly", None, false), Some(at("06T00:00:00")));
+        assert_eq!(due("@weekly", Some("06T00:00:01"), false), Some(at("13T00:00:00")));
+        assert_eq!(
+            due("@weekly", Some("05T23:59:59"), false),
+            Some(at("13T00:00:00")),
+            "dated by a slow clock"
+        );
+        assert_eq!(
+            due("@hourly", Some("01T03:00:00"), false),
+            Some(at("01T13:00:00")),
+            "an older claim"
+        );
+        assert_eq!(due("@hourly", Some("02T03:00:00"), true), None);
+        assert_eq!(due("often", None, false), Some(at("01T12:00:00")));
+    }
+
+    #[test]
+    fn snapshots_that_fail_each_minute_are_overdue_although_the_newest_is_young() {
+        let claims: [Claim; 1] = [Claim {
+            name: "data".to_owned(),
+            uid: String::new(),
+            since: at("01T03:00:00"),
+        }];
+        let first: Option<Timestamp> = due("* * * * *", Some("01T03:00:00"), false);
+        let reason = |now: &str| recent(&claims, &[], Some(at(now)), first, at(now)).0.reason;
+        assert_eq!(
+            [reason("01T12:05:00"), reason("01T12:06:00")],
+            ["AsScheduled", "Overdue"]
+        );
+    }
 }
