@@ -449,6 +449,7 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         data: ports::free()?,
         data_advertised: None,
         master_keys: None,
+        vault: None,
         flatten_rate: None,
         map_memory: None,
         lost_after_s: options.lost_after_s,

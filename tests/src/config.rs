@@ -47,6 +47,8 @@ pub struct Config {
     pub data_advertised: Option<SocketAddr>,
     /// The file of master keys, if encrypted volumes are used.
     pub master_keys: Option<PathBuf>,
+    /// A Vault beside that file: its address, and the file with its token.
+    pub vault: Option<(SocketAddr, PathBuf)>,
     /// The NBD port.
     pub nbd: u16,
     /// The NBD unix socket.
@@ -149,7 +151,16 @@ impl Config {
             }
         }
         if let Some(path) = &self.master_keys {
-            writeln!(out, "\n[encryption.file]\npath = {path:?}")?;
+            writeln!(
+                out,
+                "\n[encryption]\nservice = \"file\"\n[encryption.file]\npath = {path:?}"
+            )?;
+        }
+        if let Some((address, token)) = &self.vault {
+            writeln!(
+                out,
+                "\n[encryption.vault]\naddress = \"http://{address}\"\ntoken_file = {token:?}"
+            )?;
         }
         self.write_disks(out)
     }

@@ -1,9 +1,9 @@
-//! A real Prometheus that scrapes a cluster's engines, with the alerts that `cairn alerts` prints.
+//! A real Prometheus with Cairn's alerts.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Child;
 use std::time::Duration;
 
@@ -20,37 +20,48 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// One in a hurry looks each second, and its alerts fire as soon as their expressions hold.
+    /// Of a cluster's engines.
     pub fn start(program: &Path, cluster: &Cluster, is_hurried: bool) -> Result<Self> {
-        let dir: PathBuf = cluster.dir().join("prometheus");
-        fs::create_dir_all(&dir)?;
-        let rules: String = cluster.cairn().arg("alerts").ok()?.stdout;
-        let rules = rules
-            .split_inclusive('\n')
-            .filter(|line| !is_hurried || !line.trim_start().starts_with("for:"));
-        fs::write(dir.join("rules.yml"), String::from_iter(rules))?;
-        let targets: Vec<SocketAddr> = cluster
+        let targets = cluster
             .engines
             .iter()
-            .map(|engine| engine.config.at(engine.config.metrics))
-            .collect();
+            .map(|engine| engine.config.at(engine.config.metrics));
+        let job: Value = json!({"job_name": "cairn-engines", "static_configs": [{"targets": Vec::from_iter(targets)}]});
+        let rules: String = cluster.cairn().arg("alerts").ok()?.stdout;
+        Self::of_jobs(program, &cluster.dir().join("prometheus"), &[rules], &[job], is_hurried)
+    }
+
+    /// With the texts of rule files, and scrape configurations whose targets must all answer. One in a hurry looks each second, and its alerts fire
+    /// as soon as their expressions hold.
+    pub fn of_jobs(program: &Path, dir: &Path, rules: &[String], jobs: &[Value], is_hurried: bool) -> Result<Self> {
+        fs::create_dir_all(dir)?;
+        for (number, rules) in rules.iter().enumerate() {
+            let lines = rules
+                .split_inclusive('\n')
+                .filter(|line| !is_hurried || !line.trim_start().starts_with("for:"));
+            fs::write(dir.join(format!("rules-{number}.yml")), String::from_iter(lines))?;
+        }
         let every: &str = if is_hurried { "1s" } else { "15s" };
         let settings: Value = json!({
-            "global": {"scrape_interval": every, "evaluation_interval": every}, "rule_files": ["rules.yml"],
-            "scrape_configs": [{"job_name": "cairn-engines", "static_configs": [{"targets": targets}]}],
+            "global": {"scrape_interval": every, "evaluation_interval": every}, "rule_files": ["rules-*.yml"], "scrape_configs": jobs,
         });
         fs::write(dir.join("prometheus.yml"), settings.to_string())?;
+        let targets: usize = jobs
+            .iter()
+            .filter_map(|job| job["static_configs"][0]["targets"].as_array())
+            .map(Vec::len)
+            .sum();
         let address = SocketAddr::from(([127, 0, 0, 1], ports::free()?));
         let line: String = format!(
             r#"exec "$0" --config.file=prometheus.yml --storage.tsdb.path=data --web.listen-address={address} >log 2>&1"#
         );
         let started = Self {
-            child: Tool::new("sh").args(["-c", &line]).arg(program).dir(&dir).start()?,
+            child: Tool::new("sh").args(["-c", &line]).arg(program).dir(dir).start()?,
             address,
         };
-        wait::until("Prometheus has scraped all engines", Duration::from_secs(120), || {
+        wait::until("Prometheus has scraped all targets", Duration::from_secs(120), || {
             ensure!(
-                started.query("cairn_build_info")?.len() == targets.len(),
+                started.query("up == 1")?.len() == targets,
                 "{}",
                 fs::read_to_string(dir.join("log"))?
             );

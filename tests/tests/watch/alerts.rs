@@ -15,9 +15,10 @@ use cairn_tests::small::SmallFilesystem;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, keys, wait};
 
 use crate::scene::{PATIENCE, create_claimed, named_file, problems};
+use crate::vault::Vault;
 
-/// These need Vault, or Kubernetes and two days.
-const NOT_MADE: [&str; 2] = ["KeyTokenEnds", "SnapshotsOverdue"];
+/// `cargo xtask kube test` makes this one.
+const NOT_MADE: [&str; 1] = ["SnapshotsOverdue"];
 /// Engines tell of these after minutes and after hours.
 const NOT_IN_STATUS: [&str; 2] = ["WritesSlow", "DiskFullSoon"];
 /// The engine whose disk is too small.
@@ -119,7 +120,7 @@ impl Trial {
         self.fires(&["NoRoomForReplica"], |_| Ok(()))
     }
 
-    fn make_all(&mut self, data_dir: &SmallFilesystem) -> Result<()> {
+    fn make_all(&mut self, data_dir: &SmallFilesystem, vault: &Vault) -> Result<()> {
         create_claimed(&self.cluster, "v", "shop/data", 400 << 20)?;
         wait::until("all is well", PATIENCE, || {
             ensure!(
@@ -136,7 +137,11 @@ impl Trial {
             "CertificateEnds",
             "DiskNearlyFull",
             "CatalogueUnwritten",
+            "KeyTokenEnds",
         ])?;
+        let tokens: usize = self.prometheus.query("cairn_key_token_lifetime_seconds")?.len();
+        ensure!(tokens == 3, "{tokens} engines know their short token");
+        vault.renew_no_more();
         let issue = self.cluster.cairn().args([
             "authority",
             "issue",
@@ -168,7 +173,7 @@ impl Trial {
         })?;
         data_dir.make_room()?;
         self.fill()?;
-        self.fires(&["CertificateEnds"], |_| Ok(()))?;
+        self.fires(&["CertificateEnds", "KeyTokenEnds"], |_| Ok(()))?;
 
         self.cluster.engines[SMALL].kill()?;
         self.cluster.engines[1].kill()?;
@@ -194,7 +199,9 @@ fn each_alert_fires_for_its_fault() -> Result<()> {
     let mut cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
     let data_dir = SmallFilesystem::mount(&cluster.engines[0].config.data_dir)?;
     keys::write(cluster.dir(), 1)?;
+    let vault = Vault::serve(cluster.dir())?;
     for index in 0..3 {
+        cluster.engines[index].config.vault = Some(vault.settings());
         cluster.engines[index].config.master_keys = Some(keys::path(cluster.dir()));
         cluster.format(index, if index == SMALL { 256 << 20 } else { 768 << 20 })?;
     }
@@ -207,7 +214,9 @@ fn each_alert_fires_for_its_fault() -> Result<()> {
         cluster,
         fired: BTreeSet::new(),
     };
-    trial.make_all(&data_dir).with_context(|| trial.cluster.story())?;
+    trial
+        .make_all(&data_dir, &vault)
+        .with_context(|| trial.cluster.story())?;
     let rules = trial.cluster.json(&["alerts"])?;
     let names = rules["groups"][0]["rules"]
         .as_array()

@@ -8,3 +8,4 @@ mod commands;
 mod dashboard;
 mod grafana;
 mod scene;
+mod vault;

@@ -5,10 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cairn_tests::{Tool, wait};
+use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
 use super::plan::{Node, Plan};
@@ -225,6 +227,16 @@ impl Cluster {
     /// A program run in the network where the API server is. It finds the credentials in `KUBECONFIG`.
     pub(crate) fn tool(&self, program: &Path) -> Result<Tool> {
         Ok(enter(self.control_plane()?, &["net"], program).env("KUBECONFIG", self.credentials()))
+    }
+
+    /// Does something in that network, from where pods can be reached, too.
+    pub(crate) fn within<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let network: File = File::open(self.control_plane()?.namespace("net"))?;
+        let enter = || {
+            setns(&network, CloneFlags::CLONE_NEWNET).context("cannot enter the cluster's network")?;
+            work()
+        };
+        thread::scope(|scope| scope.spawn(enter).join()).map_err(|_| anyhow!("a thread has panicked"))?
     }
 
     /// The file with an administrator's credentials.

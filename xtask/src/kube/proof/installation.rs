@@ -18,7 +18,7 @@ pub(crate) fn install(cluster: &Cluster, values: &[&str]) -> Result<f64> {
     install_chart(cluster, &chart(), values)
 }
 
-fn chart() -> PathBuf {
+pub(super) fn chart() -> PathBuf {
     root().join("charts/cairn")
 }
 

@@ -3,6 +3,7 @@
 //! Pods write numbered records, each made durable before it is told of, and read all of them again whenever they start. A record that
 //! was told of and is not there is lost, whatever happened in between. What is timed is printed; only what may never happen fails.
 
+mod alerts;
 mod backups;
 mod changed_blocks;
 mod claims;
@@ -141,13 +142,24 @@ fn end(cluster: &Cluster, dir: &Path, keep: bool, has_failed: bool) -> Result<()
 }
 
 fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
-    if !options.upkeep_only && !options.backups_only {
+    let is_whole: bool = !options.upkeep_only && !options.backups_only;
+    if is_whole {
         plugin::install_built(cluster)?;
         progress::during("preflight", |_| plugin::preflight(cluster, image::NAME))?;
     }
     report.install_s = progress::during("helm install, until the pool is ready", |_| {
-        installation::install(cluster, &[TRIMS, "dashboard.enabled=true"])
+        installation::install(
+            cluster,
+            &[
+                TRIMS,
+                "dashboard.enabled=true",
+                &format!("preflight.enabled={is_whole}"),
+            ],
+        )
     })?;
+    if is_whole {
+        plugin::preflight_job(cluster)?;
+    }
     let backups = || {
         progress::during(
             "backups, scheduled and as snapshots, restored with the recovery key",
@@ -168,6 +180,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
     let result = (|| {
         if !options.upkeep_only {
             progress::during("kubectl cairn, and the dashboards", |_| watch::prove(cluster))?;
+            progress::during("the alerts on snapshots and backups", |_| alerts::prove(cluster))?;
             progress::during("a volume grows while it is written", |_| {
                 recorders.grow(cluster, "recorder-0")
             })?;

@@ -9,11 +9,16 @@ use super::super::cluster::Cluster;
 use super::installation::NAMESPACE;
 use crate::target_dir;
 
+/// A `PATH` with the cluster's commands.
+pub(super) fn path(cluster: &Cluster) -> String {
+    format!("{}:/usr/sbin:/usr/bin", cluster.commands().display())
+}
+
 /// A shell's command line, with the cluster's commands in the path.
 pub(super) fn shell(cluster: &Cluster, line: &str) -> Tool {
     Tool::new("sh")
         .args(["-ec", line])
-        .env("PATH", format!("{}:/usr/sbin:/usr/bin", cluster.commands().display()))
+        .env("PATH", path(cluster))
         .timeout(Duration::from_secs(900))
 }
 
@@ -56,5 +61,13 @@ pub(super) fn preflight(cluster: &Cluster, image: &str) -> Result<()> {
         passed.matches(" Mbit/s").count() == 2 * nodes && passed.contains(&format!("with empty disks: {nodes}")),
         "{passed}"
     );
+    Ok(())
+}
+
+/// The chart's own Job has passed on each node, and has seen the others.
+pub(super) fn preflight_job(cluster: &Cluster) -> Result<()> {
+    let line: String = format!("kubectl logs -n {NAMESPACE} -l job-name=cairn-preflight --tail=-1");
+    let (said, nodes): (String, usize) = (shell(cluster, &line).ok()?.stdout, cluster.nodes().len());
+    ensure!(said.matches(" Mbit/s").count() == 2 * nodes, "{said}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::super::cluster::Cluster;
-use super::plugin::shell;
+use super::plugin::{path, shell};
 use super::typing::patiently;
 
 /// Both dashboards, with a browser's steps, where kubectl's forwarded ports are.
@@ -40,11 +40,10 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     let report: &str = "rm -f report.tgz; kubectl cairn report --file report.tgz; ! tar -xzOf report.tgz | grep -e 'PRIVATE KEY' -e 'kind: Secret' -e LS0tLS1CRUdJ";
     says(&format!("{report} && tar -tf report.tgz"), "logs/cairn-operator-")?;
     patiently("both dashboards answer", || {
-        let path: String = format!("{}:/usr/sbin:/usr/bin", cluster.commands().display());
         cluster
             .tool("/bin/sh".as_ref())?
             .args(["-ec", BROWSE])
-            .env("PATH", path)
+            .env("PATH", path(cluster))
             .dir(&cluster.commands())
             .ok()
             .map(drop)
