@@ -62,7 +62,8 @@ impl Prometheus {
         wait::until("Prometheus has scraped all targets", Duration::from_secs(120), || {
             ensure!(
                 started.query("up == 1")?.len() == targets,
-                "{}",
+                "these are down: {}\n{}",
+                json!(started.query("up == 0")?),
                 fs::read_to_string(dir.join("log"))?
             );
             Ok(())
