@@ -69,5 +69,7 @@ pub(super) fn preflight_job(cluster: &Cluster) -> Result<()> {
     let line: String = format!("kubectl logs -n {NAMESPACE} -l job-name=cairn-preflight --tail=-1");
     let (said, nodes): (String, usize) = (shell(cluster, &line).ok()?.stdout, cluster.nodes().len());
     ensure!(said.matches(" Mbit/s").count() == 2 * nodes, "{said}");
-    Ok(())
+    // It would stay for an hour, to be read, and Helm uninstalls no hook.
+    let delete: String = format!("kubectl delete job -n {NAMESPACE} cairn-preflight --cascade=foreground");
+    shell(cluster, &delete).ok().map(drop)
 }
