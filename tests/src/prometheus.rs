@@ -28,7 +28,13 @@ impl Prometheus {
             .map(|engine| engine.config.at(engine.config.metrics));
         let job: Value = json!({"job_name": "cairn-engines", "static_configs": [{"targets": Vec::from_iter(targets)}]});
         let rules: String = cluster.cairn().arg("alerts").ok()?.stdout;
-        Self::of_jobs(program, &cluster.dir().join("prometheus"), &[rules], &[job], is_hurried)
+        let started: Self = Self::of_jobs(program, &cluster.dir().join("prometheus"), &[rules], &[job], is_hurried)?;
+        let builds: Vec<Value> = started.query("cairn_build_info")?;
+        ensure!(
+            builds.len() == cluster.engines.len(),
+            "only these are engines: {builds:?}"
+        );
+        Ok(started)
     }
 
     /// With the texts of rule files, and scrape configurations whose targets must all answer. One in a hurry looks each second, and its alerts fire

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use kube::ResourceExt;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
@@ -9,13 +10,21 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::first_due;
+use super::{Calendar, served_until};
 use crate::definitions::{SnapshotSchedule, SnapshotScheduleStatus};
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct ScheduleLabels {
     namespace: String,
     schedule: String,
+}
+
+/// The first scheduled time of which a claim has no good snapshot yet: in the future while all is well, however seldom or often the schedule is due.
+pub(super) fn first_due(schedule: &SnapshotSchedule, status: &SnapshotScheduleStatus) -> Option<Timestamp> {
+    let since: Timestamp = served_until(schedule, status)?;
+    // One that cannot be read makes no snapshots either.
+    Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref())
+        .map_or(Some(since), |calendar| calendar.next(since))
 }
 
 pub(super) fn text(schedules: &[Arc<SnapshotSchedule>]) -> String {
@@ -52,7 +61,6 @@ pub(super) fn text(schedules: &[Arc<SnapshotSchedule>]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     use super::*;

@@ -111,7 +111,8 @@ async fn carry_out(
         .filter(|claim| asked.is_some_and(|asked| claim.since <= asked));
     let last = had_a_chance.map(|claim| last_good(claim, &taken).unwrap_or(claim.since));
     status.last_success = last.min().map(Time);
-    let (recent, is_all_ready) = recent(&claims, &taken, asked, first_due(schedule, status), now);
+    let first_due: Option<Timestamp> = served_until(schedule, status).and_then(|since| calendar.next(since));
+    let (recent, is_all_ready) = recent(&claims, &taken, asked, first_due, now);
     let pause = if is_all_ready { LATER } else { SOON };
     let good = match (&status.next, spec.suspend) {
         (_, true) => Finding::new(
@@ -173,17 +174,12 @@ fn last_good(claim: &Claim, taken: &[ScheduledSnapshot]) -> Option<Timestamp> {
     good.map(|snapshot| snapshot.at).max()
 }
 
-/// The first scheduled time of which a claim has no good snapshot yet: in the future while all is well, however seldom or often the schedule is due.
-/// None if nothing is to be made.
-fn first_due(schedule: &SnapshotSchedule, status: &SnapshotScheduleStatus) -> Option<Timestamp> {
-    let spec = &schedule.spec;
+/// Up to when each claim has the snapshots that it should have. None if nothing is to be made.
+fn served_until(schedule: &SnapshotSchedule, status: &SnapshotScheduleStatus) -> Option<Timestamp> {
     let last: Option<&Time> = status.last_success.as_ref().or(status.last_scheduled.as_ref());
     let done: Option<Timestamp> = last.and_then(|last| last.0.checked_add(SKEW).ok());
-    let since: Timestamp = done
-        .max(schedule.creation_timestamp().map(|made| made.0))
-        .filter(|_| !spec.suspend)?;
-    // One that cannot be read makes no snapshots either.
-    Calendar::new(&spec.schedule, spec.time_zone.as_deref()).map_or(Some(since), |calendar| calendar.next(since))
+    done.max(schedule.creation_timestamp().map(|made| made.0))
+        .filter(|_| !schedule.spec.suspend)
 }
 
 /// Whether each claim that was there has the snapshot that was asked for at `asked`, and whether nothing of that is to come.
@@ -252,7 +248,7 @@ mod tests {
             last_success: last_success.map(|last| Time(at(last))),
             ..SnapshotScheduleStatus::default()
         };
-        first_due(&schedule, &status)
+        metrics::first_due(&schedule, &status)
     }
 
     #[test]

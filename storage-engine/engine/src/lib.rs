@@ -5,7 +5,7 @@
 //!
 //! | modules | what they are |
 //! |---|---|
-//! | `files`, `sockets`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
+//! | `clock`, `files`, `sockets`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
 //! | [`relay`] | a process beside the engine, which keeps its clients served while it restarts |
 //! | [`disks`] | a thread with a core for each disk |
 //! | [`meta`], [`identity`], [`devices`] | the catalogue's group and store; who this engine is; what could become a disk |
@@ -22,6 +22,7 @@ pub mod args;
 pub mod audit;
 pub mod certificate;
 pub mod check;
+mod clock;
 pub mod config;
 pub mod control;
 pub mod daemon;

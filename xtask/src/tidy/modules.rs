@@ -85,7 +85,7 @@ const OPERATOR_ROWS: Rows = &[
 
 const ENGINE: &str = "storage-engine/engine/src";
 const ENGINE_ROWS: Rows = &[
-    &["audit", "files", "metrics", "sockets", "sysfs"],
+    &["audit", "clock", "files", "metrics", "sockets", "sysfs"],
     &["keys"],
     &["config"],
     &["args", "disks", "limits", "logs", "relay"],

@@ -9,8 +9,9 @@ use cairn_api::ids::{DiskId, GroupId};
 use tonic::{Request, Status};
 
 use crate::audit;
+use crate::clock::now_unix_s;
 use crate::metrics::Harm;
-use crate::peers::{convert, gather};
+use crate::peers::gather;
 use crate::state::Engine;
 
 /// How long an engine may take to tell what it has in memory, and to read its audit log.
@@ -34,7 +35,7 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &Request<api::GetActivity
 }
 
 fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity {
-    let now_s: u64 = convert::now_unix_s();
+    let now_s: u64 = now_unix_s();
     let mut starved: BTreeMap<DiskId, u64> = BTreeMap::new();
     for (region, thread) in engine.disks.threads() {
         *starved.entry(region.whole()).or_default() += thread.stats().starved;

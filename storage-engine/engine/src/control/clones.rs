@@ -13,6 +13,7 @@ use tonic::Status;
 use super::encryption::DataKey;
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing};
 use super::snapshots;
+use crate::clock::now_unix_s;
 use crate::peers::route::refuse;
 use crate::peers::{convert, lookup, pools};
 use crate::state::Engine;
@@ -47,7 +48,7 @@ impl AskedClone {
             backup: None,
             group: volume.group,
             snapshot: snapshot.map(|snapshot| snapshot.id),
-            created_unix_s: convert::now_unix_s(),
+            created_unix_s: now_unix_s(),
         };
         let replicas = match request.replicas {
             0 => volume.replicas.len(),

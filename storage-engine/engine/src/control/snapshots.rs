@@ -10,8 +10,9 @@ use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotCommand, SnapshotPhas
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
-use crate::peers::convert::{self, Space, now_unix_s};
+use crate::peers::convert::{self, Space};
 use crate::peers::survey::{self, Survey};
 use crate::peers::{lookup, route};
 use crate::state::Engine;

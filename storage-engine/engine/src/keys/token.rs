@@ -6,9 +6,10 @@
 //! too: each renewal is good for all.
 
 use std::sync::{MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::Keyring;
+use crate::clock::now_unix_s;
 
 /// The longest pause between two looks, so that a token which was replaced is known soon.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
@@ -57,12 +58,6 @@ impl TokenEnd {
             full: self.full,
         }
     }
-}
-
-fn now_unix_s() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
 }
 
 impl Keyring {

@@ -1,7 +1,6 @@
 //! Between the catalogue's records and the control API's messages. What comes from outside is checked and refused by name.
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId, REGIONS_MAX, ReplicaId};
@@ -357,12 +356,6 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         is_attached: !status.holder.is_empty(),
         lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),
     }
-}
-
-/// Seconds since 1970, by this engine's clock: only shown, nothing is decided by it.
-pub(crate) fn now_unix_s() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.unwrap_or_default().as_secs()
 }
 
 /// What each snapshot of a volume takes, by its number.

@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use cairn_api::ids::DiskId;
 
+use crate::clock::now_unix_s;
 use crate::files::replace_file;
 use crate::metrics::{Counts, SpaceHistory, WINDOW};
-use crate::peers::convert;
 use crate::state::Engine;
 
 /// In `data_dir`.
@@ -31,7 +31,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
             ..engine.metrics.counts()
         };
         engine.metrics.recent().note(Instant::now(), counts);
-        if engine.metrics.space().note(convert::now_unix_s(), &used(engine)) {
+        if engine.metrics.space().note(now_unix_s(), &used(engine)) {
             let (path, text): (PathBuf, String) = (path.clone(), engine.metrics.space().to_string());
             if let Ok(Err(error)) = tokio::task::spawn_blocking(move || replace_file(&path, &text)).await {
                 tracing::warn!(%error, "{FILE_NAME} cannot be written: the history of used space ends with this process");

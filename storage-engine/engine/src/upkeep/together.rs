@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::hold;
+use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::{convert, lookup};
 use crate::state::Engine;
@@ -93,7 +94,7 @@ async fn attempt(
     let command = SnapshotCommand::CreateTogether {
         groups: groups.clone(),
         name: request.name.clone(),
-        created_unix_s: convert::now_unix_s(),
+        created_unix_s: now_unix_s(),
         token,
     };
     match engine.meta.execute(&Command::Snapshot(command)).await {

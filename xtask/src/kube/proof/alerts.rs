@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::super::cluster::Cluster;
 use super::installation::{NAMESPACE, chart};
 use super::plugin::shell;
-use super::typing::{apply, delete, kubectl, patiently};
+use super::typing::{apply, delete, kubectl, patiently, typed};
 use crate::packages;
 
 /// Of one claim: a schedule that works, one whose class does not exist, and backups to a port of the worker's own pod, where nothing listens.
@@ -109,14 +109,14 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
                 Ok(())
             })
         };
-        let typed = |line: &str| kubectl(cluster, &Vec::from_iter(line.split(' ')));
         let workers = |count: u8| {
-            typed(&format!(
-                "scale -n {NAMESPACE} deployment/cairn-backup --replicas={count}"
-            ))
+            typed(
+                cluster,
+                &format!("scale -n {NAMESPACE} deployment/cairn-backup --replicas={count}"),
+            )
         };
         fire(&[])?;
-        typed("label pvc/data-recorder-1 watched=yes")?;
+        typed(cluster, "label pvc/data-recorder-1 watched=yes")?;
         apply(cluster, "faults", FAULTS)?;
         fire(&[
             "BackupOverdue",
@@ -130,7 +130,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         ensure!(late.iter().all(is_classless), "{late:?}");
         delete(cluster, "faults")?;
         fire(&[])?;
-        typed("delete volumesnapshots -l cairn.storage/schedule")?;
+        typed(cluster, "delete volumesnapshots -l cairn.storage/schedule")?;
         workers(0)?;
         fire(&["BackupWorkerDown"])?;
         workers(1).map(drop)

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::super::cluster::Cluster;
 use super::claims::claim;
 use super::installation::NAMESPACE;
-use super::typing::{apply, await_fields, delete, get, kubectl, patiently};
+use super::typing::{apply, await_fields, delete, get, kubectl, patiently, typed};
 use super::volumes;
 
 const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].reason}"#;
@@ -35,10 +35,6 @@ spec: {volumeSnapshotClassName: cairn-backup, source: {persistentVolumeClaimName
 ";
 
 const CLAIMS: [&str; 2] = ["tables", "log"];
-
-fn typed(cluster: &Cluster, line: &str) -> Result<String> {
-    kubectl(cluster, &line.split(' ').collect::<Vec<&str>>())
-}
 
 fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
     await_fields(cluster, &format!("pod/{pod}"), "{.status.phase}", "Running")?;

@@ -18,6 +18,11 @@ pub(super) fn kubectl(cluster: &Cluster, args: &[&str]) -> Result<String> {
     Ok(ran.stdout.trim().to_owned())
 }
 
+/// The same for a line whose words have no spaces.
+pub(super) fn typed(cluster: &Cluster, line: &str) -> Result<String> {
+    kubectl(cluster, &line.split(' ').collect::<Vec<&str>>())
+}
+
 /// Applies a manifest, which is kept as `NAME.yaml`.
 pub(super) fn apply(cluster: &Cluster, name: &str, manifest: &str) -> Result<()> {
     let path = cluster.commands().join(format!("{name}.yaml"));

@@ -1,0 +1,8 @@
+//! The time of day, by this engine's clock. It dates what is shown; no volume's safety depends on it.
+
+use std::time::UNIX_EPOCH;
+
+/// Seconds since 1970.
+pub(crate) fn now_unix_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
