@@ -18,6 +18,18 @@ pub(crate) fn point(place: &str) {
     }
 }
 
+/// Lets a process that the driver has started be slow, if the driver is to end at `place`: the next driver then comes before it.
+#[cfg(debug_assertions)]
+pub(crate) fn linger(place: &str) {
+    if std::env::var(ASKED).is_ok_and(|asked| asked.split(':').next() == Some(place)) {
+        std::thread::sleep(std::time::Duration::from_secs(3));
+    }
+}
+
+/// Nothing, where no test can ask.
+#[cfg(not(debug_assertions))]
+pub(crate) const fn linger(_: &str) {}
+
 /// Nothing, where no test can ask.
 #[cfg(not(debug_assertions))]
 pub(crate) const fn point(_: &str) {}

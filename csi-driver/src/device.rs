@@ -11,9 +11,9 @@
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::process::{Child, Command};
@@ -453,6 +453,7 @@ fn spawn(dir: &Path) -> io::Result<Child> {
     let mut command = Command::new("/proc/self/exe");
     // Lists of processes show its name.
     command.arg0("cairn-csi").arg("keep").arg(dir).current_dir("/");
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    command.stdin(OwnedFd::from(keeper::listen(dir)?));
+    command.stdout(log.try_clone()?).stderr(log);
     command.spawn()
 }

@@ -30,13 +30,14 @@ use anyhow::{Context, Result};
 use tonic::Code;
 
 use crate::attach::{Attachment, Claim, next_generation};
+use crate::crash;
 use crate::engine::Engines;
 use crate::identity::ready;
 use crate::kind::Kind;
 use handshake::Export;
 use link::lock;
 use plan::Plan;
-pub(crate) use talk::{Question, State, Status, ask, has_ended};
+pub(crate) use talk::{Question, State, Status, ask, has_ended, listen};
 
 pub(crate) use kernel::is_there as kernel_has_nbd;
 
@@ -98,7 +99,8 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     isolate::stand_firm();
     let plan = Plan::load(dir).with_context(|| format!("no plan in {}", dir.display()))?;
     tracing::info!(volume = %plan.volume, kind = %plan.kind, pid = std::process::id(), "keeping the volume");
-    let listener = talk::listen(dir).context("cannot make the socket")?;
+    crash::linger("kept");
+    let listener = talk::inherited().context("its standard input is no socket: only the driver starts keepers")?;
     let mut kept = vec![dir];
     kept.extend(plan.nbd_socket.parent());
     let sockets = plan.engines.iter().filter_map(|address| address.strip_prefix("unix:"));

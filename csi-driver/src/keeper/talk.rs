@@ -1,8 +1,11 @@
 //! How the driver talks to a volume's keeper: one line of JSON each way, over a socket in the volume's folder.
+//!
+//! The driver makes the socket, and the keeper gets it as its standard input. So there is no moment in which a keeper runs and nobody listens: a
+//! driver that came in that moment would take it for ended, and start a second one beside it.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -53,11 +56,17 @@ pub(crate) struct Status {
 }
 
 /// Makes the socket in `dir`.
-pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {
+pub(crate) fn listen(dir: &Path) -> io::Result<UnixListener> {
     let (_open, path) = short(dir)?;
     // One that a keeper has left which was killed.
     let _ = std::fs::remove_file(&path);
     UnixListener::bind(path)
+}
+
+/// The socket that this keeper was started with.
+pub(super) fn inherited() -> io::Result<UnixListener> {
+    let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    listener.local_addr().map(|_| listener)
 }
 
 /// Answers questions, until it has told that the device is gone.
