@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod behind;
 mod clones;
 mod exports;
 mod kept;

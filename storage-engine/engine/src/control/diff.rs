@@ -40,7 +40,11 @@ pub(super) async fn diff(
     route::require_cluster(engine)?;
     let was_passed_on = route::was_passed_on(&request);
     let request = request.into_inner();
-    let catalogue = route::catalogue_soon(engine).await?;
+    let has = |known: &Catalogue| {
+        let volume: Option<&VolumeRecord> = known.volume_or_kept(&request.volume);
+        volume.is_some_and(|volume| check(known, volume, &request).is_ok())
+    };
+    let catalogue = route::catalogue_with(engine, has).await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
     let wanted = check(&catalogue, volume, &request)?;
     if let Some((disk, first)) = replica_here(engine, wanted).await {

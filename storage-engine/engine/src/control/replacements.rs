@@ -59,7 +59,11 @@ pub(super) async fn get(
 ) -> Result<api::Replacement, Status> {
     route::require_cluster(engine)?;
     let old: DiskId = convert::parse_id("old_disk_id", &request.old_disk_id)?;
-    let catalogue = route::catalogue_soon(engine).await?;
+    let has = |known: &Catalogue| {
+        let mut regions = convert::regions_of(known, old).into_iter();
+        regions.any(|region| known.replacements.contains_key(&region))
+    };
+    let catalogue = route::catalogue_with(engine, has).await?;
     describe(engine, &catalogue, old).await
 }
 

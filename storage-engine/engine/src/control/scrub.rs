@@ -103,7 +103,7 @@ async fn pass_on(
     request: Request<api::ScrubDiskRequest>,
     disk: DiskId,
 ) -> Result<Response<api::Scrub>, Status> {
-    let catalogue = route::catalogue_soon(engine).await?;
+    let catalogue = route::catalogue_with(engine, |known| known.node_of(disk).is_some()).await?;
     let node = catalogue
         .node_of(disk)
         .ok_or_else(|| Status::not_found(format!("the cluster has no disk {disk}")))?;

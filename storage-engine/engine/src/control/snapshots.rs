@@ -59,13 +59,22 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
     }
 }
 
+/// Whether there is that volume, and its snapshot if one is named.
+fn has(catalogue: &Catalogue, volume: &str, name: &str) -> bool {
+    let volume: Option<&VolumeRecord> = catalogue.volume_or_kept(volume);
+    volume.is_some_and(|volume| name.is_empty() || catalogue.snapshot_by_name(volume.group, name).is_some())
+}
+
 /// The snapshots of one volume, or of all, with what they take.
 pub(super) async fn list(
     engine: &Arc<Engine>,
     request: &api::ListSnapshotsRequest,
 ) -> Result<Vec<api::Snapshot>, Status> {
     route::require_cluster(engine)?;
-    let catalogue = route::catalogue_soon(engine).await?;
+    let catalogue = route::catalogue_with(engine, |known| {
+        request.volume.is_empty() || has(known, &request.volume, &request.name)
+    })
+    .await?;
     let only = match request.volume.as_str() {
         "" => None,
         name => Some(lookup::volume_or_kept(&catalogue, name)?),
@@ -93,7 +102,7 @@ pub(super) async fn list(
 /// One snapshot with what it takes.
 pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest) -> Result<api::Snapshot, Status> {
     route::require_cluster(engine)?;
-    let catalogue = route::catalogue_soon(engine).await?;
+    let catalogue = route::catalogue_with(engine, |known| has(known, &request.volume, &request.name)).await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
     let snapshot = find(&catalogue, volume, &request.name)?;
     let survey = survey::survey_with_snapshots(engine, &catalogue, Some(volume)).await;

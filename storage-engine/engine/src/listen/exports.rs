@@ -181,25 +181,8 @@ impl<'a> Lookups<'a> {
         if self.engine.disks.is_starting() {
             return Err(Miss::Starting);
         }
-        let catalogue = route::catalogue_soon(self.engine).await?;
-        let (volume, of) = name
-            .split_once(SNAPSHOT_MARK)
-            .map_or((name, None), |(volume, snapshot)| (volume, Some(snapshot)));
-        let volume = match of {
-            None => catalogue.volume_by_name(volume),
-            Some(_) => catalogue.volume_or_kept(volume),
-        };
-        let volume = volume.ok_or(LookupRefusal::Unknown)?;
-        if !may_use(self.identity.as_ref(), &volume.name) {
-            let who = self.identity.as_ref().map(ToString::to_string).unwrap_or_default();
-            let reason = format!("{who} may not use volume '{}'", volume.name);
-            return Err(LookupRefusal::Refused(reason).into());
-        }
-        if volume.deleting {
-            let reason = format!("volume '{}' is being deleted", volume.name);
-            return Err(LookupRefusal::Refused(reason).into());
-        }
-        let snapshot = of.map(|of| find_snapshot(&catalogue, volume, of)).transpose()?;
+        let catalogue = route::catalogue_with(self.engine, |known| find(known, name, None).is_ok()).await?;
+        let (volume, snapshot) = find(&catalogue, name, self.identity.as_ref())?;
         if self.engine.disk_for(volume).is_none() {
             return Err(LookupRefusal::Refused("no disk of this engine serves now".to_owned()).into());
         }
@@ -237,6 +220,33 @@ impl<'a> Lookups<'a> {
             },
         })
     }
+}
+
+/// The volume of an export, and the snapshot if it is one.
+fn find<'a>(
+    catalogue: &'a Catalogue,
+    export: &str,
+    identity: Option<&Identity>,
+) -> Result<(&'a VolumeRecord, Option<&'a SnapshotRecord>), LookupRefusal> {
+    let (volume, of): (Option<&VolumeRecord>, Option<&str>) = match export.split_once(SNAPSHOT_MARK) {
+        None => (catalogue.volume_by_name(export), None),
+        Some((volume, snapshot)) => (catalogue.volume_or_kept(volume), Some(snapshot)),
+    };
+    let volume: &VolumeRecord = volume.ok_or(LookupRefusal::Unknown)?;
+    if !may_use(identity, &volume.name) {
+        let who: String = identity.map(ToString::to_string).unwrap_or_default();
+        return Err(LookupRefusal::Refused(format!(
+            "{who} may not use volume '{}'",
+            volume.name
+        )));
+    }
+    if volume.deleting {
+        return Err(LookupRefusal::Refused(format!(
+            "volume '{}' is being deleted",
+            volume.name
+        )));
+    }
+    Ok((volume, of.map(|of| find_snapshot(catalogue, volume, of)).transpose()?))
 }
 
 /// Whether a client may use a volume. One whose certificate is from another authority than the cluster's own, or that need not show any, may use all.

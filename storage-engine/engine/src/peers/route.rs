@@ -318,11 +318,37 @@ pub(crate) async fn serve_catalogue(
     })
 }
 
+/// [`catalogue_soon`] for who looks for something. What is known here will do only if it `has` that: this engine may have missed its making,
+/// and "there is none" is final for whoever hears it.
+pub(crate) async fn catalogue_with(
+    engine: &Arc<Engine>,
+    has: impl Fn(&Catalogue) -> bool,
+) -> Result<Arc<Catalogue>, Status> {
+    let deadline: Instant = Instant::now() + FRESH_PATIENCE;
+    loop {
+        if let Ok(Ok(catalogue)) = tokio::time::timeout_at(deadline, current_catalogue(engine)).await {
+            return Ok(catalogue);
+        }
+        let view: Arc<Catalogue> = own_copy(engine)?;
+        if has(&view) {
+            return Ok(view);
+        }
+        if Instant::now() + PAUSE >= deadline {
+            return Err(Status::unavailable(format!(
+                "engine '{}' does not know of that, but may have missed it: the meta group has no leader that it can reach",
+                engine.config.name
+            )));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
 /// The current catalogue if the leader answers soon, else what is known here.
 pub async fn catalogue_soon(engine: &Arc<Engine>) -> Result<Arc<Catalogue>, Status> {
-    if let Ok(Ok(catalogue)) = tokio::time::timeout(FRESH_PATIENCE, current_catalogue(engine)).await {
-        return Ok(catalogue);
-    }
+    catalogue_with(engine, |_| true).await
+}
+
+fn own_copy(engine: &Engine) -> Result<Arc<Catalogue>, Status> {
     let view = engine.meta.view();
     if view.cluster.is_none() {
         return Err(Status::unavailable(format!(

@@ -1,0 +1,63 @@
+//! An engine that has missed changes of the catalogue, and knows no leader yet, does not say that what was made meanwhile does not exist.
+
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, Engine, keys, wait};
+
+const BYTES: u64 = 16 << 20;
+const PATIENCE: Duration = Duration::from_secs(60);
+const BLOCK: [u8; 4096] = [7; 4096];
+/// The exit code for what is to be asked again.
+const UNAVAILABLE: i32 = 5;
+
+#[test]
+fn only_the_leader_says_that_something_does_not_exist() -> Result<()> {
+    let mut cluster: Cluster = keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
+    come_back_alone(&mut cluster).with_context(|| cluster.story())
+}
+
+fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
+    cluster.create_volume("old", BYTES)?;
+    let mut writer: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "old")?;
+    writer.write(0, &BLOCK)?;
+    writer.disconnect()?;
+    cluster.engines[0].terminate(PATIENCE)?;
+    for line in [
+        "snapshot create old --name new",
+        "volume create new --size 16MiB --replicas 1",
+    ] {
+        wait::until(line, PATIENCE, || cluster.cairn_to(&[1, 2]).args(line.split(' ')).ok())?;
+    }
+    cluster.engines[1..].iter().try_for_each(Engine::pause)?;
+    cluster.engines[0].start()?;
+    cluster.engines[0].wait_healthy(PATIENCE)?;
+    let ask = |line: &str| cluster.cairn_to(&[0]).args(line.split(' '));
+    wait::until("it tells of what it knows", PATIENCE, || ask("volume show old").ok())?;
+
+    let address = cluster.engines[0].nbd_tcp();
+    let reader = thread::spawn(move || Client::connect(&address, "old@new")?.read(0, 4096));
+    let lines: [&str; 5] = [
+        "volume show new",
+        "volume detach new",
+        "snapshot list new",
+        "snapshot show old new",
+        "snapshot diff old new",
+    ];
+    for asking in lines
+        .map(|line| ask(line).arg("--timeout=5s"))
+        .map(|tool| thread::spawn(move || tool.run()))
+    {
+        let ran = asking.join().ok().context("the command panicked")??;
+        ensure!(ran.code == Some(UNAVAILABLE), "{ran:?}");
+    }
+    cluster.engines[1..].iter().try_for_each(Engine::resume)?;
+    ensure!(reader.join().ok().context("the reader panicked")?? == BLOCK);
+    wait::until("what was never made is not found", PATIENCE, || {
+        let ran = ask("volume show never").run()?;
+        ensure!(ran.stderr.contains("there is no volume 'never'"), "{ran:?}");
+        Ok(())
+    })
+}
