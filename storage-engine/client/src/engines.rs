@@ -28,6 +28,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// An engine that answers no ping for so long is stopped or cut off; one that is merely busy with a request still does.
 const PING_TIME_MAX: Duration = Duration::from_secs(3);
+/// However little time is left: shortly before a deadline, a sound engine would else be taken for stopped.
+const PING_TIME_MIN: Duration = Duration::from_millis(250);
 /// The pause before engines that answered "not now" are asked again: a meta election takes about a second.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
@@ -316,7 +318,7 @@ impl Engines {
             .connect_timeout(time)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PING_INTERVAL.min(time_left / 8))
-            .keep_alive_timeout(PING_TIME_MAX.min(time_left / 4));
+            .keep_alive_timeout((time_left / 4).clamp(PING_TIME_MIN, PING_TIME_MAX));
         // The outer time limit also covers a peer that accepts the connection and never speaks.
         let connecting = async {
             // The socket of an engine of this machine asks nobody who he is.
