@@ -4,8 +4,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
 
 const BYTES: u64 = 16 << 20;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -15,8 +16,7 @@ const UNAVAILABLE: i32 = 5;
 
 #[test]
 fn only_the_leader_says_that_something_does_not_exist() -> Result<()> {
-    let mut cluster: Cluster = keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
-    come_back_alone(&mut cluster).with_context(|| cluster.story())
+    with_fresh(&ClusterOptions::default(), come_back_alone)
 }
 
 fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
