@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
-use cairn_api::units::BLOCK_BYTES;
 use cairn_format::peer::{GatewayReply, GatewayRequest, GatewayResult, PeerMessage, body_bytes_estimate};
 
 use crate::capacity::{capacity_blocks, margin_blocks};
@@ -352,7 +351,7 @@ impl Shared {
             } else {
                 self.log.free_blocks()
             },
-            room_blocks: capacity.saturating_sub(self.segments.live_blocks() + self.log.queued_bytes() / BLOCK_BYTES),
+            room_blocks: capacity.saturating_sub(self.segments.live_blocks() + self.log.waiting_blocks()),
         }
     }
 
@@ -362,10 +361,10 @@ impl Shared {
         if is_meta {
             return room;
         }
-        let (margin, shares) = (margin_blocks(&self.config.geometry), self.writers.shares());
+        let margin: u64 = margin_blocks(&self.config.geometry);
         Room {
-            free_blocks: room.free_blocks.saturating_sub(margin) / shares,
-            room_blocks: room.room_blocks.saturating_sub(margin) / shares,
+            free_blocks: self.writers.share_of_free(room.free_blocks.saturating_sub(margin)),
+            room_blocks: room.room_blocks.saturating_sub(margin) / self.writers.shares(),
         }
     }
 

@@ -156,7 +156,7 @@ impl Group {
         };
         let payload = joined(pieces);
         assert_eq!(payload.len() as u64, plan.bytes(), "all that was planned was read");
-        if !self.append(&header, payload) {
+        if !self.append(shared, &header, payload) {
             return self.fill_later(shared);
         }
         if let blocks @ 1.. = plan.crcs.len() as u64 {

@@ -492,7 +492,7 @@ impl Group {
             if !entry.payload.is_empty() {
                 let payload = std::mem::take(&mut entry.payload);
                 let (index, term) = (entry.index, entry.term);
-                self.staged.push((EntryId { index, term }, payload));
+                self.stage(shared, EntryId { index, term }, payload);
             }
         }
         if let Err(error) = self.node.step(message) {
@@ -648,8 +648,7 @@ impl Group {
                 },
             );
         }
-        self.staged.clear();
-        self.staged.shrink_to(STAGED_KEPT);
+        self.unstage(shared);
         self.truncate_log(shared);
         self.serve_lagging(shared);
         self.start_fetches(shared);
@@ -667,6 +666,7 @@ impl Group {
             let staged = self.staged.get_mut(next).filter(|(id, _)| *id == own);
             let payload: Bytes = staged.map(|(_, payload)| std::mem::take(payload)).unwrap_or_default();
             if !payload.is_empty() {
+                shared.log.unreserve(&payload);
                 shared.writers.wrote(self.spec.group, shared.now);
             }
             let header = members::header_of(&entry).clone();

@@ -210,7 +210,7 @@ impl Group {
 
     pub(super) fn propose(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
         let bytes: u64 = payload.len() as u64;
-        if self.append(header, payload) {
+        if self.append(shared, header, payload) {
             self.note_proposal(shared, origin, bytes);
         } else {
             shared.reply(self.spec.group, origin, GatewayResult::Retry);
@@ -218,7 +218,7 @@ impl Group {
     }
 
     /// Proposes an entry for which nobody waits yet; whether raft-rs took it.
-    pub(super) fn append(&mut self, header: &EntryHeader, payload: Bytes) -> bool {
+    pub(super) fn append(&mut self, shared: &mut Shared, header: &EntryHeader, payload: Bytes) -> bool {
         if let Err(error) = self.node.propose(Vec::new(), header.encode().to_vec()) {
             tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
             return false;
@@ -227,7 +227,7 @@ impl Group {
             let entry: EntryId = self.last_proposed();
             self.rooms
                 .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
-            self.staged.push((entry, payload));
+            self.stage(shared, entry, payload);
         }
         true
     }

@@ -174,7 +174,7 @@ impl Group {
         if !self.all_have(shared, |room| room.free_blocks >= blocks)
             || !needed
                 .into_iter()
-                .all(|piece| self.append(&self.header_for(&piece), piece.data))
+                .all(|piece| self.append(shared, &self.header_for(&piece), piece.data))
         {
             return Ok(Some(GatewayResult::Retry));
         }

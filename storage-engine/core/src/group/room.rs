@@ -11,7 +11,9 @@
 //! An entry that was proposed cannot be taken back. If a majority had no room for it, it would stay uncommitted, and with it the
 //! log of every disk that holds it, whose end nobody could cut. So a disk never promises the same blocks twice:
 //! - a follower tells each leader of its share only, by how many groups write to its disk ([`Writers`]);
-//! - a leader takes off what it has sent since, as far as the follower has not confirmed it ([`Rooms::under_way`]).
+//! - a leader takes off what it has sent since, as far as the follower has not confirmed it ([`Rooms::under_way`]);
+//! - what Raft takes is reserved in the log at once ([`Group::stage`]), though it is queued only at the end of the turn. One turn may
+//!   bring more than the reserve holds, and a log that has taken the last segment leaves none to collection: it would stand for good.
 //!
 //! # What replaces blocks needs no new ones
 //! A write whose blocks all exist, and are kept by no snapshot, frees as many as it takes. It needs free segments for the moment, which
@@ -27,11 +29,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_api::ids::ReplicaId;
 use cairn_api::units::{BLOCK_BYTES, ByteSize, Lba};
+use cairn_format::entry::EntryId;
 use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
 
-use super::Group;
+use super::{Group, STAGED_KEPT};
 use crate::disk::{Room, Shared};
 use crate::map::Missing;
 use crate::time::Timestamp;
@@ -201,6 +205,20 @@ pub(super) struct Lack {
 }
 
 impl Group {
+    /// Keeps the payload of an entry, and room for it, until Raft hands the entry over to be written.
+    pub(super) fn stage(&mut self, shared: &mut Shared, entry: EntryId, payload: Bytes) {
+        shared.log.reserve(&payload);
+        self.staged.push((entry, payload));
+    }
+
+    /// Gives up what is still staged: Raft had it already, or the replica is dropped.
+    pub(super) fn unstage(&mut self, shared: &mut Shared) {
+        for (_, payload) in self.staged.drain(..) {
+            shared.log.unreserve(&payload);
+        }
+        self.staged.shrink_to(STAGED_KEPT);
+    }
+
     /// The disk has no room for so many blocks that the replica needs to keep up.
     pub(super) fn lacks(&mut self, shared: &Shared, blocks: u64) {
         let since = shared.now;

@@ -183,6 +183,7 @@ impl Group {
 
     /// The replica is gone from this disk: what it named is garbage.
     pub(crate) fn discard(&mut self, shared: &mut Shared) {
+        self.unstage(shared);
         for run in payloads(self.node.store(), BASE, self.counted_to) {
             shared.segments.gone(run);
         }

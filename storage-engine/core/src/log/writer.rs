@@ -105,6 +105,8 @@ pub struct LogWriter {
     queued_bytes: u64,
     /// Blocks that the queue takes at most: each record's payload and a frame header of its own.
     queued_blocks: u64,
+    /// The same of entries that Raft has taken in this turn, and has not handed over yet.
+    reserved_blocks: u64,
     in_flight: VecDeque<InFlight>,
     /// In order. What recovery found is not here: the frame that opens the log vouches for all of it.
     unvouched: VecDeque<Unvouched>,
@@ -150,6 +152,7 @@ impl LogWriter {
             queue: FairQueue::new(!settings.is_fair),
             queued_bytes: 0,
             queued_blocks: 0,
+            reserved_blocks: 0,
             in_flight: VecDeque::new(),
             unvouched: VecDeque::new(),
             wants_frame: true,
@@ -182,6 +185,21 @@ impl LogWriter {
         let (group, bytes, has_payload) = (queued.group(), queued.bytes(), !queued.payload.is_empty());
         self.queue.push(group, queued, bytes, has_payload);
         ticket
+    }
+
+    /// Keeps room for an entry with this payload, which is going to be pushed in this turn.
+    pub(crate) fn reserve(&mut self, payload: &[u8]) {
+        self.reserved_blocks += reserved_for(payload);
+    }
+
+    /// That entry is pushed now, or never will be.
+    pub(crate) fn unreserve(&mut self, payload: &[u8]) {
+        self.reserved_blocks -= reserved_for(payload);
+    }
+
+    /// Blocks that are queued or reserved, roughly.
+    pub(crate) const fn waiting_blocks(&self) -> u64 {
+        self.queued_bytes / BLOCK_BYTES + self.reserved_blocks
     }
 
     /// Whether there is something that [`Self::compose`] would write once the window allows.
@@ -262,7 +280,7 @@ impl LogWriter {
         self.is_open && !self.unvouched.iter().any(|frame| frame.blocks.contains(&block))
     }
 
-    /// Blocks of payload that can still be pushed, whatever frames they end up in; queued ones are already subtracted.
+    /// Blocks of payload that can still be pushed, whatever frames they end up in; queued and reserved ones are already subtracted.
     ///
     /// It is a promise, so it assumes the worst: every block in a frame of its own, every segment left when its last
     /// 1 MiB is not used, and the reserve kept for records without payload.
@@ -281,7 +299,7 @@ impl LogWriter {
         };
         let in_open = self.room_blocks().saturating_sub(RECORD_BLOCKS_MAX);
         let sure = segments as u64 * promised_blocks(&self.geometry) + in_open / 2;
-        sure.saturating_sub(self.queued_blocks / 2)
+        sure.saturating_sub((self.queued_blocks + self.reserved_blocks) / 2)
     }
 
     /// Whether not even the queued records and one more without payload are sure to find room. What is left is kept for
@@ -598,6 +616,14 @@ impl LogWriter {
         buffers.push(header);
         buffers.append(&mut payloads);
         (placed, portions)
+    }
+}
+
+/// Its blocks and a frame header of its own; nothing for an entry without payload, for which the reserve is.
+const fn reserved_for(payload: &[u8]) -> u64 {
+    match payload.len() as u64 / BLOCK_BYTES {
+        0 => 0,
+        blocks => blocks + 1,
     }
 }
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::block::{BlockError, BlockOp, BlockReply};
+use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
-use cairn_core::event::DeviceId;
+use cairn_core::event::{DeviceId, GroupSpec};
 
 use cairn_sim::cluster::{Cluster, Setup, read_bytes};
 
@@ -243,6 +243,57 @@ fn many_writers_that_fill_the_disks_are_all_answered() {
         let again = cluster.call(*node, *device, BlockOp::Write { offset: 0, data });
         assert_eq!(again, Ok(BlockReply::Done), "a block that exists");
         for (_, _, spec) in &volumes {
+            cluster.quiesce(spec);
+        }
+    }
+}
+
+/// What arrives in one turn is more than the reserve holds. Each part must be judged by the room that those before it have left: a log that
+/// takes the last segment is never collected.
+#[test]
+fn long_writes_at_once_leave_the_reserve_alone() {
+    for (seed, replicas, volumes, mebibytes) in [
+        (550, 1, 1, 14),
+        (551, 1, 1, 32),
+        (552, 1, 8, 4),
+        (553, 3, 1, 32),
+        (554, 3, 8, 4),
+    ] {
+        let mut cluster = Cluster::new(Setup {
+            disk_bytes: 96 << 20,
+            segment_bytes: 2 << 20,
+            ..Setup::new(seed)
+        });
+        let open = |number: u64| {
+            let spec: GroupSpec = cluster.spec(GroupId(2 + number), 256 << 8, replicas);
+            cluster.create(&spec);
+            (cluster.open(0, &spec), spec)
+        };
+        let (devices, specs): (Vec<DeviceId>, Vec<GroupSpec>) = (0..volumes).map(open).unzip();
+        let data = Bytes::from(vec![7; mebibytes << 20]);
+        let is_full_after = |round: u64| {
+            let write = |device: &DeviceId| {
+                let (offset, data) = (round * data.len() as u64, data.clone());
+                (*device, cluster.submit(0, *device, BlockOp::Write { offset, data }))
+            };
+            let waiting: Vec<(DeviceId, Tag)> = devices.iter().map(write).collect();
+            // Less than writes wait for collection before they are refused: none may be answered for that reason.
+            cluster.run_until(Duration::from_secs(50), |cluster| {
+                waiting.iter().all(|asked| cluster.nodes[0].replies.contains_key(asked))
+            });
+            waiting.into_iter().fold(false, |is_full, (device, tag)| {
+                match cluster.take_reply(0, device, tag) {
+                    Some(Ok(BlockReply::Done)) => is_full,
+                    Some(Err(BlockError::NoSpace)) => true,
+                    other => panic!("seed {seed}, round {round}: {other:?}, {}", cluster.describe_space()),
+                }
+            })
+        };
+        assert!((0..8).any(is_full_after), "seed {seed}: more than the disk's size fits");
+        let (offset, data) = (0, data.slice(..4096));
+        let again = cluster.call(0, devices[0], BlockOp::Write { offset, data });
+        assert_eq!(again, Ok(BlockReply::Done), "seed {seed}: a block that exists");
+        for spec in &specs {
             cluster.quiesce(spec);
         }
     }

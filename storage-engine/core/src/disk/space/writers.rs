@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::ids::GroupId;
+use cairn_format::entry::ENTRY_BLOCKS_MAX;
 
 use crate::time::Timestamp;
 
@@ -31,6 +32,17 @@ impl Writers {
     pub(crate) fn shares(&self) -> u64 {
         self.latest.len().max(1) as u64 + 1
     }
+
+    /// A group's share of these free blocks. One that writes alone has at least the longest entry, if that is free: collection rests when it
+    /// is ([`crate::capacity::needed_segments`]), so on a small disk the write would wait in vain for twice as much.
+    pub(crate) fn share_of_free(&self, blocks: u64) -> u64 {
+        let alone: u64 = if self.latest.len() > 1 {
+            0
+        } else {
+            u64::from(ENTRY_BLOCKS_MAX)
+        };
+        (blocks / self.shares()).max(blocks.min(alone))
+    }
 }
 
 #[cfg(test)]
@@ -47,8 +59,9 @@ mod tests {
         assert_eq!(writers.shares(), 2);
         writers.wrote(GroupId(1), at(0));
         writers.wrote(GroupId(2), at(600));
-        assert_eq!(writers.shares(), 3);
+        assert_eq!((writers.shares(), writers.share_of_free(300)), (3, 100));
         writers.tick(at(1100));
         assert_eq!(writers.shares(), 2);
+        assert_eq!([100, 300, 600].map(|free| writers.share_of_free(free)), [100, 256, 300]);
     }
 }
