@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::ids::{DiskId, NodeId};
 
 use crate::catalogue::Catalogue;
-use crate::observation::NodeReport;
+use crate::observation::Observation;
 use crate::records::{DiskRecord, NodeRecord};
 
 /// Partners that a disk takes freely.
@@ -30,6 +30,8 @@ pub(crate) struct Candidate<'a> {
     /// Volumes whose first replica is here, which leads until somebody uses the volume.
     pub(crate) firsts: usize,
     pub(crate) partners: BTreeSet<DiskId>,
+    /// Data that it takes at most; its size if its engine does not say.
+    capacity_bytes: u64,
     promised_bytes: i128,
     replicas: usize,
 }
@@ -37,7 +39,7 @@ pub(crate) struct Candidate<'a> {
 impl Candidate<'_> {
     /// Bytes that are neither used nor promised to a volume; negative on an over-promised disk, which is still usable since volumes are thin.
     pub(crate) fn room_bytes(&self) -> i128 {
-        i128::from(self.free_bytes).min(i128::from(self.disk.size_bytes) - self.promised_bytes)
+        i128::from(self.free_bytes).min(i128::from(self.capacity_bytes) - self.promised_bytes)
     }
 
     pub(crate) const fn place(&self) -> (NodeId, DiskId) {
@@ -70,8 +72,9 @@ pub(crate) struct Layout<'a> {
 }
 
 impl<'a> Layout<'a> {
-    pub(crate) fn new(catalogue: &'a Catalogue, reports: &[NodeReport]) -> Self {
-        let free: BTreeMap<DiskId, u64> = reports
+    pub(crate) fn new(catalogue: &'a Catalogue, seen: &Observation) -> Self {
+        let free: BTreeMap<DiskId, u64> = seen
+            .nodes
             .iter()
             .flat_map(|report| &report.disks)
             .flatten()
@@ -84,12 +87,14 @@ impl<'a> Layout<'a> {
                 let is_usable = disk.takes_replicas() && !catalogue.is_given_up(disk.id);
                 let free_bytes: u64 = free.get(&disk.id).copied().filter(|_| is_usable).unwrap_or(0);
                 zones.extend(Some(node.zone()).filter(|zone| disk.takes_replicas() && !zone.is_empty()));
+                let capacity_bytes: Option<u64> = seen.capacities.get(&disk.id).copied().filter(|bytes| *bytes > 0);
                 let candidate = Candidate {
                     node,
                     disk,
                     free_bytes,
                     firsts: 0,
                     partners: BTreeSet::new(),
+                    capacity_bytes: capacity_bytes.unwrap_or(disk.size_bytes),
                     promised_bytes: 0,
                     replicas: 0,
                 };

@@ -8,7 +8,7 @@ use crate::catalogue::Catalogue;
 use crate::layout::{self, Candidate, Layout};
 use crate::limits::VOLUME_BYTES_MAX;
 use crate::names::DEFAULT_POOL;
-use crate::observation::NodeReport;
+use crate::observation::{NodeReport, Observation};
 
 /// Why there is no place.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -61,15 +61,15 @@ impl<'a> Wish<'a> {
 }
 
 /// Chooses places. One that is near comes first.
-pub fn place(catalogue: &Catalogue, reports: &[NodeReport], wish: &Wish<'_>) -> Result<Vec<(NodeId, DiskId)>, NoPlace> {
-    let layout = Layout::new(catalogue, reports);
+pub fn place(catalogue: &Catalogue, seen: &Observation, wish: &Wish<'_>) -> Result<Vec<(NodeId, DiskId)>, NoPlace> {
+    let layout = Layout::new(catalogue, seen);
     let best = choose(&layout, wish);
     if best.len() < wish.replicas {
         return Err(NoPlace {
             replicas: wish.replicas,
             pool: wish.pool.to_owned(),
             found: best.len(),
-            details: details(&layout, reports, wish),
+            details: details(&layout, &seen.nodes, wish),
         });
     }
     Ok(best.iter().map(|candidate| candidate.place()).collect())
@@ -77,8 +77,8 @@ pub fn place(catalogue: &Catalogue, reports: &[NodeReport], wish: &Wish<'_>) -> 
 
 /// The largest volume in bytes that has room as it is wished, without anything being promised twice; 0 if there are too few nodes, or
 /// none that is near.
-pub fn largest(catalogue: &Catalogue, reports: &[NodeReport], wish: &Wish<'_>) -> u64 {
-    let layout = Layout::new(catalogue, reports);
+pub fn largest(catalogue: &Catalogue, seen: &Observation, wish: &Wish<'_>) -> u64 {
+    let layout = Layout::new(catalogue, seen);
     let best = choose(&layout, wish);
     let is_near = wish.near.is_empty() || best.iter().any(|candidate| wish.near.contains(&candidate.node.id));
     if best.len() < wish.replicas || !is_near {
@@ -167,13 +167,15 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn reports(free: &[(u8, u64)]) -> Vec<NodeReport> {
-        free.iter()
-            .map(|(number, bytes)| NodeReport {
-                node: node(*number),
-                disks: Ok(vec![(disk(*number), *bytes)]),
-            })
-            .collect()
+    fn reports(free: &[(u8, u64)]) -> Observation {
+        let report = |(number, bytes): &(u8, u64)| NodeReport {
+            node: node(*number),
+            disks: Ok(vec![(disk(*number), *bytes)]),
+        };
+        Observation {
+            nodes: free.iter().map(report).collect(),
+            ..Observation::default()
+        }
     }
 
     #[test]
@@ -197,15 +199,13 @@ mod tests {
             ..record.disks[0].clone()
         });
         run(&mut catalogue, &Command::RegisterNode(record)).unwrap();
-        let two = NodeReport {
-            node: node(1),
-            disks: Ok(vec![(disk(1), GIB), (disk(101), 2 * GIB)]),
-        };
+        let mut two: Observation = reports(&[(1, GIB)]);
+        two.nodes[0].disks = Ok(vec![(disk(1), GIB), (disk(101), 2 * GIB)]);
         assert_eq!(
-            place(&catalogue, std::slice::from_ref(&two), &Wish::new(1, DEFAULT_POOL)).unwrap(),
+            place(&catalogue, &two, &Wish::new(1, DEFAULT_POOL)).unwrap(),
             [(node(1), disk(101))]
         );
-        let error = place(&catalogue, &[two], &Wish::new(3, DEFAULT_POOL)).unwrap_err();
+        let error = place(&catalogue, &two, &Wish::new(3, DEFAULT_POOL)).unwrap_err();
         assert_eq!((error.replicas, error.found), (3, 1));
     }
 
@@ -220,6 +220,19 @@ mod tests {
         )
         .unwrap();
         assert_eq!(places, [(node(2), disk(2))]);
+    }
+
+    /// What engines say is free is up to a second old, and a volume is written later than it is made.
+    #[test]
+    fn promises_are_taken_from_the_capacity_not_from_the_size() {
+        let mut catalogue = sample(2);
+        add_volume(&mut catalogue, "written", GIB, &[1]);
+        add_volume(&mut catalogue, "empty", 3 * GIB, &[2]);
+        let mut seen: Observation = reports(&[(1, 3 * GIB), (2, 4 * GIB)]);
+        seen.capacities = [(disk(1), 4 * GIB), (disk(2), 4 * GIB)].into();
+        let wish = |replicas: usize| Wish::new(replicas, DEFAULT_POOL);
+        assert_eq!(place(&catalogue, &seen, &wish(1)).unwrap(), [(node(1), disk(1))]);
+        assert_eq!(largest(&catalogue, &seen, &wish(2)), GIB);
     }
 
     #[test]
@@ -258,7 +271,7 @@ mod tests {
     fn the_error_names_what_every_node_lacks() {
         let catalogue = sample(3);
         let mut reports = reports(&[(1, GIB), (2, 0)]);
-        reports.push(NodeReport {
+        reports.nodes.push(NodeReport {
             node: node(3),
             disks: Err("does not answer".to_owned()),
         });

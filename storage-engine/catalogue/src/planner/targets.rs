@@ -58,7 +58,7 @@ impl<'a> Targets<'a> {
         let mut targets = Self {
             catalogue,
             seen,
-            layout: Layout::new(catalogue, &seen.nodes),
+            layout: Layout::new(catalogue, seen),
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
         };

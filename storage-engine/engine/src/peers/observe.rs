@@ -55,7 +55,7 @@ pub(super) fn healthy_disks(info: &api::NodeInfo) -> impl Iterator<Item = (DiskI
 }
 
 /// The healthy disks of each node with the room that they have.
-pub(super) fn reports(told: &[Answer]) -> Vec<NodeReport> {
+fn reports(told: &[Answer]) -> Vec<NodeReport> {
     let free = |info: &api::NodeInfo| healthy_disks(info).map(|(id, disk)| (id, disk.free_bytes)).collect();
     let report = |(node, info): &Answer| NodeReport {
         node: *node,

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::names::DEFAULT_POOL;
-use cairn_catalogue::observation::NodeReport;
+use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::{self, NoPlace, Wish};
 use cairn_catalogue::{Catalogue, DiskRecord};
 use tonic::Status;
 
-use super::observe::{SILENT, ask_everyone, healthy_disks, reports};
+use super::observe::{self, SILENT, ask_everyone, healthy_disks};
 use super::{convert, route};
 use crate::state::Engine;
 
@@ -54,8 +54,8 @@ pub(crate) async fn place(
 ) -> Result<Vec<(NodeId, DiskId)>, Status> {
     let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
     check(catalogue, pool)?;
-    let reports = reports(&ask_everyone(engine, catalogue).await);
-    placement::place(catalogue, &reports, &Wish { pool, ..wish })
+    let seen: Observation = observe::disks(engine, catalogue, &ask_everyone(engine, catalogue).await);
+    placement::place(catalogue, &seen, &Wish { pool, ..wish })
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
@@ -70,8 +70,12 @@ pub(crate) async fn place_new(
     let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
     check(catalogue, pool)?;
     let told = ask_everyone(engine, catalogue).await;
-    let places = place_with_silent(catalogue, reports(&told), &Wish { pool, ..wish })
-        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let places = place_with_silent(
+        catalogue,
+        observe::disks(engine, catalogue, &told),
+        &Wish { pool, ..wish },
+    )
+    .map_err(|error| Status::failed_precondition(error.to_string()))?;
     if must_be_near && !places.iter().any(|(node, _)| wish.near.contains(node)) {
         let names: Vec<String> = wish.near.iter().map(|node| catalogue.node_name(*node)).collect();
         return Err(Status::failed_precondition(format!(
@@ -86,15 +90,15 @@ pub(crate) async fn place_new(
 /// of the nodes that answer.
 fn place_with_silent(
     catalogue: &Catalogue,
-    mut reports: Vec<NodeReport>,
+    mut seen: Observation,
     wish: &Wish<'_>,
 ) -> Result<Vec<(NodeId, DiskId)>, NoPlace> {
-    let refusal = match placement::place(catalogue, &reports, wish) {
+    let refusal = match placement::place(catalogue, &seen, wish) {
         Err(refusal) if refusal.found * 2 > wish.replicas => refusal,
         result => return result,
     };
-    for place in 0..reports.len() {
-        let report = &mut reports[place];
+    for place in 0..seen.nodes.len() {
+        let report = &mut seen.nodes[place];
         let is_silent = report.disks.as_ref().is_err_and(|problem| problem == SILENT);
         if !is_silent || wish.near.contains(&report.node) {
             continue;
@@ -103,7 +107,7 @@ fn place_with_silent(
         let disks = node.iter().flat_map(|node| &node.disks);
         // Nobody knows how much room there is: as little as can be.
         report.disks = Ok(disks.map(|disk| (disk.id, 1)).collect());
-        if let Ok(places) = placement::place(catalogue, &reports, wish) {
+        if let Ok(places) = placement::place(catalogue, &seen, wish) {
             return Ok(places);
         }
     }
@@ -121,7 +125,7 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
     let near = Some(&request.near).filter(|near| !near.is_empty());
     let near = convert::nodes_named(&catalogue, near)?;
     let told = ask_everyone(engine, &catalogue).await;
-    let reports = reports(&told);
+    let seen: Observation = observe::disks(engine, &catalogue, &told);
     let live: BTreeMap<DiskId, &api::Disk> = told
         .iter()
         .filter_map(|(_, info)| info.as_ref().ok())
@@ -156,7 +160,7 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
             nodes_with_room: u32::try_from(with_room.len()).unwrap_or(u32::MAX),
             largest_volume_bytes: placement::largest(
                 &catalogue,
-                &reports,
+                &seen,
                 &Wish {
                     near: &near,
                     ..Wish::new(replicas, name)
@@ -171,12 +175,13 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cairn_catalogue::observation::NodeReport;
     use cairn_catalogue::samples::{disk, node, sample};
 
     #[test]
     fn a_minority_of_a_new_volume_s_replicas_may_wait_for_nodes_that_do_not_answer() {
         let catalogue = sample(5);
-        let reports = |silent: &[u8]| -> Vec<NodeReport> {
+        let reports = |silent: &[u8]| -> Observation {
             let report = |number: u8| NodeReport {
                 node: node(number),
                 disks: match silent.contains(&number) {
@@ -184,7 +189,10 @@ mod tests {
                     false => Ok(vec![(disk(number), 1 << 30)]),
                 },
             };
-            (1..=5).map(report).collect()
+            Observation {
+                nodes: (1..=5).map(report).collect(),
+                ..Observation::default()
+            }
         };
         let place = |replicas: usize, silent: &[u8]| {
             let placed = place_with_silent(&catalogue, reports(silent), &Wish::new(replicas, DEFAULT_POOL));

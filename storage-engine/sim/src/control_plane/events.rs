@@ -264,7 +264,7 @@ impl World {
             [1, 3, 3, 3, 3, 3, 3, self.replicas_max()][self.rng.pick(8)],
             DEFAULT_POOL,
         );
-        let places = placement::place(&self.catalogue(), &seen.nodes, &wish).ok()?;
+        let places = placement::place(&self.catalogue(), &seen, &wish).ok()?;
         let name = format!("{}{}", if self.rng.chance(25) { "unused" } else { "v" }, self.tick);
         let size_bytes: u64 = self.rng.between(16, 400) << 20;
         self.request(&Command::CreateVolume {
@@ -316,7 +316,7 @@ impl World {
             };
             Command::SetReplicas {
                 group,
-                coming: placement::place(&catalogue, &seen.nodes, &wish).ok()?,
+                coming: placement::place(&catalogue, &seen, &wish).ok()?,
                 going: Vec::new(),
             }
         };

@@ -65,7 +65,7 @@ fn a_strict_volume_waits_for_a_third_zone_and_another_one_goes_there_later() {
         is_strict: true,
         ..Wish::new(3, DEFAULT_POOL)
     };
-    let places = placement::place(&scene.catalogue, &scene.seen().nodes, &strict).unwrap();
+    let places = placement::place(&scene.catalogue, &scene.seen(), &strict).unwrap();
     assert_eq!(
         BTreeSet::from_iter(places.iter().map(|(node, _)| *node)),
         [1, 3, 4].map(node).into()
@@ -78,7 +78,7 @@ fn a_strict_volume_waits_for_a_third_zone_and_another_one_goes_there_later() {
         [[1, 2, 4], [1, 2, 3]]
     );
     assert!(scene.waiting().contains("no further zone has a disk"));
-    let refusal = placement::place(&scene.catalogue, &scene.seen().nodes, &strict).unwrap_err();
+    let refusal = placement::place(&scene.catalogue, &scene.seen(), &strict).unwrap_err();
     assert!(refusal.to_string().contains("needs three zones"), "{refusal}");
     scene.run(Command::RegisterNode(record(5)));
     scene.zones("abbcc");
@@ -134,7 +134,7 @@ fn a_cluster_that_began_with_one_node_gets_a_meta_group_of_three() {
 fn disks_of_a_large_cluster_have_few_partners_and_fill_evenly() {
     let mut scene = Scene::new(120, &[]);
     scene.zones(&"abc".repeat(40));
-    let mut layout = Layout::new(&scene.catalogue, &scene.seen().nodes);
+    let mut layout = Layout::new(&scene.catalogue, &scene.seen());
     for number in 0..3000_u64 {
         let chosen = placement::choose(&layout, &Wish::new(3, DEFAULT_POOL));
         assert_eq!(BTreeSet::from_iter(chosen.iter().map(|own| own.node.zone())).len(), 3);
