@@ -215,8 +215,9 @@ impl Ahead {
     fn begin(wanted: impl Fn(Part) -> bool) -> Result<Self> {
         let mut commands = Vec::new();
         if wanted(Part::Kubernetes) {
-            let mut command = idle();
-            command.arg(std::env::current_exe()?);
+            // Before all else that runs meanwhile: the longest step cannot begin without it.
+            let mut command = Command::new("nice");
+            command.arg("--adjustment=19").arg(std::env::current_exe()?);
             command.args(["kube", "build", "cluster", "sidecars"]);
             commands.push(command);
         }

@@ -20,6 +20,10 @@ const KUBERNETES_VERSION: &str = "v1.36.7";
 /// How many bytes of the hash name the folder.
 const HASH_BYTES: usize = 8;
 
+/// For what is compiled on every machine that tests: without inlining, and without the debug information that the linker drops anyway.
+/// With fewer collections of garbage, that saves a third of the compiler's time. A release's sidecars are compiled as usual.
+const QUICKLY: &str = "-gcflags=all=-l -dwarf=false";
+
 /// Programs that are built together, when something first needs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Group {
@@ -229,7 +233,7 @@ pub(crate) fn ensure_built(groups: &[Group]) -> Result<PathBuf> {
         );
         progress::during(&title, |activity| {
             for (batch, programs) in missing.drain(..) {
-                build(&dir, go(batch.module), &programs, activity)?;
+                build(&dir, go(batch.module), &[QUICKLY], &programs, activity)?;
             }
             tests.iter().try_for_each(|test| build_test(&dir, test, activity))
         })?;
@@ -249,7 +253,7 @@ pub(crate) fn build_sidecars(source: &Path, architecture: &str, dir: &Path) -> R
             command
                 .current_dir(source.join(MODULES).join(batch.module))
                 .env("GOARCH", architecture);
-            build(dir, command, &Vec::from_iter(batch.programs), activity)
+            build(dir, command, &[], &Vec::from_iter(batch.programs), activity)
         })
     })
 }
@@ -306,11 +310,22 @@ fn check_go() -> Result<()> {
     Ok(())
 }
 
-fn build(dir: &Path, mut command: Command, programs: &[&Program], activity: &progress::Activity) -> Result<()> {
+fn build(
+    dir: &Path,
+    mut command: Command,
+    more_flags: &[&str],
+    programs: &[&Program],
+    activity: &progress::Activity,
+) -> Result<()> {
     // Programs appear in their place when they are whole.
     let partial = dir.join("partial");
     fs::create_dir_all(&partial)?;
-    command.arg("build").args(flags()).arg("-o").arg(&partial);
+    command
+        .arg("build")
+        .args(flags())
+        .args(more_flags)
+        .arg("-o")
+        .arg(&partial);
     command.args(programs.iter().map(|program| program.package));
     run(command, activity)?;
     for program in programs {
@@ -325,7 +340,7 @@ fn build_test(dir: &Path, test: &Program, activity: &progress::Activity) -> Resu
     let mut command = go("kubernetes");
     command
         // To look for mistakes in other people's sources takes as long as all the rest.
-        .args(["test", "-c", "-vet=off"])
+        .args(["test", "-c", "-vet=off", QUICKLY])
         .args(flags())
         .arg("-o")
         .arg(&partial)
@@ -345,6 +360,8 @@ fn go(module: &str) -> Command {
     command.current_dir(root().join(MODULES).join(module));
     // Static programs, which run on any node and in an empty image.
     command.env("CGO_ENABLED", "0").env("GOFLAGS", "-buildvcs=false");
+    // The compiler writes the same with fewer collections of its garbage, and sooner.
+    command.env("GOGC", "400");
     command
 }
 
