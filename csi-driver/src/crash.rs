@@ -5,14 +5,18 @@
 #[cfg(debug_assertions)]
 const ASKED: &str = "CAIRN_CSI_CRASH_AT";
 
+/// The file, if the driver is asked to end at `place`.
+#[cfg(debug_assertions)]
+fn asked_at(place: &str) -> Option<String> {
+    let asked: String = std::env::var(ASKED).ok()?;
+    let (wanted, once) = asked.split_once(':')?;
+    (wanted == place).then(|| once.to_owned())
+}
+
 /// Such a place.
 #[cfg(debug_assertions)]
 pub(crate) fn point(place: &str) {
-    let asked = std::env::var(ASKED).unwrap_or_default();
-    let Some((wanted, once)) = asked.split_once(':') else {
-        return;
-    };
-    if wanted == place && std::fs::remove_file(once).is_ok() {
+    if asked_at(place).is_some_and(|once| std::fs::remove_file(once).is_ok()) {
         tracing::error!(place, "ending here, as a test has asked");
         std::process::abort();
     }
@@ -21,7 +25,7 @@ pub(crate) fn point(place: &str) {
 /// Lets a process that the driver has started be slow, if the driver is to end at `place`: the next driver then comes before it.
 #[cfg(debug_assertions)]
 pub(crate) fn linger(place: &str) {
-    if std::env::var(ASKED).is_ok_and(|asked| asked.split(':').next() == Some(place)) {
+    if asked_at(place).is_some() {
         std::thread::sleep(std::time::Duration::from_secs(3));
     }
 }
