@@ -39,19 +39,23 @@ fn come_back_alone(cluster: &mut Cluster) -> Result<()> {
 
     let address = cluster.engines[0].nbd_tcp();
     let reader = thread::spawn(move || Client::connect(&address, "old@new")?.read(0, 4096));
-    let lines: [&str; 5] = [
+    let lines: [&str; 6] = [
         "volume show new",
+        "volume attach new --client one",
         "volume detach new",
         "snapshot list new",
         "snapshot show old new",
         "snapshot diff old new",
     ];
     for asking in lines
-        .map(|line| ask(line).arg("--timeout=5s"))
+        .map(|line| ask(line).arg("--timeout=10s"))
         .map(|tool| thread::spawn(move || tool.run()))
     {
         let ran = asking.join().ok().context("the command panicked")??;
-        ensure!(ran.code == Some(UNAVAILABLE), "{ran:?}");
+        ensure!(
+            ran.code == Some(UNAVAILABLE) && ran.stderr.contains("may have missed it"),
+            "{ran:?}"
+        );
     }
     cluster.engines[1..].iter().try_for_each(Engine::resume)?;
     ensure!(reader.join().ok().context("the reader panicked")?? == BLOCK);

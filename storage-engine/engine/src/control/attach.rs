@@ -77,7 +77,7 @@ pub(super) async fn attach(
         return Err(Status::invalid_argument(reason));
     }
     engine.clients.note(&request.client);
-    let catalogue = route::catalogue_with(engine, |known| known.volume_by_name(&request.name).is_some()).await?;
+    let catalogue = route::catalogue_with_volume(engine, &request.name).await?;
     let volume = lookup::volume(&catalogue, &request.name)?;
     let handing = before.map_or_else(
         || Handing::take(client, request.force),
@@ -112,7 +112,7 @@ pub(crate) async fn renew(
 /// Takes a volume away: from whoever has it, or from one client only.
 pub(super) async fn detach(engine: &Arc<Engine>, request: &api::DetachVolumeRequest) -> Result<u64, Status> {
     route::require_cluster(engine)?;
-    let catalogue = route::catalogue_with(engine, |known| known.volume_by_name(&request.name).is_some()).await?;
+    let catalogue = route::catalogue_with_volume(engine, &request.name).await?;
     let volume = lookup::volume(&catalogue, &request.name)?;
     if request.client.is_empty() {
         let epoch = hand(engine, volume, Handing::detach(request.force)).await?;

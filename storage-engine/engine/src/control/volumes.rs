@@ -59,7 +59,7 @@ fn page<'a>(mut volumes: Vec<&'a VolumeRecord>, request: &api::ListVolumesReques
 /// One volume with its live state.
 pub(super) async fn get(engine: &Arc<Engine>, name: &str) -> Result<api::Volume, Status> {
     route::require_cluster(engine)?;
-    let catalogue = route::catalogue_with(engine, |known| known.volume_by_name(name).is_some()).await?;
+    let catalogue = route::catalogue_with_volume(engine, name).await?;
     let volume = lookup::volume(&catalogue, name)?;
     let survey = survey::survey(engine, &catalogue, Some(volume)).await;
     Ok(survey::describe(&catalogue, volume, &survey))

@@ -343,6 +343,11 @@ pub(crate) async fn catalogue_with(
     }
 }
 
+/// [`catalogue_with`] for who looks for the volume of this name.
+pub(crate) async fn catalogue_with_volume(engine: &Arc<Engine>, name: &str) -> Result<Arc<Catalogue>, Status> {
+    catalogue_with(engine, |known| known.volume_by_name(name).is_some()).await
+}
+
 /// The current catalogue if the leader answers soon, else what is known here.
 pub async fn catalogue_soon(engine: &Arc<Engine>) -> Result<Arc<Catalogue>, Status> {
     catalogue_with(engine, |_| true).await
