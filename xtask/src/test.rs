@@ -102,7 +102,7 @@ const CONTROL_PLANE_SEEDS: [&str; 3] = ["--control-plane", "--seeds", "100"];
 /// comes to the same verdict. Fresh seeds are for `cargo xtask sim`.
 const SEEDS: &str = "320";
 /// Later ones that failed once.
-const SEEDS_KEPT: &str = "456,853,50215,3004089,7000054,8000967,9000463";
+const SEEDS_KEPT: &str = "456,853,50215,3004089,7000054,8000967,9000463,11000427";
 
 /// What to build of the workspace, so that everything is compiled once: a choice of packages, or of targets without their tests,
 /// asks for other features of the libraries that they share, and cargo then builds those and all above them again.

@@ -239,6 +239,8 @@ impl ScenarioRun<'_> {
         let kept = state.kept.iter_mut().find(|kept| kept.id == reading.id);
         match (reply, kept) {
             (Some(Err(BlockError::Io(why))), Some(_)) if load.tolerates_io_errors && !why.contains("no snapshot") => {}
+            // Its disk was given up in the turn in which the read came.
+            (Some(Err(BlockError::ShuttingDown)), _) if !is_alive => {}
             (Some(reply), Some(kept)) => {
                 let values = values_of(&read_bytes(reply), reading.first);
                 load.history.check_cut(&mut kept.cut, reading.first, &values);
