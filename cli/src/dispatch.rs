@@ -76,6 +76,8 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         Command::Disk(DiskCommand::Format(args)) => output.show(&local::format(args)?),
         #[cfg(target_os = "linux")]
         Command::Disk(DiskCommand::Clear(args)) => output.show(&local::clear(&args.path, args.at)?),
+        #[cfg(target_os = "linux")]
+        Command::Disk(DiskCommand::Export(args)) => Err(crate::disk_export::run(args, output)),
         #[cfg(not(target_os = "linux"))]
         Command::Copy { .. } | Command::Dev(_) | Command::Disk(_) => Err(crate::error::needs_linux()),
     }

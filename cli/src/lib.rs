@@ -10,6 +10,8 @@ mod dashboard;
 mod dev;
 #[cfg(target_os = "linux")]
 mod disk;
+#[cfg(target_os = "linux")]
+mod disk_export;
 mod dispatch;
 pub mod error;
 mod health;

@@ -91,6 +91,22 @@ pub enum DiskCommand {
     #[command(after_help = "Examples:
   cairn disk clear /dev/sdb --at 1073750016     the offset from the engine's error message")]
     Clear(ClearArgs),
+    /// Copy a volume or snapshot from a local disk into a file, without an engine or a cluster
+    ///
+    /// This is a last resort. It reads one replica, which may lack the volume's last acknowledged writes, and writes nothing to the
+    /// disk. The disk's engine must be stopped. The result is a raw, sparse image.
+    ///
+    /// If the disk is damaged, everything that can be read is exported, the rest is listed, and the exit code is 1.
+    ///
+    /// Names and the keys of encrypted volumes come from the catalogue. It is read from the disk itself if that has a member of the
+    /// meta group, and from the data directory of the disk's engine if that can be found. A number can be given instead of a name.
+    /// Without VOLUME and FILE, the command lists what the disk has.
+    #[command(after_help = "Examples:
+  cairn disk export /dev/sdb                                     list its volumes and snapshots
+  cairn disk export /dev/sdb data data.img
+  cairn disk export /dev/sdb data@monday - | zstd > data.zst     a snapshot, to standard output
+  cairn disk export /dev/sdb secret secret.img --master-keys /etc/cairn/master-keys")]
+    Export(DiskExportArgs),
 }
 
 /// Arguments of `cairn disk devices`.
@@ -194,4 +210,35 @@ pub struct FormatArgs {
 pub struct ListArgs {
     /// Local devices or files to inspect; without any, the cluster's disks are listed
     pub paths: Vec<PathBuf>,
+}
+
+/// Arguments of `cairn disk export`.
+#[derive(Args, Debug, Clone, serde::Serialize)]
+pub struct DiskExportArgs {
+    /// The device, partition or file
+    pub path: PathBuf,
+    /// Names or numbers; write `id:7` or `name:7` if a word could be both
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", requires = "file")]
+    pub volume: Option<String>,
+    /// The file to create, or `-` for standard output
+    pub file: Option<PathBuf>,
+    /// Also read the catalogue from this disk or engine data directory; may be repeated
+    #[arg(long, value_name = "PATH")]
+    pub catalogue: Vec<PathBuf>,
+    /// An engine's configuration, for its data directory and key service [default: /etc/cairn/engine.toml, or one beside the disk]
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The file of master keys, for an encrypted volume
+    #[arg(long, value_name = "FILE")]
+    pub master_keys: Option<PathBuf>,
+    /// The region to read, from 0, if several have a replica of the volume
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..8))]
+    pub region: Option<u8>,
+    /// Overwrite FILE if it exists; it may then also be a block device, but never a Cairn disk
+    #[arg(long)]
+    pub force: bool,
+    /// The cairn-engine program, which does the reading [default: beside this program, or in PATH]
+    #[arg(long, value_name = "PATH")]
+    #[serde(skip)]
+    pub engine_binary: Option<PathBuf>,
 }

@@ -8,7 +8,7 @@ use crate::error::CliError;
 const NAME: &str = "cairn-engine";
 
 /// The program named, or the one beside this program (what a build leaves), or the one in PATH (what a package leaves).
-pub(super) fn find(named: Option<&Path>) -> Result<PathBuf, CliError> {
+pub(crate) fn find(named: Option<&Path>) -> Result<PathBuf, CliError> {
     if let Some(path) = named {
         return if is_program(path) {
             Ok(path.to_owned())

@@ -1,7 +1,7 @@
 //! `cairn dev`: a whole cluster in one directory. Lays the directory out, formats the disks, starts the engines, makes
 //! them a cluster, says how to use it, and looks after the engines until it is told to stop.
 
-mod binary;
+pub(crate) mod binary;
 mod fleet;
 mod layout;
 mod pidfile;

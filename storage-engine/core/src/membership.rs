@@ -127,7 +127,7 @@ impl Membership {
     }
 
     /// Makes the change that stands at `index`; false if it makes no sense or changes nothing, on every replica alike.
-    pub(crate) fn apply(&mut self, index: LogIndex, change: &MemberChange) -> bool {
+    pub fn apply(&mut self, index: LogIndex, change: &MemberChange) -> bool {
         if self.check(change) != Ok(Effect::Changes) {
             return false;
         }

@@ -10,8 +10,12 @@ use crate::config::{LogFormat, Overrides};
 #[derive(Parser, Debug)]
 #[command(name = "cairn-engine", version, about)]
 pub struct Args {
+    /// Export a volume from a disk, and exit. `cairn disk export` passes its arguments here, as JSON.
+    #[arg(long, hide = true, value_name = "REQUEST")]
+    pub export: Option<String>,
+
     /// The configuration file.
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["print_config", "print_manual"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["print_config", "print_manual", "export"])]
     pub config: Option<PathBuf>,
     /// Validate the configuration, check that everything it refers to exists, and exit.
     #[arg(long)]

@@ -9,6 +9,7 @@
 //! | [`relay`] | a separate process that serves the engine's clients while it restarts |
 //! | [`disks`] | a thread with a core for each disk |
 //! | [`meta`], [`identity`], [`devices`] | the catalogue's group and store; the engine's identity; device discovery |
+//! | [`export`] | `cairn disk export`: reads a volume from a disk that no engine uses |
 //! | [`state`] | the state that all tasks share |
 //! | [`peers`] | calls between engines |
 //! | `access` | authentication and authorisation |
@@ -28,6 +29,7 @@ pub mod control;
 pub mod daemon;
 pub mod devices;
 pub mod disks;
+pub mod export;
 mod files;
 pub mod identity;
 pub mod keys;

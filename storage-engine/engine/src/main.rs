@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_engine::args::Args;
 use cairn_engine::config::{COMMENTED_DEFAULT, Config};
 use cairn_engine::disks::real::Reactors;
-use cairn_engine::{certificate, check, daemon, logs, relay};
+use cairn_engine::{certificate, check, daemon, export, logs, relay};
 use clap::{CommandFactory as _, Parser as _};
 
 /// The configuration or the command line is wrong.
@@ -33,6 +33,9 @@ fn main() -> ExitCode {
             Ok(()) => ExitCode::SUCCESS,
             Err(_) => ExitCode::FAILURE,
         };
+    }
+    if let Some(request) = &args.export {
+        return export::run(request);
     }
     let Some(path) = &args.config else {
         return ExitCode::from(EXIT_USAGE);

@@ -141,3 +141,14 @@ pub fn decode(bytes: &Bytes) -> Result<(ChunkInfo, Bytes), FormatError> {
     reader.reserved(reader.remaining())?;
     Ok((info, body))
 }
+
+/// The length in blocks that a chunk of a table announces in its first block. Nothing is verified: it says how much to [`decode`].
+pub fn table_blocks_of(first_block: &[u8]) -> Option<u32> {
+    let mut reader: Reader<'_> = Reader::new(STRUCTURE, first_block);
+    reader.magic(MAGIC).ok()?;
+    reader.take("checksum and version", 6).ok()?;
+    let is_table: bool = reader.u16("kind").ok()? == 2;
+    reader.take("disk, places, epoch and generation", 52).ok()?;
+    let body_bytes: usize = reader.u32("length of the body").ok()? as usize;
+    (is_table && body_bytes <= CHUNK_BODY_BYTES_MAX).then(|| chunk_blocks(body_bytes))
+}

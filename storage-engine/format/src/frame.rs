@@ -170,6 +170,20 @@ impl MovedRun {
 }
 
 impl FrameRecord {
+    /// The group that it is of.
+    pub const fn group(&self) -> GroupId {
+        match self {
+            Self::Entry { group, .. }
+            | Self::HardState { group, .. }
+            | Self::GroupCreated { group, .. }
+            | Self::GroupDropped { group }
+            | Self::Moved { group, .. }
+            | Self::StageBegin { group, .. }
+            | Self::StageBlocks { group, .. }
+            | Self::StageDone { group, .. } => *group,
+        }
+    }
+
     /// Length of the encoded record in bytes.
     pub fn encoded_len(&self) -> usize {
         RECORD_HEAD_BYTES

@@ -19,7 +19,7 @@ const VERSION: u16 = 1;
 /// Each group says where its log was cut.
 const VERSION_WITH_CUTS: u16 = 2;
 /// Bytes of an encoded [`LeafPlace`].
-const LEAF_BYTES: usize = 36;
+pub const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
 /// a flag they would refuse.
 const VOUCHES: (u32, u32) = (u32::MAX, 0);
@@ -199,12 +199,27 @@ impl Table {
 
     /// Decodes a table. Headers of kept entries are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
-        let mut reader = Reader::new(STRUCTURE, bytes);
+        let mut reader: Reader<'_> = Reader::new(STRUCTURE, bytes);
+        let mut table: Self = Self::take_head(&mut reader, bytes)?;
+        table.leaves = take_list(&mut reader, "leaf count", LEAF_BYTES, take_leaf)?;
+        reader.end()?;
+        Ok(table)
+    }
+
+    /// Decodes all but the leaves, from the first bytes of a table. Also gives the bytes of the table that the leaves take.
+    pub fn decode_head(bytes: &Bytes) -> Result<(Self, std::ops::Range<usize>), FormatError> {
+        let mut reader: Reader<'_> = Reader::new(STRUCTURE, bytes);
+        let table: Self = Self::take_head(&mut reader, bytes)?;
+        let count: usize = reader.u32("leaf count")? as usize;
+        Ok((table, reader.position()..reader.position() + count * LEAF_BYTES))
+    }
+
+    fn take_head(reader: &mut Reader<'_>, bytes: &Bytes) -> Result<Self, FormatError> {
         let has_cuts: bool = !bytes.starts_with(&VERSION.to_le_bytes());
         reader.version(if has_cuts { VERSION_WITH_CUTS } else { VERSION })?;
         reader.no_flags()?;
         let next_sequence = reader.u64("sequence")?;
-        let groups = take_list(&mut reader, "group count", 100, |reader| {
+        let groups = take_list(reader, "group count", 100, |reader| {
             let mut group: TableGroup = TableGroup::take(reader, bytes)?;
             if has_cuts && reader.bool("whether the log was cut")? {
                 group.cut = Some(VolumeState::take(reader)?);
@@ -214,19 +229,17 @@ impl Table {
         if has_cuts && groups.iter().all(|group| group.cut.is_none()) {
             return Err(reader.out_of_range("count of cut logs", 0, "at least 1 in version 2"));
         }
-        let dropped = take_list(&mut reader, "count of dropped groups", 16, |reader| {
+        let dropped = take_list(reader, "count of dropped groups", 16, |reader| {
             Ok((GroupId(reader.u64("group")?), ReplicaId(reader.u64("replica")?)))
         })?;
-        let mut free = take_list(&mut reader, "count of free ranges", 8, |reader| {
+        let mut free = take_list(reader, "count of free ranges", 8, |reader| {
             Ok((reader.u32("segment")?, reader.u32("segments")?))
         })?;
         let vouches: bool = free.pop_if(|last| *last == VOUCHES).is_some();
-        let leaves = take_list(&mut reader, "leaf count", LEAF_BYTES, take_leaf)?;
-        reader.end()?;
         Ok(Self {
             groups,
             dropped,
-            leaves,
+            leaves: Vec::new(),
             free,
             next_sequence,
             vouches,
@@ -255,6 +268,13 @@ fn take_list<T>(
         list.push(take(reader)?);
     }
     Ok(list)
+}
+
+impl LeafPlace {
+    /// Decodes one leaf of a table, from [`LEAF_BYTES`] bytes.
+    pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        take_leaf(&mut Reader::new(STRUCTURE, bytes))
+    }
 }
 
 fn take_leaf(reader: &mut Reader<'_>) -> Result<LeafPlace, FormatError> {

@@ -407,7 +407,7 @@ fn end_of(path: &Path, file: &mut File) -> Result<u64, DiskError> {
     })
 }
 
-fn size_of(path: &Path, file: &File) -> Result<u64, DiskError> {
+pub(crate) fn size_of(path: &Path, file: &File) -> Result<u64, DiskError> {
     let mut cursor = file.try_clone().map_err(|source| DiskError::Open {
         path: path.to_owned(),
         source,
@@ -495,7 +495,7 @@ fn write_zeros(
 }
 
 /// Reads both copies, wherever a valid one says that they are, and takes the newer.
-fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblock, DiskError> {
+pub(crate) fn find_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblock, DiskError> {
     let mut copies = AlignedBuffer::zeroed(2 * SUPERBLOCK_BYTES);
     let (first, second) = copies.as_mut_slice().split_at_mut(SUPERBLOCK_BYTES);
     // One copy that cannot be read is no worse than one that is damaged: there are two for that.
@@ -515,7 +515,7 @@ fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblo
     let had_magic = [&*first, &*second]
         .iter()
         .any(|copy| copy.starts_with(&superblock::MAGIC.to_le_bytes()));
-    let superblock = superblock::choose(first, second).map_err(|source| {
+    superblock::choose(first, second).map_err(|source| {
         let path = path.to_owned();
         if let Some(source) = unreadable {
             let action = "reading the superblock";
@@ -532,7 +532,12 @@ fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblo
             path,
             found: found.unwrap_or_else(|| crate::error::NOTHING.to_owned()),
         }
-    })?;
+    })
+}
+
+/// The superblock of a disk that has its full size.
+fn read_superblock(path: &Path, file: &File, size_bytes: u64) -> Result<Superblock, DiskError> {
+    let superblock: Superblock = find_superblock(path, file, size_bytes)?;
     if superblock.device_size > size_bytes {
         let expected_bytes = superblock.device_size;
         return Err(DiskError::Truncated {

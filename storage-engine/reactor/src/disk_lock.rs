@@ -81,7 +81,7 @@ fn try_open_exclusively(path: &Path, create: bool) -> Result<File, DiskError> {
 }
 
 /// Who holds the lock of a file, as `/proc/locks` tells it.
-fn lock_holder(file: &File) -> Option<u32> {
+pub(crate) fn lock_holder(file: &File) -> Option<u32> {
     let metadata = file.metadata().ok()?;
     let device = metadata.dev();
     let wanted = format!(

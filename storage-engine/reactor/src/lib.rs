@@ -26,6 +26,7 @@ mod mailbox;
 mod opening;
 mod operation;
 mod reactor;
+mod read_only;
 mod recognise;
 mod records;
 mod regions;
@@ -42,6 +43,7 @@ pub use handle::{Config, MEMORY_DEFAULT, MEMORY_MAX, MEMORY_MIN, Observer, React
 pub use machine::Machine;
 pub use mailbox::Callback;
 pub use opening::{Opening, Successor};
+pub use read_only::ReadOnlyDisk;
 pub use socket::has_peer_left;
 pub use tls::LinkTls;
 pub use uring::probe;

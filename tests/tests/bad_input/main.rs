@@ -3,6 +3,7 @@
 
 mod disks;
 mod enrol;
+mod export;
 mod full;
 mod peers;
 mod settings;

@@ -8,7 +8,7 @@ const LAYERS: [&[&str]; 13] = [
     &["cairn-api", "cairn-history"],
     &["cairn-format", "cairn-crypto", "cairn-telemetry", "cairn-tls"],
     &["cairn-core", "cairn-backup-core"],
-    &["cairn-catalogue"],
+    &["cairn-catalogue", "cairn-export"],
     &["cairn-reactor", "cairn-nbd", "cairn-ublk", "cairn-sim", "cairn-benches"],
     &["cairn-client", "cairn-backup-store"],
     &["cairn-backup"],

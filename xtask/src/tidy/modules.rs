@@ -96,7 +96,7 @@ const ENGINE_ROWS: Rows = &[
     &["reconcile"],
     &["control"],
     &["listen"],
-    &["check", "daemon"],
+    &["check", "daemon", "export"],
     &["lib", "main"],
 ];
 
@@ -109,6 +109,7 @@ const CLI_ROWS: Rows = &[
     &["context"],
     &["commands", "kubernetes"],
     &["dashboard", "dev", "preflight", "report"],
+    &["disk_export"],
     &["dispatch"],
     &["lib", "main"],
 ];

@@ -49,16 +49,7 @@ impl Queued {
     }
 
     const fn group(&self) -> GroupId {
-        match &self.record {
-            FrameRecord::Entry { group, .. }
-            | FrameRecord::HardState { group, .. }
-            | FrameRecord::GroupCreated { group, .. }
-            | FrameRecord::GroupDropped { group }
-            | FrameRecord::Moved { group, .. }
-            | FrameRecord::StageBegin { group, .. }
-            | FrameRecord::StageBlocks { group, .. }
-            | FrameRecord::StageDone { group, .. } => *group,
-        }
+        self.record.group()
     }
 }
 

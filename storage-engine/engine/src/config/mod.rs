@@ -267,6 +267,13 @@ pub enum ConfigError {
     },
 }
 
+impl FileConfig {
+    /// Its key services, for a command that needs nothing else of a configuration to be valid.
+    pub(crate) fn key_services(&self) -> Result<Option<EncryptionConfig>, ConfigError> {
+        self.encryption.clone().map(encryption::check).transpose()
+    }
+}
+
 impl Config {
     /// Where it listens on TCP, and what for.
     pub(crate) fn listeners(&self) -> Vec<(Listener, SocketAddr)> {

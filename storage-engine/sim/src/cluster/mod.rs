@@ -6,6 +6,7 @@
 
 mod checkpoints;
 mod control;
+mod export;
 mod links;
 mod secrets;
 
@@ -36,6 +37,7 @@ use cairn_history::rng::Rng;
 
 pub use checkpoints::SpaceCounts;
 pub use control::read_bytes;
+pub use export::checksums_of;
 
 pub const MICROSECOND: u64 = 1_000;
 pub const MILLISECOND: u64 = 1_000_000;

@@ -359,6 +359,9 @@ impl ScenarioRun<'_> {
             before, after,
             "[replay] what fresh cores made of the disks differs from what was there"
         );
+        for node in self.present() {
+            self.cluster.check_exports(node);
+        }
     }
 
     /// Waits until the replicas of every volume are level, and compares them; gives their digests.

@@ -18,6 +18,7 @@ mod clones;
 mod cut;
 mod determinism;
 mod encryption;
+mod export;
 mod failover;
 mod fairness;
 mod fencing;

@@ -1,0 +1,307 @@
+//! Lists the volumes of a disk, and finds the one that a name or number means.
+//!
+//! A word matches every volume that any copy of the catalogue calls so, and the volume of that number. If it matches more than one,
+//! it is refused: also if only one of them is on this disk, which may be a deleted volume whose name was used again.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_catalogue::SnapshotRecord;
+use cairn_client::{Failure, Kind};
+use cairn_export::{History, Image, Region};
+use serde::Serialize;
+
+use super::catalogues::Catalogues;
+
+const RISK_OF_VOLUME: &str = "this is one replica. It has every write that it acknowledged, but may lack the last writes that the \
+     other replicas acknowledged without it, and may have some that were still in progress";
+const RISK_OF_SNAPSHOT: &str =
+    "this is one replica, which may lack the volume's last acknowledged writes; a snapshot that it has is complete";
+const RISK_OF_CIPHERTEXT: &str = "no catalogue that was found knows this volume. If it is encrypted, the image is ciphertext and not its \
+     data: give --catalogue to be sure";
+const NAME_A_CATALOGUE: &str =
+    "give a number, or --catalogue with the data_dir of any engine or a disk with a member of the meta group";
+
+/// A replica that the disk has.
+#[derive(Serialize)]
+pub(super) struct Volume {
+    volume_id: GroupId,
+    name: Option<String>,
+    region: u8,
+    size_bytes: u64,
+    /// Not known without a catalogue.
+    encrypted: Option<bool>,
+    deleted: bool,
+    snapshots: Vec<Snapshot>,
+}
+
+#[derive(Serialize)]
+struct Snapshot {
+    snapshot_id: SnapshotId,
+    name: Option<String>,
+    size_bytes: u64,
+}
+
+/// What a disk has.
+#[derive(Serialize)]
+pub(super) struct Contents<'a> {
+    path: &'a Path,
+    volumes: Vec<Volume>,
+    #[serde(skip)]
+    regions: &'a [Region<'a>],
+    #[serde(skip)]
+    catalogues: &'a Catalogues,
+}
+
+/// What is exported.
+pub(super) struct Choice<'a> {
+    pub(super) group: GroupId,
+    pub(super) image: Image<'a>,
+    pub(super) title: String,
+    /// What may always be missing.
+    pub(super) risk: &'static str,
+    pub(super) caveats: Vec<String>,
+    /// The largest size that a catalogue gives the volume; none for a snapshot.
+    pub(super) catalogued_bytes: Option<u64>,
+}
+
+/// Whether a word of the user means what has this number and name.
+fn means(word: &str, id: u64, name: Option<&str>) -> bool {
+    match word.split_once(':') {
+        Some(("id", number)) => number.parse() == Ok(id),
+        Some(("name", text)) => name == Some(text),
+        _ => name == Some(word) || word.parse() == Ok(id),
+    }
+}
+
+fn title(kind: &str, id: u64, name: Option<&str>) -> String {
+    name.map_or_else(
+        || format!("{kind} id:{id}"),
+        |name| format!("{kind} '{name}' (id:{id})"),
+    )
+}
+
+impl Volume {
+    fn new(region: u8, group: GroupId, history: &History, catalogues: &Catalogues) -> Self {
+        let snapshot = |own: &cairn_export::Snapshot| {
+            let record: Option<&SnapshotRecord> = catalogues
+                .all
+                .iter()
+                .find_map(|copy| copy.snapshots.get(&(group, own.id)));
+            Snapshot {
+                snapshot_id: own.id,
+                name: record.map(|record| record.name.clone()),
+                size_bytes: own.size_blocks * BLOCK_BYTES,
+            }
+        };
+        let records = || catalogues.records(group);
+        Self {
+            volume_id: group,
+            name: records().next().map(|record| record.name.clone()),
+            region,
+            size_bytes: history.size_blocks() * BLOCK_BYTES,
+            encrypted: records().map(|record| record.encryption.is_some()).max(),
+            deleted: records().any(|record| record.hidden || record.deleting)
+                || catalogues.all.iter().any(|copy| copy.is_forgotten(group)),
+            snapshots: history.snapshots().iter().map(snapshot).collect(),
+        }
+    }
+
+    fn title(&self) -> String {
+        title("volume", self.volume_id.get(), self.name.as_deref())
+    }
+}
+
+impl<'a> Contents<'a> {
+    pub(super) fn new(path: &'a Path, regions: &'a [Region<'a>], catalogues: &'a Catalogues) -> Self {
+        let of_region = |region: &'a Region<'a>| {
+            let replicas = region
+                .replicas
+                .values()
+                .filter(|replica| replica.group != GroupId::META);
+            replicas.map(|replica| Volume::new(region.number(), replica.group, &replica.history(), catalogues))
+        };
+        Self {
+            path,
+            volumes: regions.iter().flat_map(of_region).collect(),
+            regions,
+            catalogues,
+        }
+    }
+
+    /// For people.
+    pub(super) fn text(&self) -> String {
+        let mut text: String = format!(
+            "{} has{}",
+            self.path.display(),
+            if self.volumes.is_empty() { " no volume" } else { ":" }
+        );
+        for volume in &self.volumes {
+            text += &format!("\n  {}, {}", volume.title(), ByteSize(volume.size_bytes));
+            if self.regions.len() > 1 {
+                text += &format!(", in region {}", volume.region);
+            }
+            text += if volume.encrypted == Some(true) {
+                ", encrypted"
+            } else {
+                ""
+            };
+            text += if volume.deleted { ", deleted" } else { "" };
+            for own in &volume.snapshots {
+                let title: String = title("snapshot", own.snapshot_id.get(), own.name.as_deref());
+                text += &format!("\n    {title}, {}", ByteSize(own.size_bytes));
+            }
+        }
+        if self.regions.iter().any(|region| region.has_gaps) {
+            text += "\nIts log is damaged, so that it may have had more.";
+        }
+        text
+    }
+
+    fn refuse(&self, kind: Kind, what: &str, remedy: &str) -> Failure {
+        Failure::new(kind, format!("{what}. {}", self.text()), remedy)
+    }
+
+    pub(super) fn choose(&self, words: &str, region: Option<u8>) -> Result<Choice<'a>, Failure> {
+        let (word, snapshot): (&str, Option<&str>) = words
+            .split_once('@')
+            .map_or((words, None), |(word, rest)| (word, Some(rest)));
+        let volume: &Volume = self.replica(self.group(word)?, region)?;
+        let snapshot: Option<&Snapshot> = snapshot.map(|word| self.snapshot(volume, word)).transpose()?;
+        let (group, region): (GroupId, &'a Region<'a>) = (volume.volume_id, &self.regions[usize::from(volume.region)]);
+        let image: Option<Image<'a>> = region.image(group, snapshot.map(|own| own.snapshot_id));
+        let sizes = self.catalogues.records(group).map(|record| record.size_bytes);
+        let catalogued_bytes: Option<u64> = sizes.max().filter(|_| snapshot.is_none());
+        let mut caveats: Vec<String> =
+            Vec::from_iter(volume.encrypted.is_none().then(|| RISK_OF_CIPHERTEXT.to_owned()));
+        caveats.extend(volume.deleted.then(|| "the volume was deleted".to_owned()));
+        if let Some(bytes) = catalogued_bytes.filter(|bytes| *bytes > volume.size_bytes) {
+            caveats.push(format!(
+                "the volume was expanded to {}, which this replica does not record",
+                ByteSize(bytes)
+            ));
+        }
+        let of_snapshot =
+            |own: &Snapshot| format!("{} of ", title("snapshot", own.snapshot_id.get(), own.name.as_deref()));
+        Ok(Choice {
+            group,
+            image: image.ok_or_else(|| self.refuse(Kind::NotFound, &format!("'{words}' is not on this disk"), ""))?,
+            title: snapshot.map(of_snapshot).unwrap_or_default() + &volume.title(),
+            risk: if snapshot.is_some() {
+                RISK_OF_SNAPSHOT
+            } else {
+                RISK_OF_VOLUME
+            },
+            caveats,
+            catalogued_bytes,
+        })
+    }
+
+    fn group(&self, word: &str) -> Result<GroupId, Failure> {
+        let here = self
+            .volumes
+            .iter()
+            .filter(|own| means(word, own.volume_id.get(), own.name.as_deref()));
+        let records = self.catalogues.all.iter().flat_map(|copy| copy.visible_volumes());
+        let named = records.filter(|record| !record.deleting && means(word, record.group.get(), Some(&record.name)));
+        let groups: BTreeSet<GroupId> = here
+            .map(|own| own.volume_id)
+            .chain(named.map(|record| record.group))
+            .collect();
+        match Vec::from_iter(groups).as_slice() {
+            [only] => Ok(*only),
+            [] if self.volumes.iter().any(|own| own.name.is_none()) => Err(self.refuse(
+                Kind::NotFound,
+                &format!("no volume is known as '{word}', and no catalogue was found that names all of this disk's"),
+                NAME_A_CATALOGUE,
+            )),
+            [] => Err(self.refuse(
+                Kind::NotFound,
+                &format!("there is no volume '{word}'"),
+                "give one of these names or numbers",
+            )),
+            several => {
+                let ids: String = Vec::from_iter(several.iter().map(|group| format!("id:{group}"))).join(" or ");
+                Err(self.refuse(
+                    Kind::Usage,
+                    &format!("'{word}' may mean several volumes"),
+                    &format!("write {ids}"),
+                ))
+            }
+        }
+    }
+
+    fn replica(&self, group: GroupId, region: Option<u8>) -> Result<&Volume, Failure> {
+        let is_meant = |own: &&Volume| own.volume_id == group && region.is_none_or(|region| region == own.region);
+        match Vec::from_iter(self.volumes.iter().filter(is_meant)).as_slice() {
+            [only] => Ok(only),
+            [] => {
+                let name: Option<&str> = self.catalogues.records(group).next().map(|record| record.name.as_str());
+                let place: String =
+                    region.map_or_else(|| "on this disk".to_owned(), |region| format!("in region {region}"));
+                let what: String = format!("{} has no replica {place}", title("volume", group.get(), name));
+                Err(self.refuse(Kind::NotFound, &what, &self.places_of(group)))
+            }
+            [first, ..] => Err(self.refuse(
+                Kind::Usage,
+                &format!("several regions have a replica of {}", first.title()),
+                "choose one with --region",
+            )),
+        }
+    }
+
+    /// Where the catalogues have the volume's replicas, as a remedy.
+    fn places_of(&self, group: GroupId) -> String {
+        let mut places: BTreeSet<String> = BTreeSet::new();
+        for copy in &self.catalogues.all {
+            for replica in copy.volumes.get(&group).into_iter().flat_map(|record| &record.replicas) {
+                let disk: String = copy
+                    .disk(replica.disk)
+                    .map_or_else(|| replica.disk.to_string(), |disk| disk.path.clone());
+                places.insert(format!("{}:{disk}", copy.node_name(replica.node)));
+            }
+        }
+        match places.is_empty() {
+            true => "leave out --region".to_owned(),
+            false => format!("export it from {}", Vec::from_iter(places).join(" or ")),
+        }
+    }
+
+    fn snapshot<'v>(&self, volume: &'v Volume, word: &str) -> Result<&'v Snapshot, Failure> {
+        let is_meant = |own: &&Snapshot| means(word, own.snapshot_id.get(), own.name.as_deref());
+        let records = self
+            .catalogues
+            .all
+            .iter()
+            .flat_map(|copy| copy.snapshots_of(volume.volume_id));
+        let named = records.filter(|record| !record.hidden && means(word, record.id.get(), Some(&record.name)));
+        let here = volume.snapshots.iter().filter(is_meant).map(|own| own.snapshot_id);
+        let ids: BTreeSet<SnapshotId> = here.chain(named.map(|record| record.id)).collect();
+        match volume.snapshots.iter().find(is_meant) {
+            Some(only) if ids.len() == 1 => Ok(only),
+            Some(_) => {
+                let ids: String = Vec::from_iter(ids.iter().map(|id| format!("@id:{id}"))).join(" or ");
+                Err(self.refuse(
+                    Kind::Usage,
+                    &format!("'{word}' may mean several snapshots"),
+                    &format!("write {ids}"),
+                ))
+            }
+            None => {
+                let is_any_unnamed: bool = volume.snapshots.iter().any(|own| own.name.is_none());
+                let remedy: &str = if is_any_unnamed {
+                    NAME_A_CATALOGUE
+                } else {
+                    "give one of these, or try another replica"
+                };
+                Err(self.refuse(
+                    Kind::NotFound,
+                    &format!("this replica of {} has no snapshot '{word}'", volume.title()),
+                    remedy,
+                ))
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Opens a disk for reading, and reads its regions.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cairn_client::{Failure, Kind};
+use cairn_export::{Device, Region};
+use cairn_format::superblock::Superblock;
+use cairn_reactor::{DiskError, ReadOnlyDisk};
+
+pub(super) struct OpenDisk {
+    pub(super) path: PathBuf,
+    disk: ReadOnlyDisk,
+}
+
+impl Device for OpenDisk {
+    fn read(&self, offset: u64, length: usize) -> Option<Bytes> {
+        self.disk.read(offset, length).ok()
+    }
+}
+
+impl OpenDisk {
+    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+        let disk: ReadOnlyDisk = ReadOnlyDisk::open(path).map_err(|error| refusal(&error))?;
+        Ok(Self {
+            path: path.to_owned(),
+            disk,
+        })
+    }
+
+    pub(super) const fn superblock(&self) -> &Superblock {
+        self.disk.superblock()
+    }
+
+    pub(super) fn regions(&self) -> Result<Vec<Region<'_>>, Failure> {
+        let own: &Superblock = self.superblock();
+        let read = |number: u8| Region::read(self, own.disk.region(number), own.region_start(number), own.geometry);
+        (0..own.regions).map(read).collect::<Result<_, _>>().map_err(|newer| {
+            let what: String = format!("a newer release has written disk {}: {newer}", self.path.display());
+            Failure::failed(what, "export it with that release")
+        })
+    }
+}
+
+fn refusal(error: &DiskError) -> Failure {
+    let (kind, remedy): (Kind, &str) = match error {
+        DiskError::InUse { path, holder } => {
+            let pid: String = holder.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
+            let what: String = format!("disk {} is in use by an engine or another process{pid}", path.display());
+            return Failure::new(
+                Kind::Conflict,
+                what,
+                "stop its engine first: a disk that changes cannot be exported",
+            );
+        }
+        // Its usual message suggests formatting.
+        DiskError::NotFormatted { path, found } => {
+            let what: String = format!("{} is not a Cairn disk: it holds {found}", path.display());
+            return Failure::failed(what, "`cairn disk list PATH...` shows which devices are Cairn disks");
+        }
+        DiskError::Open { source, .. } if source.kind() == ErrorKind::NotFound => {
+            (Kind::NotFound, "`lsblk` lists devices")
+        }
+        DiskError::Open { source, .. } if source.kind() == ErrorKind::PermissionDenied => {
+            (Kind::Failed, "run it as root, or as the owner of the disk")
+        }
+        DiskError::NotADisk { .. } => (Kind::Usage, "name the disk itself"),
+        _ => (Kind::Failed, ""),
+    };
+    Failure::new(kind, error.to_string(), remedy)
+}

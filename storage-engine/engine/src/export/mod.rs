@@ -1,0 +1,154 @@
+//! `cairn disk export`: copies a volume or snapshot from a disk that no engine uses ([`cairn_export`]).
+//!
+//! | module | job |
+//! |---|---|
+//! | `disk` | opens a disk and reads its regions |
+//! | `surroundings` | finds the configuration and data directory of the disk's engine |
+//! | `catalogues` | reads the catalogue from disks and data directories |
+//! | `choice` | lists what the disk has, and finds what a name means |
+//! | `cipher` | unwraps the key of an encrypted volume |
+//! | `target` | writes the image |
+//! | `report` | tells the user |
+//!
+//! Everything that can be refused is refused before the first byte is written. Exit code 0 means that the image has all that the
+//! replica acknowledged.
+
+mod catalogues;
+mod choice;
+mod cipher;
+mod disk;
+mod report;
+mod surroundings;
+mod target;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, ByteSize, Lba};
+use cairn_client::{Failure, Kind};
+use cairn_crypto::VolumeCipher;
+use cairn_export::{Image, Piece, Region};
+use serde::Deserialize;
+
+use self::catalogues::Catalogues;
+use self::choice::{Choice, Contents};
+use self::disk::OpenDisk;
+use self::report::Report;
+use self::surroundings::Surroundings;
+use self::target::Target;
+
+/// The arguments of `cairn disk export`.
+#[derive(Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+struct Request {
+    path: PathBuf,
+    volume: Option<String>,
+    file: Option<PathBuf>,
+    catalogue: Vec<PathBuf>,
+    config: Option<PathBuf>,
+    master_keys: Option<PathBuf>,
+    region: Option<u8>,
+    force: bool,
+    is_json: bool,
+}
+
+/// Carries out a request, which is JSON; the exit codes are those of `cairn`.
+pub fn run(request: &str) -> ExitCode {
+    let request: Result<Request, Failure> = serde_json::from_str(request).map_err(|error| {
+        let what: String = format!("cairn-engine does not understand the request: {error}");
+        Failure::new(Kind::Usage, what, "use cairn and cairn-engine of the same release")
+    });
+    match request.and_then(|request| export(&request)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => report::fail(&failure),
+    }
+}
+
+fn export(request: &Request) -> Result<(), Failure> {
+    let disk: OpenDisk = OpenDisk::open(&request.path)?;
+    if let Some(file) = &request.file {
+        target::check(file, &request.path, request.force)?;
+    }
+    let mut report: Report = Report::new(request.is_json, request.file.as_deref().is_some_and(target::is_stdout));
+    let regions: Vec<Region<'_>> = disk.regions()?;
+    let surroundings: Surroundings = Surroundings::find(request, disk.superblock())?;
+    let catalogues: Catalogues = Catalogues::gather(request, &disk, &regions, &surroundings)?;
+    catalogues.problems.iter().for_each(|problem| report.warn(problem));
+    if regions.iter().any(|region| region.is_checkpoint_damaged) {
+        report.warn("an anchor or the last checkpoint of the disk is damaged: what is left of them and the log are read instead");
+    }
+    let contents: Contents<'_> = Contents::new(&request.path, &regions, &catalogues);
+    let (Some(name), Some(file)) = (&request.volume, &request.file) else {
+        report.list(&contents);
+        return Ok(());
+    };
+    let choice: Choice<'_> = contents.choose(name, request.region)?;
+    let image: Image<'_> = choice.image;
+    let doubts: Vec<String> = image.doubts();
+    // A resize may be among lost entries.
+    let size_bytes: u64 = match choice.catalogued_bytes {
+        Some(bytes) if !doubts.is_empty() => bytes.max(image.size_blocks() * BLOCK_BYTES),
+        _ => image.size_blocks() * BLOCK_BYTES,
+    };
+    let cipher: Option<Arc<VolumeCipher>> = cipher::open(
+        request,
+        &surroundings,
+        &catalogues,
+        disk.superblock().cluster,
+        choice.group,
+    )?;
+    report.say(&format!(
+        "Exporting {}, {}, from {}.",
+        choice.title,
+        ByteSize(size_bytes),
+        request.path.display()
+    ));
+    report.warn(choice.risk);
+    choice
+        .caveats
+        .iter()
+        .chain(&image.caveats())
+        .for_each(|caveat| report.warn(caveat));
+    doubts.iter().for_each(|doubt| report.doubt(doubt));
+    if cipher.is_some() {
+        report.say("The volume is encrypted. The image is not.");
+    }
+    let mut target: Target = Target::create(file, size_bytes, request.force)?;
+    let copied: std::io::Result<()> = copy(&image, cipher.as_deref(), &mut target, &mut report);
+    copied
+        .and_then(|()| target.finish())
+        .map_err(|error| cannot_write(file, &error))?;
+    report.finish(file, size_bytes)
+}
+
+fn copy(
+    image: &Image<'_>,
+    cipher: Option<&VolumeCipher>,
+    target: &mut Target,
+    report: &mut Report,
+) -> std::io::Result<()> {
+    let mut plain: Vec<u8> = vec![0; BLOCK_SIZE as usize];
+    image.read(&mut |lba: Lba, piece: Piece| {
+        let offset: u64 = lba.0 * BLOCK_BYTES;
+        report.progress(lba.0, image.size_blocks());
+        match (piece, cipher) {
+            (Piece::Data(stored), Some(cipher)) => {
+                cipher.decrypt(lba, &stored, &mut plain);
+                target.write(offset, &plain)
+            }
+            (Piece::Data(stored), None) => target.write(offset, &stored),
+            (Piece::Lost(loss), _) => {
+                report.lose(offset, loss);
+                Ok(())
+            }
+        }
+    })
+}
+
+fn cannot_write(file: &Path, error: &std::io::Error) -> Failure {
+    Failure::failed(
+        format!("'{}' cannot be written: {error}", file.display()),
+        "name a file in a writable directory with enough space, or `-` for standard output",
+    )
+}

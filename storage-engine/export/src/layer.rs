@@ -1,0 +1,317 @@
+//! One replica at one time, a leaf at a time: where each of its blocks is.
+//!
+//! 1. The replica's state gives the slots as of its index, or as of an older snapshot. They are in the checkpoint's pages or in the
+//!    portions of a received state. A snapshot is read by rule 3 of the core's `map` module: the first slot in its delta, the newer
+//!    deltas and the head, if that slot was born by then.
+//! 2. The writes and trims of the log up to that time replace slots.
+//! 3. The blocks that flattening has copied fill the slots that are still empty, whenever it was: they are the base's, which showed there.
+//!
+//! A slot whose page cannot be read is lost unless a later entry replaces it. It is never taken for a hole.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+
+use bytes::Bytes;
+use cairn_core::map::LEAF_SLOTS;
+use cairn_format::entry::EntryHeader;
+use cairn_format::frame::{Frame, FrameRecord};
+use cairn_format::page::{LeafPage, PageSlots};
+use cairn_format::portion::{Portion, RowContent};
+use cairn_format::table::LeafPlace;
+
+use crate::frames::payload_block;
+use crate::history::History;
+use crate::region::Region;
+use crate::replica::{Entry, PortionPlace, Replica};
+use crate::source::BLOCK;
+
+/// Stands for the volume as it is, where the index of a snapshot is meant.
+pub(crate) const NOW: u64 = u64::MAX;
+
+/// An entry that covers more leaves than this, such as the trim of a whole volume, is not listed under each of them.
+const LISTED_LEAVES_MAX: u64 = 16;
+
+/// Why blocks cannot be exported.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    /// The device returns an error.
+    Unreadable,
+    /// They do not match their checksums.
+    Corrupt,
+    /// The part of the map that locates them is damaged.
+    Map,
+    /// They are in the snapshot that the volume is a clone of, which this disk does not have.
+    Base,
+    /// They are in the backup that the volume is being restored from.
+    Backup,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unreadable => "the disk cannot read them",
+            Self::Corrupt => "they fail their checksums",
+            Self::Map => "their page of the block map is damaged",
+            Self::Base => "they are in the clone's source snapshot, which is not on this disk",
+            Self::Backup => "they were not restored from the backup yet",
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Slot {
+    /// Reads as zeros, or as the base of a clone.
+    Hole,
+    Zeros,
+    Data {
+        block: u64,
+        crc: u32,
+    },
+    Lost(Loss),
+}
+
+/// The slots of one leaf that the head or one delta has, by address, with their births.
+type Slots = BTreeMap<u64, (u64, Slot)>;
+
+/// The head and the deltas of one leaf, by owner; `None` for one that is lost.
+type Owners = BTreeMap<u64, Option<Slots>>;
+
+/// See the module.
+pub(crate) struct Layer<'a> {
+    region: &'a Region<'a>,
+    pub(crate) replica: &'a Replica,
+    pub(crate) history: History,
+    /// The index of the snapshot, or [`NOW`].
+    pub(crate) at: u64,
+    pub(crate) size_blocks: u64,
+    /// By leaf; `None` if the table cannot be read.
+    pages: Option<Vec<LeafPlace>>,
+    /// Places in the history's changes: by leaf, and those that cover many.
+    listed: BTreeMap<u64, Vec<usize>>,
+    wide: Vec<usize>,
+}
+
+const fn owner_of(snapshot_index: u64) -> u64 {
+    if snapshot_index == 0 { NOW } else { snapshot_index }
+}
+
+/// The blocks that an entry's payload is for, with their slots, as far as they are in `leaf`.
+fn payload_of(header: &EntryHeader, entry: &Entry, leaf: u64) -> impl Iterator<Item = (u64, Slot)> {
+    let first: u64 = match header {
+        EntryHeader::Write { lba, .. } => lba.0,
+        EntryHeader::Fill { lba, skip, .. } => lba.0 + skip,
+        _ => 0,
+    };
+    let slots = (entry.payload_block..)
+        .zip(header.block_crcs())
+        .map(|(block, crc)| Slot::Data { block, crc: *crc });
+    (first..).zip(slots).filter(move |(lba, _)| lba / LEAF_SLOTS == leaf)
+}
+
+impl<'a> Layer<'a> {
+    pub(crate) fn new(
+        region: &'a Region<'a>,
+        replica: &'a Replica,
+        history: History,
+        at: u64,
+        size_blocks: u64,
+    ) -> Self {
+        let (mut listed, mut wide): (BTreeMap<u64, Vec<usize>>, Vec<usize>) = Default::default();
+        for (place, (_, blocks)) in history.changes.iter().enumerate() {
+            let leaves: Range<u64> = blocks.start / LEAF_SLOTS..blocks.end.div_ceil(LEAF_SLOTS);
+            if leaves.end - leaves.start > LISTED_LEAVES_MAX {
+                wide.push(place);
+            } else {
+                leaves.for_each(|leaf| listed.entry(leaf).or_default().push(place));
+            }
+        }
+        let pages: Option<Vec<LeafPlace>> = match replica.has_pages {
+            true => region.checkpoint.pages_of(region.source, replica.group),
+            false => Some(Vec::new()),
+        };
+        Self {
+            region,
+            replica,
+            history,
+            at,
+            size_blocks,
+            pages,
+            listed,
+            wide,
+        }
+    }
+
+    /// The blocks at which a hole shows the base.
+    pub(crate) fn base_range(&self) -> Range<u64> {
+        let end: u64 = self.history.base().map_or(0, |base| base.blocks.min(self.size_blocks));
+        self.history.end.filled_blocks..end
+    }
+
+    /// The first leaf from `leaf` on that may have anything but zeros. Only trims cover many leaves.
+    pub(crate) fn next_leaf(&self, leaf: u64) -> Option<u64> {
+        let paged: Option<u64> = match &self.pages {
+            Some(pages) => pages
+                .get(pages.partition_point(|page| page.key.leaf < leaf))
+                .map(|page| page.key.leaf),
+            None => Some(leaf),
+        };
+        let logged: Option<&u64> = self.listed.range(leaf..).next().map(|(leaf, _)| leaf);
+        let received: Option<&u64> = self.replica.portions.range(leaf..).next().map(|(leaf, _)| leaf);
+        paged.into_iter().chain(logged.copied()).chain(received.copied()).min()
+    }
+
+    /// All slots of a leaf.
+    #[allow(clippy::cast_possible_truncation, reason = "places within a leaf")]
+    pub(crate) fn slots(&self, leaf: u64) -> Vec<Slot> {
+        let blocks: Range<u64> = leaf * LEAF_SLOTS..(leaf + 1) * LEAF_SLOTS;
+        let mut owners: Owners = self.checkpointed(leaf);
+        if let Some(transfer) = self.replica.installed {
+            owners = self.received(leaf, transfer, &owners);
+        }
+        let mut slots: Vec<Slot> = blocks.clone().map(|lba| self.resolve(&owners, lba)).collect();
+        let mut changes: Vec<usize> = self.listed.get(&leaf).cloned().unwrap_or_default();
+        let covers = |place: &&usize| {
+            let own: &Range<u64> = &self.history.changes[**place].1;
+            own.start < blocks.end && blocks.start < own.end
+        };
+        changes.extend(self.wide.iter().filter(covers));
+        changes.sort_unstable();
+        for place in changes {
+            let (index, own): &(u64, Range<u64>) = &self.history.changes[place];
+            let entry: &Entry = &self.replica.entries[index];
+            let Ok(header) = EntryHeader::decode(&entry.header) else {
+                continue;
+            };
+            let is_fill: bool = matches!(header, EntryHeader::Fill { .. });
+            if matches!(header, EntryHeader::Zero { .. }) && *index <= self.at {
+                let (start, end): (u64, u64) = (own.start.max(blocks.start), own.end.min(blocks.end));
+                slots[(start - blocks.start) as usize..(end - blocks.start) as usize].fill(Slot::Zeros);
+            }
+            for (lba, data) in payload_of(&header, entry, leaf) {
+                let slot: &mut Slot = &mut slots[(lba - blocks.start) as usize];
+                if (is_fill && *slot == Slot::Hole) || (!is_fill && *index <= self.at) {
+                    *slot = data;
+                }
+            }
+        }
+        slots[self.size_blocks.saturating_sub(blocks.start).min(LEAF_SLOTS) as usize..].fill(Slot::Zeros);
+        slots
+    }
+
+    fn resolve(&self, owners: &Owners, lba: u64) -> Slot {
+        for (_, slots) in owners.range(self.at..) {
+            match slots.as_ref().map(|slots| slots.get(&lba)) {
+                None => return Slot::Lost(Loss::Map),
+                Some(Some((birth, slot))) => return if *birth <= self.at { *slot } else { Slot::Hole },
+                Some(None) => {}
+            }
+        }
+        Slot::Hole
+    }
+
+    fn checkpointed(&self, leaf: u64) -> Owners {
+        let Some(pages) = &self.pages else {
+            return Owners::from([(NOW, None)]);
+        };
+        let pages = pages[pages.partition_point(|page| page.key.leaf < leaf)..].iter();
+        // A received state may keep blocks of any snapshot.
+        let is_needed = |page: &&LeafPlace| owner_of(page.key.owner) >= self.at || self.replica.installed.is_some();
+        let pages = pages.take_while(|page| page.key.leaf == leaf).filter(is_needed);
+        pages.map(|page| (owner_of(page.key.owner), self.page(page))).collect()
+    }
+
+    fn page(&self, LeafPlace { key, page }: &LeafPlace) -> Option<Slots> {
+        let range: Range<usize> = usize::from(page.at)..usize::from(page.at) + usize::from(page.bytes);
+        let bytes: Bytes = self
+            .region
+            .source
+            .read(page.block, range.end.div_ceil(BLOCK))?
+            .slice(range);
+        let is_meant = |found: &LeafPage| found.key == *key && LeafPage::checksum_in(&bytes) == Some(page.crc);
+        let mut slots: Vec<(u64, (u64, Slot))> = Vec::new();
+        for run in LeafPage::decode(&bytes).ok().filter(is_meant)?.runs() {
+            let first: u64 = key.leaf * LEAF_SLOTS + u64::from(run.first);
+            slots.extend((0..run.slots.count()).map(|at| {
+                let slot: Slot = match run.slots {
+                    PageSlots::Data { block, crcs } => Slot::Data {
+                        block: block + at as u64,
+                        crc: crcs[at],
+                    },
+                    PageSlots::Zero(_) | PageSlots::Trimmed(_) => Slot::Zeros,
+                };
+                (first + at as u64, (run.birth, slot))
+            }));
+        }
+        Some(slots.into_iter().collect())
+    }
+
+    /// The leaf as `transfer` brought it. What the replica had already was not sent: its address and birth identify it.
+    fn received(&self, leaf: u64, transfer: u32, before: &Owners) -> Owners {
+        let mut known: BTreeMap<(u64, u64), Slot> = BTreeMap::new();
+        let slots = before.values().flatten().flatten();
+        known.extend(slots.map(|(lba, (birth, slot))| ((*lba, *birth), *slot)));
+        let mut owners: Owners = Owners::new();
+        let places = self.replica.portions.get(&leaf).into_iter().flatten();
+        for place in places.take_while(|place| place.transfer <= transfer) {
+            let Some((portion, mut block)) = self.portion(place) else {
+                return Owners::from([(self.at, None)]);
+            };
+            for row in &portion.rows {
+                for (at, lba) in (row.lba.0..row.lba.0 + u64::from(row.slots)).enumerate() {
+                    if lba / LEAF_SLOTS != leaf {
+                        continue;
+                    }
+                    let birth: u64 = row.birth.get();
+                    let slot: Slot = match &row.content {
+                        RowContent::Data(crcs) => Slot::Data {
+                            block: block + at as u64,
+                            crc: crcs[at],
+                        },
+                        RowContent::Zero | RowContent::Trimmed => Slot::Zeros,
+                        RowContent::Kept => known
+                            .get(&(lba, birth))
+                            .copied()
+                            .unwrap_or_else(|| self.superseded(lba, birth)),
+                    };
+                    known.insert((lba, birth), slot);
+                    if place.transfer == transfer {
+                        let own: &mut Option<Slots> = owners.entry(owner_of(portion.owner.get())).or_default();
+                        own.get_or_insert_default().insert(lba, (birth, slot));
+                    }
+                }
+                block += u64::from(row.data_blocks());
+            }
+        }
+        owners
+    }
+
+    /// What an entry from before the received state wrote to a block. What flattening copied has birth 0.
+    fn superseded(&self, lba: u64, birth: u64) -> Slot {
+        let written = |entry: &Entry| {
+            let header: EntryHeader = EntryHeader::decode(&entry.header).ok()?;
+            let mut slots = payload_of(&header, entry, lba / LEAF_SLOTS);
+            slots.find(|(own, _)| *own == lba).map(|(_, slot)| slot)
+        };
+        let index: Option<&u64> = match birth {
+            0 => self.replica.fills.range(..=lba).next_back().map(|(_, index)| index),
+            _ => Some(&birth),
+        };
+        let entry: Option<&Entry> = index.and_then(|index| self.replica.superseded.get(index));
+        entry.and_then(written).unwrap_or(Slot::Lost(Loss::Map))
+    }
+
+    /// A portion, and the disk's block at which its data starts.
+    fn portion(&self, place: &PortionPlace) -> Option<(Portion, u64)> {
+        let first: Bytes = self.region.source.read(place.frame_block, 1)?;
+        let frame: Frame = self.region.source.frame(place.frame_block, &first).ok()??;
+        match frame.records.get(place.record)? {
+            FrameRecord::StageBlocks {
+                payload_offset,
+                portion,
+                ..
+            } => Some((portion.clone(), payload_block(&frame, *payload_offset))),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! A disk that is opened only to be read: it may be on a read-only mount or device, and shorter than it was.
+
+use std::fs::{File, Metadata, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_format::superblock::Superblock;
+
+use crate::aligned::AlignedBuffer;
+use crate::disk::{find_superblock, size_of};
+use crate::disk_lock::lock_holder;
+use crate::error::DiskError;
+
+/// How long the lock is waited for: the kernel keeps that of a killed engine until its last operations have ended.
+const LOCK_TIME_MAX: Duration = Duration::from_secs(2);
+const LOCK_PERIOD: Duration = Duration::from_millis(20);
+
+/// See the module. No engine can open the disk while this lives.
+#[derive(Debug)]
+pub struct ReadOnlyDisk {
+    file: File,
+    superblock: Superblock,
+}
+
+impl ReadOnlyDisk {
+    /// Opens a formatted disk that no engine has open.
+    pub fn open(path: &Path) -> Result<Self, DiskError> {
+        let begun: Instant = Instant::now();
+        let file: File = loop {
+            match open_shared(path) {
+                Err(DiskError::InUse { .. }) if begun.elapsed() < LOCK_TIME_MAX => std::thread::sleep(LOCK_PERIOD),
+                opened => break opened?,
+            }
+        };
+        let superblock: Superblock = find_superblock(path, &file, size_of(path, &file)?)?;
+        Ok(Self { file, superblock })
+    }
+
+    /// What the disk says of itself.
+    pub const fn superblock(&self) -> &Superblock {
+        &self.superblock
+    }
+
+    /// Reads whole blocks.
+    pub fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        let mut buffer: AlignedBuffer = AlignedBuffer::zeroed(length);
+        self.file.read_exact_at(buffer.as_mut_slice(), offset)?;
+        Ok(Bytes::copy_from_slice(buffer.as_slice()))
+    }
+}
+
+fn open_shared(path: &Path) -> Result<File, DiskError> {
+    let in_use = || DiskError::InUse {
+        path: path.to_owned(),
+        holder: File::open(path).ok().and_then(|file| lock_holder(&file)),
+    };
+    let cannot = |source: io::Error| match source.raw_os_error() {
+        Some(libc::EBUSY) => in_use(),
+        _ => DiskError::Open {
+            path: path.to_owned(),
+            source,
+        },
+    };
+    let metadata: Metadata = std::fs::metadata(path).map_err(cannot)?;
+    // An engine in a container locks a device node of its own: only the exclusive opening notices it.
+    let exclusive: i32 = match metadata.file_type() {
+        kind if kind.is_block_device() => libc::O_EXCL,
+        kind if kind.is_file() => 0,
+        _ => return Err(DiskError::NotADisk { path: path.to_owned() }),
+    };
+    let open = |flags: i32| OpenOptions::new().read(true).custom_flags(flags | exclusive).open(path);
+    // Directly if that can be, so that a bad sector costs one block and not all that the kernel caches with it.
+    let file: File = match open(libc::O_DIRECT) {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(0),
+        opened => opened,
+    }
+    .map_err(cannot)?;
+    match file.try_lock_shared() {
+        Err(TryLockError::WouldBlock) => Err(in_use()),
+        // No engine uses a filesystem without locks.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
+    }
+}

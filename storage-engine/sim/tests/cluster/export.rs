@@ -1,0 +1,106 @@
+//! Reading a disk without its core: nothing that was acknowledged is missing, and damage is never silent.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::ids::GroupId;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_core::event::{Command, CommandReply, DeviceId};
+use cairn_export::{Image, Region};
+use cairn_format::anchor::ANCHOR_OFFSETS;
+use cairn_format::chunk;
+use cairn_sim::cluster::{Cluster, Setup, checksums_of};
+use cairn_sim::disk::SimDisk;
+
+const VOLUME: GroupId = GroupId(2);
+
+type Checksums = BTreeMap<u64, Option<u32>>;
+
+/// Writes blocks all over a volume, some of them twice, with two checkpoints in between.
+fn written(seed: u64) -> (Cluster, Checksums) {
+    let mut cluster: Cluster = Cluster::new(Setup {
+        disk_bytes: 40 << 20,
+        segment_bytes: 2 << 20,
+        ..Setup::new(seed)
+    });
+    let spec = cluster.spec(VOLUME, 4096, 3);
+    cluster.create(&spec);
+    let (device, mut expected): (DeviceId, Checksums) = (cluster.open(0, &spec), Checksums::new());
+    for write in 1..=60_u64 {
+        let (lba, data): (u64, Bytes) = (write % 45 * 89, write.to_le_bytes().repeat(512).into());
+        expected.insert(lba, Some(crc32c::crc32c(&data)));
+        assert_eq!(
+            cluster.call(
+                0,
+                device,
+                BlockOp::Write {
+                    offset: lba * BLOCK_BYTES,
+                    data
+                }
+            ),
+            Ok(BlockReply::Done)
+        );
+        if write == 20 || write == 40 {
+            assert_eq!(cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+            cluster.run(Duration::from_millis(100));
+        }
+    }
+    (cluster, expected)
+}
+
+/// The blocks, and whether the export says that it is complete.
+fn export(cluster: &Cluster, node: usize) -> (Checksums, bool) {
+    let region: Region<'_> = cluster.region(node);
+    let image: Image<'_> = region.image(VOLUME, None).unwrap();
+    let found: Checksums = checksums_of(&image);
+    let is_complete: bool = image.doubts().is_empty() && found.values().all(Option::is_some);
+    (found, is_complete)
+}
+
+/// The followers have not heard that the last write is committed.
+#[test]
+fn a_majority_has_the_last_acknowledged_write() {
+    for seed in 0..4 {
+        let (mut cluster, expected): (Cluster, Checksums) = written(seed);
+        (0..3).for_each(|node| cluster.crash(node));
+        let whole = (0..3).filter(|node| export(&cluster, *node) == (expected.clone(), true));
+        assert!(whole.count() >= 2, "seed {seed}");
+    }
+}
+
+#[test]
+fn the_loss_of_any_one_block_is_harmless_or_reported() {
+    let (mut cluster, expected): (Cluster, Checksums) = written(7);
+    cluster.run(Duration::from_secs(1));
+    cluster.kill(0);
+    let sound: SimDisk = cluster.nodes[0].disk.clone();
+    let content = |offset: u64| sound.read(offset, BLOCK_SIZE).unwrap();
+    let used = (0..(40 << 20) / BLOCK_BYTES)
+        .map(|block| block * BLOCK_BYTES)
+        .filter(|offset| content(*offset)[..8] != [0; 8]);
+    let mut reported: usize = 0;
+    for offset in used {
+        cluster.nodes[0].disk = sound.clone();
+        if offset.is_multiple_of(3) {
+            cluster.nodes[0].disk.rot(offset);
+        } else {
+            cluster.nodes[0].disk.spoil(offset);
+        }
+        let (found, is_complete): (Checksums, bool) = export(&cluster, 0);
+        let wrong: usize = expected.iter().filter(|(lba, crc)| found.get(lba) != Some(crc)).count();
+        assert!(!is_complete || found == expected, "the loss of byte {offset} is silent");
+        assert!(
+            wrong <= 1 || chunk::is_chunk(&content(offset)),
+            "the loss of byte {offset} costs {wrong} blocks"
+        );
+        let is_redundant: bool = ANCHOR_OFFSETS.contains(&offset) || chunk::table_blocks_of(&content(offset)).is_some();
+        assert!(
+            is_complete || !is_redundant,
+            "the older checkpoint does not make up for byte {offset}"
+        );
+        reported += usize::from(!is_complete);
+    }
+    assert!(reported >= expected.len() + 20, "only {reported} losses were reported");
+}
