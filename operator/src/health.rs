@@ -131,6 +131,8 @@ impl Heard {
             holder: holder.name().to_owned(),
             retire: holder == Holder::Retire,
             valid_s: 0,
+            // The node goes whether or not there is room: what can move should, and the rest waits for new nodes.
+            check_room: false,
         };
         self.engines(context)
             .call("no permit was given", async move |client| {

@@ -42,7 +42,7 @@ pub enum NodeCommand {
 pub struct DrainArgs {
     /// The node's name or id
     pub node: String,
-    /// Decommission the node: first move all its replicas to other nodes
+    /// Decommission the node: first move all its replicas to other nodes; rejected if they lack the space
     #[arg(long)]
     pub retire: bool,
     /// How long the node may be offline, at most 24h; after that its replicas are rebuilt, as for any unreachable node
@@ -51,7 +51,7 @@ pub struct DrainArgs {
     /// Start the drain, show its progress and return
     #[arg(long)]
     pub no_wait: bool,
-    /// Show which volumes would be unavailable or degraded if the node stopped now; changes nothing
+    /// Show which replicas the drain would move, and which volumes would be degraded or hold it up; changes nothing
     #[arg(long, conflicts_with = "no_wait")]
     pub dry_run: bool,
 }

@@ -188,7 +188,7 @@ pub struct MoveArgs {
     /// The node to move the replica to [default: chosen automatically]
     #[arg(long, value_name = "NODE", conflicts_with_all = ["pool", "cancel"])]
     pub to: Option<String>,
-    /// Cancel a running replica move
+    /// Cancel a running replica move, pool move or increase of the replica count
     #[arg(long)]
     pub cancel: bool,
     /// Return as soon as the cluster has accepted the move

@@ -30,7 +30,9 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
             .first()
             .filter(|_| args.from.is_some())
             .map(|new| new.replica_id);
-        let remedy = format!("it goes on by itself; `cairn volume explain {name}` says what it waits for");
+        let remedy =
+            format!("it goes on by itself; `cairn volume explain {name}` says what it waits for, and --cancel ends it");
+        let missing: fn(&control::Volume) -> Option<String> = if args.cancel { leaving } else { missing };
         volume = wait::until(
             context,
             volume,
@@ -49,6 +51,12 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
     context
         .output
         .show(&VolumeView::new(&volume, &context.node_names().await))
+}
+
+/// A cancellation does not wait for the replicas that go back.
+fn leaving(volume: &control::Volume) -> Option<String> {
+    let is_leaving: bool = !volume.departing_replica_ids.is_empty() && volume.health != "unavailable";
+    is_leaving.then(|| "a replica is going".to_owned())
 }
 
 fn missing(volume: &control::Volume) -> Option<String> {

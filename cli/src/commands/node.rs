@@ -39,19 +39,20 @@ pub(crate) async fn list(context: &Context) -> Result<(), CliError> {
 pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
     let node: &str = &args.node;
     if args.dry_run {
-        return what_if(
-            context,
-            &WhatIfArgs {
-                without: vec![node.to_owned()],
-            },
-        )
-        .await;
+        let request = control::WhatIfRequest {
+            without: vec![node.to_owned()],
+            drain: true,
+            retire: args.retire,
+        };
+        let told: WhatIfView = forecast(&context.engines, request).await?;
+        return context.output.show(&told.with_claims(&context.claims().await));
     }
     let request = control::DrainNodeRequest {
         node: node.to_owned(),
         holder: HOLDER.to_owned(),
         retire: args.retire,
         valid_s: u32::try_from(args.valid.as_secs()).unwrap_or(u32::MAX),
+        check_room: true,
     };
     let doing = format!("cannot drain node '{node}'");
     let ask = || {
@@ -107,7 +108,17 @@ pub(crate) async fn what_if(context: &Context, args: &WhatIfArgs) -> Result<(), 
 
 /// What would be without these nodes, zones and racks.
 pub(crate) async fn without(engines: &Engines, without: Vec<String>) -> Result<WhatIfView, CliError> {
-    let request = control::WhatIfRequest { without };
+    forecast(
+        engines,
+        control::WhatIfRequest {
+            without,
+            ..control::WhatIfRequest::default()
+        },
+    )
+    .await
+}
+
+async fn forecast(engines: &Engines, request: control::WhatIfRequest) -> Result<WhatIfView, CliError> {
     let reply = engines.call("cannot tell what would be", async move |client| {
         client.what_if(request.clone()).await
     });

@@ -1,4 +1,4 @@
-//! `cairn disk replace`: starts a disk replacement, and optionally waits for it to finish.
+//! `cairn disk replace`: starts a disk replacement, and optionally waits for it to finish. A disk that is named twice stays: its replacement is cancelled.
 
 use cairn_api::control;
 use cairn_client::Pauses;
@@ -7,9 +7,9 @@ use tonic::Response;
 use super::disk;
 use crate::args::ReplaceArgs;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, Kind};
 use crate::progress::StepBar;
-use crate::views::ReplacementView;
+use crate::views::{CancelledReplacementView, ReplacementView};
 
 /// `cairn disk replace`.
 pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(), CliError> {
@@ -28,6 +28,13 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
             client.replace_disk(request.clone()).await.map(Response::into_inner)
         })
         .await?;
+    if request.new_disk_id == old {
+        return context.output.show(&CancelledReplacementView {
+            old_disk_id: old,
+            cancelled: true,
+            groups_done: begun.groups_done,
+        });
+    }
     let mut view = ReplacementView::new(&begun);
     if args.wait {
         view = wait(context, view).await?;
@@ -55,8 +62,15 @@ async fn wait(context: &Context, begun: ReplacementView) -> Result<ReplacementVi
         }
         pauses.next().await;
         // An engine may be away, or behind the others: what counts is what is seen in the end.
-        if let Ok(look) = get(context, &view.old_disk_id).await {
-            view = ReplacementView::new(&look);
+        match get(context, &view.old_disk_id).await {
+            Ok(look) => view = ReplacementView::new(&look),
+            Err(error) if error.kind == Kind::NotFound => {
+                return Err(CliError::failed(
+                    format!("the replacement of disk {} was cancelled", view.old_disk_id),
+                    "`cairn audit` shows whether somebody did that; otherwise it stood in the way of a rebuild",
+                ));
+            }
+            Err(_) => {}
         }
     }
     Ok(view)

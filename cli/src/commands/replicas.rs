@@ -38,15 +38,19 @@ async fn wait_until_reached(context: &Context, volume: control::Volume) -> Resul
         "the number of replicas of volume '{}' is accepted but not reached",
         volume.name
     );
-    let remedy =
-        "it goes on by itself while a majority of the volume's replicas answers; the same command goes on waiting";
+    let remedy = "it goes on by itself while a majority of the volume's replicas answers; the same command goes on waiting, and the earlier --count cancels it";
     wait::until(context, volume, missing, &unfinished, remedy).await
 }
 
 fn missing(volume: &control::Volume) -> Option<String> {
     let (coming, going) = (volume.joining.len(), volume.departing_replica_ids.len());
     match (coming, going) {
-        (0, 0) => None,
+        (0, 0) if [0, volume.replicas.len()].contains(&(volume.replicas_wanted as usize)) => None,
+        (0, 0) => Some(format!(
+            "it has {} of {} replicas",
+            volume.replicas.len(),
+            volume.replicas_wanted
+        )),
         (0, going) => Some(format!("{going} of {} replicas have to go", volume.replicas.len())),
         (coming, _) => Some(format!("{coming} replicas receive what it holds")),
     }

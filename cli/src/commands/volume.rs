@@ -12,6 +12,7 @@ use crate::args::{
     CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, ResizeArgs, Spread, volume_and_snapshot,
 };
 use crate::error::{CliError, Kind};
+use crate::output::remark;
 use crate::progress::Waiting;
 use crate::views::{
     ClusterView, DeletedView, DetachedView, ExportListView, NodeNames, OrphanListView, VolumeListView, VolumeView,
@@ -21,6 +22,7 @@ use crate::views::{
 pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
     let request = control::CreateVolumeRequest {
         source_backup: String::new(),
+        restore_bytes: 0,
         source_volume: String::new(),
         source_snapshot: String::new(),
         name: args.name.clone(),
@@ -93,12 +95,21 @@ pub(crate) async fn request_volume(
     context: &Context,
     request: &control::CreateVolumeRequest,
 ) -> Result<control::Volume, CliError> {
-    context
+    let volume: control::Volume = context
         .engines
         .call(&format!("cannot create volume '{}'", request.name), async |client| {
             client.create_volume(request.clone()).await.map(Response::into_inner)
         })
-        .await
+        .await?;
+    if volume.writable_bytes > 0 {
+        remark(&format!(
+            "warning: at most {} of the {} of volume '{}' can be written: a volume's data must fit on one disk or region",
+            ByteSize(volume.writable_bytes),
+            ByteSize(volume.size_bytes),
+            volume.name
+        ));
+    }
+    Ok(volume)
 }
 
 /// Waits until every replica of `volume` is made and one of them leads.

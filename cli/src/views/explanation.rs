@@ -90,6 +90,12 @@ pub struct WhatIfView {
     pub degraded: Vec<FindingView>,
     /// Of that, what would find no place for new ones.
     pub unrestorable: Vec<FindingView>,
+    /// What a drain would move off the node first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moved: Vec<FindingView>,
+    /// What a drain would have to move, and could not.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub blocked: Vec<FindingView>,
 }
 
 impl WhatIfView {
@@ -100,13 +106,21 @@ impl WhatIfView {
             stopped: FindingView::all(reply.stopped),
             degraded: FindingView::all(reply.degraded),
             unrestorable: FindingView::all(reply.unrestorable),
+            moved: FindingView::all(reply.moved),
+            blocked: FindingView::all(reply.blocked),
         }
     }
 
     pub(crate) fn with_claims(mut self, claims: &ClaimNames) -> Self {
-        for finding in [&mut self.stopped, &mut self.degraded, &mut self.unrestorable]
-            .into_iter()
-            .flatten()
+        for finding in [
+            &mut self.stopped,
+            &mut self.degraded,
+            &mut self.unrestorable,
+            &mut self.moved,
+            &mut self.blocked,
+        ]
+        .into_iter()
+        .flatten()
         {
             finding.claim = finding.volume.as_ref().and_then(|volume| claims.get(volume)).cloned();
         }
@@ -116,11 +130,28 @@ impl WhatIfView {
 
 impl View for WhatIfView {
     fn table(&self) -> String {
-        let (stopped, degraded, unrestorable) = (self.stopped.len(), self.degraded.len(), self.unrestorable.len());
+        let volumes = |findings: &[FindingView]| findings.iter().filter(|finding| finding.volume.is_some()).count();
+        let (stopped, degraded, unrestorable) = (
+            volumes(&self.stopped),
+            volumes(&self.degraded),
+            volumes(&self.unrestorable),
+        );
+        let meta: &str = if stopped < self.stopped.len() {
+            "\nThe meta group would stop: nothing could be created, changed or rebuilt."
+        } else {
+            ""
+        };
+        let drain: &str = if self.blocked.is_empty() {
+            ""
+        } else {
+            "\nThe drain could not end."
+        };
         format!(
-            "Without {}: {stopped} stopped, {degraded} degraded, {unrestorable} of those not restorable.",
+            "Without {}: {stopped} stopped, {degraded} degraded, {unrestorable} of those not restorable.{meta}{drain}",
             self.without.join(", ")
-        ) + &FindingView::paragraph("Stopped", &self.stopped)
+        ) + &FindingView::paragraph("Cannot move", &self.blocked)
+            + &FindingView::paragraph("Moved first", &self.moved)
+            + &FindingView::paragraph("Stopped", &self.stopped)
             + &FindingView::paragraph("Not restorable", &self.unrestorable)
             + &FindingView::paragraph("Degraded", &self.degraded)
     }

@@ -43,7 +43,7 @@ pub use node::{DrainView, HealthView, NodeHealthView, ReturnedView};
 pub use orphan::{OrphanListView, OrphanView};
 pub use preflight::{Check, PreflightView, Verdict};
 pub use problem::{AlertsView, ClusterStatusView, ProblemView, RunbookListView, StatusView};
-pub use replacement::{ReplacementItemView, ReplacementView};
+pub use replacement::{CancelledReplacementView, ReplacementItemView, ReplacementView};
 pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
 pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
 pub(crate) use volume::claim_of;

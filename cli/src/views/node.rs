@@ -21,6 +21,9 @@ pub struct HealthView {
     pub balance_moves: u64,
     /// Nothing moves, and the balance has found nothing to move.
     pub at_rest: bool,
+    /// In how long the balance goes on with volumes that have moved too recently.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub balance_resumes_in_s: Option<u64>,
 }
 
 /// A node.
@@ -56,6 +59,7 @@ impl HealthView {
             moves: health.moves,
             balance_moves: health.balance_moves,
             at_rest: health.at_rest,
+            balance_resumes_in_s: Some(health.balance_resumes_in_s).filter(|in_s| *in_s > 0),
         }
     }
 }
@@ -107,7 +111,14 @@ impl View for HealthView {
             Column::Number("SILENT"),
             Column::Words("DRAINED BY"),
         ];
-        let rest: &str = if self.at_rest { "; the balance is at rest" } else { "" };
+        let rest: String = match self.balance_resumes_in_s {
+            Some(in_s) => format!(
+                "; the balance goes on in {}, with volumes that have moved recently",
+                span(in_s)
+            ),
+            None if self.at_rest => "; the balance is at rest".to_owned(),
+            None => String::new(),
+        };
         let outage: String = self
             .outage
             .as_ref()

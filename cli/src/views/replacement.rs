@@ -103,6 +103,26 @@ impl ReplacementItemView {
     }
 }
 
+/// A replacement that was cancelled.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct CancelledReplacementView {
+    /// The disk that stays.
+    pub old_disk_id: String,
+    /// Always true: it tells this answer from that of a replacement.
+    pub cancelled: bool,
+    /// Groups that had left the disk already, and stay where they are.
+    pub groups_done: u32,
+}
+
+impl View for CancelledReplacementView {
+    fn table(&self) -> String {
+        format!(
+            "Disk {} stays in service. Replicas that had left it already: {}.",
+            self.old_disk_id, self.groups_done
+        )
+    }
+}
+
 impl View for ReplacementView {
     fn table(&self) -> String {
         let old = format!("Disk {} of {}", self.old_disk_id, self.old_node);

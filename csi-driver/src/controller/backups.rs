@@ -200,13 +200,17 @@ impl Backups {
         like: api::CreateVolumeRequest,
         make: impl FnOnce(api::CreateVolumeRequest) -> F,
     ) -> Result<api::Volume, Status> {
-        let (hold, warning): (Hold, Option<String>) = self
-            .ask(&path, move |_, repository, _| restore::hold(repository, &id))
+        let (restore_bytes, (hold, warning)): (u64, (Hold, Option<String>)) = self
+            .ask(&path, move |_, repository, _| {
+                let (hold, warning) = restore::hold(repository, &id)?;
+                Ok((repository.held(&hold)?.data_bytes(), (hold, warning)))
+            })
             .await?;
         warning.inspect(|warning| tracing::warn!(volume = like.name, warning));
         let made = make(api::CreateVolumeRequest {
             source_snapshot: path.to_string(),
             source_backup: hold.to_string(),
+            restore_bytes,
             ..like
         })
         .await;

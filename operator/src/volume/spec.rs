@@ -54,10 +54,12 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
     }
     // While replicas come or go, their number says nothing of how many there will be.
     let is_settled: bool = volume.joining.is_empty() && volume.departing_replica_ids.is_empty();
-    if let Some(replicas) = spec.replicas
-        && is_settled
-        && u32::try_from(volume.replicas.len()) != Ok(replicas)
-    {
+    let differs = |replicas: &u32| match volume.replicas_wanted {
+        // An engine of an earlier release does not say.
+        0 => is_settled && u32::try_from(volume.replicas.len()) != Ok(*replicas),
+        wanted => wanted != *replicas,
+    };
+    if let Some(replicas) = spec.replicas.filter(differs) {
         changes.push(Change::Replicas(SetReplicasRequest { name: name(), replicas }));
     }
     if let Some(pool) = spec.pool.clone().filter(|pool| *pool != volume.pool) {

@@ -96,6 +96,12 @@ impl Catalogue {
         self.replacements.get(&disk).is_some_and(Replacement::is_done)
     }
 
+    /// The disk whose replacement by one other disk this move is a part of.
+    pub fn replaced_disk(&self, replica_move: &ReplicaMove) -> Option<DiskId> {
+        let mut disks = replica_move.leaving.iter().map(|member| member.disk);
+        disks.find(|disk| self.replacements.get(disk).is_some_and(|known| !known.is_spread()))
+    }
+
     /// The disk's node.
     pub fn node_of(&self, disk: DiskId) -> Option<&NodeRecord> {
         let mut nodes = self.nodes.values();
@@ -200,13 +206,21 @@ impl Catalogue {
         taking.map(|disk| disk.pool.as_str()).collect()
     }
 
-    /// The volume's pool: the one that it moves to, else that of the disks that its replicas are on.
+    /// The volume's pool: the one that it moves to, else the stored one, else the one that most of its replicas are in.
     pub fn pool_of<'a>(&'a self, volume: &'a VolumeRecord) -> &'a str {
-        if let Some(pool) = &volume.policy.pool {
-            return pool;
-        }
-        let mut disks = volume.replicas.iter().filter_map(|replica| self.disk(replica.disk));
-        disks.next().map_or(DEFAULT_POOL, |disk| disk.pool.as_str())
+        let pool: Option<&str> = volume.policy.wanted_pool();
+        pool.or_else(|| self.main_pool(volume)).unwrap_or(DEFAULT_POOL)
+    }
+
+    /// The pool with most of the volume's replicas, apart from the pool that it moves to. Among equals, that of the earlier replica.
+    pub fn main_pool(&self, volume: &VolumeRecord) -> Option<&str> {
+        let disks = volume.replicas.iter().filter_map(|replica| self.disk(replica.disk));
+        let pools: Vec<&str> = disks
+            .map(|disk| disk.pool.as_str())
+            .filter(|pool| volume.policy.pool.as_deref() != Some(*pool))
+            .collect();
+        let count = |pool: &&str| pools.iter().filter(|other| *other == pool).count();
+        pools.iter().copied().rev().max_by_key(count)
     }
 
     /// The replicas that belong on `disk`, with their volumes.

@@ -43,6 +43,10 @@ pub enum Refusal {
 
 /// A change of one record.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "most changes are of a volume, and none is kept"
+)]
 pub enum Change {
     /// The cluster's record.
     Cluster(Cluster),

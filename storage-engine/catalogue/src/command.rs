@@ -100,6 +100,8 @@ pub enum Command {
     Snapshot(SnapshotCommand),
     /// Something of nodes that are away, and of where replicas belong.
     Maintenance(MaintenanceCommand),
+    /// A volume's stored pool and count, or the cancellation of unfinished work.
+    Placement(PlacementCommand),
     /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
     ReplaceDisk {
         /// The disk that is given up.
@@ -293,5 +295,60 @@ pub enum MaintenanceCommand {
 impl From<MaintenanceCommand> for Command {
     fn from(command: MaintenanceCommand) -> Self {
         Self::Maintenance(command)
+    }
+}
+
+/// Commands of version 6 of the rules. Every engine must know them before the first one is proposed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PlacementCommand {
+    /// Stores a volume's pool and count, unless they are stored already.
+    Record {
+        /// The volume.
+        group: GroupId,
+        /// Its pool.
+        pool: String,
+        /// Its count; `None` for as many as it has.
+        replicas: Option<u32>,
+        /// [`crate::VolumePolicy::restore_bytes`].
+        restore_bytes: u64,
+    },
+    /// Stores a volume's count, and takes a step towards it if replicas are named.
+    SetCount {
+        /// The volume.
+        group: GroupId,
+        /// The count that must still be stored.
+        from: Option<u32>,
+        /// The count from then on.
+        to: u32,
+        /// A node and a disk of it, for each replica that comes.
+        coming: Vec<(NodeId, DiskId)>,
+        /// Those that go.
+        going: Vec<ReplicaId>,
+    },
+    /// As [`Command::MoveReplica`], for a replica that is of no use any more: also of a clone that is not flattened, or of its source.
+    Rebuild {
+        /// The volume.
+        group: GroupId,
+        /// The replica that goes.
+        replica: ReplicaId,
+        /// Where the new one comes.
+        place: (NodeId, DiskId),
+    },
+    /// Cancels a move at any step; if it adds a replica, the other additions, too.
+    CancelMoves {
+        /// The group.
+        group: GroupId,
+        /// One of the newcomers.
+        joining: ReplicaId,
+    },
+    /// A volume stays in the pool that it came from; the planner brings back what has moved.
+    CancelPoolMove(GroupId),
+    /// A disk that is being replaced stays in service, with the replicas that have not left it.
+    CancelReplacement(DiskId),
+}
+
+impl From<PlacementCommand> for Command {
+    fn from(command: PlacementCommand) -> Self {
+        Self::Placement(command)
     }
 }

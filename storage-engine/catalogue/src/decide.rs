@@ -6,11 +6,11 @@
 
 use crate::catalogue::Catalogue;
 use crate::change::Decision;
-use crate::command::{Command, MaintenanceCommand, SnapshotCommand};
+use crate::command::{Command, MaintenanceCommand, PlacementCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
-    clones, deletion, drains, encryption, group_snapshots, lost_disks, moves, nodes, policy, replacement, replicas,
-    settings, snapshots, volumes,
+    cancellation, clones, deletion, drains, encryption, group_snapshots, lost_disks, moves, nodes, policy, replacement,
+    replicas, settings, snapshots, volumes,
 };
 
 /// Decides on `command` in the state `catalogue`.
@@ -55,6 +55,7 @@ pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
         } => deletion::delete(catalogue, *group, *snapshots, *keep_snapshots),
         Command::Snapshot(command) => decide_on_snapshots(catalogue, command),
         Command::Maintenance(command) => decide_on_maintenance(catalogue, command),
+        Command::Placement(command) => decide_on_placement(catalogue, command),
         Command::ReplaceDisk { old, new } => replacement::replace(catalogue, *old, *new),
         Command::GiveUpDisk(disk) => lost_disks::give_up(catalogue, *disk),
         Command::KeepDisk(disk) => lost_disks::keep(catalogue, *disk),
@@ -99,5 +100,28 @@ fn decide_on_maintenance(catalogue: &Catalogue, command: &MaintenanceCommand) ->
         MaintenanceCommand::SetPolicy { group, change } => policy::set(catalogue, *group, change),
         MaintenanceCommand::EndPoolMove { group, pool } => policy::end_pool_move(catalogue, *group, pool),
         MaintenanceCommand::SetMetaMembers { coming, going } => replicas::set_meta(catalogue, coming, going),
+    }
+}
+
+/// What a command of placement does.
+fn decide_on_placement(catalogue: &Catalogue, command: &PlacementCommand) -> Decision {
+    match command {
+        PlacementCommand::Record {
+            group,
+            pool,
+            replicas,
+            restore_bytes,
+        } => policy::record(catalogue, *group, pool, *replicas, *restore_bytes),
+        PlacementCommand::SetCount {
+            group,
+            from,
+            to,
+            coming,
+            going,
+        } => replicas::set_count(catalogue, *group, (*from, *to), coming, going),
+        PlacementCommand::Rebuild { group, replica, place } => moves::rebuild(catalogue, *group, *replica, *place),
+        PlacementCommand::CancelMoves { group, joining } => cancellation::of_moves(catalogue, *group, *joining),
+        PlacementCommand::CancelPoolMove(group) => cancellation::of_pool_move(catalogue, *group),
+        PlacementCommand::CancelReplacement(disk) => cancellation::of_replacement(catalogue, *disk),
     }
 }

@@ -46,6 +46,11 @@ impl Group<'_> {
         self.changes.has_on(&self.members, disk) || self.changes.removed.iter().any(|member| member.disk == disk)
     }
 
+    /// Whether a move adds a replica, and replaces no member.
+    pub fn is_addition(&self, replica_move: &ReplicaMove) -> bool {
+        !replica_move.leaving.iter().any(|member| self.members.contains(member))
+    }
+
     /// Whether a move can be called off: no voter has changed for it, and none will unless the catalogue hears of it first
     /// ([`crate::steps`]). One that goes on where another newcomer failed may have been further once.
     pub fn can_cancel(&self, replica_move: &ReplicaMove) -> bool {

@@ -50,7 +50,9 @@ pub mod vote;
 
 pub use catalogue::Catalogue;
 pub use change::{Change, Decision, Outcome, Refusal, carry_out};
-pub use command::{Command, LimitChange, Made, MaintenanceCommand, PlannedEncryption, SnapshotCommand, Source};
+pub use command::{
+    Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SnapshotCommand, Source,
+};
 pub use decide::decide;
 pub use group::Group;
 pub use member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};

@@ -23,6 +23,10 @@ pub enum MoveStep {
     CatchUp,
     /// Voters are being changed.
     Switch,
+    /// It was cancelled when voters may have changed already. It is withdrawn if none has, and ends as planned otherwise.
+    Withdraw,
+    /// A majority knows that the new replica is no member, and nobody else has left. Never stands in the catalogue.
+    Withdrawn,
     /// The new replica votes, and a majority knows that those who leave are no members any more. Never stands in the catalogue:
     /// a move that is settled is gone.
     Settled,
@@ -36,6 +40,8 @@ impl MoveStep {
             Self::Join => "join",
             Self::CatchUp => "catch-up",
             Self::Switch => "switch",
+            Self::Withdraw => "withdraw",
+            Self::Withdrawn => "withdrawn",
             Self::Settled => "settled",
         }
     }
@@ -48,12 +54,22 @@ impl MoveStep {
             Self::CatchUp => 3,
             Self::Switch => 4,
             Self::Settled => 5,
+            Self::Withdraw => 6,
+            Self::Withdrawn => 7,
         }
     }
 
     /// The step of that name, if there is one.
     pub fn from_name(name: &str) -> Option<Self> {
-        let all = [Self::Make, Self::Join, Self::CatchUp, Self::Switch, Self::Settled];
+        let all = [
+            Self::Make,
+            Self::Join,
+            Self::CatchUp,
+            Self::Switch,
+            Self::Withdraw,
+            Self::Withdrawn,
+            Self::Settled,
+        ];
         all.into_iter().find(|step| step.name() == name)
     }
 
@@ -65,6 +81,8 @@ impl MoveStep {
             3 => Self::CatchUp,
             4 => Self::Switch,
             5 => Self::Settled,
+            6 => Self::Withdraw,
+            7 => Self::Withdrawn,
             _ => return None,
         })
     }
@@ -233,6 +251,19 @@ impl MemberChanges {
         self.removed.extend(&replica_move.leaving);
         self.revision = self.revision.max(revision);
         Some(replica_move)
+    }
+
+    /// Ends a move that was to be withdrawn, and was by the change of members at `revision`; whether that is news.
+    pub fn withdraw(&mut self, present: &[Member], joining: ReplicaId, revision: LogIndex) -> bool {
+        let is_meant = |own: &ReplicaMove| own.joining.replica == joining && own.step == MoveStep::Withdraw;
+        let Some(place) = self.moves.iter().position(is_meant) else {
+            return false;
+        };
+        let ReplicaMove { leaving, joining, .. } = self.moves.remove(place);
+        let failed = leaving.into_iter().filter(|member| !present.contains(member));
+        self.removed.extend(failed.chain([joining]));
+        self.revision = self.revision.max(revision);
+        true
     }
 
     /// The group is being deleted: nobody takes anybody's place any more, and whoever was to come is dropped.

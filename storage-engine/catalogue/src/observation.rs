@@ -42,6 +42,10 @@ pub struct ReplicaReport {
     pub role: ReplicaRole,
     /// What it takes on its disk, with its snapshots.
     pub stored_bytes: u64,
+    /// Of that, what the volume shows now.
+    pub allocated_bytes: u64,
+    /// Of that, what any snapshot shows.
+    pub snapshotted_bytes: u64,
     /// Its disk has no room for what it needs to keep up.
     pub lacks_room: bool,
     /// Somebody uses the volume.
@@ -66,6 +70,8 @@ impl ReplicaReport {
                 Role::Follower | Role::Candidate => ReplicaRole::Voter,
             },
             stored_bytes: status.space.stored() * BLOCK_BYTES,
+            allocated_bytes: status.space.allocated * BLOCK_BYTES,
+            snapshotted_bytes: (status.space.shared + status.space.snapshots + status.space.merging) * BLOCK_BYTES,
             lacks_room: status.lacking_blocks > 0,
             is_attached: !status.holder.is_nil(),
             lagging: status
@@ -91,6 +97,8 @@ pub struct Observation {
     pub verdicts: BTreeMap<NodeId, Verdict>,
     /// Nodes that do not know [`crate::MaintenanceCommand`].
     pub outdated: BTreeSet<NodeId>,
+    /// Nodes that do not know [`crate::PlacementCommand`].
+    pub without_placement: BTreeSet<NodeId>,
     /// The replicas that were found.
     pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
 }
@@ -99,6 +107,19 @@ impl Observation {
     /// Whether the disk serves.
     pub fn serves(&self, disk: DiskId) -> bool {
         self.capacities.contains_key(&disk)
+    }
+
+    /// Whether a majority of the group's members answers and has its replica, even if they are electing a leader just now.
+    pub fn has_quorum(&self, group: &Group<'_>) -> bool {
+        let is_there = |member: &&Member| self.serves(member.disk) && !self.is_void(member);
+        group.members.iter().filter(is_there).count() * 2 > group.members.len()
+    }
+
+    /// Whether the member is known never to vote again.
+    pub(crate) fn is_void(&self, member: &Member) -> bool {
+        self.replicas
+            .get(&member.replica)
+            .is_some_and(|own| own.role == ReplicaRole::Void)
     }
 
     /// The group's leader. A deposed one may still believe in itself: the highest term is right.

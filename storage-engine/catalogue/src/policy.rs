@@ -48,12 +48,25 @@ impl Drain {
 pub struct VolumePolicy {
     /// The pool that it is moving to.
     pub pool: Option<String>,
+    /// The pool that it belongs in, unless it is moving to another; `None` in a record of an earlier release.
+    pub settled_pool: Option<String>,
+    /// How many replicas it is to have; `None` in a record of an earlier release, whose count is what it has.
+    pub replicas: Option<u32>,
+    /// How much data the backup holds that it is restored from; 0 if that is not known.
+    pub restore_bytes: u64,
     /// It rather lacks a replica than have so many in one zone that it would stop without that zone.
     pub is_strict: bool,
     /// The node that its only replica has left for a drain, and goes back to.
     pub home: Option<NodeId>,
     /// What programs have noted. The catalogue does not read it.
     pub labels: BTreeMap<String, String>,
+}
+
+impl VolumePolicy {
+    /// The pool that its replicas are to be in, if that is stored.
+    pub fn wanted_pool(&self) -> Option<&str> {
+        self.pool.as_deref().or(self.settled_pool.as_deref())
+    }
 }
 
 /// What of a [`VolumePolicy`] is to be different; `None` leaves it as it is.

@@ -191,6 +191,19 @@ impl VolumeRecord {
         self.replicas.iter().map(ReplicaRecord::member).collect()
     }
 
+    /// How many replicas it is to have.
+    pub fn replicas_wanted(&self) -> usize {
+        self.policy
+            .replicas
+            .map_or_else(|| self.replicas_planned(), |count| count as usize)
+    }
+
+    /// The volume that it reads from on each of its disks, while it is a clone that is not flattened.
+    pub fn reads_from(&self) -> Option<GroupId> {
+        let origin: &CloneOrigin = self.origin.as_ref()?;
+        (!origin.is_whole() && !origin.base().is_backup()).then_some(origin.group)
+    }
+
     /// How many replicas it has once those that are coming are there and those that are going are not.
     pub fn replicas_planned(&self) -> usize {
         let is_own = |member: &Member| self.replicas.iter().any(|replica| replica.id == member.replica);

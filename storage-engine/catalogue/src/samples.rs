@@ -12,7 +12,9 @@ use proptest::prelude::*;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Outcome, Refusal, carry_out};
-use crate::command::{Command, LimitChange, Made, MaintenanceCommand, PlannedEncryption, SnapshotCommand, Source};
+use crate::command::{
+    Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SnapshotCommand, Source,
+};
 use crate::decide::decide;
 use crate::member_changes::MoveStep;
 use crate::names::DEFAULT_POOL;
@@ -236,6 +238,36 @@ fn maintenance() -> impl Strategy<Value = Command> {
     })
 }
 
+/// Stored pools and counts, rebuilds and cancellations.
+fn placement() -> impl Strategy<Value = Command> {
+    (0_u8..6, 1_u64..5, 3_u64..20, 1_u8..6, any::<bool>()).prop_map(|(kind, group, replica, number, flag)| {
+        let (group, replica, place) = (GroupId(group), ReplicaId(replica), (node(number), disk(number)));
+        let count: Option<u32> = flag.then_some(number.into());
+        Command::Placement(match kind {
+            0 => PlacementCommand::Record {
+                group,
+                pool: "cold".to_owned(),
+                replicas: count,
+                restore_bytes: number.into(),
+            },
+            1 => PlacementCommand::SetCount {
+                group,
+                from: count,
+                to: 3,
+                coming: Vec::from_iter(flag.then_some(place)),
+                going: Vec::from_iter((number == 1).then_some(replica)),
+            },
+            2 => PlacementCommand::Rebuild { group, replica, place },
+            3 => PlacementCommand::CancelMoves {
+                group,
+                joining: replica,
+            },
+            4 => PlacementCommand::CancelPoolMove(group),
+            _ => PlacementCommand::CancelReplacement(place.1),
+        })
+    })
+}
+
 /// Any commands, most of which make sense after [`found`].
 pub fn commands() -> impl Strategy<Value = Vec<Command>> {
     let name = prop::sample::select(vec!["a", "b", "c", "Bad"]);
@@ -297,7 +329,7 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
     });
     let register = (1_u8..6).prop_map(|number| Command::RegisterNode(record(number)));
     let any_command = prop_oneof![
-        4 => create, 2 => rewrap, 4 => report, 2 => delete, 2 => replica_move, 5 => advance, 2 => register, 1 => Just(found(3)),
+        4 => create, 3 => placement(), 2 => rewrap, 4 => report, 2 => delete, 2 => replica_move, 5 => advance, 2 => register, 1 => Just(found(3)),
         8 => settings(), 5 => snapshot_commands(), 2 => whole, 5 => losses(), 5 => maintenance(),
     ];
     prop::collection::vec(any_command, 1..40)

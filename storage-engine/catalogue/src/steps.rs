@@ -16,6 +16,11 @@
 //! [`MoveStep::Switch`], after which the catalogue refuses to cancel the move: the meta group's log decides the race. The worst that a
 //! stale catalogue can cause is the addition of a learner. To rule that out as well, the new replica of a cancelled move is added, if
 //! it has not been, and then removed: a group never accepts a replica id twice.
+//!
+//! # Withdrawing a move
+//! A newcomer that dies after [`MoveStep::Switch`] is never promoted. Its move can still be marked [`MoveStep::Withdraw`], and then the
+//! group's log decides: a leader that finds the voters unchanged removes the newcomer, and any other finishes the move. Once the newcomer
+//! is removed, no leader takes a step of that move, however stale its catalogue is.
 
 use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_core::event::{Command, GroupStatus, Member, MemberChange};
@@ -38,6 +43,8 @@ pub enum Step {
     Change(Box<Command>),
     /// Tells the catalogue that this replica has come, or gone, if [`is_known`].
     Settle(ReplicaId),
+    /// Tells the catalogue that this newcomer is withdrawn, if [`is_known`].
+    Withdraw(ReplicaId),
 }
 
 /// The next step for a group that is led by the replica of `status`; none while somebody else has to do something first.
@@ -45,11 +52,16 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
     let mut moves = group.changes.moves.iter();
     let step: Option<Step> = moves.find_map(|replica_move| next_of_move(view, group, status, replica_move));
     step.or_else(|| {
-        group
-            .changes
-            .departing
-            .first()
-            .map(|member| next_of_departure(status, member))
+        // A silent voter goes before one that answers, without which the rest might have no quorum.
+        let turn = |member: &&Member| {
+            let replica: ReplicaId = member.replica;
+            (
+                !status.membership.was_removed(replica),
+                !status.silent.contains(&replica),
+            )
+        };
+        let next: Option<&Member> = group.changes.departing.iter().min_by_key(turn);
+        next.map(|member| next_of_departure(status, member))
     })
 }
 
@@ -82,12 +94,22 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
     let joining: ReplicaId = replica_move.joining.replica;
     let leaving = replica_move.leaving.iter().map(|member| member.replica);
     let mut leaving = leaving.filter(|replica| members.member(*replica).is_some());
-    if replica_move.step == MoveStep::Make || members.was_removed(joining) {
+    let is_as_before = |member: &Member| members.is_voter(member.replica) == group.members.contains(member);
+    let withdraws: bool = replica_move.step == MoveStep::Withdraw
+        && !members.is_voter(joining)
+        && replica_move.leaving.iter().all(is_as_before);
+    if replica_move.step == MoveStep::Make || members.was_removed(joining) && !withdraws {
         return None;
     }
     // Newcomers that failed would take up the places that a group has.
     if let Some(failed) = leaving.clone().find(|replica| !members.is_voter(*replica)) {
         return Some(change(status, MemberChange::Remove(failed)));
+    }
+    if withdraws && members.was_removed(joining) {
+        return Some(Step::Withdraw(joining));
+    }
+    if withdraws && members.member(joining).is_some() {
+        return Some(change(status, MemberChange::Remove(joining)));
     }
     if members.member(joining).is_none() {
         // A number below the last one that was added is taken for that of a removed member.
@@ -126,12 +148,11 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
 
 /// Whether the newcomer has, and all that come beside it if it takes nobody's place.
 fn have_caught_up(group: &Group<'_>, status: &GroupStatus, replica_move: &ReplicaMove) -> bool {
-    let is_addition = |own: &ReplicaMove| !own.leaving.iter().any(|member| group.members.contains(member));
     let beside = group
         .changes
         .moves
         .iter()
-        .filter(|other| is_addition(replica_move) && is_addition(other));
+        .filter(|other| group.is_addition(replica_move) && group.is_addition(other));
     beside.chain([replica_move]).all(|own| {
         let joining: ReplicaId = own.joining.replica;
         let is_near = |matched: u64| matched > 0 && matched + BEHIND_MAX >= status.committed.get();

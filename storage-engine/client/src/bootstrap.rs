@@ -348,7 +348,8 @@ fn specs(answers: &[Answer]) -> Vec<NodeSpec> {
     if members.is_empty() {
         members.clone_from(&nodes);
     }
-    members.truncate(meta_members(members.len()));
+    let count: usize = meta_members(members.len());
+    let members: Vec<&NodeInfo> = spread(members, count, |node| (&node.zone, &node.rack));
     nodes
         .iter()
         .map(|node| NodeSpec {
@@ -371,6 +372,23 @@ fn specs(answers: &[Answer]) -> Vec<NodeSpec> {
         .collect()
 }
 
+/// Chooses so many nodes, each from the zone and then the rack that has the fewest so far. Among equals, the earlier one.
+pub fn spread<T>(mut nodes: Vec<T>, count: usize, zone_and_rack: impl Fn(&T) -> (&String, &String)) -> Vec<T> {
+    let mut chosen: Vec<T> = Vec::new();
+    while chosen.len() < count {
+        let shared = |index: &usize| {
+            let own = zone_and_rack(&nodes[*index]);
+            let in_zone = chosen.iter().map(&zone_and_rack).filter(|other| other.0 == own.0);
+            (in_zone.clone().count(), in_zone.filter(|other| *other == own).count())
+        };
+        let Some(next) = (0..nodes.len()).min_by_key(shared) else {
+            break;
+        };
+        chosen.push(nodes.remove(next));
+    }
+    chosen
+}
+
 /// What of a disk never changes: its state and free space do, and would make a repeated request look like another.
 fn identity_of(disk: &control::Disk) -> control::Disk {
     control::Disk {
@@ -378,6 +396,7 @@ fn identity_of(disk: &control::Disk) -> control::Disk {
         node_id: disk.node_id.clone(),
         path: disk.path.clone(),
         size_bytes: disk.size_bytes,
+        pool: disk.pool.clone(),
         ..control::Disk::default()
     }
 }

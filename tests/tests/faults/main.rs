@@ -11,6 +11,7 @@ mod lost;
 mod maintenance;
 mod moved;
 mod pause;
+mod promises;
 mod regions;
 mod relay;
 mod replace;

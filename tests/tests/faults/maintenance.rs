@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
 
-fn cairn(cluster: &Cluster, line: &str) -> Result<Value> {
+pub(crate) fn cairn(cluster: &Cluster, line: &str) -> Result<Value> {
     let command = cluster
         .cairn_to(&[GATEWAY])
         .args(line.split(' '))
@@ -17,7 +17,7 @@ fn cairn(cluster: &Cluster, line: &str) -> Result<Value> {
     command.timeout(4 * PATIENCE).ok()?.json()
 }
 
-fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
+pub(crate) fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
     let ran = cluster.cairn_to(&[GATEWAY]).args(line.split(' ')).run()?;
     ensure!(
         ran.code != Some(0) && ran.text().contains(words),
@@ -28,7 +28,7 @@ fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
 }
 
 /// Waits until a command's answer is as expected.
-fn until(cluster: &Cluster, line: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+pub(crate) fn until(cluster: &Cluster, line: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
     wait::until(line, 2 * PATIENCE, || {
         let answer: Value = cairn(cluster, line)?;
         ensure!(holds(&answer), "{answer}");
@@ -37,7 +37,7 @@ fn until(cluster: &Cluster, line: &str, holds: impl Fn(&Value) -> bool) -> Resul
 }
 
 /// The names of a volume's nodes, which are letters.
-fn nodes(volume: &Value) -> String {
+pub(crate) fn nodes(volume: &Value) -> String {
     let replicas = volume["replicas"].as_array().into_iter().flatten();
     let mut names: Vec<&str> = replicas.filter_map(|replica| replica["node"].as_str()).collect();
     names.sort_unstable();

@@ -53,7 +53,7 @@ const COMMANDS_ROWS: Rows = &[
     &["snapshots"],
     &["clones", "group_snapshots"],
     &["volumes"],
-    &["moves", "replicas"],
+    &["cancellation", "moves", "replicas"],
     &["replacement"],
     &["lost_disks"],
     &["mod"],

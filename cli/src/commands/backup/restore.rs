@@ -61,13 +61,15 @@ pub(super) fn create(
     new: &str,
     args: &RestoreArgs,
 ) -> Result<Volume, CliError> {
-    let like: CreateVolumeRequest = Cluster::volume_for(id, &repository.manifest(id).map_err(told)?, new);
+    let manifest = repository.manifest(id).map_err(told)?;
+    let like: CreateVolumeRequest = Cluster::volume_for(id, &manifest, new);
     let (hold, warning): (Hold, Option<String>) = hold(repository, id).map_err(told)?;
     warning.inspect(|warning| remark(&format!("warning: {warning}")));
     let wanted = CreateVolumeRequest {
         replicas: args.replicas.unwrap_or(like.replicas),
         encrypted: args.encrypted.unwrap_or(like.encrypted),
         pool: args.pool.clone(),
+        restore_bytes: manifest.data_bytes(),
         ..like
     };
     let made = cluster.create_from(repository, &hold, format!("{target}/{id}"), wanted);

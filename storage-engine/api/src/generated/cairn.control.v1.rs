@@ -51,7 +51,7 @@ pub struct NodeInfo {
     pub access: ::prost::alloc::string::String,
     /// Of the catalogue that it knows: 1 with names of nodes that have dots, and nodes without disks; 2 with volumes whose number of replicas
     /// changes, and that are deleted while their snapshots stay; 3 with disks that are given up because they are gone; 4 with drains,
-    /// zones, policies of volumes, and a log that is cut.
+    /// zones, policies of volumes, and a log that is cut; 5 with restores; 6 with stored pools and replica counts.
     #[prost(uint32, tag = "71")]
     pub rules: u32,
     /// by its configuration
@@ -392,6 +392,9 @@ pub struct CreateVolumeRequest {
     /// 1, 3 or 5
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
+    /// with source_backup: the data that it holds. Refused unless every replica has room for that
+    #[prost(uint64, tag = "4")]
+    pub restore_bytes: u64,
     #[prost(message, optional, tag = "20")]
     pub limits: ::core::option::Option<VolumeLimits>,
     #[prost(bool, tag = "30")]
@@ -629,6 +632,12 @@ pub struct Volume {
     /// replicas that are about to take the place of others, or to be there beside them
     #[prost(message, repeated, tag = "9")]
     pub joining: ::prost::alloc::vec::Vec<Replica>,
+    /// its replica count: with fewer it is degraded. 0 from engines of earlier releases
+    #[prost(uint32, tag = "10")]
+    pub replicas_wanted: u32,
+    /// in the answer to its creation: what its smallest disk or region holds, if that is less than its size
+    #[prost(uint64, tag = "11")]
+    pub writable_bytes: u64,
     /// of its replicas, those that are about to go: it is to have fewer
     #[prost(uint64, repeated, tag = "72")]
     pub departing_replica_ids: ::prost::alloc::vec::Vec<u64>,
@@ -900,6 +909,7 @@ pub struct MasterKeyUse {
 pub struct ReplaceDiskRequest {
     #[prost(string, tag = "1")]
     pub old_disk_id: ::prost::alloc::string::String,
+    /// the old disk itself to cancel its replacement
     #[prost(string, tag = "2")]
     pub new_disk_id: ::prost::alloc::string::String,
 }
@@ -959,7 +969,7 @@ pub struct ReplacementItem {
     pub old_replica_id: u64,
     #[prost(uint64, tag = "4")]
     pub new_replica_id: u64,
-    /// "make", "join", "catch-up", "switch"
+    /// "make", "join", "catch-up", "switch", "withdraw"
     #[prost(string, tag = "5")]
     pub step: ::prost::alloc::string::String,
     /// entries that the new replica has
@@ -1019,7 +1029,7 @@ pub struct AdvanceSwapRequest {
     /// the one that comes
     #[prost(uint64, tag = "2")]
     pub replica_id: u64,
-    /// as in ReplacementItem, or "settled"
+    /// as in ReplacementItem, "settled" or "withdrawn"
     #[prost(string, tag = "3")]
     pub step: ::prost::alloc::string::String,
     /// with "settled": the group's last change of members
@@ -1282,6 +1292,9 @@ pub struct Health {
     /// the last look found nothing to move, and nothing kept the balance from looking
     #[prost(bool, tag = "6")]
     pub at_rest: bool,
+    /// when volumes that have moved recently may move for the balance; 0 if none waits for that
+    #[prost(uint64, tag = "7")]
+    pub balance_resumes_in_s: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1343,6 +1356,9 @@ pub struct DrainNodeRequest {
     /// the request ends by itself so long after it was last made, unless it retires; 1,800 if 0, at most 86,400
     #[prost(uint32, tag = "4")]
     pub valid_s: u32,
+    /// a new retirement is refused unless every replica has a place now; without, it waits for places
+    #[prost(bool, tag = "5")]
+    pub check_room: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1397,7 +1413,7 @@ pub struct MoveVolumeRequest {
     /// to this one; to the best if empty
     #[prost(string, tag = "4")]
     pub to_node: ::prost::alloc::string::String,
-    /// or the move that is under way is called off
+    /// or what is under way is cancelled: a move, a move to a pool, or more replicas
     #[prost(bool, tag = "5")]
     pub cancel: bool,
 }
@@ -1440,6 +1456,12 @@ pub struct WhatIfRequest {
     /// NODE, zone=ZONE or rack=RACK
     #[prost(string, repeated, tag = "1")]
     pub without: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the one node is drained first
+    #[prost(bool, tag = "2")]
+    pub drain: bool,
+    /// with drain: for good
+    #[prost(bool, tag = "3")]
+    pub retire: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1456,6 +1478,12 @@ pub struct WhatIfReply {
     /// of the degraded, those for whose new replicas there would be no place
     #[prost(message, repeated, tag = "4")]
     pub unrestorable: ::prost::alloc::vec::Vec<Finding>,
+    /// that a drain moves off the node first
+    #[prost(message, repeated, tag = "5")]
+    pub moved: ::prost::alloc::vec::Vec<Finding>,
+    /// that it would have to move, and cannot
+    #[prost(message, repeated, tag = "6")]
+    pub blocked: ::prost::alloc::vec::Vec<Finding>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]

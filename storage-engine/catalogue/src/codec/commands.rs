@@ -6,7 +6,7 @@ use prost::Message;
 use super::records::{node_from_wire, node_to_wire};
 use super::{
     CodecError, cluster_id, collect, disk_id, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
-    maintenance, member_from_wire, members_to_wire, place_from_wire, place_to_wire, set_to_wire, snapshots,
+    maintenance, member_from_wire, members_to_wire, place_from_wire, place_to_wire, placement, set_to_wire, snapshots,
     some_if_any, step, wire,
 };
 use crate::command::{Command, LimitChange, PlannedEncryption, Source};
@@ -74,6 +74,7 @@ fn command_to_wire(command: Command) -> wire::command::Kind {
         } => Kind::DeleteVolume(delete_to_wire(group, snapshots, keep_snapshots)),
         Command::Snapshot(command) => snapshots::command_to_wire(command),
         Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
+        Command::Placement(command) => Kind::Placement(placement::command_to_wire(command)),
         Command::ReplaceDisk { old, new } => Kind::ReplaceDisk(replace_to_wire(old, new)),
         Command::GiveUpDisk(disk) => Kind::GiveUpDisk(disk_to_wire(disk)),
         Command::KeepDisk(disk) => Kind::KeepDisk(disk_to_wire(disk)),
@@ -148,6 +149,7 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
             new: disk_id(&replace.new)?,
         },
         Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
+        Kind::Placement(message) => placement::command_from_wire(message)?.into(),
         Kind::GiveUpDisk(named) => Command::GiveUpDisk(disk_id(&named.disk)?),
         Kind::KeepDisk(named) => Command::KeepDisk(disk_id(&named.disk)?),
         Kind::MoveReplica(moved) => relocation_from_wire(moved)?,

@@ -37,6 +37,7 @@ pub(super) fn command_to_wire(command: MaintenanceCommand) -> wire::Maintenance 
                 strict: change.is_strict,
                 home: change.home.map(id_to_wire),
                 labels: change.labels,
+                ..wire::Policy::default()
             }),
         }),
         MaintenanceCommand::EndPoolMove { group, pool } => Kind::EndPoolMove(wire::EndPoolMove {
@@ -113,13 +114,21 @@ pub(super) fn policy_to_wire(policy: VolumePolicy) -> Option<wire::Policy> {
         pool: policy.pool,
         strict: Some(policy.is_strict),
         home: policy.home.map(id_to_wire),
+        settled_pool: policy.settled_pool,
+        replicas: policy.replicas,
+        restore_bytes: policy.restore_bytes,
         labels: policy.labels,
     })
 }
 
 pub(super) fn policy_from_wire(policy: Option<wire::Policy>) -> Result<VolumePolicy, CodecError> {
-    let set: PolicyChange = change_from_wire(policy)?;
+    let mut policy: wire::Policy = policy.unwrap_or_default();
+    let (settled_pool, replicas, restore_bytes) = (policy.settled_pool.take(), policy.replicas, policy.restore_bytes);
+    let set: PolicyChange = change_from_wire(Some(policy))?;
     Ok(VolumePolicy {
+        settled_pool,
+        replicas,
+        restore_bytes,
         pool: set.pool,
         is_strict: set.is_strict.unwrap_or_default(),
         home: set.home,

@@ -5,6 +5,7 @@
 
 mod commands;
 mod maintenance;
+mod placement;
 mod records;
 mod snapshots;
 

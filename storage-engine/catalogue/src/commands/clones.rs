@@ -7,6 +7,9 @@
 //!
 //! Until a clone is flattened, both it and its source stay on their disks: a disk replacement, move or change of the replica count that
 //! affects either is rejected. A volume that is restored from a backup reads from no other volume, so this does not pin it.
+//!
+//! A rebuild is the exception. A lost replica of the source serves no clone, so it is rebuilt anywhere. A lost replica of the clone is
+//! then rebuilt on the disk that has the source's new one.
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::units::ByteSize;
@@ -208,6 +211,19 @@ pub(crate) fn refuse_to_move(catalogue: &Catalogue, volume: &VolumeRecord) -> Re
         )));
     }
     Ok(())
+}
+
+/// A new replica of a clone that is not flattened needs its source on the same disk.
+pub(crate) fn check_beside_source(catalogue: &Catalogue, volume: &VolumeRecord, disk: DiskId) -> Result<(), Refusal> {
+    match volume.reads_from().and_then(|source| catalogue.volumes.get(&source)) {
+        Some(source) if source.replicas.iter().all(|replica| replica.disk != disk) => {
+            Err(Refusal::Precondition(format!(
+                "volume '{}' still reads from volume '{}', which has no replica on disk {disk}",
+                volume.name, source.name
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Decides on [`crate::Command::ReportWhole`].

@@ -14,9 +14,11 @@
 //! | [`volumes`] | creating volumes, and the reports about their replicas |
 //! | [`replicas`] | changing the number of replicas |
 //! | [`moves`] | moving one replica to another disk |
+//! | [`cancellation`] | cancelling additional replicas, a pool move or a disk replacement |
 //! | [`replacement`] | replacing one disk with another |
 //! | [`lost_disks`] | disks that are declared lost without a replacement disk |
 
+pub(crate) mod cancellation;
 pub mod clones;
 pub(crate) mod deletion;
 pub(crate) mod drains;

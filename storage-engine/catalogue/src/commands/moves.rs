@@ -13,6 +13,25 @@ use crate::records::{ReplicaRecord, VolumeRecord};
 
 /// Decides on [`crate::Command::MoveReplica`].
 pub(crate) fn relocate(catalogue: &Catalogue, group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> Decision {
+    begin(catalogue, group, replica, place, |volume| {
+        clones::refuse_to_move(catalogue, volume)
+    })
+}
+
+/// Decides on [`crate::PlacementCommand::Rebuild`].
+pub(crate) fn rebuild(catalogue: &Catalogue, group: GroupId, replica: ReplicaId, place: (NodeId, DiskId)) -> Decision {
+    begin(catalogue, group, replica, place, |volume| {
+        clones::check_beside_source(catalogue, volume, place.1)
+    })
+}
+
+fn begin(
+    catalogue: &Catalogue,
+    group: GroupId,
+    replica: ReplicaId,
+    place: (NodeId, DiskId),
+    check: impl Fn(&VolumeRecord) -> Result<(), Refusal>,
+) -> Decision {
     let Some(cluster) = &catalogue.cluster else {
         return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
     };
@@ -36,7 +55,7 @@ pub(crate) fn relocate(catalogue: &Catalogue, group: GroupId, replica: ReplicaId
         return Ok((Outcome::Done, Vec::new()));
     }
     let mut volume: VolumeRecord = living(catalogue, group)?.clone();
-    clones::refuse_to_move(catalogue, &volume)?;
+    check(&volume)?;
     let (members, name) = (volume.members(), format!("volume '{}'", volume.name));
     if plan(&mut volume.member_changes, &members, replica, joining, &name)? {
         return Ok((Outcome::Done, vec![Change::Cluster(cluster), Change::Volume(volume)]));

@@ -5,6 +5,7 @@ use cairn_api::ids::GroupId;
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, invalid};
 use crate::commands::settings::living;
+use crate::limits::check_replicas;
 use crate::names::{POOL_RULE, is_pool_name};
 use crate::policy::PolicyChange;
 use crate::records::VolumeRecord;
@@ -49,5 +50,32 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, change: &PolicyChange) 
 pub(crate) fn end_pool_move(catalogue: &Catalogue, group: GroupId, pool: &str) -> Decision {
     let mut volume: VolumeRecord = living(catalogue, group)?.clone();
     let ended: Option<String> = volume.policy.pool.take_if(|own| own == pool);
+    // A record without a pool stays so: members of an earlier release may be applying this, too.
+    if ended.is_some() && volume.policy.settled_pool.is_some() {
+        volume.policy.settled_pool.clone_from(&ended);
+    }
     Ok((Outcome::Done, Vec::from_iter(ended.map(|_| Change::Volume(volume)))))
+}
+
+/// Decides on [`crate::PlacementCommand::Record`].
+pub(crate) fn record(
+    catalogue: &Catalogue,
+    group: GroupId,
+    pool: &str,
+    replicas: Option<u32>,
+    restore_bytes: u64,
+) -> Decision {
+    let known: &VolumeRecord = living(catalogue, group)?;
+    if !is_pool_name(pool) {
+        return Err(invalid("pool", pool, POOL_RULE));
+    }
+    let count: usize = replicas.map_or_else(|| known.replicas_planned() | 1, |count| count as usize);
+    check_replicas(count)?;
+    let mut volume: VolumeRecord = known.clone();
+    let policy = &mut volume.policy;
+    policy.settled_pool.get_or_insert_with(|| pool.to_owned());
+    policy.replicas = policy.replicas.or(u32::try_from(count).ok());
+    policy.restore_bytes = policy.restore_bytes.max(restore_bytes);
+    let change: Option<Change> = (volume != *known).then_some(Change::Volume(volume));
+    Ok((Outcome::Volume(group), Vec::from_iter(change)))
 }

@@ -42,6 +42,14 @@ pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decisi
     }
     // Some may be on their way to other disks since it was given up by itself.
     let leaves = |replica_move: &ReplicaMove| replica_move.leaving.iter().any(|member| member.disk == old);
+    if catalogue
+        .moves()
+        .any(|(_, own)| leaves(own) && own.step == MoveStep::Withdraw)
+    {
+        return Err(Refusal::Precondition(format!(
+            "a move away from disk {old} is being cancelled: ask again in a moment"
+        )));
+    }
     let moving = catalogue
         .moves()
         .filter(|(_, replica_move)| leaves(replica_move))
@@ -249,8 +257,15 @@ pub(crate) fn advance(
             cluster.members.retain(|member| member.replica != joining);
             return Ok((Outcome::Done, vec![Change::Cluster(cluster)]));
         }
-        let is_member = cluster.members.iter().any(|member| member.replica == joining);
-        let done = move_on(&mut cluster.member_changes, group, joining, is_member, step, revision)?;
+
+        let done = move_on(
+            &mut cluster.member_changes,
+            group,
+            joining,
+            &cluster.members,
+            step,
+            revision,
+        )?;
         if let Moved::Settled(replica_move) = &done {
             put(
                 &mut cluster.members,
@@ -270,8 +285,8 @@ pub(crate) fn advance(
         return decision;
     }
     let mut volume = volume.clone();
-    let is_member = volume.replicas.iter().any(|replica| replica.id == joining);
-    let done = move_on(&mut volume.member_changes, group, joining, is_member, step, revision)?;
+    let members: Vec<Member> = volume.members();
+    let done = move_on(&mut volume.member_changes, group, joining, &members, step, revision)?;
     if let Moved::Settled(replica_move) = &done {
         let new_replica = ReplicaRecord {
             created: true,
@@ -307,13 +322,13 @@ fn move_on(
     member_changes: &mut MemberChanges,
     group: GroupId,
     joining: ReplicaId,
-    is_member: bool,
+    members: &[Member],
     step: MoveStep,
     revision: LogIndex,
 ) -> Result<Moved, Refusal> {
     if member_changes.move_of(joining).is_none() {
         // It was settled, and this report comes late or twice.
-        return if is_member {
+        return if members.iter().any(|member| member.replica == joining) {
             Ok(Moved::Nothing)
         } else {
             Err(Refusal::NotFound(format!(
@@ -326,11 +341,11 @@ fn move_on(
             .complete(joining, revision)
             .map_or(Moved::Nothing, Moved::Settled));
     }
-    Ok(if member_changes.advance(joining, step) {
-        Moved::On
-    } else {
-        Moved::Nothing
-    })
+    let is_news: bool = match step {
+        MoveStep::Withdrawn => member_changes.withdraw(members, joining, revision),
+        _ => member_changes.advance(joining, step),
+    };
+    Ok(if is_news { Moved::On } else { Moved::Nothing })
 }
 
 /// Puts the new replica where the one stands whose place it takes.

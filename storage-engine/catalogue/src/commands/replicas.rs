@@ -59,6 +59,36 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, Disk
     ))
 }
 
+/// Decides on [`crate::PlacementCommand::SetCount`]. Count and step are one entry, so that the planner never sees one without the other.
+pub(crate) fn set_count(
+    catalogue: &Catalogue,
+    group: GroupId,
+    (from, to): (Option<u32>, u32),
+    coming: &[(NodeId, DiskId)],
+    going: &[ReplicaId],
+) -> Decision {
+    let volume: &VolumeRecord = living(catalogue, group)?;
+    check_replicas(to as usize)?;
+    // A count that was only recorded meanwhile is nobody's newer wish.
+    if from.is_some() && volume.policy.replicas != from {
+        return Err(Refusal::Precondition(format!(
+            "the replica count of volume '{}' was changed meanwhile: ask again",
+            volume.name
+        )));
+    }
+    let mut changes: Vec<Change> = if coming.is_empty() && going.is_empty() {
+        vec![Change::Volume(volume.clone())]
+    } else {
+        set(catalogue, group, coming, going)?.1
+    };
+    for change in &mut changes {
+        if let Change::Volume(volume) = change {
+            volume.policy.replicas = Some(to);
+        }
+    }
+    Ok((Outcome::Volume(group), changes))
+}
+
 /// A replica that was to go is no member any more, and a majority knows it. `None` if it is none of those.
 pub(crate) fn depart(
     catalogue: &Catalogue,

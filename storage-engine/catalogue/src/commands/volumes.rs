@@ -44,7 +44,7 @@ pub fn existing_volume(
             ByteSize(size_bytes)
         ));
     }
-    if volume.replicas.len() != replicas {
+    if volume.replicas.len() != replicas && volume.policy.replicas.is_none_or(|count| count as usize != replicas) {
         differences.push(format!("it has {} replicas, not {replicas}", volume.replicas.len()));
     }
     // Limits are changed later on; only who asks for some wants them as they are.

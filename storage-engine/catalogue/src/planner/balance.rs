@@ -23,14 +23,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::DiskId;
 use cairn_core::event::Member;
 
 use super::targets::Targets;
 use super::{Planner, Proposal, needs};
-use crate::command::{Command, MaintenanceCommand};
+use crate::command::Command;
 use crate::group::Group;
-use crate::layout::{self, Candidate};
+use crate::layout::Candidate;
 use crate::mutation::mutated;
 use crate::observation::Observation;
 
@@ -84,17 +84,19 @@ impl<'a> Loads<'a> {
 impl Planner {
     /// Plans the moves of the balance that can begin now.
     pub(super) fn plan_balance(&mut self, targets: &mut Targets<'_>, now: Duration) -> Vec<Proposal> {
-        if let Some(command) = complete_meta_group(targets) {
-            return vec![(command, "there are nodes for more members of the meta group")];
-        }
         let is_free = |group: &Group<'_>| {
             group.members.len() > 1 && targets.seen.is_whole(group) && needs::of_group(targets, group).is_empty()
         };
-        let mut groups: Vec<Group<'_>> = targets.catalogue.groups().filter(is_free).collect();
+        let groups: Vec<Group<'_>> = targets.catalogue.groups().filter(is_free).collect();
         let mut proposals: Vec<Proposal> = spread(targets, &groups);
         if proposals.is_empty() {
-            groups.retain(|group| group.volume.is_some() && !self.moved.contains_key(&group.id));
-            proposals = level(targets, groups);
+            let volumes = groups.into_iter().filter(|group| group.volume.is_some());
+            let (paused, ready): (Vec<Group<'_>>, Vec<Group<'_>>) =
+                volumes.partition(|group| self.moved.contains_key(&group.id));
+            proposals = level(targets, ready);
+            if proposals.is_empty() {
+                self.findings.balance_resumes_at = self.end_of_pause(&level(targets, paused));
+            }
         }
         for (command, _) in &proposals {
             if let Command::MoveReplica { group, .. } = command {
@@ -103,6 +105,15 @@ impl Planner {
             }
         }
         proposals
+    }
+
+    /// When the first of these moves, which the cool-down holds back, may begin.
+    fn end_of_pause(&self, held_back: &[Proposal]) -> Option<Duration> {
+        let moved_at = |(command, _): &Proposal| match command {
+            Command::MoveReplica { group, .. } => self.moved.get(group).copied(),
+            _ => None,
+        };
+        Some(held_back.iter().filter_map(moved_at).min()? + self.settings.move_pause)
     }
 }
 
@@ -121,7 +132,7 @@ fn movable(seen: &Observation, group: &Group<'_>) -> Vec<Member> {
 }
 
 /// Moves replicas to where fewer of their group are.
-fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec<Proposal> {
+pub(super) fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec<Proposal> {
     let seen: &Observation = targets.seen;
     // One disk stands for its rack, so that a group that is well placed costs no look at every disk.
     let mut racks: BTreeSet<(&str, &str, &str)> = BTreeSet::new();
@@ -135,7 +146,11 @@ fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec<Proposal> 
         if shared == (0, 0) || !targets.layout.get(&samples).into_iter().any(is_better) {
             return None;
         }
-        let better = targets.layout.disks.values().filter(|own| is_better(own));
+        let better = targets
+            .layout
+            .disks
+            .values()
+            .filter(|own| is_better(own) && !own.node.drain.is_requested());
         let better: BTreeSet<DiskId> = better.map(|own| own.disk.id).collect();
         targets
             .begin(group, member, targets.pool(group), |own| better.contains(&own.disk.id))
@@ -183,30 +198,4 @@ fn level<'a>(targets: &mut Targets<'a>, mut groups: Vec<Group<'a>>) -> Vec<Propo
         }
     }
     proposals
-}
-
-/// Brings a meta group of one to three members, and one that has shrunk to four back to five, if there are nodes for that.
-fn complete_meta_group(targets: &Targets<'_>) -> Option<Command> {
-    let group = targets
-        .catalogue
-        .group(GroupId::META)
-        .filter(|group| targets.seen.is_whole(group))?;
-    let wanted: usize = if group.members.len() > 3 { 5 } else { 3 };
-    let mut taken = targets
-        .layout
-        .get(&group.members.iter().map(|member| member.disk).collect::<Vec<DiskId>>());
-    let before: usize = taken.len();
-    while taken.len() < wanted {
-        let mut candidates = targets.layout.candidates(&taken);
-        candidates.retain(|own| !own.node.drain.is_requested() && !group.occupies(own.disk.id));
-        taken.push(layout::best(&candidates, &taken)?);
-    }
-    let coming = taken[before..].iter().map(|own| own.place()).collect();
-    (before < wanted).then(|| {
-        MaintenanceCommand::SetMetaMembers {
-            coming,
-            going: Vec::new(),
-        }
-        .into()
-    })
 }

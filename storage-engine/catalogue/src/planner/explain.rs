@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_core::event::Member;
 
 use super::targets::Targets;
-use super::{Planner, needs};
+use super::{Planner, admission, counts, forecast, needs};
 use crate::catalogue::Catalogue;
 use crate::group::Group;
 use crate::layout::Candidate;
-use crate::limits::META_MEMBERS;
-use crate::member_changes::MemberChanges;
+use crate::member_changes::Replacement;
 use crate::observation::Observation;
 use crate::quorum;
 
@@ -36,6 +35,10 @@ pub struct WhatIf {
     pub degraded: BTreeMap<GroupId, String>,
     /// Those of them for whose new replicas there is no place.
     pub unrestorable: BTreeMap<GroupId, String>,
+    /// Groups that a drain moves off the node first.
+    pub moved: BTreeMap<GroupId, String>,
+    /// Groups that a drain would have to move, and cannot.
+    pub blocked: BTreeMap<GroupId, String>,
 }
 
 impl Planner {
@@ -97,6 +100,12 @@ impl Planner {
         if let Some(member) = group.changes.departing.first() {
             return format!("the replica on {} is going", name(member));
         }
+        if let Some(count) = counts::unmet(group) {
+            return format!(
+                "it has {} of {count} replicas, which is corrected when it is its turn",
+                group.members.len()
+            );
+        }
         if let Some((need, member)) = needs::of_group(targets, group).first() {
             return format!(
                 "the replica on {} moves when it is its turn, since {}",
@@ -142,55 +151,78 @@ fn describe<'a>(own: &Candidate<'a>, beside: &[&Candidate<'a>]) -> String {
 
 /// What would stop without these nodes, and whether the others could take what they hold.
 pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<NodeId>) -> WhatIf {
-    let mut targets = Targets::new(catalogue, seen);
-    for own in targets
-        .layout
-        .disks
-        .values_mut()
-        .filter(|own| without.contains(&own.node.id))
-    {
-        own.free_bytes = 0;
+    let mut lost: Catalogue = catalogue.clone();
+    for node in catalogue.nodes.values().filter(|node| without.contains(&node.id)) {
+        for old in node.disks.iter().map(|disk| disk.id) {
+            let given_up = Replacement {
+                old,
+                old_node: node.id,
+                new: DiskId::NIL,
+                new_node: NodeId::NIL,
+                groups: 1,
+                left: 1,
+            };
+            lost.replacements.insert(old, given_up);
+        }
     }
+    let mut targets = Targets::new(&lost, seen);
     let mut result = WhatIf::default();
-    let settled = MemberChanges::default();
-    for group in catalogue
-        .groups()
-        .filter(|group| group.all().any(|member| without.contains(&member.node)))
-    {
-        if let Some(loss) = quorum::loss(catalogue, seen, &group, without) {
+    let is_away = |member: &Member| without.contains(&member.node);
+    for group in catalogue.groups() {
+        let is_hit: bool = group.all().any(is_away);
+        if is_hit && let Some(loss) = quorum::loss(catalogue, seen, &group, without) {
             result.stopped.insert(group.id, loss);
             continue;
         }
-        let (name, pool) = (catalogue.group_name(group.id), targets.pool(&group));
-        let mut after = Group {
-            members: group.planned().copied().collect(),
-            changes: &settled,
-            ..group.clone()
-        };
-        let all: usize = after.members.len();
-        let gone: Vec<usize> = (0..all)
-            .filter(|place| without.contains(&after.members[*place].node))
-            .collect();
-        let left: usize = all - gone.len();
+        // Rebuilds that are due anyway take room, too.
+        let fates: Vec<forecast::Fate> = forecast::play(&mut targets, &group, |need| need == needs::Need::Lost);
+        if !is_hit {
+            continue;
+        }
+        let name: String = catalogue.group_name(group.id);
+        let (left, all) = (
+            group.planned().filter(|member| !is_away(member)).count(),
+            group.planned().count(),
+        );
         result
             .degraded
             .insert(group.id, format!("{name} would serve with {left} of {all} replicas"));
-        for place in gone {
-            let member: Member = after.members[place];
-            match targets.best(&after, &member, pool, |_| true).map(Candidate::place) {
-                Ok((node, disk)) => {
-                    targets.count(&after, &member, disk);
-                    after.members[place] = Member { node, disk, ..member };
-                }
-                // The meta group shrinks instead.
-                Err(_) if group.volume.is_none() && META_MEMBERS.contains(&left) => {}
-                Err(why) => {
-                    result
-                        .unrestorable
-                        .insert(group.id, format!("{name} could not be restored, since {why}"));
-                }
-            }
+        if let Some(why) = fates.into_iter().find_map(|fate| fate.successor.err()) {
+            result
+                .unrestorable
+                .insert(group.id, format!("{name} could not be restored, since {why}"));
         }
     }
     result
+}
+
+/// What a drain of the node would move first, and how the rest would fare while it is away.
+pub fn what_if_drained(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    node: NodeId,
+    retires: bool,
+) -> Result<WhatIf, String> {
+    let mut result: WhatIf = if retires {
+        WhatIf::default()
+    } else {
+        what_if(catalogue, seen, &BTreeSet::from([node]))
+    };
+    for (group, successor) in admission::evacuation(&admission::with_drain(catalogue, node, retires)?, seen, node) {
+        for findings in [&mut result.stopped, &mut result.degraded, &mut result.unrestorable] {
+            findings.remove(&group);
+        }
+        let name: String = catalogue.group_name(group);
+        match successor {
+            Ok(Some(to)) => result.moved.insert(
+                group,
+                format!("the replica of {name} would move to {}", catalogue.node_name(to)),
+            ),
+            Ok(None) => result
+                .moved
+                .insert(group, format!("{name} would go on with fewer members")),
+            Err(why) => result.blocked.insert(group, why),
+        };
+    }
+    Ok(result)
 }

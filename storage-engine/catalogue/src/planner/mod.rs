@@ -3,21 +3,31 @@
 //! | file | decides |
 //! |---|---|
 //! | `losses` | which disks are lost, and when unreachable nodes indicate an outage instead |
+//! | `room` | how much space unfinished work still needs |
 //! | `targets` | where a replica can move, and how many moves run concurrently |
 //! | `needs` | which replicas must move, the most urgent first |
+//! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
+//! | `cancel` | which moves are cancelled |
 //! | `balance` | which replicas should move for balance, once none must |
 //! | `permits` | whether a node may go offline (drain approval) |
+//! | `forecast`, [`admission`] | whether requested work can end |
 //! | `explain` | nothing: it describes these decisions to users |
 //!
 //! Each pass takes the catalogue, an [`Observation`] and the time, and returns commands. Everything that must survive a change of
 //! leader is in the catalogue. A [`Planner`] mostly remembers since when a condition has held. A new leader restarts those timers, so
 //! it may act later, but never too early.
 
+pub mod admission;
 mod balance;
+mod cancel;
+mod counts;
 mod explain;
+mod forecast;
 mod losses;
+mod meta;
 mod needs;
 mod permits;
+mod room;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -27,15 +37,19 @@ use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 
-pub use self::explain::{Explanation, WhatIf, what_if};
+pub use self::counts::record_of;
+pub use self::explain::{Explanation, WhatIf, what_if, what_if_drained};
 pub use self::permits::Permit;
 use self::targets::Targets;
 use crate::catalogue::Catalogue;
 use crate::command::Command;
 use crate::observation::Observation;
+use crate::records::NodeRecord;
 
 /// The pause between two plans when the last one found nothing to do: each needs a word on every replica.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
+/// The pause while a member of the meta group is behind or silent: its spread is checked only when none is.
+const META_PAUSE: Duration = Duration::from_secs(5);
 
 /// How patient the planner is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -62,6 +76,8 @@ pub struct Findings {
     pub balance_moves: u64,
     /// Nothing moves, and the balance has found nothing to move.
     pub is_at_rest: bool,
+    /// When the balance goes on, if it would move a volume that has moved too recently.
+    pub balance_resumes_at: Option<Duration>,
 }
 
 /// The memory of one meta leader. Times are those of its own clock.
@@ -85,6 +101,8 @@ pub struct Planner {
     moved: BTreeMap<GroupId, Duration>,
     /// When the next plan is due if nothing has to move.
     next_plan: Duration,
+    /// The nodes at the last plan. Another zone, pool or disk may break a promise, or allow one to be kept.
+    nodes: BTreeMap<NodeId, NodeRecord>,
 }
 
 impl Planner {
@@ -117,7 +135,12 @@ impl Planner {
 
     /// Whether [`Self::plan`] may have something to do.
     pub fn is_plan_due(&self, catalogue: &Catalogue, now: Duration) -> bool {
-        now >= self.next_plan || needs::is_any(catalogue)
+        now >= self.next_plan || self.nodes != catalogue.nodes || needs::is_any(catalogue)
+    }
+
+    /// Makes a plan due: something is asked of a volume that it may not meet.
+    pub const fn plan_soon(&mut self) {
+        self.next_plan = Duration::ZERO;
     }
 
     /// Plans the moves that can begin now, and calls off those that have lost their point.
@@ -125,7 +148,10 @@ impl Planner {
         self.moved.extend(catalogue.moves().map(|(group, _)| (group, now)));
         self.moved.retain(|_, at| now < *at + self.settings.move_pause);
         let mut targets = Targets::new(catalogue, seen);
-        let mut proposals: Vec<Proposal> = self.plan_needs(&mut targets, now);
+        self.nodes.clone_from(&catalogue.nodes);
+        self.findings.balance_resumes_at = None;
+        let mut proposals: Vec<Proposal> = known_to_all(seen, counts::complete_records(catalogue));
+        proposals.extend(self.plan_needs(&mut targets, now));
         let is_steady = self
             .settings
             .balance_after
@@ -136,7 +162,9 @@ impl Planner {
         }
         let is_idle = proposals.is_empty() && catalogue.groups().all(|group| !group.changes.is_under_way());
         self.findings.is_at_rest = may_balance && is_idle;
-        let pause: Duration = IDLE_PAUSE.min(self.settings.balance_after.unwrap_or(IDLE_PAUSE));
+        let is_meta_whole: bool = catalogue.group(GroupId::META).is_none_or(|meta| seen.is_whole(&meta));
+        let longest: Duration = if is_meta_whole { IDLE_PAUSE } else { META_PAUSE };
+        let pause: Duration = longest.min(self.settings.balance_after.unwrap_or(longest));
         self.next_plan = if is_idle && self.findings.waiting.is_empty() {
             now + pause
         } else {
@@ -148,39 +176,10 @@ impl Planner {
 
 /// During an upgrade only that is proposed which engines of the earlier release know, too.
 fn known_to_all(seen: &Observation, mut proposals: Vec<Proposal>) -> Vec<Proposal> {
-    proposals.retain(|(command, _)| seen.outdated.is_empty() || !matches!(command, Command::Maintenance(_)));
+    proposals.retain(|(command, _)| match command {
+        Command::Maintenance(_) => seen.outdated.is_empty(),
+        Command::Placement(_) => seen.without_placement.is_empty(),
+        _ => true,
+    });
     proposals
-}
-
-/// The move that somebody asks for: of the group's replica on `from`, to the node `to` or to the best other one.
-///
-/// # Errors
-/// Why it cannot be, for people.
-pub fn requested_move(
-    catalogue: &Catalogue,
-    seen: &Observation,
-    group: GroupId,
-    from: NodeId,
-    to: Option<NodeId>,
-) -> Result<Command, String> {
-    let group = catalogue.group(group).ok_or("it is being deleted")?;
-    let Some(member) = group.members.iter().find(|member| member.node == from) else {
-        let nodes: Vec<String> = group
-            .members
-            .iter()
-            .map(|member| catalogue.node_name(member.node))
-            .collect();
-        return Err(format!("its replicas are on {}", nodes.join(", ")));
-    };
-    if let Some(to) = to.filter(|to| *to != from && group.is_on(*to)) {
-        return Err(format!("{} has a replica of it already", catalogue.node_name(to)));
-    }
-    let targets = Targets::new(catalogue, seen);
-    let is_meant = |node: NodeId| to.map_or(node != from, |to| node == to);
-    let target = targets.best(&group, member, targets.pool(&group), |own| is_meant(own.node.id))?;
-    Ok(Command::MoveReplica {
-        group: group.id,
-        replica: member.replica,
-        place: target.place(),
-    })
 }

@@ -1,4 +1,4 @@
-//! Mandatory moves: replicas that are lost, on a node that must be emptied, in the wrong pool, or due back after a drain.
+//! Mandatory moves: replicas that are lost, on a node that must be emptied, in the wrong pool or zone, or due back after a drain.
 //!
 //! A group changes one member at a time. Groups are ordered by the urgency of the reason; among equals the meta group comes first, then
 //! those with the fewest live replicas.
@@ -9,32 +9,31 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, NodeId};
+use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_core::event::Member;
 
 use super::targets::Targets;
-use super::{Planner, Proposal};
+use super::{Planner, Proposal, counts, meta};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
-use crate::decide::decide;
+
 use crate::group::Group;
 use crate::layout::Candidate;
 use crate::limits::META_MEMBERS;
 use crate::member_changes::{MemberChanges, Replacement};
-use crate::observation::ReplicaRole;
+
 use crate::policy::PolicyChange;
 use crate::quorum;
-
-/// How long a newcomer's disk may be missing before its move is called off: a restart of its engine takes less.
-const NEWCOMER_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Why a replica has to move, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Need {
     Lost,
+    Stranded,
     Retire,
     Drain,
     Pool,
+    Spread,
     Home(NodeId),
 }
 
@@ -42,16 +41,29 @@ impl Need {
     pub(super) const fn reason(self) -> &'static str {
         match self {
             Self::Lost => "it is lost",
+            Self::Stranded => "the volume that it is a clone of was rebuilt on another disk",
             Self::Retire => "its node retires",
             Self::Drain => "its node is drained, and it is the only one",
             Self::Pool => "it belongs in another pool",
+            Self::Spread => {
+                "the volume would stop without its node, or without its zone or rack despite a strict spread"
+            }
             Self::Home(_) => "the node that it left for a drain is back",
+        }
+    }
+
+    /// Whether a disk meets the need, if it can take the replica at all.
+    fn is_met_by(self, own: &Candidate<'_>) -> bool {
+        match self {
+            Self::Lost | Self::Stranded => true,
+            Self::Home(home) => own.node.id == home,
+            Self::Retire | Self::Drain | Self::Pool | Self::Spread => !own.node.drain.is_requested(),
         }
     }
 }
 
 /// What the catalogue alone says of a replica's disk and node.
-fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) -> Option<Need> {
+pub(super) fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) -> Option<Need> {
     if catalogue
         .replacements
         .get(&member.disk)
@@ -68,17 +80,19 @@ fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) -> Option<N
 
 /// Whether the catalogue alone shows that something moves, or may have to.
 pub(super) fn is_any(catalogue: &Catalogue) -> bool {
-    catalogue.groups().any(|group| {
-        let is_sent = group
-            .volume
-            .is_some_and(|volume| volume.policy.pool.is_some() || volume.policy.home.is_some());
-        is_sent
-            || group.changes.is_under_way()
-            || group
-                .members
-                .iter()
-                .any(|member| evicts(catalogue, &group, member).is_some())
-    })
+    meta::unmet(catalogue).is_some()
+        || catalogue.groups().any(|group| {
+            let is_sent = group
+                .volume
+                .is_some_and(|volume| volume.policy.pool.is_some() || volume.policy.home.is_some());
+            is_sent
+                || counts::unmet(&group).is_some()
+                || group.changes.is_under_way()
+                || group
+                    .members
+                    .iter()
+                    .any(|member| evicts(catalogue, &group, member).is_some())
+        })
 }
 
 /// The group's replicas that have to move and could now, the most urgent first.
@@ -93,17 +107,22 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
         return lost.map(|member| (Need::Lost, *member)).collect();
     }
     let need = |member: &Member| {
-        if seen
-            .replicas
-            .get(&member.replica)
-            .is_some_and(|own| own.role == ReplicaRole::Void)
-        {
+        if seen.is_void(member) {
             return Some(Need::Lost);
         }
         evicts(catalogue, group, member).or_else(|| {
             let policy = &group.volume?.policy;
-            if policy.pool.is_some() && policy.pool.as_deref() != targets.pool_at(member) {
+            if targets.is_stranded(group, member) {
+                return Some(Need::Stranded);
+            }
+            if policy
+                .wanted_pool()
+                .is_some_and(|pool| Some(pool) != targets.pool_at(member))
+            {
                 return Some(Need::Pool);
+            }
+            if is_crowded(targets, group, member, policy.is_strict) {
+                return Some(Need::Spread);
             }
             let home = catalogue.nodes.get(&policy.home?)?;
             let is_back = !home.drain.is_requested() && home.disks.iter().any(|disk| seen.serves(disk.id));
@@ -117,6 +136,61 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
         .collect();
     needs.sort_by_key(|(need, _)| *need);
     needs
+}
+
+/// Whether the replica shares its node, which a disk replacement allows for want of others, or breaks a strict spread.
+fn is_crowded(targets: &Targets<'_>, group: &Group<'_>, member: &Member, is_strict: bool) -> bool {
+    let is_spread = |own: &Candidate<'_>| {
+        targets
+            .layout
+            .is_spread(own, &targets.beside(group, member), group.members.len())
+    };
+    group
+        .members
+        .iter()
+        .any(|other| other != member && other.node == member.node)
+        || is_strict && !targets.layout.disks.get(&member.disk).is_none_or(is_spread)
+}
+
+/// The pool to look in. What is urgent does not wait for room in the pool that the volume is moving to, nor in one that its disks have left.
+fn pool_for<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> Option<&'a str> {
+    let wanted: &str = targets.pool(group)?;
+    let pools = [
+        Some(wanted),
+        group.volume?.policy.settled_pool.as_deref(),
+        targets.pool_at(member),
+    ];
+    if need >= Need::Pool || pools.iter().flatten().all(|pool| *pool == wanted) {
+        return Some(wanted);
+    }
+    let has_place = |pool: &&str| {
+        targets
+            .candidates(group, member, Some(pool), |own| need.is_met_by(own))
+            .is_ok()
+    };
+    pools.into_iter().flatten().find(has_place).or(Some(wanted))
+}
+
+/// Where the replica would go when it is its turn.
+pub(super) fn place_for<'a>(
+    targets: &Targets<'a>,
+    group: &Group<'a>,
+    need: Need,
+    member: &Member,
+) -> Result<(NodeId, DiskId), String> {
+    let pool: Option<&str> = pool_for(targets, group, need, member);
+    targets
+        .best(group, member, pool, |own| need.is_met_by(own))
+        .map(Candidate::place)
+}
+
+/// Says that a need cannot be met.
+pub(super) fn unmet(catalogue: &Catalogue, group: GroupId, need: Need, member: &Member, why: &str) -> String {
+    let (name, node) = (catalogue.group_name(group), catalogue.node_name(member.node));
+    format!(
+        "the replica of {name} on {node} has to move, since {}, but {why}",
+        need.reason()
+    )
 }
 
 impl Planner {
@@ -135,8 +209,11 @@ impl Planner {
             let needs = of_group(targets, &group);
             if let Some(proposal) = self.cancellation(targets, &group, now) {
                 proposals.push(proposal);
+            } else if let Some(proposal) = self.plan_count(targets, &group, &needs) {
+                proposals.push(proposal);
             } else if needs.is_empty() {
                 proposals.extend(arrival(catalogue, &group));
+                self.note_stuck(targets, &group, now);
             } else {
                 needy.push((group, needs));
             }
@@ -157,11 +234,7 @@ impl Planner {
                         break;
                     }
                     Err(why) => {
-                        let (name, node) = (catalogue.group_name(group.id), catalogue.node_name(member.node));
-                        let text = format!(
-                            "the replica of {name} on {node} has to move, since {}, but {why}",
-                            need.reason()
-                        );
+                        let text: String = unmet(catalogue, group.id, need, &member, &why);
                         self.findings.waiting.entry(group.id).or_insert(text);
                     }
                 }
@@ -170,50 +243,68 @@ impl Planner {
         proposals
     }
 
-    /// Calls off the group's move if it has lost its point, or will not end.
-    fn cancellation(&self, targets: &Targets<'_>, group: &Group<'_>, now: Duration) -> Option<Proposal> {
-        let (catalogue, seen) = (targets.catalogue, targets.seen);
-        let replica_move = group.changes.moves.first().filter(|_| seen.outdated.is_empty())?;
-        let (old, new) = (replica_move.leaving.first()?, &replica_move.joining);
-        let is_back = seen.trouble(group, old).is_none() && evicts(catalogue, group, old).is_none();
-        let is_missing = self
-            .missing
-            .get(&new.disk)
-            .is_some_and(|since| now >= *since + NEWCOMER_PATIENCE);
-        let why: &str = if is_back && self.contested.contains(&new.replica) {
-            "the lost replica is back and up to date"
-        } else if is_missing || evicts(catalogue, group, new).is_some() {
-            "the newcomer's disk is missing, or is to be emptied"
-        } else if seen.replicas.get(&new.replica)?.lacks_room {
-            "the newcomer's disk is full"
-        } else {
+    /// The step towards the right number of members, unless a rebuild comes first. For the meta group, also towards its spread.
+    fn plan_count<'a>(
+        &mut self,
+        targets: &mut Targets<'a>,
+        group: &Group<'a>,
+        needs: &[(Need, Member)],
+    ) -> Option<Proposal> {
+        let members: usize = group.members.len();
+        if group.changes.is_under_way() || !targets.seen.without_placement.is_empty() {
             return None;
+        }
+        let planned: Result<Option<Proposal>, String> = if group.volume.is_none() && needs.is_empty() {
+            meta::plan(targets, group)
+        } else {
+            let is_lost: bool = needs.first().is_some_and(|(need, _)| *need == Need::Lost);
+            let count: u32 = counts::unmet(group).filter(|count| !is_lost || members > *count as usize)?;
+            let name: String = targets.catalogue.group_name(group.id);
+            counts::plan(targets, group, count)
+                .map(|command| command.map(|command| (command, "a volume is brought to its replica count")))
+                .map_err(|why| format!("{name} has {members} of {count} replicas, but {why}"))
         };
-        let command = Command::from(MaintenanceCommand::CancelMove {
-            group: group.id,
-            joining: new.replica,
-        });
-        decide(catalogue, &command).is_ok().then_some((command, why))
+        planned.unwrap_or_else(|text| {
+            self.findings.waiting.insert(group.id, text);
+            None
+        })
+    }
+
+    /// Reports a move that will not end, and that the planner does not cancel.
+    fn note_stuck(&mut self, targets: &Targets<'_>, group: &Group<'_>, now: Duration) {
+        for own in &group.changes.moves {
+            let Some(why) = self.why_stuck(targets, group, &own.joining, now) else {
+                continue;
+            };
+            let remedy: String = targets
+                .catalogue
+                .replaced_disk(own)
+                .map(|old| {
+                    format!(
+                        "; `cairn disk replace {0} {0}` cancels the disk's replacement",
+                        old.whole()
+                    )
+                })
+                .unwrap_or_default();
+            let (name, node) = (
+                targets.catalogue.group_name(group.id),
+                targets.catalogue.node_name(own.joining.node),
+            );
+            self.findings.waiting.insert(
+                group.id,
+                format!("a replica of {name} is coming to {node}, but {why}{remedy}"),
+            );
+        }
     }
 }
 
 /// The commands that meet a need; none while it waits for its turn.
 fn meet<'a>(targets: &mut Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> Result<Vec<Command>, String> {
     if targets.seen.leader(group).is_none() {
-        return Err(
-            "no majority of the replicas answers, and a new one is made from that: bring their nodes back".to_owned(),
-        );
+        return Err(counts::NO_QUORUM.to_owned());
     }
-    let is_wanted = |own: &Candidate<'_>| match need {
-        Need::Lost => true,
-        Need::Home(home) => own.node.id == home,
-        Need::Retire | Need::Drain | Need::Pool => !own.node.drain.is_requested(),
-    };
-    let mut begun = targets.begin(group, member, targets.pool(group), is_wanted);
-    if begun.is_err() && need < Need::Pool && group.volume.is_some_and(|volume| volume.policy.pool.is_some()) {
-        // What is urgent does not wait for room in the pool that the volume is moving to.
-        begun = targets.begin(group, member, targets.pool_at(member), is_wanted);
-    }
+    let pool: Option<&str> = pool_for(targets, group, need, member);
+    let begun = targets.begin(group, member, pool, |own| need.is_met_by(own));
     match begun {
         Ok(None) => Ok(Vec::new()),
         Ok(Some((command, _)))
@@ -241,7 +332,7 @@ fn meet<'a>(targets: &mut Targets<'a>, group: &Group<'a>, need: Need, member: &M
 }
 
 /// Whether this is the meta group, and it can do without a member for whom there is no other node: a cluster may become smaller.
-fn can_shrink(targets: &Targets<'_>, group: &Group<'_>, member: &Member) -> bool {
+pub(super) fn can_shrink(targets: &Targets<'_>, group: &Group<'_>, member: &Member) -> bool {
     let changes = MemberChanges {
         departing: vec![*member],
         ..MemberChanges::default()

@@ -1,20 +1,23 @@
 //! Choosing the target disk of a move, and limiting the number of concurrent moves.
 //!
 //! Moving a volume's replica never uses the last tenth of a disk: it is better for one volume to stay degraded than to fill the disks
-//! that other volumes depend on. Data that moves in progress have yet to write counts as written.
+//! that other volumes depend on. Data that unfinished work has yet to write counts as written (`room`), but a rebuild does
+//! not stand back for a clone or a restore.
 
 use std::collections::BTreeMap;
 
-use cairn_api::ids::DiskId;
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::units::ByteSize;
 use cairn_core::event::Member;
 
+use super::room::{self, Owed};
 use crate::catalogue::Catalogue;
-use crate::command::Command;
+use crate::command::{Command, PlacementCommand};
 use crate::decide::decide;
 use crate::group::Group;
 use crate::layout::{self, Candidate, Layout};
 use crate::observation::Observation;
+use crate::records::VolumeRecord;
 
 /// So much of a disk's capacity stays free of moves, as a divisor.
 const RESERVE: u64 = 10;
@@ -48,6 +51,9 @@ pub(super) struct Targets<'a> {
     pub(super) catalogue: &'a Catalogue,
     pub(super) seen: &'a Observation,
     pub(super) layout: Layout<'a>,
+    pub(super) owed: Owed,
+    /// In a forecast, the disks that each group would be on by now.
+    pub(super) foreseen: BTreeMap<GroupId, Vec<DiskId>>,
     incoming: BTreeMap<DiskId, Traffic>,
     /// By the disks of leaders, from which newcomers are filled.
     outgoing: BTreeMap<DiskId, Traffic>,
@@ -59,6 +65,8 @@ impl<'a> Targets<'a> {
             catalogue,
             seen,
             layout: Layout::new(catalogue, seen),
+            owed: Owed::new(catalogue, seen),
+            foreseen: BTreeMap::new(),
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
         };
@@ -81,12 +89,28 @@ impl<'a> Targets<'a> {
 
     /// The pool that the group belongs in; the meta group may be in any.
     pub(super) fn pool(&self, group: &Group<'a>) -> Option<&'a str> {
-        group
-            .volume?
-            .policy
-            .pool
-            .as_deref()
-            .or_else(|| self.pool_at(group.members.first()?))
+        Some(self.catalogue.pool_of(group.volume?))
+    }
+
+    /// The volume that the group reads from, while it is a clone that is not flattened.
+    fn source(&self, group: &Group<'_>) -> Option<&'a VolumeRecord> {
+        self.catalogue.volumes.get(&group.volume?.reads_from()?)
+    }
+
+    /// Whether this is a replica of a clone whose source was rebuilt away from its disk.
+    pub(super) fn is_stranded(&self, group: &Group<'_>, member: &Member) -> bool {
+        self.source(group)
+            .is_some_and(|source| source.replicas.iter().all(|replica| replica.disk != member.disk))
+    }
+
+    /// Whether the replica is of no use any more, so that to move it is a rebuild.
+    pub(super) fn is_lost(&self, group: &Group<'_>, member: &Member) -> bool {
+        let is_given_up: bool = self
+            .catalogue
+            .replacements
+            .get(&member.disk)
+            .is_some_and(|known| known.is_spread());
+        is_given_up || self.seen.is_void(member) || self.is_stranded(group, member)
     }
 
     /// The pool that a replica is in.
@@ -112,6 +136,8 @@ impl<'a> Targets<'a> {
     ) -> Result<Vec<&Candidate<'a>>, String> {
         let beside = self.beside(group, member);
         let mut found = self.layout.candidates(&beside);
+        let source: Option<&VolumeRecord> = self.source(group).filter(|_| self.is_lost(group, member));
+        let pool: Option<&str> = pool.filter(|_| source.is_none());
         let mut keep = |holds: &dyn Fn(&Candidate<'a>) -> bool, otherwise: &dyn Fn() -> String| {
             found.retain(|own| holds(own));
             if found.is_empty() { Err(otherwise()) } else { Ok(()) }
@@ -136,10 +162,17 @@ impl<'a> Targets<'a> {
                 )
             },
         )?;
-        keep(
-            &|own| group.volume.is_some() || !self.seen.outdated.contains(&own.node.id),
-            &|| "the engines that could take it are of an earlier release: upgrade them".to_owned(),
-        )?;
+        if let Some(source) = source {
+            keep(&|own| self.holds(source, own.disk.id), &|| {
+                format!(
+                    "it still reads from volume '{}', which has to be rebuilt first",
+                    source.name
+                )
+            })?;
+        }
+        keep(&|own| group.volume.is_some() || self.reads_log(own.node.id), &|| {
+            "the engines that could take it are of an earlier release: upgrade them".to_owned()
+        })?;
         let is_strict = group.volume.is_some_and(|volume| volume.policy.is_strict);
         let (replicas, kind) = (group.planned().count(), self.layout.domain_kind());
         keep(
@@ -151,24 +184,56 @@ impl<'a> Targets<'a> {
                 )
             },
         )?;
-        let bytes: u64 = self.seen.stored_bytes(group);
-        keep(&|own| group.volume.is_none() || self.spare_bytes(own) > bytes, &|| {
-            format!(
-                "no disk that could take it has {} free and a tenth to spare: add a disk, or make room",
-                ByteSize(bytes)
-            )
-        })?;
+        let (bytes, owed) = self.demand(group, member);
+        keep(
+            &|own| group.volume.is_none() || self.spare_bytes(own, owed(&self.owed, own.disk.id)) > bytes,
+            &|| {
+                format!(
+                    "no disk that could take it has {} free and a tenth to spare, after other unfinished work: add a disk, or make room",
+                    ByteSize(bytes)
+                )
+            },
+        )?;
         Ok(found)
     }
 
-    fn spare_bytes(&self, own: &Candidate<'_>) -> u64 {
+    /// The bytes that a successor of `member` needs, and which work goes before it.
+    fn demand(&self, group: &Group<'_>, member: &Member) -> (u64, fn(&Owed, DiskId) -> u64) {
+        let stored: u64 = self.seen.stored_bytes(group);
+        if self.is_lost(group, member) {
+            (stored, Owed::copying)
+        } else {
+            (
+                stored + room::unfilled_bytes(self.catalogue, self.seen, group),
+                Owed::all,
+            )
+        }
+    }
+
+    fn holds(&self, volume: &VolumeRecord, disk: DiskId) -> bool {
+        volume.replicas.iter().any(|replica| replica.disk == disk)
+            || self
+                .foreseen
+                .get(&volume.group)
+                .is_some_and(|disks| disks.contains(&disk))
+    }
+
+    /// Whether the node knows all commands that the meta group's log may hold.
+    fn reads_log(&self, node: NodeId) -> bool {
+        let is_recorded = |volume: &VolumeRecord| volume.policy.replicas.is_some();
+        let is_behind: bool =
+            self.seen.without_placement.contains(&node) && self.catalogue.volumes.values().any(is_recorded);
+        !is_behind && !self.seen.outdated.contains(&node)
+    }
+
+    /// What the disk can take beyond its reserve and `owed_bytes`.
+    pub(super) fn spare_bytes(&self, own: &Candidate<'_>, owed_bytes: u64) -> u64 {
         let reserve: u64 = self
             .seen
             .capacities
             .get(&own.disk.id)
             .map_or(0, |capacity| capacity / RESERVE);
-        let coming: u64 = self.incoming.get(&own.disk.id).map_or(0, |traffic| traffic.bytes);
-        own.free_bytes.saturating_sub(reserve + coming)
+        own.free_bytes.saturating_sub(reserve + owed_bytes)
     }
 
     /// The best of [`Self::candidates`], however busy it is.
@@ -216,14 +281,44 @@ impl<'a> Targets<'a> {
         else {
             return Ok(None);
         };
-        let command = Command::MoveReplica {
-            group: group.id,
-            replica: member.replica,
-            place,
-        };
-        decide(self.catalogue, &command).map_err(|refusal| refusal.to_string())?;
+        let command: Command = self.command(group, member, place)?;
         self.count(group, member, place.1);
         Ok(Some((command, place.1)))
+    }
+
+    /// The command for a move, if the catalogue takes it.
+    fn command(&self, group: &Group<'_>, member: &Member, place: (NodeId, DiskId)) -> Result<Command, String> {
+        let taken = |command: Command| match decide(self.catalogue, &command) {
+            Ok(_) => Ok(command),
+            Err(refusal) => Err(refusal.to_string()),
+        };
+        let may_rebuild: bool = self.is_lost(group, member) && self.seen.without_placement.is_empty();
+        let (group, replica): (GroupId, ReplicaId) = (group.id, member.replica);
+        match taken(Command::MoveReplica { group, replica, place }) {
+            Err(_) if may_rebuild => taken(PlacementCommand::Rebuild { group, replica, place }.into()),
+            verdict => verdict,
+        }
+    }
+
+    /// Places for so many more replicas, all or none. They count for the rest of the plan.
+    pub(super) fn add(&mut self, group: &Group<'_>, more: usize) -> Result<Vec<(NodeId, DiskId)>, String> {
+        let unplaced = |number: usize| Member {
+            replica: ReplicaId(u64::MAX - number as u64),
+            node: NodeId::NIL,
+            disk: DiskId::NIL,
+        };
+        let mut larger: Group<'_> = group.clone();
+        let before: usize = larger.members.len();
+        larger.members.extend((0..more).map(unplaced));
+        for index in before..before + more {
+            let member: Member = larger.members[index];
+            let best = self.best(&larger, &member, self.pool(group), |own| !own.node.drain.is_requested())?;
+            let (node, disk) = best.place();
+            larger.members[index] = Member { node, disk, ..member };
+        }
+        let added: &[Member] = &larger.members[before..];
+        added.iter().for_each(|member| self.count(&larger, member, member.disk));
+        Ok(added.iter().map(|member| (member.node, member.disk)).collect())
     }
 
     /// Counts a move of `member` to a disk.
@@ -231,6 +326,7 @@ impl<'a> Targets<'a> {
         let beside: Vec<DiskId> = self.beside(group, member).iter().map(|own| own.disk.id).collect();
         self.layout
             .add(to, &beside, group.volume.map_or(0, |volume| volume.size_bytes));
+        self.owed.add(self.catalogue, self.seen, group, to);
         self.count_traffic(group, to);
     }
 }

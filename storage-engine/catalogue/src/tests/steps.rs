@@ -122,6 +122,10 @@ fn course(mut status: GroupStatus, mut changes: MemberChanges) -> String {
                 assert!(changes.depart(replica, LAST) || changes.complete(replica, LAST).is_some());
                 "settle".to_owned()
             }
+            Step::Withdraw(replica) => {
+                assert!(changes.withdraw(&members(&[1, 2, 3]), replica, LAST));
+                "withdrawn".to_owned()
+            }
             Step::Change(command) => match *command {
                 Command::ChangeMembers { change: one, .. } => change(&mut status.membership, one),
                 Command::SwapMember { promote, remove, .. } => {
@@ -191,4 +195,32 @@ fn members_are_known_when_more_than_half_have_them_on_their_disks() {
         })
     };
     assert_eq!([2, 3].map(known_up_to), [false, true]);
+}
+
+#[test]
+fn a_move_is_withdrawn_only_while_the_voters_are_as_they_were() {
+    let withdraw = |status: GroupStatus, leaving: &[u8]| {
+        let mut changes: MemberChanges = moves(&[(leaving, 5)]);
+        changes.moves[0].step = MoveStep::Withdraw;
+        course(status, changes)
+    };
+    assert_eq!(withdraw(leader(&[1, 2, 3], &[5], &[5]), &[2]), "remove 5, withdrawn");
+    assert_eq!(
+        withdraw(leader(&[1, 2, 3], &[4], &[4, 5]), &[2, 4]),
+        "remove 4, add 5, remove 5, withdrawn"
+    );
+    assert_eq!(withdraw(leader(&[1, 2, 3, 5], &[], &[]), &[2]), "remove 2, settle");
+    assert_eq!(withdraw(leader(&[1, 2], &[5], &[]), &[3]), "promote 5, settle");
+}
+
+#[test]
+fn a_silent_member_departs_before_one_that_answers() {
+    let changes = MemberChanges {
+        departing: members(&[2, 3]),
+        ..MemberChanges::default()
+    };
+    assert_eq!(
+        course(leader(&[1, 2, 3], &[], &[3]), changes),
+        "remove 3, settle, remove 2, settle"
+    );
 }

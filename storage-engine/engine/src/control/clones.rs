@@ -1,22 +1,22 @@
 //! Plans the creation of a clone of a volume or snapshot.
 
-use std::sync::Arc;
-
 use cairn_api::control as api;
+use cairn_api::ids::{DiskId, NodeId};
 use cairn_api::limits::VolumeLimits;
 use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
+use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, SnapshotPhase, Source, VolumeRecord};
 use tonic::Status;
 
+use super::admission::Turn;
 use super::encryption::DataKey;
-use super::new_volume::{Creation, NewVolume, VolumeShape, existing};
+use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
 use super::snapshots;
 use crate::clock::now_unix_s;
 use crate::peers::route::refuse;
 use crate::peers::{convert, lookup, pools};
-use crate::state::Engine;
 
 /// What is asked for, with what the source says where the request does not.
 struct AskedClone {
@@ -54,7 +54,7 @@ impl AskedClone {
             0 => volume.replicas.len(),
             count => usize::try_from(count).unwrap_or(usize::MAX),
         };
-        if replicas != volume.replicas.len() {
+        if replicas != volume.replicas.len() && replicas != volume.replicas_wanted() {
             return Err(Status::invalid_argument(format!(
                 "replicas is {replicas}, and a clone has as many as its source: volume '{}' has {}",
                 volume.name,
@@ -84,18 +84,18 @@ impl AskedClone {
 }
 
 /// What is to be made of the source that a request names, or the clone that is there already.
-pub(super) async fn plan(engine: &Arc<Engine>, request: &api::CreateVolumeRequest) -> Result<Creation, Status> {
-    let catalogue = engine.meta.barrier().await?;
+pub(super) fn plan(turn: &Turn<'_>, request: &api::CreateVolumeRequest) -> Result<Creation, Status> {
+    let catalogue: &Catalogue = &turn.catalogue;
     let volume = match request.source_snapshot.as_str() {
-        "" => lookup::whole_volume(&catalogue, &request.source_volume)?,
-        _ => lookup::volume_or_kept(&catalogue, &request.source_volume)?,
+        "" => lookup::whole_volume(catalogue, &request.source_volume)?,
+        _ => lookup::volume_or_kept(catalogue, &request.source_volume)?,
     };
     if volume.deleting {
         let reason = format!("volume '{}' is being deleted and cannot be cloned", volume.name);
         return Err(Status::failed_precondition(reason));
     }
-    pools::check_same(&catalogue, volume.group, &request.pool)?;
-    let asked = AskedClone::new(&catalogue, request, volume)?;
+    pools::check_same(catalogue, volume.group, &request.pool)?;
+    let asked = AskedClone::new(catalogue, request, volume)?;
     if asked.size_bytes > 0 {
         check_volume(&request.name, asked.size_bytes, asked.replicas).map_err(refuse)?;
     }
@@ -109,17 +109,24 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: &api::CreateVolumeReques
         replicas: asked.replicas,
         limits: asked.limits,
     };
-    if let Some(group) = existing(&catalogue, &request.name, shape, wanted, Some(&asked.source))? {
+    if let Some(group) = existing(catalogue, &request.name, shape, wanted, Some(&asked.source))? {
         return Ok(Creation::Exists(group));
     }
+    admission::clone(catalogue, &turn.seen, &asked.source).map_err(Status::failed_precondition)?;
+    // A clone reads its source's blocks from the same disks.
+    let places: Vec<(NodeId, DiskId)> = volume.replicas.iter().map(|one| (one.node, one.disk)).collect();
     tracing::info!(clone = request.name, of = volume.name, "a clone is asked for");
     Ok(Creation::New(Box::new(NewVolume {
         name: request.name.clone(),
         size_bytes: asked.size_bytes,
-        // A clone reads its source's blocks from the same disks.
-        places: volume.replicas.iter().map(|one| (one.node, one.disk)).collect(),
+        writable_bytes: writable_bytes(&turn.seen, &places, asked.size_bytes),
+        places,
+        pool: catalogue.pool_of(volume).to_owned(),
+        replicas: volume.replicas_wanted(),
+        // Whoever leaves the count to the source leaves it the spread, too.
+        is_strict: request.replicas == 0 && volume.policy.is_strict,
         limits: asked.limits,
-        key: DataKey::of_clone(&catalogue, volume, key_name)?,
+        key: DataKey::of_clone(catalogue, volume, key_name)?,
         source: Some(asked.source),
     })))
 }

@@ -5,22 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_api::units::ByteSize;
 use cairn_catalogue::commands::encryption::WantedEncryption;
 use cairn_catalogue::limits::{check_limits, check_volume};
+use cairn_catalogue::names::pool_or_default;
+use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
+use cairn_catalogue::planner::admission::with_room_for;
 use cairn_catalogue::{
-    Catalogue, Outcome, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, VolumePhase,
+    Catalogue, Outcome, PlacementCommand, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, VolumePhase,
 };
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::admission::{self, Turn};
 use super::encryption::{self, DataKey};
-use super::new_volume::{Creation, NewVolume, VolumeShape, existing};
+use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
 use super::{clones, moves, restore};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
-use crate::peers::{convert, pools, rules, survey};
+use crate::peers::{convert, observe, pools, rules, survey};
 use crate::state::Engine;
 
 /// How long a creation waits for its replicas and a leader before it returns the volume as it is then.
@@ -39,21 +44,33 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
     if request.strict_spread {
         rules::catalogue_with_permits(engine).await?;
     }
+    let mut turn: Option<Turn<'_>> = None;
     let plan = if !request.source_backup.is_empty() {
-        plan(engine, &request, Some(restore::source(engine, &request).await?)).await?
+        let source: Source = restore::source(engine, &request).await?;
+        plan(
+            engine,
+            &request,
+            Some((source, turn.insert(admission::turn(engine).await?))),
+        )
+        .await?
     } else if !request.source_volume.is_empty() {
-        clones::plan(engine, &request).await?
+        clones::plan(turn.insert(admission::turn(engine).await?), &request)?
     } else if request.source_snapshot.is_empty() {
         plan(engine, &request, None).await?
     } else {
         let reason = "source_snapshot is a snapshot of source_volume, which is missing";
         return Err(Status::invalid_argument(reason));
     };
-    let group = match plan {
-        Creation::Exists(group) => group,
-        Creation::New(volume) => commit(engine, &volume).await?,
+    let (group, is_strict, writable_bytes) = match plan {
+        Creation::Exists(group) => (group, false, None),
+        Creation::New(volume) => {
+            let group: GroupId = commit(engine, &volume).await?;
+            record(engine, group, &volume, request.restore_bytes).await?;
+            (group, volume.is_strict, volume.writable_bytes)
+        }
     };
-    if request.strict_spread {
+    drop(turn);
+    if request.strict_spread || is_strict {
         moves::set_policy(
             engine,
             group,
@@ -65,15 +82,33 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
         .await?;
     }
     engine.wake.notify_one();
-    until_it_serves(engine, group).await
+    Ok(api::Volume {
+        writable_bytes: writable_bytes.unwrap_or(0),
+        ..until_it_serves(engine, group).await?
+    })
+}
+
+/// Stores pool and count. During an upgrade, or after a crash before this, the planner takes them from where the replicas are.
+async fn record(engine: &Engine, group: GroupId, volume: &NewVolume, restore_bytes: u64) -> Result<(), Status> {
+    if rules::are_known(engine, &engine.meta.view(), rules::PLACEMENT) {
+        let command = PlacementCommand::Record {
+            group,
+            pool: volume.pool.clone(),
+            replicas: u32::try_from(volume.replicas).ok(),
+            restore_bytes,
+        };
+        engine.meta.execute(&command.into()).await?;
+    }
+    Ok(())
 }
 
 /// Where a volume that is no clone is to be made, or the one that is the same.
 async fn plan(
     engine: &Arc<Engine>,
     request: &api::CreateVolumeRequest,
-    source: Option<Source>,
+    restored: Option<(Source, &Turn<'_>)>,
 ) -> Result<Creation, Status> {
+    let (source, turn) = restored.unzip();
     let replicas = usize::try_from(request.replicas).unwrap_or(usize::MAX);
     check_volume(&request.name, request.size_bytes, replicas).map_err(refuse)?;
     let limits = convert::limits(request.limits.as_ref());
@@ -97,10 +132,28 @@ async fn plan(
         size_bytes: if request.near_only { 0 } else { request.size_bytes },
         ..PlacementRequest::new(replicas, &request.pool)
     };
+    let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
+    let seen: Observation = match turn {
+        Some(turn) => with_room_for(&catalogue, &turn.seen, data_bytes),
+        None => observe::disks(engine, &catalogue, &observe::ask_everyone(engine, &catalogue).await),
+    };
+    let places: Vec<(NodeId, DiskId)> = pools::place_new(&catalogue, seen.clone(), wish, request.near_only).map_err(|status| {
+        if data_bytes == 0 || status.code() != tonic::Code::FailedPrecondition {
+            return status;
+        }
+        Status::failed_precondition(format!(
+            "the backup holds {}, for which each replica needs room with a tenth of its disk to spare, after other unfinished work; {}",
+            ByteSize(data_bytes), status.message()
+        ))
+    })?;
     Ok(Creation::New(Box::new(NewVolume {
         name: request.name.clone(),
         size_bytes: request.size_bytes,
-        places: pools::place_new(engine, &catalogue, wish, request.near_only).await?,
+        writable_bytes: writable_bytes(&seen, &places, request.size_bytes),
+        places,
+        pool: pool_or_default(request.pool.clone()),
+        replicas,
+        is_strict: request.strict_spread,
         limits,
         key: match wanted {
             WantedEncryption::Plain => None,

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::NodeId;
-use cairn_catalogue::planner::Permit;
+use cairn_catalogue::planner::{Permit, admission};
 use cairn_catalogue::{Domain, DrainRequest, MaintenanceCommand};
 use tonic::Status;
 
+use super::admission::{Turn, turn};
 use crate::meta::group::MetaError;
 use crate::peers::{lookup, observe, rules};
 use crate::state::Engine;
@@ -37,7 +38,20 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
         holder: asked.holder.clone(),
         request,
     };
-    engine.meta.execute(&command.into()).await?;
+    let is_retiring: bool = engine
+        .meta
+        .view()
+        .nodes
+        .get(&id)
+        .is_some_and(|node| node.drain.retires());
+    if asked.retire && asked.check_room && !is_retiring {
+        let turn: Turn<'_> = turn(engine).await?;
+        admission::retirement(&turn.catalogue, &turn.seen, id)
+            .map_err(|why| Status::failed_precondition(format!("its retirement could not end: {why}")))?;
+        engine.meta.execute(&command.into()).await?;
+    } else {
+        engine.meta.execute(&command.into()).await?;
+    }
     // A permit that is due is committed, and then judged like one that was there.
     loop {
         let catalogue = engine.meta.view();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, NodeId};
-use cairn_catalogue::planner::{self, Explanation};
+use cairn_catalogue::planner::{self, Explanation, WhatIf};
 use cairn_catalogue::{Catalogue, NodeRecord};
 use tonic::Status;
 
@@ -71,6 +71,9 @@ pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
         moves,
         balance_moves: found.balance_moves,
         at_rest: found.is_at_rest && moves == 0,
+        balance_resumes_in_s: found
+            .balance_resumes_at
+            .map_or(0, |at| at.saturating_sub(engine.planning.now()).as_secs()),
     })
 }
 
@@ -94,13 +97,22 @@ pub(super) async fn what_if(engine: &Arc<Engine>, asked: api::WhatIfRequest) -> 
     for word in &asked.without {
         without.extend(select(&catalogue, word.trim())?);
     }
-    let result = planner::what_if(&catalogue, &observe::everything(engine, &catalogue).await, &without);
+    let seen = observe::everything(engine, &catalogue).await;
+    let result: WhatIf = match (asked.drain, without.first()) {
+        (false, _) => planner::what_if(&catalogue, &seen, &without),
+        (true, Some(node)) if without.len() == 1 => {
+            planner::what_if_drained(&catalogue, &seen, *node, asked.retire).map_err(Status::not_found)?
+        }
+        (true, _) => return Err(Status::invalid_argument("a drain is of one node: name exactly one")),
+    };
     let names: BTreeSet<String> = without.iter().map(|node| catalogue.node_name(*node)).collect();
     Ok(api::WhatIfReply {
         nodes: names.into_iter().collect(),
         stopped: findings(&catalogue, &result.stopped),
         degraded: findings(&catalogue, &result.degraded),
         unrestorable: findings(&catalogue, &result.unrestorable),
+        moved: findings(&catalogue, &result.moved),
+        blocked: findings(&catalogue, &result.blocked),
     })
 }
 

@@ -2,6 +2,7 @@
 //! meta group's leader ([`route`]).
 
 mod activity;
+mod admission;
 pub(crate) mod attach;
 pub mod clones;
 mod cluster;

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, NodeId};
 use cairn_catalogue::placement::PlacementRequest;
-use cairn_catalogue::{Catalogue, Group, MaintenanceCommand, PolicyChange, planner};
+use cairn_catalogue::planner::{self, admission};
+use cairn_catalogue::{Catalogue, Command, Group, MaintenanceCommand, PlacementCommand, PolicyChange, VolumeRecord};
 use tonic::Status;
 
-use super::settings;
-use crate::peers::{lookup, observe, pools, rules};
+use super::admission::{Turn, turn};
+use super::{replicas, settings};
+use crate::meta::group::MetaError;
+use crate::peers::{lookup, pools, rules};
 use crate::state::Engine;
 
 /// Begins a move, or calls one off.
@@ -39,15 +42,24 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
     let is_there = group
         .all()
         .all(|member| catalogue.disk(member.disk).is_some_and(|disk| disk.pool == pool));
-    if policy.pool.map_or(is_there, |sent| sent == pool) {
+    let is_settled: bool = policy.settled_pool.as_ref().is_none_or(|settled| settled == pool);
+    if policy.pool.map_or(is_there && is_settled, |sent| sent == pool) {
         return Ok(());
     }
-    // A pool with too few nodes is refused now, not found out half-way.
-    let wish = PlacementRequest {
-        is_strict: policy.is_strict,
-        ..PlacementRequest::new(group.planned().count(), pool)
-    };
-    pools::place(engine, catalogue, wish).await?;
+    let turn: Turn<'_> = turn(engine).await?;
+    // The way back is always open.
+    if !is_there && policy.settled_pool.as_deref() != Some(pool) {
+        let wish = PlacementRequest {
+            is_strict: policy.is_strict,
+            ..PlacementRequest::new(group.planned().count(), pool)
+        };
+        pools::check_nodes(&turn.catalogue, &turn.seen, &wish)?;
+        admission::pool_move(&turn.catalogue, &turn.seen, group.id, pool).map_err(Status::failed_precondition)?;
+    }
+    let unrecorded: Option<&VolumeRecord> = group.volume.filter(|_| policy.settled_pool.is_none());
+    if let Some(volume) = unrecorded.filter(|_| rules::are_known(engine, catalogue, rules::PLACEMENT)) {
+        engine.meta.execute(&planner::record_of(catalogue, volume)).await?;
+    }
     set_policy(
         engine,
         group.id,
@@ -77,8 +89,9 @@ async fn to_node(
     if !is_planned(old) && new.map_or(group.is_on(old), is_planned) {
         return Ok(());
     }
-    let seen = observe::everything(engine, catalogue).await;
-    let command = planner::requested_move(catalogue, &seen, group.id, old, new).map_err(Status::failed_precondition)?;
+    let turn: Turn<'_> = turn(engine).await?;
+    let command: Command = admission::requested_move(&turn.catalogue, &turn.seen, group.id, old, new)
+        .map_err(Status::failed_precondition)?;
     engine.meta.execute(&command).await?;
     set_policy(
         engine,
@@ -91,24 +104,37 @@ async fn to_node(
     .await
 }
 
+/// Cancels what is under way. No engine is asked, so it does not matter which are down.
 async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Result<(), Status> {
-    if let Some(pool) = group.volume.and_then(|volume| volume.policy.pool.as_ref()) {
-        return Err(Status::failed_precondition(format!(
-            "{} is moving to pool '{pool}', and would be left in two: move it back to the pool that it came from",
-            catalogue.group_name(group.id)
-        )));
-    }
-    for member in group.coming() {
+    let Some(volume) = group.volume else { return Ok(()) };
+    let is_pool_move: bool = volume.policy.pool.is_some();
+    if is_pool_move {
+        rules::catalogue_with(engine, rules::PLACEMENT).await?;
         engine
             .meta
-            .execute(
-                &MaintenanceCommand::CancelMove {
-                    group: group.id,
-                    joining: member.replica,
-                }
-                .into(),
-            )
+            .execute(&PlacementCommand::CancelPoolMove(group.id).into())
             .await?;
+    }
+    if group.changes.moves.iter().any(|own| group.is_addition(own)) {
+        return if is_pool_move {
+            Ok(())
+        } else {
+            replicas::cancel_additions(engine, group, group.members.len() | 1).await
+        };
+    }
+    for own in &group.changes.moves {
+        let (id, joining) = (group.id, own.joining.replica);
+        let command: Command = if rules::are_known(engine, catalogue, rules::PLACEMENT) {
+            PlacementCommand::CancelMoves { group: id, joining }.into()
+        } else {
+            MaintenanceCommand::CancelMove { group: id, joining }.into()
+        };
+        match engine.meta.execute(&command).await {
+            // That replica arrives, and the planner brings it back.
+            Err(MetaError::Refused(_)) if is_pool_move => {}
+            Err(error) => return Err(error.into()),
+            Ok(_) => {}
+        }
     }
     Ok(())
 }
@@ -127,9 +153,13 @@ pub(super) async fn update(engine: &Arc<Engine>, asked: api::UpdateVolumeRequest
 }
 
 pub(super) async fn set_policy(engine: &Engine, group: GroupId, change: PolicyChange) -> Result<(), Status> {
+    let is_strict: bool = change.is_strict == Some(true);
     engine
         .meta
         .execute(&MaintenanceCommand::SetPolicy { group, change }.into())
         .await?;
+    if is_strict {
+        engine.planning.planner.lock().await.plan_soon();
+    }
     Ok(())
 }

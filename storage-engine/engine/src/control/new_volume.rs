@@ -5,6 +5,7 @@ use cairn_api::limits::VolumeLimits;
 use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::{WantedEncryption, check_wanted};
 use cairn_catalogue::commands::volumes::existing_volume;
+use cairn_catalogue::observation::Observation;
 use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source};
 use tonic::Status;
 
@@ -37,6 +38,12 @@ pub(super) struct NewVolume {
     pub(super) key: Option<DataKey>,
     /// For a clone.
     pub(super) source: Option<Source>,
+    /// Where it belongs, with how many replicas, and how strictly it is spread.
+    pub(super) pool: String,
+    pub(super) replicas: usize,
+    pub(super) is_strict: bool,
+    /// What its smallest disk holds, if that is less than its size.
+    pub(super) writable_bytes: Option<u64>,
 }
 
 impl NewVolume {
@@ -51,6 +58,12 @@ impl NewVolume {
             source: self.source.clone(),
         }
     }
+}
+
+/// What the smallest of these disks holds, if that is less than `size_bytes`.
+pub(super) fn writable_bytes(seen: &Observation, places: &[(NodeId, DiskId)], size_bytes: u64) -> Option<u64> {
+    let capacities = places.iter().filter_map(|(_, disk)| seen.capacities.get(disk).copied());
+    capacities.filter(|bytes| (1..size_bytes).contains(bytes)).min()
 }
 
 /// The volume that is asked for, if it is there already; refused if another one has its name.

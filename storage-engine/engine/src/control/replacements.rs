@@ -1,7 +1,7 @@
 //! Disk replacement: the meta leader's checks before it proposes the plan, and progress reports.
 //!
 //! The catalogue refuses invalid requests ([`cairn_catalogue::decide`]). This module refuses those that cannot succeed at present: a new
-//! disk that does not serve or lacks free space, or a group without a live quorum. Once the plan is committed these checks no longer apply,
+//! disk that does not serve, is in another pool or lacks free space, or a group without a live quorum. Once the plan is committed these checks no longer apply,
 //! and repeating the request only reports progress.
 //!
 //! The old disk's regions are assigned round-robin to those of the new disk, with one command each. All are checked before the first
@@ -13,10 +13,12 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
-use cairn_catalogue::{Catalogue, Command, ReplicaMove, VolumeRecord, decide};
+use cairn_catalogue::planner::admission;
+use cairn_catalogue::{Catalogue, Command, PlacementCommand, ReplicaMove, VolumeRecord, decide};
 use cairn_client::regions;
 use tonic::Status;
 
+use super::admission::{Turn, turn};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
 use crate::peers::{convert, node, route, rules};
@@ -32,7 +34,16 @@ pub(super) async fn replace(
 ) -> Result<api::Replacement, Status> {
     let old: DiskId = convert::parse_id("old_disk_id", &request.old_disk_id)?;
     let new: DiskId = convert::parse_id("new_disk_id", &request.new_disk_id)?;
-    let catalogue = engine.meta.barrier().await?;
+    if old == new
+        && let Some(cancelled) = cancel(engine, old).await?
+    {
+        return Ok(cancelled);
+    }
+    let turn: Turn<'_> = turn(engine).await?;
+    let (departure, after) = admission::meta_departure(&turn.catalogue, &turn.seen, old, new)
+        .filter(|_| turn.seen.outdated.is_empty())
+        .unzip();
+    let catalogue: Arc<Catalogue> = after.map_or_else(|| Arc::clone(&turn.catalogue), Arc::new);
     let pairs = convert::regions_of(&catalogue, old)
         .into_iter()
         .zip(convert::regions_of(&catalogue, new).into_iter().cycle());
@@ -41,16 +52,42 @@ pub(super) async fn replace(
         let command = Command::ReplaceDisk { old, new };
         let (_, changes) = decide(&catalogue, &command).map_err(|refusal| Status::from(MetaError::from(refusal)))?;
         if !changes.is_empty() {
-            check(engine, &catalogue, (old, new), taken.entry(new).or_default()).await?;
+            let owed: u64 =
+                admission::replacement(&catalogue, &turn.seen, old, new).map_err(Status::failed_precondition)?;
+            check(engine, &catalogue, (old, new), owed, taken.entry(new).or_default()).await?;
             commands.push(command);
         }
     }
-    for command in commands {
+    for command in departure.filter(|_| !commands.is_empty()).into_iter().chain(commands) {
         engine.meta.execute(&command).await?;
         engine.wake.notify_one();
         tracing::info!(%old, %new, "a disk is to be replaced");
     }
+    drop(turn);
     describe(engine, &engine.meta.view(), old).await
+}
+
+/// Cancels the disk's replacement, and says how far that had come; `None` if it has none.
+async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let regions: Vec<DiskId> = convert::regions_of(&catalogue, old);
+    let replaced = || {
+        regions
+            .iter()
+            .filter_map(|region| catalogue.replacements.get(region))
+            .filter(|known| !known.is_spread())
+    };
+    // A region that is emptied already stays out of service, unless all are: then the refusal says so.
+    let is_over: bool = replaced().all(cairn_catalogue::Replacement::is_done);
+    for known in replaced().filter(|known| is_over || !known.is_done()) {
+        rules::catalogue_with(engine, rules::PLACEMENT).await?;
+        engine
+            .meta
+            .execute(&PlacementCommand::CancelReplacement(known.old).into())
+            .await?;
+        tracing::info!(old = %known.old, "a disk's replacement is cancelled");
+    }
+    Ok(regions::replacements(replaced().map(|known| convert::replacement(&catalogue, known))).pop())
 }
 
 /// How far a replacement is.
@@ -136,11 +173,12 @@ fn item(
     }
 }
 
-/// Refuses what could not succeed now. `taken` sums up what goes to the new region.
+/// Refuses what could not succeed now. `taken` sums up what goes to the new region, and `owed` is what unfinished work will write there.
 async fn check(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
     (old, new): (DiskId, DiskId),
+    owed: u64,
     taken: &mut u64,
 ) -> Result<(), Status> {
     let target = ask_disk(engine, catalogue, new).await;
@@ -150,14 +188,7 @@ async fn check(
              (`cairn disk list`)"
         ))
     })?;
-    let holds_meta = catalogue.groups_on(old).next() == Some(GroupId::META);
-    let has_new = |node: &&cairn_catalogue::NodeRecord| node.disks.iter().any(|disk| disk.id == new);
-    if let Some(node) = rules::outdated(engine, catalogue).find(has_new).filter(|_| holds_meta) {
-        return Err(Status::failed_precondition(format!(
-            "engine '{}' is of an earlier release, and may not be able to read the catalogue's log: upgrade it first",
-            node.name
-        )));
-    }
+    check_release(engine, catalogue, old, new)?;
     let source = ask_disk(engine, catalogue, old).await;
     let survey = survey::survey(engine, catalogue, None).await;
     let concerned = catalogue.volumes.values().filter(|volume| !volume.deleting);
@@ -184,7 +215,8 @@ async fn check(
         Ok(disk) => disk.used_bytes,
         Err(_) => concerned.iter().map(|volume| survey.allocated(volume)).sum(),
     };
-    if target.free_bytes < *taken {
+    let free_bytes: u64 = target.free_bytes.saturating_sub(owed);
+    if free_bytes < *taken {
         let (part, remedy) = if convert::regions_of(catalogue, new).len() > 1 {
             ("a region of ", ", or one with fewer regions")
         } else {
@@ -193,11 +225,32 @@ async fn check(
         let (old, new): (DiskId, DiskId) = (old.whole(), new.whole());
         return Err(Status::failed_precondition(format!(
             "{part}disk {new} has {} free, and what it would take from disk {old} needs {}: choose an emptier or a larger one{remedy}",
-            ByteSize(target.free_bytes),
+            ByteSize(free_bytes),
             ByteSize(taken.next_multiple_of(BLOCK_BYTES)),
         )));
     }
     Ok(())
+}
+
+/// A member of the meta group must know every command in its log.
+fn check_release(engine: &Engine, catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(), Status> {
+    let holds_meta: bool = catalogue.groups_on(old).next() == Some(GroupId::META);
+    let is_recorded: bool = catalogue
+        .volumes
+        .values()
+        .any(|volume| volume.policy.replicas.is_some());
+    let needed: u32 = if is_recorded { rules::PLACEMENT } else { rules::PERMITS };
+    let has_new = |node: &&cairn_catalogue::NodeRecord| node.disks.iter().any(|disk| disk.id == new);
+    match rules::older_than(engine, catalogue, needed)
+        .find(has_new)
+        .filter(|_| holds_meta)
+    {
+        Some(node) => Err(Status::failed_precondition(format!(
+            "engine '{}' is of an earlier release, and may not be able to read the catalogue's log: upgrade it first",
+            node.name
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// A group without a majority changes no members, and may have lost what it acknowledged.

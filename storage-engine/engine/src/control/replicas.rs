@@ -1,15 +1,20 @@
 //! Changes a volume's replica count: places the new replicas, or chooses those to remove.
+//!
+//! The count is stored with its first step. While other replicas of the volume come or go, it is only stored, and the planner takes the steps.
 
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::ids::{DiskId, ReplicaId};
+use cairn_api::ids::{DiskId, NodeId, ReplicaId};
 use cairn_catalogue::limits::check_replicas;
 use cairn_catalogue::placement::PlacementRequest;
-use cairn_catalogue::{Catalogue, Command, VolumeRecord};
+use cairn_catalogue::planner::admission;
+use cairn_catalogue::{Catalogue, Command, Group, PlacementCommand, VolumeRecord};
 use tonic::Status;
 
+use super::admission::{Turn, turn};
 use super::settings;
+use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{lookup, pools, rules, survey};
 use crate::state::Engine;
@@ -19,37 +24,102 @@ pub(super) async fn set(engine: &Arc<Engine>, request: api::SetReplicasRequest) 
     let wanted = usize::try_from(request.replicas).unwrap_or(usize::MAX);
     check_replicas(wanted).map_err(refuse)?;
     let catalogue = engine.meta.barrier().await?;
-    let volume = lookup::volume(&catalogue, &request.name)?.clone();
-    let planned = volume.replicas_planned();
-    if planned != wanted {
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let had: usize = volume.replicas_wanted();
+    if had != wanted {
         rules::check(engine, rules::COUNTS).await?;
-        let (mut coming, mut going) = (Vec::new(), Vec::new());
-        if planned < wanted {
-            let disks: Vec<DiskId> = volume.replicas.iter().map(|replica| replica.disk).collect();
-            let wish = PlacementRequest {
-                beside: &disks,
-                is_strict: volume.policy.is_strict,
-                ..PlacementRequest::new(wanted - planned, catalogue.pool_of(&volume))
-            };
-            coming = pools::place(engine, &catalogue, wish).await?;
+        let group: Group<'_> = lookup::group(&catalogue, &request.name)?;
+        if wanted == group.members.len() && group.changes.moves.iter().any(|own| group.is_addition(own)) {
+            cancel_additions(engine, &group, wanted).await?;
         } else {
-            going = least_useful(engine, &catalogue, &volume, planned - wanted).await;
+            change(engine, &request.name, wanted).await?;
         }
-        let command = Command::SetReplicas {
-            group: volume.group,
-            coming,
-            going,
-        };
-        engine.meta.execute(&command).await?;
         engine.wake.notify_one();
         tracing::info!(
             volume = volume.name,
-            from = planned,
+            from = had,
             to = wanted,
             "the number of replicas changes"
         );
     }
     settings::present(engine, volume.group).await
+}
+
+/// Stores a count that the replicas which are being added would exceed, and cancels those. If they vote already, the planner removes them.
+pub(super) async fn cancel_additions(engine: &Engine, group: &Group<'_>, count: usize) -> Result<(), Status> {
+    rules::catalogue_with(engine, rules::PLACEMENT).await?;
+    let to: u32 = u32::try_from(count).unwrap_or(u32::MAX);
+    let lower = PlacementCommand::SetCount {
+        group: group.id,
+        from: None,
+        to,
+        coming: Vec::new(),
+        going: Vec::new(),
+    };
+    engine.meta.execute(&lower.into()).await?;
+    if let Some(own) = group.changes.moves.iter().find(|own| group.is_addition(own)) {
+        let cancel = PlacementCommand::CancelMoves {
+            group: group.id,
+            joining: own.joining.replica,
+        };
+        match engine.meta.execute(&cancel.into()).await {
+            Ok(_) | Err(MetaError::Refused(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), Status> {
+    let turn: Turn<'_> = turn(engine).await?;
+    let (catalogue, seen) = (&*turn.catalogue, &turn.seen);
+    let (volume, group): (&VolumeRecord, Group<'_>) =
+        (lookup::volume(catalogue, name)?, lookup::group(catalogue, name)?);
+    let (members, planned): (usize, usize) = (group.members.len(), volume.replicas_planned());
+    if wanted != members && !seen.has_quorum(&group) {
+        return Err(Status::failed_precondition(format!(
+            "volume '{name}' has no quorum, and needs one to change its replica count: bring its nodes back. If they are gone for good, \
+             `cairn volume salvage {name}` goes on from a replica that is left"
+        )));
+    }
+    let is_stored: bool = volume.policy.replicas.is_some() || rules::are_known(engine, catalogue, rules::PLACEMENT);
+    let (mut coming, mut going): (Vec<(NodeId, DiskId)>, Vec<ReplicaId>) = Default::default();
+    if wanted > planned.max(members).max(volume.replicas_wanted()) {
+        let disks: Vec<DiskId> = group.planned().map(|member| member.disk).collect();
+        let wish = PlacementRequest {
+            beside: &disks,
+            is_strict: volume.policy.is_strict,
+            ..PlacementRequest::new(wanted - planned, catalogue.pool_of(volume))
+        };
+        pools::check_nodes(catalogue, seen, &wish)?;
+        coming = admission::more_replicas(catalogue, seen, &group, wanted - planned).map_err(|why| {
+            Status::failed_precondition(format!("volume '{name}' cannot get {wanted} replicas, since {why}"))
+        })?;
+    } else if wanted < planned {
+        going = least_useful(engine, catalogue, volume, planned - wanted).await;
+    }
+    let command: Command = if is_stored {
+        if group.changes.is_under_way() {
+            (coming, going) = Default::default();
+        }
+        let to: u32 = u32::try_from(wanted).unwrap_or(u32::MAX);
+        PlacementCommand::SetCount {
+            group: group.id,
+            from: None,
+            to,
+            coming,
+            going,
+        }
+        .into()
+    } else {
+        Command::SetReplicas {
+            group: group.id,
+            coming,
+            going,
+        }
+    };
+    engine.meta.execute(&command).await?;
+    Ok(())
 }
 
 /// The replicas that can be missed best: first those that do not answer or are drained, last the one that serves whoever uses the volume.

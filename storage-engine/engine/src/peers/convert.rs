@@ -146,6 +146,8 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .iter()
             .map(|member| member.replica.get())
             .collect(),
+        replicas_wanted: u32::try_from(volume.replicas_wanted()).unwrap_or(u32::MAX),
+        writable_bytes: 0,
         leader: String::new(),
         attached_to: String::new(),
         health: health.to_owned(),
@@ -352,6 +354,8 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
             _ => ReplicaRole::Learner,
         },
         stored_bytes: status.allocated_bytes + status.snapshot_bytes,
+        allocated_bytes: status.allocated_bytes,
+        snapshotted_bytes: status.shared_bytes + status.snapshot_bytes,
         lacks_room: status.lacking_bytes > 0,
         is_attached: !status.holder.is_empty(),
         lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),

@@ -79,6 +79,9 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .collect(),
         verdicts: engine.planning.verdicts(),
         outdated: rules::outdated(engine, catalogue).map(|node| node.id).collect(),
+        without_placement: rules::older_than(engine, catalogue, rules::PLACEMENT)
+            .map(|node| node.id)
+            .collect(),
         ..Observation::default()
     }
 }

@@ -46,36 +46,30 @@ pub(crate) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &str) -> 
     )))
 }
 
-/// Where more replicas of a volume go.
-pub(crate) async fn place(
-    engine: &Arc<Engine>,
+/// Refuses replicas for which the pool has too few nodes.
+pub(crate) fn check_nodes(
     catalogue: &Catalogue,
-    wish: PlacementRequest<'_>,
-) -> Result<Vec<(NodeId, DiskId)>, Status> {
-    let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
-    check(catalogue, pool)?;
-    let seen: Observation = observe::disks(engine, catalogue, &ask_everyone(engine, catalogue).await);
-    placement::place(catalogue, &seen, &PlacementRequest { pool, ..wish })
+    seen: &Observation,
+    wish: &PlacementRequest<'_>,
+) -> Result<(), Status> {
+    check(catalogue, wish.pool)?;
+    placement::place(catalogue, seen, wish)
+        .map(drop)
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
 /// Where the replicas of a new volume go; refused if one has to be near and cannot. Where too few engines answer, a minority of the replicas goes to
 /// nodes that do not: those are made when their engines are back.
-pub(crate) async fn place_new(
-    engine: &Arc<Engine>,
+pub(crate) fn place_new(
     catalogue: &Catalogue,
+    seen: Observation,
     wish: PlacementRequest<'_>,
     must_be_near: bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Status> {
     let pool = if wish.pool.is_empty() { DEFAULT_POOL } else { wish.pool };
     check(catalogue, pool)?;
-    let told = ask_everyone(engine, catalogue).await;
-    let places = place_with_silent(
-        catalogue,
-        observe::disks(engine, catalogue, &told),
-        &PlacementRequest { pool, ..wish },
-    )
-    .map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let places = place_with_silent(catalogue, seen, &PlacementRequest { pool, ..wish })
+        .map_err(|error| Status::failed_precondition(error.to_string()))?;
     if must_be_near && !places.iter().any(|(node, _)| wish.near.contains(node)) {
         let names: Vec<String> = wish.near.iter().map(|node| catalogue.node_name(*node)).collect();
         return Err(Status::failed_precondition(format!(

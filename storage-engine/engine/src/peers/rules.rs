@@ -20,6 +20,8 @@ pub(crate) const MOVES: u32 = 3;
 pub(crate) const PERMITS: u32 = 4;
 /// For volumes whose origin is a backup.
 pub(crate) const RESTORES: u32 = 5;
+/// For stored pools and replica counts, rebuilds of clones, and the cancellation of more than one move.
+pub(crate) const PLACEMENT: u32 = 6;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///
@@ -61,7 +63,17 @@ pub(crate) fn outdated<'a>(engine: &'a Engine, catalogue: &'a Catalogue) -> impl
     older_than(engine, catalogue, PERMITS)
 }
 
-fn older_than<'a>(engine: &'a Engine, catalogue: &'a Catalogue, rules: u32) -> impl Iterator<Item = &'a NodeRecord> {
+/// Whether every engine is known to know these rules.
+pub(crate) fn are_known(engine: &Engine, catalogue: &Catalogue, rules: u32) -> bool {
+    older_than(engine, catalogue, rules).next().is_none()
+}
+
+/// The engines that are not known to know these rules.
+pub(crate) fn older_than<'a>(
+    engine: &'a Engine,
+    catalogue: &'a Catalogue,
+    rules: u32,
+) -> impl Iterator<Item = &'a NodeRecord> {
     catalogue
         .present_nodes()
         .filter(move |node| node.id != engine.node() && !engine.rules.has(node, rules))

@@ -42,13 +42,16 @@ impl Survey {
         is_alive(self.replicas.get(&replica))
     }
 
-    /// What the volume's data takes on a disk, as far as its replicas tell.
+    /// What the volume's data and snapshots take on a disk, as far as its replicas tell.
     pub fn allocated(&self, volume: &VolumeRecord) -> u64 {
         let statuses = volume
             .replicas
             .iter()
             .filter_map(|replica| self.replicas.get(&replica.id));
-        statuses.map(|status| status.allocated_bytes).max().unwrap_or(0)
+        statuses
+            .map(|status| status.allocated_bytes + status.snapshot_bytes)
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -338,7 +341,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
             })
             .count();
         message.health = match (leader.is_some(), alive) {
-            (true, alive) if alive == all => "healthy",
+            (true, alive) if alive == all && all >= volume.policy.replicas.unwrap_or(0) as usize => "healthy",
             (true, alive) if alive * 2 > all => "degraded",
             _ => "unavailable",
         }

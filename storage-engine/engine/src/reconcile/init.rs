@@ -83,7 +83,7 @@ fn plan(request: &api::InitClusterRequest) -> Result<FoundingPlan, Status> {
     })
 }
 
-/// The members that the request marks, else the first by name. Equal requests give equal members in equal order.
+/// The members that the request marks, else the first by name in as many zones as there are. Equal requests give equal members in equal order.
 fn choose_members(request: &api::InitClusterRequest, nodes: &[NodeRecord]) -> Result<Vec<Member>, Status> {
     let mut chosen: Vec<(&api::NodeSpec, &NodeRecord)> = request
         .nodes
@@ -100,7 +100,8 @@ fn choose_members(request: &api::InitClusterRequest, nodes: &[NodeRecord]) -> Re
             chosen = all().collect();
         }
         chosen.sort_by(|one, other| one.1.name.cmp(&other.1.name));
-        chosen.truncate(meta_members(chosen.len()));
+        let count: usize = meta_members(chosen.len());
+        chosen = cairn_client::bootstrap::spread(chosen, count, |(spec, _)| (&spec.zone, &spec.rack));
     }
     if !matches!(chosen.len(), 1 | 3 | 5) {
         let rule = format!(

@@ -97,7 +97,8 @@ async fn advance(
                     _ => return Ok(()),
                 }
             }
-            Some(Step::Settle(replica)) => return settle(engine, view, &status, replica).await,
+            Some(Step::Settle(replica)) => return settle(engine, view, &status, replica, MoveStep::Settled).await,
+            Some(Step::Withdraw(replica)) => return settle(engine, view, &status, replica, MoveStep::Withdrawn).await,
         }
     }
 }
@@ -107,6 +108,7 @@ async fn settle(
     view: &Catalogue,
     status: &GroupStatus,
     replica: ReplicaId,
+    end: MoveStep,
 ) -> Result<(), String> {
     let (group, members) = (status.spec.group, &status.membership);
     let live = members
@@ -119,7 +121,7 @@ async fn settle(
     if !steps::is_known(members, revision) {
         return Ok(());
     }
-    report::step(engine, group, replica, MoveStep::Settled, members.revision).await?;
+    report::step(engine, group, replica, end, members.revision).await?;
     engine.wake.notify_one();
     Ok(())
 }

@@ -14,6 +14,8 @@ pub(crate) struct Planning {
     vote: Mutex<Vote>,
     /// Never held while another engine is waited for.
     pub(crate) planner: Arc<tokio::sync::Mutex<Planner>>,
+    /// Held from the check that work has room until it is committed.
+    pub(crate) admission: tokio::sync::Mutex<()>,
 }
 
 impl Planning {
@@ -21,6 +23,7 @@ impl Planning {
         Self {
             started: Instant::now(),
             vote: Mutex::default(),
+            admission: tokio::sync::Mutex::default(),
             planner: Arc::new(Planner::new(settings).into()),
         }
     }

@@ -104,6 +104,25 @@ impl World {
         }
     }
 
+    /// A volume has its stored pool and count, the meta group the size that the living machines allow, and each as many zones as it can.
+    fn keeps_promises(&self, group: &Group<'_>) -> bool {
+        let living: Vec<usize> = (0..self.machines.len())
+            .filter(|node| !self.machines[*node].is_dead)
+            .collect();
+        let count: Option<u32> = match group.volume {
+            Some(volume) => volume.policy.replicas.filter(|_| volume.policy.settled_pool.is_some()),
+            None => Some(if living.len() >= 5 { 5 } else { 3 }),
+        };
+        let zones: BTreeSet<usize> = living.iter().map(|node| node % self.zones).collect();
+        let own: BTreeSet<usize> = group
+            .members
+            .iter()
+            .map(|member| self.number(member.node) % self.zones)
+            .collect();
+        // The balance leaves the leader of a volume in use where it is, but can always move the replica that shares its zone.
+        count == u32::try_from(group.members.len()).ok() && own.len() == zones.len().min(group.members.len())
+    }
+
     fn flaw_of(&self, group: &Group<'_>) -> Option<String> {
         let numbers = |members: &[Member]| {
             members
@@ -122,7 +141,7 @@ impl World {
         let planned: BTreeSet<ReplicaId> = numbers(&group.members);
         let is_whole =
             stored == planned && nodes.len() == planned.len() && real == Some((planned.clone(), BTreeSet::new()));
-        let is_counted = group.volume.is_none() || planned.len() % 2 == 1;
+        let is_counted: bool = self.keeps_promises(group);
         (!is_whole || !is_counted || group.changes.is_under_way()).then(|| {
             format!(
                 "group {} should have {planned:?}; it has {real:?}, disks have {stored:?}; {:?} {:?}",

@@ -329,7 +329,14 @@ impl World {
                         advance(group.id, replica, MoveStep::Settled, status.membership.revision),
                     );
                 }
-                Some(Step::Settle(_)) | None => {}
+                Some(Step::Withdraw(replica)) if steps::is_known(&status.membership, revision) => {
+                    self.note("moves withdrawn", (group.id, replica));
+                    self.send(
+                        node,
+                        advance(group.id, replica, MoveStep::Withdrawn, status.membership.revision),
+                    );
+                }
+                Some(Step::Settle(_) | Step::Withdraw(_)) | None => {}
             }
         }
     }

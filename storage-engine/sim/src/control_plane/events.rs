@@ -4,8 +4,8 @@ use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::limits::VolumeLimits;
 use cairn_catalogue::names::DEFAULT_POOL;
 use cairn_catalogue::placement::{self, PlacementRequest};
-use cairn_catalogue::planner::{self, Permit};
-use cairn_catalogue::{Command, DrainRequest, Group, MaintenanceCommand};
+use cairn_catalogue::planner::{Permit, admission};
+use cairn_catalogue::{Command, DrainRequest, Group, MaintenanceCommand, MoveStep, PlacementCommand};
 
 use super::engine::Engine;
 use super::{Machine, SPARES, TICKS_PER_S, World};
@@ -288,7 +288,7 @@ impl World {
         groups[self.rng.pick(groups.len())]
     }
 
-    /// Deletes a volume that nobody uses, or gives one three replicas that has another number, or five.
+    /// Deletes a volume that nobody uses, or changes the replica count of another.
     fn change_volume(&mut self) -> Option<()> {
         let (catalogue, seen, group) = (self.catalogue(), self.observe(self.leader()?), self.any_group());
         let volume = catalogue.volumes.get(&group)?;
@@ -302,23 +302,31 @@ impl World {
         } else if beside.len() == 5 {
             let mut members = volume.members();
             members.sort_by_key(|member| seen.serves(member.disk));
-            Command::SetReplicas {
+            let going = members[..2].iter().map(|member| member.replica).collect();
+            PlacementCommand::SetCount {
                 group,
+                from: None,
+                to: 3,
                 coming: Vec::new(),
-                going: members[..2].iter().map(|member| member.replica).collect(),
+                going,
             }
+            .into()
         } else if beside.len() == self.replicas_max() {
             return None;
         } else {
-            let wish = PlacementRequest {
-                beside: &beside,
-                ..PlacementRequest::new(2, DEFAULT_POOL)
-            };
-            Command::SetReplicas {
+            // Only the count is stored: the planner finds the places, and tries again after a cancellation.
+            if self.rng.chance(50) {
+                self.later(1, 2, Sequel::Cancel(group));
+            }
+            let to: u32 = u32::try_from(self.replicas_max()).ok()?;
+            PlacementCommand::SetCount {
                 group,
-                coming: placement::place(&catalogue, &seen, &wish).ok()?,
+                from: None,
+                to,
+                coming: Vec::new(),
                 going: Vec::new(),
             }
+            .into()
         };
         self.note("event: a volume is deleted, or gets more or fewer replicas", &command);
         self.request(&command);
@@ -328,7 +336,7 @@ impl World {
     fn move_replica(&mut self) -> Option<()> {
         let (catalogue, seen, group) = (self.catalogue(), self.observe(self.leader()?), self.any_group());
         let members = catalogue.group(group)?.members;
-        let command: Command = planner::requested_move(
+        let command: Command = admission::requested_move(
             &catalogue,
             &seen,
             group,
@@ -348,17 +356,29 @@ impl World {
         Some(())
     }
 
+    /// Now and then cancels a move in the moment in which its voters change, which chance alone seldom hits.
+    pub(super) fn cancel_late(&mut self) {
+        let catalogue = self.catalogue();
+        for (group, own) in catalogue.moves().filter(|(_, own)| own.step == MoveStep::Switch) {
+            if self.rng.chance(5) {
+                let joining = own.joining.replica;
+                self.note("event: a move is cancelled late", group);
+                self.request(&PlacementCommand::CancelMoves { group, joining }.into());
+            }
+        }
+    }
+
     /// Calls a move off while one member goes on believing in it, and leads soon.
     fn cancel(&mut self, id: GroupId) -> Option<()> {
         let catalogue = self.catalogue();
         let group = catalogue.group(id)?;
-        self.request(
-            &MaintenanceCommand::CancelMove {
-                group: id,
-                joining: group.coming().next()?.replica,
-            }
-            .into(),
-        );
+        let own = group.changes.moves.first()?;
+        let joining = own.joining.replica;
+        self.request(&if !group.can_cancel(own) {
+            PlacementCommand::CancelMoves { group: id, joining }.into()
+        } else {
+            MaintenanceCommand::CancelMove { group: id, joining }.into()
+        });
         self.note("event: a move is called off", id);
         let place: usize = self.rng.pick(group.members.len());
         let node: usize = self.number(group.members[place].node);

@@ -205,6 +205,7 @@ impl World {
             self.run_cores(TICK);
             self.run_engines();
             self.run_drains();
+            self.cancel_late();
             self.run_sequels();
             self.run_clients();
         }

@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -31,6 +31,8 @@ pub mod command {
         ReplaceDisk(super::ReplaceDisk),
         #[prost(message, tag = "8")]
         AdvanceSwap(super::AdvanceSwap),
+        #[prost(message, tag = "9")]
+        Placement(super::Placement),
         #[prost(message, tag = "20")]
         ResizeVolume(super::ResizeVolume),
         #[prost(message, tag = "21")]
@@ -372,6 +374,53 @@ pub mod maintenance {
         EndPoolMove(super::EndPoolMove),
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Placement {
+    #[prost(oneof = "placement::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    pub kind: ::core::option::Option<placement::Kind>,
+}
+/// Nested message and enum types in `Placement`.
+pub mod placement {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Record(super::RecordPlacement),
+        #[prost(message, tag = "2")]
+        SetCount(super::SetCount),
+        #[prost(message, tag = "3")]
+        Rebuild(super::MoveReplica),
+        #[prost(message, tag = "4")]
+        CancelMoves(super::CancelMove),
+        /// the volume
+        #[prost(uint64, tag = "5")]
+        CancelPoolMove(u64),
+        #[prost(message, tag = "6")]
+        CancelReplacement(super::NamedDisk),
+    }
+}
+/// What is recorded already stays as it is.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordPlacement {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub pool: ::prost::alloc::string::String,
+    /// absent for as many as it has
+    #[prost(uint32, optional, tag = "3")]
+    pub replicas: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "4")]
+    pub restore_bytes: u64,
+}
+/// Applied only if the stored count is still `from`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetCount {
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<SetReplicas>,
+    #[prost(uint32, optional, tag = "2")]
+    pub from: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "3")]
+    pub to: u32,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndPoolMove {
     #[prost(uint64, tag = "1")]
@@ -446,6 +495,13 @@ pub struct Policy {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// these three only in a record
+    #[prost(string, optional, tag = "5")]
+    pub settled_pool: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "6")]
+    pub replicas: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "7")]
+    pub restore_bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdvanceSwap {

@@ -83,7 +83,7 @@ fn a_strict_volume_waits_for_a_third_zone_and_another_one_goes_there_later() {
     scene.run(Command::RegisterNode(record(5)));
     scene.zones("abbcc");
     scene.settle();
-    assert_eq!(balance(&mut scene), 2, "the second volume and the meta group");
+    assert_eq!(balance(&mut scene), 1, "the second volume");
     assert!(
         scene
             .catalogue
@@ -196,7 +196,7 @@ proptest! {
         balance(&mut scene);
         for group in scene.catalogue.groups() {
             let own: BTreeSet<&str> = group.members.iter().map(|member| scene.catalogue.nodes[&member.node].zone()).collect();
-            prop_assert_eq!(own.len(), BTreeSet::from_iter(zones.chars()).len().min(3));
+            prop_assert_eq!(own.len(), BTreeSet::from_iter(zones.chars()).len().min(group.members.len()));
         }
     }
 }

@@ -43,7 +43,7 @@ fn what_a_lost_node_had_is_spread_over_the_others_and_the_node_is_forgotten() {
         scene
             .catalogue
             .groups()
-            .all(|group| scene.nodes_of(group.id).len() == 3)
+            .all(|group| scene.nodes_of(group.id).len() == if group.volume.is_some() { 3 } else { 5 })
     );
 }
 

@@ -1,8 +1,10 @@
 //! The planner on clusters of which only the catalogue is real: every move succeeds by the next look.
 
+mod admission;
 mod balance;
 mod losses;
 mod permits;
+mod promises;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,9 +13,9 @@ use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 
 use super::{Planner, Settings};
 use crate::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
-use crate::samples::{add_volume, node, run, sample};
+use crate::samples::{add_volume, disk, node, record, run, sample};
 use crate::tests::replacement::check_counts;
-use crate::{Catalogue, Command, Domain, MaintenanceCommand, MoveStep};
+use crate::{Catalogue, Command, Domain, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChange, Source};
 
 const GIB: u64 = 1 << 30;
 
@@ -53,6 +55,70 @@ impl Scene {
 
     fn silence(&mut self, nodes: &[u8]) {
         self.silent = nodes.iter().copied().map(node).collect();
+    }
+
+    /// Reports every replica as made.
+    fn made(&mut self) {
+        for volume in self.catalogue.volumes.clone().into_values() {
+            for replica in volume.replicas {
+                self.run(Command::ReportReplica {
+                    group: volume.group,
+                    replica: replica.id,
+                    dropped: false,
+                });
+            }
+        }
+    }
+
+    /// Puts the disks of these nodes into a pool, as their configurations would.
+    fn pool(&mut self, nodes: &[u8], pool: &str) {
+        for number in nodes {
+            let mut own = record(*number);
+            pool.clone_into(&mut own.disks[0].pool);
+            self.run(Command::RegisterNode(own));
+        }
+    }
+
+    fn send(&mut self, group: GroupId, pool: &str) {
+        let change = PolicyChange {
+            pool: Some(pool.to_owned()),
+            ..PolicyChange::default()
+        };
+        self.run(MaintenanceCommand::SetPolicy { group, change });
+    }
+
+    fn set_count(&mut self, group: GroupId, to: u32) {
+        self.run(PlacementCommand::SetCount {
+            group,
+            from: None,
+            to,
+            coming: Vec::new(),
+            going: Vec::new(),
+        });
+    }
+
+    /// Clones a volume as it is; the clone is never flattened.
+    fn clone_of(&mut self, group: GroupId, name: &str) {
+        let members = self.catalogue.volumes[&group].members();
+        self.run(Command::CreateVolume {
+            name: name.to_owned(),
+            size_bytes: self.catalogue.volumes[&group].size_bytes,
+            places: members.iter().map(|member| (member.node, member.disk)).collect(),
+            limits: Default::default(),
+            encryption: None,
+            source: Some(Source {
+                group,
+                ..Source::default()
+            }),
+        });
+    }
+
+    /// The nodes never answer again, and their disks are given up.
+    fn lose(&mut self, nodes: &[u8]) {
+        self.silence(nodes);
+        nodes
+            .iter()
+            .for_each(|number| self.run(Command::GiveUpDisk(disk(*number))));
     }
 
     /// Puts the nodes, from the first on, into zones that are called by one letter each.
@@ -95,6 +161,11 @@ impl Scene {
                     ReplicaReport {
                         role,
                         stored_bytes: self.stored_bytes,
+                        allocated_bytes: if group.volume.is_some_and(|volume| volume.origin.is_none()) {
+                            self.stored_bytes
+                        } else {
+                            0
+                        },
                         ..ReplicaReport::default()
                     },
                 );

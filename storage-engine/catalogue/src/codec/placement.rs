@@ -1,0 +1,80 @@
+//! The bytes of [`PlacementCommand`].
+
+use cairn_api::ids::{GroupId, ReplicaId};
+
+use super::wire::placement::Kind;
+use super::{CodecError, collect, disk_id, place_from_wire, place_to_wire, set_to_wire, wire};
+use crate::command::PlacementCommand;
+
+pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
+    let kind: Kind = match command {
+        PlacementCommand::Record {
+            group,
+            pool,
+            replicas,
+            restore_bytes,
+        } => Kind::Record(wire::RecordPlacement {
+            group: group.get(),
+            pool,
+            replicas,
+            restore_bytes,
+        }),
+        PlacementCommand::SetCount {
+            group,
+            from,
+            to,
+            coming,
+            going,
+        } => Kind::SetCount(wire::SetCount {
+            change: Some(set_to_wire(group, coming, going)),
+            from,
+            to,
+        }),
+        PlacementCommand::Rebuild { group, replica, place } => Kind::Rebuild(wire::MoveReplica {
+            group: group.get(),
+            replica: replica.get(),
+            place: Some(place_to_wire(place)),
+        }),
+        PlacementCommand::CancelMoves { group, joining } => Kind::CancelMoves(wire::CancelMove {
+            group: group.get(),
+            replica: joining.get(),
+        }),
+        PlacementCommand::CancelPoolMove(group) => Kind::CancelPoolMove(group.get()),
+        PlacementCommand::CancelReplacement(disk) => Kind::CancelReplacement(wire::NamedDisk {
+            disk: disk.to_bytes().to_vec(),
+        }),
+    };
+    wire::Placement { kind: Some(kind) }
+}
+
+pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCommand, CodecError> {
+    Ok(match message.kind.ok_or(CodecError::UnknownKind)? {
+        Kind::Record(record) => PlacementCommand::Record {
+            group: GroupId(record.group),
+            pool: record.pool,
+            replicas: record.replicas,
+            restore_bytes: record.restore_bytes,
+        },
+        Kind::SetCount(set) => {
+            let change: wire::SetReplicas = set.change.ok_or(CodecError::Field("change"))?;
+            PlacementCommand::SetCount {
+                group: GroupId(change.group),
+                from: set.from,
+                to: set.to,
+                coming: collect(change.coming, |place| place_from_wire(&place))?,
+                going: change.going.into_iter().map(ReplicaId).collect(),
+            }
+        }
+        Kind::Rebuild(moved) => PlacementCommand::Rebuild {
+            group: GroupId(moved.group),
+            replica: ReplicaId(moved.replica),
+            place: place_from_wire(&moved.place.ok_or(CodecError::Field("place"))?)?,
+        },
+        Kind::CancelMoves(cancel) => PlacementCommand::CancelMoves {
+            group: GroupId(cancel.group),
+            joining: ReplicaId(cancel.replica),
+        },
+        Kind::CancelPoolMove(group) => PlacementCommand::CancelPoolMove(GroupId(group)),
+        Kind::CancelReplacement(named) => PlacementCommand::CancelReplacement(disk_id(&named.disk)?),
+    })
+}

@@ -1,0 +1,94 @@
+//! Cancelling work that consists of several moves: additional replicas, a move to another pool, a disk replacement.
+//!
+//! A cancellation only changes the catalogue, so it succeeds whichever nodes are down. Before [`MoveStep::Switch`] a newcomer simply
+//! departs. From then on only the group's own log knows whether it votes, so the move is marked [`MoveStep::Withdraw`], and the group's
+//! leader finds out ([`crate::steps`]).
+
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::commands::settings::living;
+use crate::group::Group;
+use crate::member_changes::{MemberChanges, MoveStep, ReplicaMove};
+use crate::records::{Cluster, VolumeRecord};
+
+/// The group's record with these moves cancelled; `None` if that changes nothing.
+fn without(catalogue: &Catalogue, group: &Group<'_>, moves: &[&ReplicaMove]) -> Option<Change> {
+    let mut member_changes: MemberChanges = group.changes.clone();
+    for own in moves {
+        if group.can_cancel(own) || own.leaving.is_empty() && own.step < MoveStep::Switch {
+            member_changes.cancel(own.joining.replica);
+        } else if own.step > MoveStep::Make {
+            // The successor of a failed newcomer has to be made first: the move may turn out to be past withdrawing.
+            member_changes.advance(own.joining.replica, MoveStep::Withdraw);
+        }
+    }
+    if member_changes == *group.changes {
+        return None;
+    }
+    Some(match group.volume {
+        Some(volume) => Change::Volume(VolumeRecord {
+            member_changes,
+            ..volume.clone()
+        }),
+        None => Change::Cluster(Cluster {
+            member_changes,
+            ..catalogue.cluster.clone()?
+        }),
+    })
+}
+
+/// Decides on [`crate::PlacementCommand::CancelMoves`]. Additions go together: one alone would leave an even number of voters.
+pub(crate) fn of_moves(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> Decision {
+    let name: String = catalogue.group_name(id);
+    let missing = || Refusal::NotFound(format!("replica {joining} of {name} is not coming any more"));
+    let group: Group<'_> = catalogue.group(id).ok_or_else(missing)?;
+    let named: &ReplicaMove = group.changes.move_of(joining).ok_or_else(missing)?;
+    let is_meant = |own: &&ReplicaMove| *own == named || group.is_addition(named) && group.is_addition(own);
+    let moves: Vec<&ReplicaMove> = group.changes.moves.iter().filter(is_meant).collect();
+    // The replacement of a disk has counted its moves.
+    if let Some(old) = moves.iter().find_map(|own| catalogue.replaced_disk(own)) {
+        return Err(Refusal::Precondition(format!(
+            "{name} moves because disk {0} is being replaced: `cairn disk replace {0} {0}` cancels that",
+            old.whole()
+        )));
+    }
+    Ok((Outcome::Done, Vec::from_iter(without(catalogue, &group, &moves))))
+}
+
+/// Decides on [`crate::PlacementCommand::CancelPoolMove`].
+pub(crate) fn of_pool_move(catalogue: &Catalogue, group: GroupId) -> Decision {
+    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    let Some(pool) = volume.policy.pool.take() else {
+        return Ok((Outcome::Done, Vec::new()));
+    };
+    if volume.policy.settled_pool.is_none() {
+        return Err(Refusal::Precondition(format!(
+            "volume '{}' is moving to pool '{pool}', and its earlier pool is not recorded: move it back with --pool",
+            volume.name
+        )));
+    }
+    Ok((Outcome::Done, vec![Change::Volume(volume)]))
+}
+
+/// Decides on [`crate::PlacementCommand::CancelReplacement`]. A move that has changed a voter ends as an ordinary one.
+pub(crate) fn of_replacement(catalogue: &Catalogue, old: DiskId) -> Decision {
+    let Some(known) = catalogue.replacements.get(&old).filter(|known| !known.is_spread()) else {
+        return Ok((Outcome::Done, Vec::new()));
+    };
+    if known.is_done() {
+        return Err(Refusal::Precondition(format!(
+            "disk {old} was replaced by {} already: format it anew to use it again",
+            known.new
+        )));
+    }
+    let cancelled = |group: Group<'_>| {
+        let leaves = |own: &&ReplicaMove| own.leaving.iter().any(|member| member.disk == old);
+        let moves: Vec<&ReplicaMove> = group.changes.moves.iter().filter(leaves).collect();
+        without(catalogue, &group, &moves)
+    };
+    let mut changes: Vec<Change> = catalogue.groups().filter_map(cancelled).collect();
+    changes.push(Change::KeepDisk(old));
+    Ok((Outcome::Done, changes))
+}

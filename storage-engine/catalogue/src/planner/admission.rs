@@ -1,0 +1,256 @@
+//! Whether work that somebody asks for can end: it must find its places and its space after all that is promised already (`forecast`).
+//!
+//! Every refusal is a sentence for people. The caller keeps other admissions out until it has committed the work.
+
+use cairn_api::ids::{DiskId, GroupId, NodeId};
+use cairn_api::units::ByteSize;
+use cairn_core::event::Member;
+
+use super::needs::{self, Need};
+use super::targets::Targets;
+use super::{counts, forecast, room};
+use crate::catalogue::Catalogue;
+use crate::command::{Command, MaintenanceCommand, Source};
+use crate::group::Group;
+use crate::layout::Candidate;
+use crate::member_changes::MemberChanges;
+use crate::observation::Observation;
+use crate::policy::{DrainRequest, PolicyChange};
+use crate::records::VolumeRecord;
+
+/// Admits a clone if each disk of its source has room for what it inherits. Of a disk that does not answer nothing is known.
+pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source) -> Result<(), String> {
+    let Some(volume) = catalogue.volumes.get(&source.group) else {
+        return Ok(());
+    };
+    let snapshot = source
+        .snapshot
+        .and_then(|id| catalogue.snapshots.get(&(source.group, id)));
+    let size_bytes: u64 = snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes);
+    let bytes: u64 = room::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes);
+    let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
+    let disks: Vec<DiskId> = volume
+        .replicas
+        .iter()
+        .map(|replica| replica.disk)
+        .filter(|disk| seen.serves(*disk))
+        .collect();
+    for own in targets
+        .layout
+        .get(&disks)
+        .into_iter()
+        .filter(|own| !catalogue.is_given_up(own.disk.id))
+    {
+        let owed: u64 = targets.owed.all(own.disk.id);
+        if targets.spare_bytes(own, owed) < bytes {
+            return Err(format!(
+                "a clone of '{}' copies up to {} on the disks of its source, and disk {} of node {} has {} free, of which {} is promised to \
+                 unfinished work, and keeps a tenth to spare: make room, or move the source to larger disks",
+                volume.name,
+                ByteSize(bytes),
+                own.disk.path,
+                own.node.name,
+                ByteSize(own.free_bytes),
+                ByteSize(owed)
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The observation in which only those disks take replicas that have room for so much data, to place a restore with.
+pub fn with_room_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Observation {
+    let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
+    let spare = |own: &Candidate<'_>| targets.spare_bytes(own, targets.owed.all(own.disk.id));
+    let mut roomy: Observation = seen.clone();
+    for report in &mut roomy.nodes {
+        if let Ok(disks) = &mut report.disks {
+            disks.retain(|(disk, _)| targets.layout.disks.get(disk).is_some_and(|own| spare(own) >= bytes));
+        }
+    }
+    roomy
+}
+
+/// Admits a move to a pool if every replica finds a place there.
+pub fn pool_move(catalogue: &Catalogue, seen: &Observation, id: GroupId, pool: &str) -> Result<(), String> {
+    let change = PolicyChange {
+        pool: Some(pool.to_owned()),
+        ..PolicyChange::default()
+    };
+    let sent: Catalogue = forecast::after(catalogue, &MaintenanceCommand::SetPolicy { group: id, change }.into())?;
+    let group: Group<'_> = sent.group(id).ok_or("it is being deleted")?;
+    let mut targets: Targets<'_> = forecast::promised(&sent, seen, |other| other.id == id);
+    let mut fates = forecast::play(&mut targets, &group, |_| true).into_iter();
+    let refusal: Option<String> = fates.find_map(|fate| fate.successor.err().filter(|_| fate.need <= Need::Pool));
+    refusal.map_or(Ok(()), |why| {
+        Err(format!(
+            "not every replica of {} can move to pool '{pool}', since {why}",
+            sent.group_name(id)
+        ))
+    })
+}
+
+/// The catalogue as it would be with one more request to drain a node.
+pub(super) fn with_drain(catalogue: &Catalogue, node: NodeId, retires: bool) -> Result<Catalogue, String> {
+    let mut drained: Catalogue = catalogue.clone();
+    let record = drained.nodes.get_mut(&node).ok_or("the cluster has no such node")?;
+    record
+        .drain
+        .requests
+        .insert(String::new(), DrainRequest { retires, valid_s: 1 });
+    Ok(drained)
+}
+
+/// What would become of each replica that has to leave a drained node first.
+pub(super) fn evacuation(
+    drained: &Catalogue,
+    seen: &Observation,
+    node: NodeId,
+) -> Vec<(GroupId, Result<Option<NodeId>, String>)> {
+    let mut targets: Targets<'_> = forecast::promised(drained, seen, |group| group.is_on(node));
+    let mut results: Vec<(GroupId, Result<Option<NodeId>, String>)> = Vec::new();
+    for group in drained.groups().filter(|group| group.is_on(node)) {
+        let fates = forecast::play(&mut targets, &group, |_| true).into_iter();
+        for fate in fates.filter(|fate| fate.member.node == node && fate.need <= Need::Drain) {
+            let told = |why: String| needs::unmet(drained, group.id, fate.need, &fate.member, &why);
+            results.push((group.id, fate.successor.clone().map_err(told)));
+        }
+    }
+    results
+}
+
+/// Admits a retirement if every replica of the node finds another place.
+pub fn retirement(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> Result<(), String> {
+    let mut results = evacuation(&with_drain(catalogue, node, true)?, seen, node).into_iter();
+    results.try_for_each(|(_, successor)| successor.map(drop))
+}
+
+/// Places for so many more replicas than the group will have when its moves are done.
+pub fn more_replicas(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    group: &Group<'_>,
+    more: usize,
+) -> Result<Vec<(NodeId, DiskId)>, String> {
+    let changes = MemberChanges {
+        removed: group.changes.removed.clone(),
+        ..MemberChanges::default()
+    };
+    let settled = Group {
+        members: group.planned().copied().collect(),
+        changes: &changes,
+        ..group.clone()
+    };
+    forecast::promised(catalogue, seen, |other| other.id == group.id).add(&settled, more)
+}
+
+/// Admits a disk replacement as far as pools and spread go. Gives the bytes that the new disk needs beyond what the old one holds.
+pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: DiskId) -> Result<u64, String> {
+    let is_concerned = |group: &Group<'_>| group.changes.is_on(&group.members, old);
+    let targets: Targets<'_> = forecast::promised(catalogue, seen, is_concerned);
+    let (Some(from), Some(to)) = (targets.layout.disks.get(&old), targets.layout.disks.get(&new)) else {
+        return Ok(0);
+    };
+    if to.node.drain.retires() {
+        return Err(format!(
+            "node {0} retires: choose another disk, or say `cairn node return {0}`",
+            to.node.name
+        ));
+    }
+    let mut bytes: u64 = targets.owed.all(new);
+    for group in catalogue.groups().filter(is_concerned) {
+        let (Some(volume), Some(member)) = (group.volume, group.planned().find(|member| member.disk == old)) else {
+            continue;
+        };
+        check_pool(catalogue, volume, from, to)?;
+        let (beside, replicas) = (targets.beside(&group, member), group.planned().count());
+        let is_spread = |own: &Candidate<'_>| targets.layout.is_spread(own, &beside, replicas);
+        if volume.policy.is_strict && is_spread(from) && !is_spread(to) {
+            return Err(format!(
+                "the spread of volume '{}' is strict, and it would stop without the {1} of node {2}: choose a disk of another {1}",
+                volume.name,
+                targets.layout.domain_kind(),
+                to.node.name
+            ));
+        }
+        bytes += room::unfilled_bytes(catalogue, seen, &group);
+    }
+    Ok(bytes)
+}
+
+/// A node holds one member of the meta group. If the new disk's has one, the member on the old disk goes without a successor, provided
+/// that the group can spare it. Gives the command for that, and the catalogue after it.
+pub fn meta_departure(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    old: DiskId,
+    new: DiskId,
+) -> Option<(Command, Catalogue)> {
+    let (group, node): (Group<'_>, NodeId) = (catalogue.group(GroupId::META)?, catalogue.node_of(new)?.id);
+    let member: &Member = group.members.iter().find(|member| member.disk.whole() == old.whole())?;
+    if member.node == node || !group.is_on(node) || !needs::can_shrink(&Targets::new(catalogue, seen), &group, member) {
+        return None;
+    }
+    let command = Command::from(MaintenanceCommand::SetMetaMembers {
+        coming: Vec::new(),
+        going: vec![member.replica],
+    });
+    let after: Catalogue = forecast::after(catalogue, &command).ok()?;
+    Some((command, after))
+}
+
+fn check_pool(
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    from: &Candidate<'_>,
+    to: &Candidate<'_>,
+) -> Result<(), String> {
+    let pool: &str = catalogue.pool_of(volume);
+    if to.disk.pool == pool || to.disk.pool == from.disk.pool {
+        return Ok(());
+    }
+    Err(format!(
+        "disk {} is in pool '{1}', and volume '{2}' belongs in pool '{pool}': choose a disk of that pool, or say `cairn volume move {2} --pool {1}`",
+        to.disk.id.whole(),
+        to.disk.pool,
+        volume.name
+    ))
+}
+
+/// The move that somebody asks for: of the group's replica on `from`, to the node `to` or to the best other one.
+pub fn requested_move(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    id: GroupId,
+    from: NodeId,
+    to: Option<NodeId>,
+) -> Result<Command, String> {
+    let group: Group<'_> = catalogue.group(id).ok_or("it is being deleted")?;
+    let Some(member) = group.members.iter().find(|member| member.node == from) else {
+        let name = |member: &Member| catalogue.node_name(member.node);
+        return Err(format!(
+            "its replicas are on {}",
+            Vec::from_iter(group.members.iter().map(name)).join(", ")
+        ));
+    };
+    if let Some(to) = to.filter(|to| *to != from && group.is_on(*to)) {
+        return Err(format!("{} has a replica of it already", catalogue.node_name(to)));
+    }
+    if !seen.has_quorum(&group) {
+        return Err(counts::NO_QUORUM.to_owned());
+    }
+    let targets: Targets<'_> = forecast::promised(catalogue, seen, |other| other.id == id);
+    let is_meant = |node: NodeId| to.map_or(node != from, |to| node == to);
+    match targets.best(&group, member, targets.pool(&group), |own| is_meant(own.node.id)) {
+        Ok(target) => Ok(Command::MoveReplica {
+            group: id,
+            replica: member.replica,
+            place: target.place(),
+        }),
+        Err(_) if to == Some(from) => Err(format!(
+            "the replica is on {} already, which has no other disk for it: name another node with --to",
+            catalogue.node_name(from)
+        )),
+        Err(why) => Err(why),
+    }
+}

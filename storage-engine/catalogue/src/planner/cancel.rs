@@ -1,0 +1,101 @@
+//! Cancelling moves that have lost their point, will not end, or stand in the way of a rebuild.
+//!
+//! A group changes one member at a time, so any move holds up the rebuild of another replica. It gives way only if that rebuild has a
+//! place to go to; otherwise it would be cancelled and begun again for ever. What asked for the move is stored, and is met afterwards.
+
+use std::time::Duration;
+
+use cairn_core::event::Member;
+
+use super::needs::{self, Need};
+use super::targets::Targets;
+use super::{Planner, Proposal};
+
+use crate::command::{Command, MaintenanceCommand, PlacementCommand};
+use crate::decide::decide;
+use crate::group::Group;
+use crate::member_changes::{MemberChanges, ReplicaMove};
+
+/// How long a newcomer's disk may be missing before its move is called off: a restart of its engine takes less.
+const NEWCOMER_PATIENCE: Duration = Duration::from_secs(60);
+
+impl Planner {
+    /// The cancellation that is due for the group, if the catalogue takes it.
+    pub(super) fn cancellation(&self, targets: &Targets<'_>, group: &Group<'_>, now: Duration) -> Option<Proposal> {
+        let (catalogue, seen) = (targets.catalogue, targets.seen);
+        let mut moves = group.changes.moves.iter().filter(|_| seen.outdated.is_empty());
+        moves.find_map(|own| {
+            let (id, joining) = (group.id, own.joining.replica);
+            let stuck: Option<&'static str> = self.why_stuck(targets, group, &own.joining, now);
+            let blocking = || blocks_rebuild(targets, group, own).then_some("a rebuild goes first");
+            let (command, why): (Command, &'static str) = if let Some(old) = catalogue.replaced_disk(own) {
+                // Somebody has chosen this disk, and other groups are on their way to it.
+                stuck?;
+                (PlacementCommand::CancelReplacement(old).into(), blocking()?)
+            } else if group.is_addition(own) {
+                // Without a stored count, nobody would add them again.
+                let count: Option<u32> = group.volume.map_or(Some(u32::MAX), |volume| volume.policy.replicas);
+                let unwanted = (count? as usize <= group.members.len()).then_some("the replica count was lowered");
+                (
+                    PlacementCommand::CancelMoves { group: id, joining }.into(),
+                    unwanted.or(stuck).or_else(blocking)?,
+                )
+            } else if !group.can_cancel(own) {
+                (PlacementCommand::CancelMoves { group: id, joining }.into(), stuck?)
+            } else {
+                let old: &Member = own.leaving.first()?;
+                let is_back: bool =
+                    seen.trouble(group, old).is_none() && needs::evicts(catalogue, group, old).is_none();
+                let back =
+                    (is_back && self.contested.contains(&joining)).then_some("the lost replica is back and up to date");
+                (
+                    MaintenanceCommand::CancelMove { group: id, joining }.into(),
+                    back.or(stuck).or_else(blocking)?,
+                )
+            };
+            let is_known: bool = seen.without_placement.is_empty() || !matches!(command, Command::Placement(_));
+            (is_known && decide(catalogue, &command).is_ok_and(|(_, changes)| !changes.is_empty()))
+                .then_some((command, why))
+        })
+    }
+
+    /// Why a newcomer will not catch up.
+    pub(super) fn why_stuck(
+        &self,
+        targets: &Targets<'_>,
+        group: &Group<'_>,
+        new: &Member,
+        now: Duration,
+    ) -> Option<&'static str> {
+        let is_missing: bool = self
+            .missing
+            .get(&new.disk)
+            .is_some_and(|since| now >= *since + NEWCOMER_PATIENCE);
+        if is_missing || needs::evicts(targets.catalogue, group, new).is_some() {
+            return Some("the newcomer's disk is missing, or is to be emptied");
+        }
+        targets
+            .seen
+            .replicas
+            .get(&new.replica)?
+            .lacks_room
+            .then_some("the newcomer's disk is full")
+    }
+}
+
+/// Whether the move is no rebuild itself, and a lost replica could be rebuilt without it.
+fn blocks_rebuild(targets: &Targets<'_>, group: &Group<'_>, replica_move: &ReplicaMove) -> bool {
+    if replica_move.leaving.iter().any(|old| targets.is_lost(group, old)) {
+        return false;
+    }
+    let none = MemberChanges::default();
+    let settled = Group {
+        changes: &none,
+        ..group.clone()
+    };
+    let mut lost = group
+        .members
+        .iter()
+        .filter(|member| targets.is_lost(group, member) && !group.changes.is_leaving(member.replica));
+    lost.any(|member| needs::place_for(targets, &settled, Need::Lost, member).is_ok())
+}

@@ -1,0 +1,113 @@
+//! What the planner would do, played through without waiting for any turn: the basis of admission, `what-if` and dry runs.
+//!
+//! It asks the functions that plan (`needs`, `targets`), and counts each move that they find as made. The planner may later choose other
+//! disks, since volumes go on being written; what then finds no room is reported, and can be cancelled.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::{NodeId, ReplicaId};
+use cairn_core::event::Member;
+
+use super::counts;
+use super::needs::{self, Need};
+use super::targets::Targets;
+use crate::catalogue::Catalogue;
+use crate::change::carry_out;
+use crate::command::Command;
+use crate::commands::clones;
+use crate::decide::decide;
+use crate::group::Group;
+use crate::limits::META_MEMBERS;
+use crate::member_changes::MemberChanges;
+use crate::observation::Observation;
+
+/// What would become of a replica that has to move.
+pub(super) struct Fate {
+    pub(super) need: Need,
+    pub(super) member: Member,
+    /// The node of its successor, `None` if the meta group shrinks instead, or why it has to stay.
+    pub(super) successor: Result<Option<NodeId>, String>,
+}
+
+/// The catalogue as it would be after a command.
+pub(super) fn after(catalogue: &Catalogue, command: &Command) -> Result<Catalogue, String> {
+    let (_, changes) = decide(catalogue, command).map_err(|refusal| refusal.to_string())?;
+    let mut after: Catalogue = catalogue.clone();
+    carry_out(&mut after, catalogue.applied, &changes);
+    Ok(after)
+}
+
+/// The cluster once all is done that is asked of it already, but for the groups that `is_apart` picks.
+pub(super) fn promised<'a>(
+    catalogue: &'a Catalogue,
+    seen: &'a Observation,
+    is_apart: impl Fn(&Group<'a>) -> bool,
+) -> Targets<'a> {
+    let mut targets = Targets::new(catalogue, seen);
+    for group in catalogue.groups().filter(|group| !is_apart(group)) {
+        play(&mut targets, &group, |_| true);
+    }
+    targets
+}
+
+/// Plays the group's moves for the needs that `is_meant` picks, and its growth.
+pub(super) fn play(targets: &mut Targets<'_>, group: &Group<'_>, is_meant: impl Fn(Need) -> bool) -> Vec<Fate> {
+    let settled = MemberChanges::default();
+    let mut after = Group {
+        members: group.planned().copied().collect(),
+        changes: &settled,
+        ..group.clone()
+    };
+    let (mut fates, mut tried): (Vec<Fate>, BTreeSet<ReplicaId>) = Default::default();
+    while let Some((need, member)) = needs::of_group(targets, &after)
+        .into_iter()
+        .find(|(need, member)| is_meant(*need) && tried.insert(member.replica))
+    {
+        let place = check(targets, group, need).and_then(|()| needs::place_for(targets, &after, need, &member));
+        let successor: Result<Option<NodeId>, String> = match place {
+            Ok((node, disk)) => {
+                targets.count(&after, &member, disk);
+                after.members.retain(|other| *other != member);
+                after.members.push(Member { node, disk, ..member });
+                Ok(Some(node))
+            }
+            Err(_) if group.volume.is_none() && after.members.len() > *META_MEMBERS.start() => {
+                after.members.retain(|other| *other != member);
+                Ok(None)
+            }
+            Err(why) => Err(why),
+        };
+        fates.push(Fate {
+            need,
+            member,
+            successor,
+        });
+    }
+    while counts::unmet(&after).is_some_and(|count| count as usize > after.members.len())
+        && let Ok(places) = targets.add(&after, counts::next_step(after.members.len()))
+    {
+        let replica = ReplicaId::default();
+        after
+            .members
+            .extend(places.into_iter().map(|(node, disk)| Member { replica, node, disk }));
+    }
+    if after.members != group.members {
+        targets
+            .foreseen
+            .insert(group.id, after.members.iter().map(|member| member.disk).collect());
+    }
+    fates
+}
+
+/// What keeps a replica from moving wherever there is room.
+fn check(targets: &Targets<'_>, group: &Group<'_>, need: Need) -> Result<(), String> {
+    if !targets.seen.has_quorum(group) {
+        return Err(counts::NO_QUORUM.to_owned());
+    }
+    match group.volume {
+        Some(volume) if need == Need::Lost && !targets.seen.without_placement.is_empty() => {
+            clones::refuse_to_move(targets.catalogue, volume).map_err(|refusal| refusal.to_string())
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,95 @@
+//! The size of the meta group, and its spread over zones.
+//!
+//! It has three members from three nodes with disks on, and five from five on. A group that a loss or a retirement has left with four
+//! goes down to three when there is no fifth node: four bear no more failures than three. None of this waits for the balance, which may
+//! be turned off. It does wait until all members are up to date and none is drained.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::GroupId;
+
+use super::targets::Targets;
+use super::{Proposal, balance, counts};
+use crate::catalogue::Catalogue;
+use crate::command::MaintenanceCommand;
+use crate::group::Group;
+use crate::records::NodeRecord;
+
+/// The nodes that can hold a member for good.
+fn eligible(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
+    let stores = |node: &&NodeRecord| {
+        node.disks
+            .iter()
+            .any(|disk| disk.takes_replicas() && !catalogue.is_given_up(disk.id))
+    };
+    catalogue
+        .nodes
+        .values()
+        .filter(stores)
+        .filter(|node| !node.drain.retires())
+}
+
+/// How many members the meta group should have, if it has another number.
+pub(super) fn unmet(catalogue: &Catalogue) -> Option<usize> {
+    let members: usize = catalogue.cluster.as_ref()?.members.len();
+    match (eligible(catalogue).count(), members) {
+        (5.., ..5) => Some(5),
+        (3 | 4, 1 | 2 | 4) => Some(3),
+        _ => None,
+    }
+}
+
+/// The next step towards the right size and spread, or what is wrong and why it stays so.
+pub(super) fn plan<'a>(targets: &mut Targets<'a>, group: &Group<'a>) -> Result<Option<Proposal>, String> {
+    let (catalogue, seen) = (targets.catalogue, targets.seen);
+    let is_drained: bool = catalogue
+        .nodes
+        .values()
+        .any(|node| node.drain.is_requested() && group.is_on(node.id));
+    if group.id != GroupId::META || is_drained || !seen.is_whole(group) || !seen.without_placement.is_empty() {
+        return Ok(None);
+    }
+    let members: usize = group.members.len();
+    let resized = unmet(catalogue).map(|wanted| {
+        let change = if wanted > members {
+            targets
+                .add(group, counts::next_step(members))
+                .map(|coming| (coming, Vec::new()))
+        } else {
+            counts::surplus(targets, group, members - wanted).map(|going| (Vec::new(), going))
+        };
+        change.map_err(|why| format!("the meta group has {members} of {wanted} members, but {why}"))
+    });
+    if let Some(Ok((coming, going))) = resized {
+        let command = MaintenanceCommand::SetMetaMembers { coming, going };
+        return Ok(Some((command.into(), "the meta group follows the number of nodes")));
+    }
+    if let Some(proposal) = balance::spread(targets, std::slice::from_ref(group)).pop() {
+        return Ok(Some(proposal));
+    }
+    resized.transpose()?;
+    check_zones(catalogue, group).map(|()| None)
+}
+
+/// With three zones or more, the meta group is expected to survive the loss of any one.
+fn check_zones(catalogue: &Catalogue, group: &Group<'_>) -> Result<(), String> {
+    let zones: BTreeSet<&str> = eligible(catalogue)
+        .map(NodeRecord::zone)
+        .filter(|zone| !zone.is_empty())
+        .collect();
+    let members: usize = group.members.len();
+    for zone in zones.iter().filter(|_| zones.len() >= 3) {
+        let there: usize = catalogue
+            .nodes
+            .values()
+            .filter(|node| node.zone() == *zone && group.is_on(node.id))
+            .count();
+        if there * 2 >= members {
+            return Err(format!(
+                "the meta group would stop without zone '{zone}', which has {there} of its {members} members, and no node of another zone can \
+                 take one: add a node there"
+            ));
+        }
+    }
+    Ok(())
+}
