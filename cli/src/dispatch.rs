@@ -5,8 +5,8 @@ use crate::args::{
     SnapshotCommand, VolumeCommand,
 };
 use crate::commands::{
-    access, add, attach, backup, cluster, device, disk, key, manual, moves, node, replace, replicas, scrub, snapshot,
-    volume, watch,
+    access, add, attach, backup, cluster, device, disk, key, manual, moves, node, replace, replicas, salvage, scrub,
+    snapshot, volume, watch,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -37,6 +37,7 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         Command::Cluster(ClusterCommand::Init(args)) => cluster::init(&context()?, &cli.global, args).await,
         Command::Cluster(ClusterCommand::Add(args)) => add::add(&context()?, args).await,
         Command::Cluster(ClusterCommand::Remove(args)) => cluster::remove(&context()?, args).await,
+        Command::Cluster(ClusterCommand::Salvage(args)) => salvage::cluster(&context()?, args).await,
         Command::Cluster(ClusterCommand::Status) => cluster::status(&context()?).await,
         Command::Node(NodeCommand::List) => node::list(&context()?).await,
         Command::Node(NodeCommand::Drain(args)) => node::drain(&context()?, args).await,
@@ -94,6 +95,7 @@ async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), Cl
         VolumeCommand::Resize(args) => volume::resize(context, args).await,
         VolumeCommand::Limit(args) => volume::limit(context, args).await,
         VolumeCommand::Replicas(args) => replicas::set(context, args).await,
+        VolumeCommand::Salvage(args) => salvage::volume(context, args).await,
         VolumeCommand::Delete(args) => volume::delete(context, args).await,
         VolumeCommand::Export(args) => volume::export(context, &args.name).await,
         VolumeCommand::Detach(args) => volume::detach(context, args).await,

@@ -346,14 +346,18 @@ impl Cluster {
         if self.leader(name)? != gateway {
             return Ok(());
         }
-        let other = usize::from(gateway == 0);
-        let mut client = Client::connect(&self.engines[other].nbd_tcp(), name)?;
+        self.lead_at(name, usize::from(gateway == 0))
+    }
+
+    /// Sees to it that this engine leads the volume, by using the volume through it.
+    pub fn lead_at(&self, name: &str, engine: usize) -> Result<()> {
+        let mut client = Client::connect(&self.engines[engine].nbd_tcp(), name)?;
         wait::until(
-            &format!("leadership of {name} moves off the gateway"),
+            &format!("leadership of {name} moves to engine {engine}"),
             START_LIMIT,
             || {
                 client.write(0, &[0; 4096])?;
-                ensure!(self.leader(name)? != gateway, "the gateway leads");
+                ensure!(self.leader(name)? == engine, "another engine leads");
                 Ok(())
             },
         )?;

@@ -13,6 +13,7 @@ pub mod config;
 pub mod controller;
 pub mod engine;
 pub mod fio;
+pub mod freezer;
 pub mod go;
 mod http;
 pub mod image;

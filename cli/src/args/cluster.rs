@@ -31,6 +31,15 @@ pub enum ClusterCommand {
   cairn cluster remove node4
   cairn disk list                                    show the rebuild progress")]
     Remove(RemoveArgs),
+    /// Restart the meta group after it has permanently lost its quorum
+    ///
+    /// A last resort. The catalogue is rebuilt from the most recent copy on the remaining engines, and from their disks.
+    /// Its last changes may be lost, but no volume's data. The command first says what may be lost, and is refused while
+    /// the meta group has a quorum. Make sure that the missing nodes are off.
+    #[command(after_help = "Examples:
+  cairn cluster salvage                              say what may be lost, and ask
+  cairn cluster salvage --yes")]
+    Salvage(ClusterSalvageArgs),
     /// Show nodes, volumes and leaders
     #[command(after_help = "Examples:
   cairn cluster status
@@ -59,4 +68,12 @@ pub struct AddArgs {
     /// Control addresses of the engines to add; the default port is 7400
     #[arg(required = true, value_name = "HOST[:PORT]", value_parser = parse_engine)]
     pub newcomers: Vec<String>,
+}
+
+/// Arguments of `cairn cluster salvage`.
+#[derive(Args, Debug, Clone)]
+pub struct ClusterSalvageArgs {
+    /// Accept the loss without being asked
+    #[arg(long)]
+    pub yes: bool,
 }

@@ -19,7 +19,7 @@ pub use access::{
     LoginArgs,
 };
 pub use backup::{BackupCommand, BackupCreateArgs, RestoreArgs, StoreKind, TargetAddArgs, TargetCommand};
-pub use cluster::{AddArgs, ClusterCommand, InitArgs, RemoveArgs};
+pub use cluster::{AddArgs, ClusterCommand, ClusterSalvageArgs, InitArgs, RemoveArgs};
 pub use dev::{BASE_PORT_DEFAULT, DISK_SIZE_DEFAULT, DevArgs, ENGINES_DEFAULT};
 pub use disk::{
     AddDiskArgs, ClearArgs, DevicesArgs, DiskCommand, DiskExportArgs, FormatArgs, ListArgs, PoolsArgs, ReplaceArgs,
@@ -36,7 +36,7 @@ pub use snapshot::{
 pub use values::{parse_engine, parse_size, parse_timeout, parse_validity};
 pub use volume::{
     AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, MoveArgs, NameArgs,
-    ReplicasArgs, ResizeArgs, Spread, VolumeCommand,
+    ReplicasArgs, ResizeArgs, Spread, VolumeCommand, VolumeSalvageArgs,
 };
 pub use watch::{AuditArgs, DashboardArgs, ReportArgs};
 

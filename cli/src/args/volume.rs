@@ -86,6 +86,15 @@ pub enum VolumeCommand {
   cairn volume replicas scratch --count 3
   cairn volume replicas scratch --count 1 --no-wait")]
     Replicas(ReplicasArgs),
+    /// Continue from one surviving replica after a volume has permanently lost its quorum
+    ///
+    /// A last resort: acknowledged writes that this replica did not receive are lost. The other replicas and the volume's
+    /// clients are fenced, and new replicas are rebuilt from the survivor. The command first says what may be lost, and is
+    /// refused while the volume has a quorum. Snapshots can be read without it.
+    #[command(after_help = "Examples:
+  cairn volume salvage data                          say what may be lost, and ask
+  cairn volume salvage data --from node-c --yes")]
+    Salvage(VolumeSalvageArgs),
     /// Delete a volume and its data
     #[command(after_help = "Examples:
   cairn volume delete data
@@ -259,6 +268,19 @@ pub struct ResizeArgs {
     /// Return as soon as the cluster has accepted the size
     #[arg(long)]
     pub no_wait: bool,
+}
+
+/// Arguments of `cairn volume salvage`.
+#[derive(Args, Debug, Clone)]
+pub struct VolumeSalvageArgs {
+    /// The volume
+    pub name: String,
+    /// The node whose replica to continue from [default: the most recent one]
+    #[arg(long, value_name = "NODE")]
+    pub from: Option<String>,
+    /// Accept the loss without being asked
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// Arguments of `cairn volume replicas`.

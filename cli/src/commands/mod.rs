@@ -14,6 +14,7 @@ pub(crate) mod moves;
 pub(crate) mod node;
 pub(crate) mod replace;
 pub(crate) mod replicas;
+pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub(crate) mod snapshot;
 pub(crate) mod volume;

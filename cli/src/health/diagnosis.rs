@@ -143,6 +143,7 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
     match disk.state.as_str() {
         "missing" => add("DiskFailed", "is missing"),
         state if state.starts_with("failed") => add("DiskFailed", &format!("has {state}")),
+        state if state.starts_with("unresponsive") => add("DiskFailed", &format!("is {state}")),
         "ok, full" => add("DiskNearlyFull", "is full, and refuses writes that need room"),
         "ok, nearly full" => add("DiskNearlyFull", &format!("is {percent} % full")),
         _ => {

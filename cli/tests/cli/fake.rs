@@ -202,6 +202,34 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn salvage_volume(
+        &self,
+        _: Request<cairn_api::control::SalvageVolumeRequest>,
+    ) -> Answer<cairn_api::control::SalvageReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn salvage_cluster(
+        &self,
+        _: Request<cairn_api::control::SalvageClusterRequest>,
+    ) -> Answer<cairn_api::control::SalvageReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_remains(
+        &self,
+        _: Request<cairn_api::control::GetRemainsRequest>,
+    ) -> Answer<cairn_api::control::GetRemainsReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn salvage_replica(
+        &self,
+        _: Request<cairn_api::control::SalvageReplicaRequest>,
+    ) -> Answer<cairn_api::control::SalvageReplicaReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn report_silence(&self, _: Request<ReportSilenceRequest>) -> Answer<ReportSilenceReply> {
         Err(Status::unimplemented(""))
     }

@@ -79,6 +79,13 @@ fn serving(seen: &ObservedNode) -> Finding {
         );
         return Finding::new(about, State::Bad, "DiskFailed", message);
     }
+    if let Some(disk) = engine.disks.iter().find(|disk| disk.state.starts_with("unresponsive")) {
+        let message: String = format!(
+            "disk {} is unresponsive: its replicas are rebuilt on other disks unless it recovers",
+            disk.path
+        );
+        return Finding::new(about, State::Bad, "DiskFailed", message);
+    }
     match engine.state() {
         NodeState::Ready => {
             let message = match engine.disks.iter().filter(|disk| takes_volumes(disk)).count() {

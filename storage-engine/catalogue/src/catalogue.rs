@@ -6,6 +6,7 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, SnapshotId};
 use cairn_core::event::Member;
 
+use crate::generation;
 use crate::group::Group;
 use crate::member_changes::{MemberChanges, Replacement, ReplicaMove};
 use crate::names::DEFAULT_POOL;
@@ -245,7 +246,13 @@ impl Catalogue {
     /// Whether the group was a volume that is deleted. Numbers are never given twice, so that what an old catalogue says of this stays true.
     pub fn is_forgotten(&self, group: GroupId) -> bool {
         let next = self.cluster.as_ref().map(|cluster| cluster.next_group);
-        group != GroupId::META && !self.volumes.contains_key(&group) && next.is_some_and(|next| group < next)
+        let mut unaccounted = self.cluster.iter().flat_map(|cluster| &cluster.unaccounted);
+        let is_unknown =
+            |first: &GroupId| *first <= group && generation::of(first.get()) == generation::of(group.get());
+        !unaccounted.any(is_unknown)
+            && group != GroupId::META
+            && !self.volumes.contains_key(&group)
+            && next.is_some_and(|next| group < next)
     }
 
     /// Whether the node is gone for good, as far as is known: all its disks are given up, and none of them for another one.

@@ -98,6 +98,8 @@ pub enum Command {
     },
     /// Something of snapshots.
     Snapshot(SnapshotCommand),
+    /// A step of salvaging a volume.
+    Salvage(SalvageCommand),
     /// Something of nodes that are away, and of where replicas belong.
     Maintenance(MaintenanceCommand),
     /// A volume's stored pool and count, or the cancellation of unfinished work.
@@ -220,6 +222,27 @@ pub enum SnapshotCommand {
         token: u64,
         /// The volumes that it was for.
         groups: Vec<GroupId>,
+    },
+}
+
+/// The salvage of a volume that has lost its quorum for good.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SalvageCommand {
+    /// One replica is to go on alone.
+    Begin {
+        /// The volume.
+        group: GroupId,
+        /// That replica.
+        survivor: Member,
+    },
+    /// It does: the others may be dropped.
+    Complete {
+        /// The volume.
+        group: GroupId,
+        /// The revision of its members since.
+        revision: LogIndex,
+        /// The snapshots that it has.
+        snapshots: Vec<SnapshotId>,
     },
 }
 

@@ -6,11 +6,11 @@
 
 use crate::catalogue::Catalogue;
 use crate::change::Decision;
-use crate::command::{Command, MaintenanceCommand, PlacementCommand, SnapshotCommand};
+use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
     cancellation, clones, deletion, drains, encryption, group_snapshots, lost_disks, moves, nodes, policy, replacement,
-    replicas, settings, snapshots, volumes,
+    replicas, salvage, settings, snapshots, volumes,
 };
 
 /// Decides on `command` in the state `catalogue`.
@@ -56,6 +56,12 @@ pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
         Command::Snapshot(command) => decide_on_snapshots(catalogue, command),
         Command::Maintenance(command) => decide_on_maintenance(catalogue, command),
         Command::Placement(command) => decide_on_placement(catalogue, command),
+        Command::Salvage(SalvageCommand::Begin { group, survivor }) => salvage::begin(catalogue, *group, *survivor),
+        Command::Salvage(SalvageCommand::Complete {
+            group,
+            revision,
+            snapshots,
+        }) => salvage::complete(catalogue, *group, *revision, snapshots),
         Command::ReplaceDisk { old, new } => replacement::replace(catalogue, *old, *new),
         Command::GiveUpDisk(disk) => lost_disks::give_up(catalogue, *disk),
         Command::KeepDisk(disk) => lost_disks::keep(catalogue, *disk),

@@ -32,7 +32,11 @@ pub fn of_disk(
     disk: DiskId,
     present: &BTreeSet<(GroupId, ReplicaId)>,
 ) -> Vec<(Duty, GroupId, ReplicaId)> {
-    let removed = view.removed().filter(|(_, member)| member.disk == disk);
+    // Until a salvage is complete, any of them may be needed in the survivor's place.
+    let is_withheld = |group: GroupId| view.group(group).is_some_and(|group| group.changes.is_salvaging());
+    let removed = view
+        .removed()
+        .filter(|(group, member)| member.disk == disk && !is_withheld(*group));
     let removed = removed.map(|(group, member)| (Duty::Drop, group, member.replica));
     // Deleted while this disk was given up: nobody waited for it.
     let forgotten = present.iter().filter(|(group, _)| view.is_forgotten(*group));

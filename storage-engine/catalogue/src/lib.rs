@@ -16,10 +16,11 @@
 //! | [`vote`], [`observation`] | failure detection; what engines report about their disks and replicas |
 //! | `layout`, [`placement`] | the ranking of disks for a replica; the placement of a new volume |
 //! | `quorum` | whether a group keeps its quorum without a given set of nodes |
+//! | [`salvage`], `remains`, [`generation`] | how a volume or the meta group goes on after losing its quorum for good |
 //! | [`planner`] | what the meta leader does automatically: rebuilds, drains, rebalancing |
 //! | [`steps`], [`duties`] | how a group's leader and each disk carry out the plan |
 //!
-//! The last five rows decide which commands are proposed, not what a command does. They may be given the time as an argument, and their
+//! The last six rows decide which commands are proposed, not what a command does. They may be given the time as an argument, and their
 //! behaviour may change between versions.
 #![forbid(unsafe_code)]
 
@@ -31,6 +32,7 @@ pub mod commands;
 pub mod cut;
 mod decide;
 pub mod duties;
+pub mod generation;
 mod group;
 mod layout;
 pub mod limits;
@@ -43,6 +45,8 @@ pub mod planner;
 mod policy;
 mod quorum;
 mod records;
+mod remains;
+pub mod salvage;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
 pub mod steps;
@@ -51,7 +55,8 @@ pub mod vote;
 pub use catalogue::Catalogue;
 pub use change::{Change, Decision, Outcome, Refusal, carry_out};
 pub use command::{
-    Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SnapshotCommand, Source,
+    Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SalvageCommand,
+    SnapshotCommand, Source,
 };
 pub use decide::decide;
 pub use group::Group;
@@ -61,6 +66,7 @@ pub use records::{
     CloneOrigin, Cluster, DiskRecord, NodeRecord, ReplicaRecord, ServiceKind, SnapshotPhase, SnapshotRecord, Together,
     VolumePhase, VolumeRecord, WrappedKey,
 };
+pub use remains::Remains;
 
 #[cfg(test)]
 mod tests;

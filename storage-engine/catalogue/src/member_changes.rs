@@ -11,6 +11,7 @@
 
 use cairn_api::ids::{DiskId, LogIndex, NodeId, ReplicaId};
 use cairn_core::event::Member;
+use cairn_core::membership::{first_revision, generation_of};
 
 /// How far a move is. The order is that in which it happens.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -122,6 +123,16 @@ impl MemberChanges {
         } else {
             self.initial.clone()
         }
+    }
+
+    /// How often a salvage of the group was begun.
+    pub const fn generation(&self) -> u8 {
+        generation_of(self.revision.0)
+    }
+
+    /// Whether a salvage was begun and is not known to be complete.
+    pub fn is_salvaging(&self) -> bool {
+        self.generation() > 0 && self.revision == first_revision(self.generation())
     }
 
     /// Whether the replica has to go.

@@ -27,6 +27,10 @@ pub struct Cluster {
     pub next_replica: ReplicaId,
     /// The number the next snapshot gets.
     pub next_snapshot: SnapshotId,
+    /// Rises with each salvage. Engines compare it, so that one that was away learns what is fenced before it serves anybody.
+    pub salvages: u64,
+    /// For each meta group that was lost, the first volume number that it may have given out unknown to its successor.
+    pub unaccounted: Vec<GroupId>,
 }
 
 /// An engine.
@@ -223,6 +227,18 @@ impl VolumeRecord {
             .iter()
             .map(|replica_move| replica_move.joining);
         self.members().into_iter().chain(coming)
+    }
+
+    /// The replicas that a salvage may go on from: all that are not fenced for good.
+    pub fn salvageable(&self) -> Vec<Member> {
+        let changes: &MemberChanges = &self.member_changes;
+        let leaving = changes.moves.iter().flat_map(|replica_move| &replica_move.leaving);
+        let withheld = changes.removed.iter().filter(|_| changes.is_salvaging());
+        let mut all: Vec<Member> = leaving.chain(&changes.departing).chain(withheld).copied().collect();
+        all.extend(self.members_and_coming());
+        all.sort_by_key(|member| member.replica);
+        all.dedup();
+        all
     }
 
     /// The Raft group as it was created, which is how every replica of it is made.

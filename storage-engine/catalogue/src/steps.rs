@@ -49,6 +49,10 @@ pub enum Step {
 
 /// The next step for a group that is led by the replica of `status`; none while somebody else has to do something first.
 pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<Step> {
+    // A leader from before a salvage must never get hold of a new replica.
+    if status.membership.generation() < group.changes.generation() {
+        return None;
+    }
     let mut moves = group.changes.moves.iter();
     let step: Option<Step> = moves.find_map(|replica_move| next_of_move(view, group, status, replica_move));
     step.or_else(|| {

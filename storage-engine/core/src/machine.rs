@@ -2,6 +2,7 @@
 
 mod commands;
 mod dirty;
+mod stalls;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,6 +56,7 @@ struct Running {
     checkpoints: Checkpoints,
     collector: Collector,
     space: Teller,
+    stalls: stalls::Stalls,
     gateways: BTreeMap<GroupId, Gateway>,
     /// The volume that each open device is of.
     devices: BTreeMap<crate::event::DeviceId, GroupId>,
@@ -315,6 +317,7 @@ impl Running {
             checkpoints: ready.checkpoints,
             collector: Collector::new(now),
             space: Teller::default(),
+            stalls: stalls::Stalls::default(),
             gateways: BTreeMap::new(),
             devices: BTreeMap::new(),
             dirty: dirty::Dirty::default(),
@@ -333,9 +336,11 @@ impl Running {
     /// Runs `step` with the caller's effects in place.
     fn with(&mut self, now: Timestamp, effects: &mut Vec<Effect>, step: impl FnOnce(&mut Self)) {
         self.shared.now = self.shared.now.max(now);
+        let before: usize = effects.len();
         std::mem::swap(&mut self.shared.effects, effects);
         step(self);
         std::mem::swap(&mut self.shared.effects, effects);
+        self.shared.latency.begun(&effects[before..], self.shared.now);
     }
 
     fn event(&mut self, event: Event) {
@@ -528,6 +533,8 @@ impl Running {
         let is_due: bool = self.shared.now >= self.next_tick;
         if is_due {
             self.next_tick = self.shared.now.after(self.shared.config.timing.tick);
+            self.shared.latency.tick(self.shared.now);
+            self.stalls.tick(&mut self.shared, &self.gateways);
             let mut is_any_renewed: bool = false;
             for (number, group) in &mut self.groups {
                 group.tick(&mut self.shared);
@@ -589,6 +596,7 @@ impl Running {
     }
 
     fn written(&mut self, io: IoId, result: Result<(), DiskFault>) {
+        self.shared.latency.ended(true, io, self.shared.now);
         if let Err(fault) = result
             && !mutated!(self.shared.seeded, FailedFlushTrusted)
         {
@@ -636,6 +644,7 @@ impl Running {
     }
 
     fn read(&mut self, io: IoId, result: Result<bytes::Bytes, DiskFault>) {
+        self.shared.latency.ended(false, io, self.shared.now);
         self.shared.read_ended_on_disk(io);
         let Some(purpose) = self.shared.reads.remove(io.0) else {
             return;
@@ -748,7 +757,7 @@ impl Running {
                         && let Some(gateway) = self.gateways.get_mut(&number)
                     {
                         let members = group.membership();
-                        gateway.update_members(&self.shared, members.revision, &members.voters);
+                        gateway.update_members(&mut self.shared, members.revision, &members.voters);
                     }
                     if group.take_leader_changed()
                         && let Some(gateway) = self.gateways.get_mut(&number)

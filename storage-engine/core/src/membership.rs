@@ -2,13 +2,31 @@
 //!
 //! Every replica derives them in the same way from the same log, so what is refused here is refused by all of them.
 
-use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
+use cairn_api::ids::{DiskId, Epoch, LogIndex, ReplicaId};
 use cairn_format::member::{MEMBERS_MAX, Member, MemberChange};
+
+/// Revisions and epochs have the group's generation above this bit: how often it was salvaged.
+const GENERATION_SHIFT: u32 = 56;
+
+/// The generation of a revision or an epoch.
+pub const fn generation_of(number: u64) -> u8 {
+    (number >> GENERATION_SHIFT) as u8
+}
+
+/// A revision above all of earlier generations, and below all of this one.
+pub const fn first_revision(generation: u8) -> LogIndex {
+    LogIndex((generation as u64) << GENERATION_SHIFT)
+}
+
+/// The epoch with which a generation begins.
+pub(crate) const fn first_epoch(generation: u8) -> Epoch {
+    Epoch((generation as u64) << GENERATION_SHIFT)
+}
 
 /// Who votes and who only learns, from one entry of a group's log to the next that changes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
-    /// The index of the last change; 0 where there was none since the creation.
+    /// The index of the last change, plus the generation's [`first_revision`]; 0 where there was none since the creation.
     pub revision: LogIndex,
     /// Those whose disks and votes count.
     pub voters: Vec<Member>,
@@ -44,6 +62,11 @@ impl Membership {
         }
     }
 
+    /// How often the group was salvaged.
+    pub const fn generation(&self) -> u8 {
+        generation_of(self.revision.0)
+    }
+
     /// Voters and learners.
     pub fn all(&self) -> impl Iterator<Item = &Member> {
         self.voters.iter().chain(&self.learners)
@@ -73,6 +96,8 @@ impl Membership {
     pub(crate) fn check(&self, change: &MemberChange) -> Result<Effect, String> {
         match *change {
             MemberChange::AddLearner(member) => self.check_addition(&member),
+            MemberChange::Salvage(salvage) if salvage.generation > self.generation() => Ok(Effect::Changes),
+            MemberChange::Salvage(_) => Ok(Effect::Nothing),
             MemberChange::Promote(replica) if self.is_voter(replica) => Ok(Effect::Nothing),
             MemberChange::Promote(replica) if self.member(replica).is_some() => Ok(Effect::Changes),
             MemberChange::Promote(replica) if self.was_removed(replica) => Err(format!(
@@ -146,8 +171,13 @@ impl Membership {
                 self.voters.retain(|member| member.replica != replica);
                 self.learners.retain(|member| member.replica != replica);
             }
+            MemberChange::Salvage(salvage) => {
+                (self.voters, self.learners) = (vec![salvage.survivor], Vec::new());
+                self.replica_last = self.replica_last.max(salvage.replica_last);
+                self.revision = first_revision(salvage.generation);
+            }
         }
-        self.revision = index;
+        self.revision = LogIndex(first_revision(self.generation()).get() + index.get());
         true
     }
 }

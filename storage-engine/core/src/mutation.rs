@@ -293,6 +293,21 @@ mutations! {
     EdgesInCipher, "edges-in-cipher":
         "The partial blocks of an unaligned write to an encrypted volume are merged without having been decrypted.";
         caught by "what clients read: the sectors around an unaligned write are noise".
+    ReadsPassAcknowledged, "reads-pass-acknowledged":
+        "A leader reads blocks from its map although it has acknowledged a write to them that it has not applied.";
+        caught by "what clients read: a block is older than an acknowledged write".
+    SalvageKeepsWriters, "salvage-keeps-writers":
+        "A salvage leaves the attachment and its epoch as they are.";
+        caught by "a client from before the salvage, whose write is acknowledged".
+    SalvageNotReplayed, "salvage-not-replayed":
+        "Recovery takes a salvage for an ordinary change of members, which a hard state has to commit.";
+        caught by "a survivor that restarts with a salvage in its log and does not go on alone".
+    SalvageHearsStrangers, "salvage-hears-strangers":
+        "A salvage fences only the replicas that the survivor knows of.";
+        caught by "the survivor's data, when a member returns that had joined without its knowledge".
+    SalvageDropsTail, "salvage-drops-tail":
+        "A salvage keeps only the entries that the survivor knows to be committed.";
+        caught by "the survivor's data: an acknowledged write is missing".
     UnalignedInClear, "unaligned-in-clear":
         "Unaligned writes to an encrypted volume are sent and stored as they are.";
         caught by "the search for what clients have written in all messages and writes to disks".

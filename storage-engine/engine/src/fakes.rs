@@ -93,6 +93,10 @@ impl State {
                 let member = members.learners.remove(place.unwrap());
                 members.voters.push(member);
             }
+            MemberChange::Salvage(salvage) => {
+                (members.voters, members.learners) = (vec![salvage.survivor], Vec::new());
+                members.replica_last = salvage.replica_last;
+            }
             MemberChange::Remove(replica) => {
                 members.voters.retain(|member| member.replica != replica);
                 members.learners.retain(|member| member.replica != replica);
@@ -251,6 +255,8 @@ impl State {
                     mark: None,
                     catch_up: None,
                     lacking_blocks: 0,
+                    last_term: Default::default(),
+                    is_discarded: false,
                     is_disk_busy: false,
                     behind: Vec::new(),
                     silent: Vec::new(),

@@ -30,6 +30,7 @@ pub mod daemon;
 pub mod devices;
 pub mod disks;
 pub mod export;
+mod file_worker;
 mod files;
 pub mod identity;
 pub mod keys;

@@ -14,7 +14,8 @@ pub(crate) const MEMBER_BYTES: usize = 40;
 const CHANGE_ADD_LEARNER: u8 = 1;
 const CHANGE_PROMOTE: u8 = 2;
 const CHANGE_REMOVE: u8 = 3;
-const CHANGES_KNOWN: &str = "1 add learner, 2 promote, 3 remove";
+const CHANGE_SALVAGE: u8 = 4;
+const CHANGES_KNOWN: &str = "1 add learner, 2 promote, 3 remove, 4 salvage";
 
 /// A member of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,6 +44,17 @@ impl Member {
     }
 }
 
+/// One replica goes on alone, after its group has lost its quorum for good.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Salvage {
+    /// The only member from then on.
+    pub survivor: Member,
+    /// Every other replica up to this number counts as removed.
+    pub replica_last: ReplicaId,
+    /// How often the group has been salvaged, with this time.
+    pub generation: u8,
+}
+
 /// One step from a group's members to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberChange {
@@ -52,6 +64,8 @@ pub enum MemberChange {
     Promote(ReplicaId),
     /// A voter or learner is no member any more. Its number is never used again.
     Remove(ReplicaId),
+    /// All members but one are removed, without a quorum.
+    Salvage(Salvage),
 }
 
 impl MemberChange {
@@ -59,6 +73,7 @@ impl MemberChange {
     pub const fn replica(&self) -> ReplicaId {
         match self {
             Self::AddLearner(member) => member.replica,
+            Self::Salvage(salvage) => salvage.survivor.replica,
             Self::Promote(replica) | Self::Remove(replica) => *replica,
         }
     }
@@ -66,6 +81,7 @@ impl MemberChange {
     pub(crate) const fn encoded_len(&self) -> usize {
         1 + match self {
             Self::AddLearner(_) => MEMBER_BYTES,
+            Self::Salvage(_) => MEMBER_BYTES + 9,
             Self::Promote(_) | Self::Remove(_) => 8,
         }
     }
@@ -87,6 +103,12 @@ impl MemberChange {
                 buffer.put_u8(CHANGE_REMOVE);
                 buffer.put_u64_le(replica.0);
             }
+            Self::Salvage(salvage) => {
+                buffer.put_u8(CHANGE_SALVAGE);
+                salvage.survivor.encode_into(buffer);
+                buffer.put_u64_le(salvage.replica_last.0);
+                buffer.put_u8(salvage.generation);
+            }
         }
     }
 
@@ -95,6 +117,11 @@ impl MemberChange {
             CHANGE_ADD_LEARNER => Self::AddLearner(Member::take(reader)?),
             CHANGE_PROMOTE => Self::Promote(ReplicaId(reader.u64("replica")?)),
             CHANGE_REMOVE => Self::Remove(ReplicaId(reader.u64("replica")?)),
+            CHANGE_SALVAGE => Self::Salvage(Salvage {
+                survivor: Member::take(reader)?,
+                replica_last: ReplicaId(reader.u64("last replica")?),
+                generation: reader.u8("generation")?,
+            }),
             found => return Err(reader.unknown("change of members", u64::from(found), CHANGES_KNOWN)),
         };
         if change.replica().0 == 0 {

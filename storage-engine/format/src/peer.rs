@@ -179,7 +179,8 @@ pub enum GatewayOp {
         /// The attachment's epoch.
         epoch: Epoch,
     },
-    /// Please hand leadership to this replica.
+    /// Please hand leadership to this replica. A follower that is named itself asks its leader for that. With replica 0 it is a
+    /// probe, which a leader answers with `Done` and a follower with `NotLeader`.
     TransferLeader {
         /// The replica to lead.
         to: ReplicaId,

@@ -3,6 +3,9 @@
 //! A [`PooledBuf`] is filled by the kernel, becomes `Bytes`, and returns to the pool when its last clone is dropped, on any thread.
 //! When the arena is exhausted, page-aligned heap memory is used up to a limit, beyond which frontends and peers must wait. Frontends
 //! are refused first, so that replication from peers can always drain. The core bounds its own use and is never refused.
+//!
+//! What waits for a stalled disk may have taken the whole budget, and does not come back. The budget doubles then, so that the thread
+//! can still serve its clients from other replicas. The core queues no more for a stalled disk.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc};
 use std::num::NonZeroUsize;
@@ -49,6 +52,8 @@ struct Shared {
     heap_bytes_max: usize,
     /// Somebody waits for memory: the next buffer that comes back wakes the thread.
     starved: AtomicBool,
+    /// The disk is stalled.
+    is_stalled: AtomicBool,
     waker: Arc<Waker>,
     counters: Arc<Counters>,
 }
@@ -85,6 +90,7 @@ impl BufferPool {
                 heap_bytes: AtomicUsize::new(0),
                 heap_bytes_max: bytes.get(),
                 starved: AtomicBool::new(false),
+                is_stalled: AtomicBool::new(false),
                 waker,
                 counters,
             }),
@@ -129,9 +135,17 @@ impl BufferPool {
         })
     }
 
+    /// Says whether the disk is stalled.
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        if !self.shared.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
+            self.shared.waker.wake();
+        }
+    }
+
     /// Whether another `length` bytes are within what `purpose` may use.
     fn allows(&self, length: usize, purpose: BufferPurpose) -> bool {
-        let budget = self.shared.length + self.shared.heap_bytes_max;
+        let budget = (self.shared.length + self.shared.heap_bytes_max)
+            << u8::from(self.shared.is_stalled.load(Ordering::Relaxed));
         let limit = match purpose {
             BufferPurpose::Core => return true,
             BufferPurpose::Peer => budget,

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_api::ids::DiskId;
 
+use crate::watchdog::Pulse;
+
 /// Counters and gauges of one reactor.
 #[derive(Debug, Default)]
 pub struct Counters {
@@ -35,6 +37,8 @@ pub struct Counters {
     pub stream_bytes_sent: AtomicU64,
     /// Turns of the loop.
     pub turns: AtomicU64,
+    /// Whether the disk and the thread respond.
+    pub pulse: Pulse,
     links: Mutex<BTreeMap<DiskId, Arc<LinkCounters>>>,
 }
 

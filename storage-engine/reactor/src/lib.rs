@@ -35,6 +35,7 @@ mod streams;
 mod tls;
 mod uring;
 mod wake;
+mod watchdog;
 
 pub use buffers::PAGE_BYTES;
 pub use counters::{Counters, LinkCounters};
@@ -47,3 +48,4 @@ pub use read_only::ReadOnlyDisk;
 pub use socket::has_peer_left;
 pub use tls::LinkTls;
 pub use uring::probe;
+pub use watchdog::Pulse;

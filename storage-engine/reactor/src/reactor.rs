@@ -37,9 +37,8 @@ use crate::operation::{Operation, WakeRead};
 use crate::streams::Streams;
 use crate::uring::{Completion, Ring};
 use crate::wake::Waker;
+use crate::watchdog::{SLEEP_MAX, Watchdog};
 
-/// The longest sleep, should the core want no tick at all.
-const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// How long a thread that was asked to stop goes on to answer what clients have in flight.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -69,6 +68,7 @@ pub(crate) struct Turner<'a, M> {
     wake_event: Rc<OwnedFd>,
     mailbox: Arc<Mailbox>,
     decryptors: Decryptors,
+    watchdog: Watchdog,
     effects: Vec<Effect>,
     completions: Vec<Completion<Tag>>,
     /// The core has more to say: the next turn does not wait.
@@ -114,6 +114,7 @@ impl<'a, M: Machine> Turner<'a, M> {
             wake_event: Rc::new(wake_event),
             decryptors: Decryptors::new(Arc::clone(&mailbox)),
             mailbox,
+            watchdog: Watchdog::default(),
             effects: Vec::new(),
             completions: Vec::new(),
             goes_on: false,
@@ -169,6 +170,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         self.inbounds.flush(&mut self.context);
         self.tell_sent();
         self.disk.flush(&mut self.context);
+        self.watchdog.sample(&self.context, None);
         self.context.counters.turns.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

@@ -161,6 +161,11 @@ impl<T> Ring<T> {
         self.in_flight.len()
     }
 
+    /// What their submitters call them.
+    pub(crate) fn tags(&self) -> impl Iterator<Item = &T> {
+        self.in_flight.iter().map(|(_, one)| &one.tag)
+    }
+
     /// Starts an operation. It reaches the kernel with the next [`Self::wait`] at the latest.
     pub(crate) fn submit(&mut self, tag: T, operation: Operation) {
         let key = self.in_flight.insert(InFlight { tag, operation });

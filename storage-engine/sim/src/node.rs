@@ -62,6 +62,10 @@ pub struct Node {
     pub disk_busy_until: u64,
     /// No write of its disk ends before.
     pub stalled_until: u64,
+    /// No read does.
+    pub reads_stalled_until: u64,
+    /// Its disk takes so many times as long as it should.
+    pub slowdown: u64,
     /// Instead of the cluster's, while its disk is slow.
     pub write_latency: Option<(u64, u64)>,
     pub recovered: Option<RecoverySummary>,
@@ -98,6 +102,8 @@ impl Node {
             throttled: (0, 0),
             disk_busy_until: 0,
             stalled_until: 0,
+            reads_stalled_until: 0,
+            slowdown: 1,
             write_latency: None,
             recovered: None,
             opened: (0, 0),

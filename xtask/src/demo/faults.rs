@@ -16,7 +16,7 @@ use cairn_tests::{Cluster, verify, wait};
 use super::GATEWAY;
 use super::report::{Report, Stall};
 
-const VOLUME: &str = "faults";
+pub(super) const VOLUME: &str = "faults";
 /// The volume: its first half is fio's, the second the verified writer's.
 const VOLUME_BYTES: u64 = 512 << 20;
 const HALF_BYTES: u64 = VOLUME_BYTES / 2;
@@ -24,11 +24,11 @@ const HALF_BYTES: u64 = VOLUME_BYTES / 2;
 const FIO_BYTES: u64 = 128 << 20;
 const FIO_IOPS: u32 = 1500;
 /// Load before the first fault, so that a stall stands out.
-const WARM_UP: Duration = Duration::from_secs(3);
+pub(super) const WARM_UP: Duration = Duration::from_secs(3);
 /// How long a fault is watched.
-const WATCH: Duration = Duration::from_secs(6);
+pub(super) const WATCH: Duration = Duration::from_secs(6);
 /// The verified writer: enough in flight to batch, with a pause that keeps the log within the disk.
-const PLAN: Plan = Plan {
+pub(super) const PLAN: Plan = Plan {
     depth: 16,
     blocks_max: 2,
     read_percent: 10,
@@ -184,7 +184,7 @@ fn fio_job(uri: &str) -> Job {
         .with("verify_state_save=0")
 }
 
-fn healthy(cluster: &Cluster) -> Result<()> {
+pub(super) fn healthy(cluster: &Cluster) -> Result<()> {
     wait::until("the volume is healthy", Duration::from_secs(60), || {
         let volume = cluster.volume(VOLUME)?;
         ensure!(volume["health"] == "healthy", "its health is {}", volume["health"]);
@@ -192,7 +192,7 @@ fn healthy(cluster: &Cluster) -> Result<()> {
     })
 }
 
-fn stall(key: &'static str, event: &str, outcome: &Outcome, window: (Instant, Instant)) -> Stall {
+pub(super) fn stall(key: &'static str, event: &str, outcome: &Outcome, window: (Instant, Instant)) -> Stall {
     Stall {
         key,
         event: event.to_owned(),
@@ -201,7 +201,13 @@ fn stall(key: &'static str, event: &str, outcome: &Outcome, window: (Instant, In
     }
 }
 
-fn read_back(cluster: &Cluster, engine: usize, ledger: &mut Ledger, report: &mut Report, title: &str) -> Result<()> {
+pub(super) fn read_back(
+    cluster: &Cluster,
+    engine: usize,
+    ledger: &mut Ledger,
+    report: &mut Report,
+    title: &str,
+) -> Result<()> {
     let verified = progress::during(title, |_| {
         verify::region(&cluster.engines[engine].nbd_tcp(), VOLUME, ledger)
     })?;

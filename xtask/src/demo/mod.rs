@@ -2,6 +2,7 @@
 
 mod clients;
 mod faults;
+mod hang;
 mod next;
 mod report;
 mod speed;
@@ -158,7 +159,8 @@ fn drive(cluster: &mut Cluster, report: &mut Report, keep: bool) -> Result<()> {
         cluster.engines.iter_mut().for_each(Engine::detach);
     }
     written.kill_all(cluster, report)?;
-    clients::verify_again(cluster, report, &image)
+    clients::verify_again(cluster, report, &image)?;
+    hang::run(cluster.binaries(), cluster.dir(), report)
 }
 
 /// The directory, empty. Files of an earlier demo in the default place are removed; a place that the user named is not

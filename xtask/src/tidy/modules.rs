@@ -32,7 +32,7 @@ const CORE_ROWS: Rows = &[
 
 const CATALOGUE: &str = "storage-engine/catalogue/src";
 const CATALOGUE_ROWS: Rows = &[
-    &["member_changes", "mutation", "names", "policy"],
+    &["generation", "member_changes", "mutation", "names", "policy", "remains"],
     &["records"],
     &["group"],
     &["catalogue"],
@@ -41,7 +41,7 @@ const CATALOGUE_ROWS: Rows = &[
     &["layout", "quorum"],
     &["commands", "cut", "placement"],
     &["decide"],
-    &["planner", "samples"],
+    &["planner", "salvage", "samples"],
     &["lib"],
 ];
 
@@ -50,7 +50,7 @@ const COMMANDS: &str = "storage-engine/catalogue/src/commands";
 const COMMANDS_ROWS: Rows = &[
     &["encryption", "nodes", "settings"],
     &["deletion", "drains", "policy"],
-    &["snapshots"],
+    &["salvage", "snapshots"],
     &["clones", "group_snapshots"],
     &["volumes"],
     &["cancellation", "moves", "replicas"],
@@ -84,6 +84,7 @@ const OPERATOR_ROWS: Rows = &[
 
 const ENGINE: &str = "storage-engine/engine/src";
 const ENGINE_ROWS: Rows = &[
+    &["file_worker"],
     &["audit", "clock", "files", "metrics", "sockets", "sysfs"],
     &["keys"],
     &["config"],

@@ -87,7 +87,7 @@ pub(super) fn disk_state(disk: &DiskView) -> Markup {
     let tone: &str = match word {
         "ok" => "good",
         "ok, filling up" => "warning",
-        "ok, nearly full" | "ok, full" | "failed" | "missing" => "critical",
+        "ok, nearly full" | "ok, full" | "failed" | "unresponsive" | "missing" => "critical",
         _ => "notice",
     };
     html! { (badge(tone, word.trim_start_matches("ok, "))) @if !why.is_empty() { small { (why) } } }

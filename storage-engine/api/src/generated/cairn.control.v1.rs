@@ -74,7 +74,7 @@ pub struct Disk {
     /// data that it can still take
     #[prost(uint64, tag = "5")]
     pub free_bytes: u64,
-    /// "ok", "ok, filling up", "ok, nearly full", "ok, full", "recovering", "failed: <why>"
+    /// "ok", "ok, filling up", "ok, nearly full", "ok, full", "recovering", "unresponsive: <how long>", "failed: <why>"
     #[prost(string, tag = "6")]
     pub state: ::prost::alloc::string::String,
     #[prost(uint32, tag = "7")]
@@ -592,6 +592,9 @@ pub struct ReplicaStatus {
     /// no volume of its disk was read or written in the last second; reads of snapshots do not count
     #[prost(bool, tag = "91")]
     pub disk_idle: bool,
+    /// its disk hangs
+    #[prost(bool, tag = "120")]
+    pub disk_unresponsive: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1006,6 +1009,9 @@ pub struct LocalReplica {
 pub struct ListLocalReplicasReply {
     #[prost(message, repeated, tag = "1")]
     pub replicas: ::prost::alloc::vec::Vec<LocalReplica>,
+    /// volumes whose clients have had no answer from this engine for ten seconds
+    #[prost(uint64, repeated, tag = "2")]
+    pub stalled_volume_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1065,6 +1071,9 @@ pub struct OpenDiskReply {
     /// the last opening that is known to have written
     #[prost(uint64, tag = "3")]
     pub incarnation: u64,
+    /// as in PingReply
+    #[prost(uint64, tag = "4")]
+    pub salvages: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1506,6 +1515,90 @@ pub struct PingRequest {}
 pub struct PingReply {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
+    /// rises with each salvage that this engine knows of
+    #[prost(uint64, tag = "2")]
+    pub salvages: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SalvageVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// empty for the node with the most recent replica
+    #[prost(string, tag = "2")]
+    pub from_node: ::prost::alloc::string::String,
+    /// without, nothing is changed
+    #[prost(bool, tag = "3")]
+    pub confirmed: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SalvageClusterRequest {
+    /// without, nothing is changed
+    #[prost(bool, tag = "1")]
+    pub confirmed: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SalvageReply {
+    /// where the volume or the meta group goes on
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// what may be lost, in sentences
+    #[prost(string, repeated, tag = "2")]
+    pub consequences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub done: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRemainsRequest {
+    #[prost(bool, tag = "1")]
+    pub with_catalogue: bool,
+    #[prost(bool, tag = "2")]
+    pub with_replicas: bool,
+    /// 0 for the replicas of all groups
+    #[prost(uint64, tag = "3")]
+    pub volume_id: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetRemainsReply {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub catalogue: ::core::option::Option<Catalogue>,
+    /// each a cairn.meta.v1.Remains
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// it still reads a disk
+    #[prost(bool, tag = "4")]
+    pub is_starting: bool,
+    /// one that responds
+    #[prost(bool, tag = "5")]
+    pub has_disk: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SalvageReplicaRequest {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica_id: u64,
+    #[prost(string, tag = "3")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// other replicas up to this number are fenced
+    #[prost(uint64, tag = "4")]
+    pub replica_last: u64,
+    #[prost(uint32, tag = "5")]
+    pub generation: u32,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SalvageReplicaReply {
+    /// a cairn.meta.v1.Remains
+    #[prost(bytes = "vec", tag = "1")]
+    pub replica: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2901,6 +2994,100 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "WhatIf"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lets a volume that has lost its quorum for good go on from one replica. Acknowledged writes may be lost.
+        pub async fn salvage_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SalvageVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/SalvageVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Founds the meta group again, from what the remaining engines know. It needs no majority, and is refused while there is one.
+        pub async fn salvage_cluster(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SalvageClusterRequest>,
+        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/SalvageCluster",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageCluster"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Between engines: this engine's own copy of the catalogue, and its replicas.
+        pub async fn get_remains(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRemainsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRemainsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/GetRemains",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetRemains"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Between engines: a replica here is to go on alone.
+        pub async fn salvage_replica(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SalvageReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SalvageReplicaReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/SalvageReplica",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "SalvageReplica"));
+            self.inner.unary(req, path, codec).await
+        }
         /// What each engine that answers has measured lately. It needs no majority.
         pub async fn get_activity(
             &mut self,
@@ -3498,6 +3685,29 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::WhatIfRequest>,
         ) -> std::result::Result<tonic::Response<super::WhatIfReply>, tonic::Status>;
+        /// Lets a volume that has lost its quorum for good go on from one replica. Acknowledged writes may be lost.
+        async fn salvage_volume(
+            &self,
+            request: tonic::Request<super::SalvageVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status>;
+        /// Founds the meta group again, from what the remaining engines know. It needs no majority, and is refused while there is one.
+        async fn salvage_cluster(
+            &self,
+            request: tonic::Request<super::SalvageClusterRequest>,
+        ) -> std::result::Result<tonic::Response<super::SalvageReply>, tonic::Status>;
+        /// Between engines: this engine's own copy of the catalogue, and its replicas.
+        async fn get_remains(
+            &self,
+            request: tonic::Request<super::GetRemainsRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetRemainsReply>, tonic::Status>;
+        /// Between engines: a replica here is to go on alone.
+        async fn salvage_replica(
+            &self,
+            request: tonic::Request<super::SalvageReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SalvageReplicaReply>,
+            tonic::Status,
+        >;
         /// What each engine that answers has measured lately. It needs no majority.
         async fn get_activity(
             &self,
@@ -5358,6 +5568,186 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WhatIfSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/SalvageVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct SalvageVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::SalvageVolumeRequest>
+                    for SalvageVolumeSvc<T> {
+                        type Response = super::SalvageReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SalvageVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::salvage_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SalvageVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/SalvageCluster" => {
+                    #[allow(non_camel_case_types)]
+                    struct SalvageClusterSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::SalvageClusterRequest>
+                    for SalvageClusterSvc<T> {
+                        type Response = super::SalvageReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SalvageClusterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::salvage_cluster(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SalvageClusterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/GetRemains" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRemainsSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetRemainsRequest>
+                    for GetRemainsSvc<T> {
+                        type Response = super::GetRemainsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRemainsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_remains(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRemainsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/SalvageReplica" => {
+                    #[allow(non_camel_case_types)]
+                    struct SalvageReplicaSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::SalvageReplicaRequest>
+                    for SalvageReplicaSvc<T> {
+                        type Response = super::SalvageReplicaReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SalvageReplicaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::salvage_replica(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SalvageReplicaSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -7,6 +7,7 @@ mod commands;
 mod maintenance;
 mod placement;
 mod records;
+mod salvage;
 mod snapshots;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
@@ -21,6 +22,7 @@ pub use records::{
     decode_catalogue, decode_cluster, decode_node, decode_replacement, decode_volume, encode_catalogue, encode_cluster,
     encode_node, encode_replacement, encode_volume,
 };
+pub use salvage::{decode_remains, encode_remains};
 pub use snapshots::{decode_snapshot, encode_snapshot};
 
 /// The messages of `proto/meta.proto`.

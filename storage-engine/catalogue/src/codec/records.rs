@@ -221,6 +221,8 @@ fn cluster_to_wire(cluster: &Cluster) -> wire::Cluster {
         next_group: cluster.next_group.get(),
         next_replica: cluster.next_replica.get(),
         next_snapshot: cluster.next_snapshot.get(),
+        salvages: cluster.salvages,
+        unaccounted: cluster.unaccounted.iter().map(|group| group.get()).collect(),
         succession: member_changes_to_wire(&cluster.member_changes),
     }
 }
@@ -233,6 +235,8 @@ fn cluster_from_wire(cluster: wire::Cluster) -> Result<Cluster, CodecError> {
         next_group: GroupId(cluster.next_group),
         next_replica: ReplicaId(cluster.next_replica),
         next_snapshot: SnapshotId(cluster.next_snapshot),
+        salvages: cluster.salvages,
+        unaccounted: cluster.unaccounted.into_iter().map(GroupId).collect(),
         member_changes: member_changes_from_wire(cluster.succession)?,
     })
 }

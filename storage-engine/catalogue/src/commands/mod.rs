@@ -8,6 +8,7 @@
 //! | [`drains`] | drain requests and approvals |
 //! | [`policy`] | a volume's placement policy and labels |
 //! | [`deletion`] | deleting volumes, and retaining what clones still need |
+//! | [`salvage`] | going on from one replica of a volume |
 //! | [`snapshots`] | snapshots of one volume |
 //! | [`group_snapshots`] | crash-consistent snapshots of several volumes |
 //! | [`clones`] | volumes that start with the content of a volume, snapshot or backup |
@@ -30,6 +31,7 @@ pub(crate) mod nodes;
 pub(crate) mod policy;
 pub(crate) mod replacement;
 pub(crate) mod replicas;
+pub(crate) mod salvage;
 pub(crate) mod settings;
 pub(crate) mod snapshots;
 pub mod volumes;

@@ -45,6 +45,8 @@ pub(crate) fn found(
         .unwrap_or_default()
         .next();
     changes.push(Change::Cluster(Cluster {
+        salvages: 0,
+        unaccounted: Vec::new(),
         id,
         name: name.to_owned(),
         members: members.to_vec(),

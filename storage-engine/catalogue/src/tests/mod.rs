@@ -4,6 +4,7 @@ mod clones;
 mod encryption;
 mod group_snapshots;
 pub(crate) mod replacement;
+mod salvage;
 mod snapshots;
 mod steps;
 

@@ -60,6 +60,8 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
         mark: None,
         catch_up: None,
         lacking_blocks: 0,
+        last_term: Default::default(),
+        is_discarded: false,
         is_disk_busy: false,
         behind: Vec::new(),
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod base;
 pub(crate) mod disorder;
+pub(crate) mod latency;
 pub(crate) mod pager;
 pub(crate) mod postponed;
 pub(crate) mod reading;
@@ -20,6 +21,7 @@ use crate::capacity::{capacity_blocks, margin_blocks};
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
 use crate::disk::disorder::Disorder;
+use crate::disk::latency::Latency;
 use crate::disk::pager::{PageRead, Pager};
 use crate::disk::postponed::PostponedQueue;
 use crate::disk::reading::Reading;
@@ -278,6 +280,7 @@ pub(crate) struct Shared {
     pub(crate) draining: bool,
     /// Others are to lead wherever they can.
     pub(crate) avoids_leading: bool,
+    pub(crate) latency: Latency,
     pub(crate) io: IoNumbers,
     pub(crate) repairs: Repairs,
     pub(crate) catch_up: Pace,
@@ -333,6 +336,7 @@ impl Shared {
             queued_since: None,
             draining: false,
             avoids_leading: false,
+            latency: Latency::default(),
             io,
             repairs: Repairs::new(now),
             catch_up: Pace::default(),

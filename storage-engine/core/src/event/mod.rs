@@ -36,7 +36,7 @@ pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
 pub use self::row::{Row, Rows};
 pub use self::space::{CheckpointReport, CollectionReport, SpaceStatus};
 pub use cairn_format::base::Base;
-pub use cairn_format::member::{Member, MemberChange};
+pub use cairn_format::member::{Member, MemberChange, Salvage};
 
 /// Names a disk operation until its completion.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -112,7 +112,8 @@ pub enum Command {
     /// of the remaining voters knows from its own disks that the removal is committed ([`GroupStatus::durable_revision`]): to have applied it is not enough.
     DropGroup(GroupId),
     /// Change the members of a group by one step, on its leader. Replies when the change is applied there; made already
-    /// is done. Refused with the reason and the remedy while it would endanger the group.
+    /// is done. Refused with the reason and the remedy while it would endanger the group. [`MemberChange::Salvage`] is asked of its
+    /// survivor instead, which need not lead.
     ChangeMembers {
         /// The group.
         group: GroupId,
@@ -363,6 +364,10 @@ pub struct GroupStatus {
     pub applied: LogIndex,
     /// The last index in its log.
     pub last: LogIndex,
+    /// The term of that entry.
+    pub last_term: Term,
+    /// It has discarded its data for a rebuild that is not complete.
+    pub is_discarded: bool,
     /// The attachment's epoch.
     pub epoch: Epoch,
     /// Who holds it; NIL for nobody.
@@ -393,7 +398,7 @@ pub struct GroupStatus {
     pub is_disk_busy: bool,
     /// On the leader, voters that answer and have stayed behind for long.
     pub behind: Vec<ReplicaId>,
-    /// On the leader, voters that have not answered within an election time-out.
+    /// On the leader, voters that have not answered within an election time-out, or whose disks are stalled.
     pub silent: Vec<ReplicaId>,
 }
 

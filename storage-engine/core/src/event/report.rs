@@ -85,6 +85,9 @@ pub enum Report {
     Collected(CollectionReport),
     /// What the disk's space is used for: at the start, and at most once a second, when it has changed.
     Space(SpaceStatus),
+    /// The volumes whose clients have waited here for long, each with its oldest request's age: every second while there are any,
+    /// and once when there are none any more.
+    Stalled(Vec<(GroupId, std::time::Duration)>),
     /// A client's read or write was answered: for the counters.
     Served {
         /// The volume.

@@ -26,6 +26,7 @@ use cairn_format::peer::{AttachMode, GatewayOp, GatewayResult};
 use super::{Device, Gateway, Part, PartKind, SentRequest};
 use crate::disk::Shared;
 use crate::event::{DeviceId, Handing};
+use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::time::Timestamp;
 
@@ -92,6 +93,11 @@ impl Attachment {
     /// Whether this gateway has had the volume, and has neither lost it nor given it back since: as far as it knows.
     pub(super) const fn was_granted(&self) -> bool {
         self.is_renewal
+    }
+
+    /// The request for it that is under way.
+    pub(super) const fn asked(&self) -> Option<SentRequest> {
+        self.asked
     }
 
     pub(super) fn is_detached(&self) -> bool {
@@ -183,7 +189,7 @@ impl Gateway {
         let Some(asked) = self.attachment.asked.take() else {
             return;
         };
-        self.note_answer(asked.to, &result);
+        self.note_answer(shared, asked, &result);
         match result {
             GatewayResult::Attached { epoch } => {
                 self.attachment.epoch = Some(epoch);
@@ -228,6 +234,18 @@ impl Gateway {
             device.fenced = Some(current);
         }
         self.fail_writes(shared, &BlockError::Fenced { current: current.get() });
+    }
+
+    /// The volume is in this generation by now. Who had it before a salvage is fenced at once, so that a client that connects later is
+    /// not fenced with them.
+    pub(super) fn note_generation(&mut self, shared: &mut Shared, generation: u8) {
+        if self
+            .attachment
+            .epoch
+            .is_some_and(|epoch| epoch < first_epoch(generation))
+        {
+            self.fence(shared, first_epoch(generation));
+        }
     }
 
     /// What the leader says without having been asked: the volume was taken away from here.
@@ -312,7 +330,7 @@ impl Gateway {
 
     /// Whether the attachment was given back: what a member refuses that leads no more, or not yet, is offered again, or the
     /// next holder would wait until this one counts as dead.
-    fn given_back(&mut self, shared: &Shared, asked: ReplicaId, result: &GatewayResult) {
+    fn given_back(&mut self, shared: &mut Shared, asked: ReplicaId, result: &GatewayResult) {
         match result {
             GatewayResult::NotLeader { leader } => self.note_hint(shared, asked, *leader),
             GatewayResult::Retry => {}

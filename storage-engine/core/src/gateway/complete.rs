@@ -51,7 +51,7 @@ impl Gateway {
             }
             result => {
                 if let Some(sent) = sent {
-                    self.note_answer(sent.to, &result);
+                    self.note_answer(shared, sent, &result);
                 }
                 self.end_part(shared, part, result);
             }

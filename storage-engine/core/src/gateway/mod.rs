@@ -36,11 +36,13 @@ mod complete;
 mod direct;
 mod limit;
 mod plan;
+mod probe;
 mod ranges;
 mod route;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, StatusExtent, Tag};
 use cairn_api::client::ClientId;
@@ -102,6 +104,8 @@ struct Operation {
     /// What is read: a snapshot, or the volume as it is.
     snapshot: Option<SnapshotId>,
     since: Timestamp,
+    /// When the volume's limits let it start.
+    started: Timestamp,
     /// Whether `parts` are the reads of the partial blocks that come before a write.
     reads_edges: bool,
     /// Parts without a reply.
@@ -167,6 +171,7 @@ pub(crate) struct Gateway {
     locks: RangeLocks,
     limiter: Limiter,
     route: route::Route,
+    probe: probe::Probe,
     attachment: Attachment,
     /// The volume was taken away from here by force: unnamed clients are told apart from then on ([`attachment`]).
     is_guarded: bool,
@@ -194,6 +199,7 @@ impl Gateway {
             locks: RangeLocks::default(),
             limiter: Limiter::default(),
             route: route::Route::default(),
+            probe: probe::Probe::default(),
             attachment: Attachment::of(shared.config.node),
             is_guarded: false,
             seal: Seal::new(None, shared),
@@ -259,6 +265,13 @@ impl Gateway {
     /// Operations that have not ended.
     pub(crate) fn operations(&self) -> usize {
         self.operations.len() + self.direct.len() + self.limiter.waiting()
+    }
+
+    /// For how long the oldest request of a client has been under way.
+    pub(crate) fn longest_wait(&self, now: Timestamp) -> Duration {
+        let mut operations = self.operations.values();
+        let oldest = operations.find(|operation| matches!(operation.client, Client::Device(..)));
+        oldest.map_or(Duration::ZERO, |operation| now.since(operation.started))
     }
 
     /// The volume's limits are these from now on.
@@ -353,7 +366,7 @@ impl Gateway {
         let client = Client::Device(request.device, request.tag);
         let device = self.devices.get(&request.device);
         let snapshot = device.and_then(|device| device.info.snapshot);
-        let operation = self.register(request.since, client, request.op, None);
+        let operation = self.register(shared, request.since, client, request.op, None);
         if let Some(state) = self.operations.get_mut(operation) {
             state.snapshot = snapshot;
         }
@@ -366,12 +379,19 @@ impl Gateway {
 
     /// The control plane hands the volume over.
     pub(crate) fn hand(&mut self, shared: &mut Shared, id: CommandId, handing: Handing) {
-        let operation = self.register(shared.now, Client::Command(id), BlockOp::Flush, Some(handing));
+        let operation = self.register(shared, shared.now, Client::Command(id), BlockOp::Flush, Some(handing));
         self.read_edges(shared, operation);
         self.pump(shared);
     }
 
-    fn register(&mut self, since: Timestamp, client: Client, op: BlockOp, handing: Option<Handing>) -> u64 {
+    fn register(
+        &mut self,
+        shared: &Shared,
+        since: Timestamp,
+        client: Client,
+        op: BlockOp,
+        handing: Option<Handing>,
+    ) -> u64 {
         self.operation_last += 1;
         let operation = Operation {
             client,
@@ -380,6 +400,7 @@ impl Gateway {
             granted: None,
             snapshot: None,
             since,
+            started: shared.now,
             reads_edges: false,
             missing: 0,
             pieces: Ring::new(),
@@ -486,6 +507,8 @@ impl Gateway {
             self.update_members(shared, *revision, voters);
         } else if reply.request == NO_REPLY {
             self.told(shared, &reply.result);
+        } else if self.probe.is_reply(reply.request) {
+            self.probe_reply(shared, &reply.result);
         } else if self.attachment.is_reply(reply.request) {
             self.attachment_reply(shared, reply.request, reply.result);
         } else if let Some(part) = self.requests.remove(reply.request) {
@@ -498,6 +521,7 @@ impl Gateway {
     /// Time has passed.
     pub(crate) fn tick(&mut self, shared: &mut Shared) {
         self.release(shared);
+        self.probe_leader(shared);
         self.check_timeouts(shared);
         self.keep_alive(shared);
         self.prefer_local_leader(shared);

@@ -11,6 +11,7 @@ use super::plan::RequestPiece;
 use super::{Gateway, NO_REPLY, PartKind, SentRequest, local_voter};
 use crate::disk::Shared;
 use crate::event::{Handing, Member};
+use crate::membership::generation_of;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
@@ -154,24 +155,37 @@ impl Gateway {
     }
 
     /// Only a leader does what it is asked: a guess that was right is known to be.
-    pub(super) fn note_answer(&mut self, asked: ReplicaId, result: &GatewayResult) {
+    pub(super) fn note_answer(&mut self, shared: &Shared, sent: SentRequest, result: &GatewayResult) {
         let is_done = matches!(
             result,
             GatewayResult::Done | GatewayResult::Read(_) | GatewayResult::Status(_) | GatewayResult::Attached { .. }
         );
-        if is_done && self.route.leader.is_none() {
-            self.route.leader = Some(asked);
+        if is_done {
+            self.route.leader.get_or_insert(sent.to);
+            self.probe.served(shared, sent.at);
         }
     }
 
+    /// A member has not answered its probe.
+    pub(super) fn give_up_on(&mut self, member: ReplicaId) {
+        self.route.leader.take_if(|leader| *leader == member);
+        self.move_on_from(member);
+    }
+
     /// The member that was asked said who leads, or that it does not.
-    pub(super) fn note_hint(&mut self, shared: &Shared, asked: ReplicaId, hint: Option<ReplicaId>) {
+    pub(super) fn note_hint(&mut self, shared: &mut Shared, asked: ReplicaId, hint: Option<ReplicaId>) {
         // Until a new leader is elected the others still name the dead one: asking again at once would only spin.
         let reachable = hint.filter(|leader| {
             let member = self.voters.iter().find(|member| member.replica == *leader);
-            member.is_some_and(|member| member.disk == shared.config.disk || shared.links.is_up(member.disk))
+            let is_linked = |member: &Member| member.disk == shared.config.disk || shared.links.is_up(member.disk);
+            member.is_some_and(is_linked) && !self.probe.is_silent(*leader)
         });
         self.route.leader = reachable;
+        if let Some(leader) =
+            hint.filter(|leader| reachable.is_none() && self.voters.iter().any(|voter| voter.replica == *leader))
+        {
+            self.note_unreached(shared, asked, leader);
+        }
         if reachable.is_none() {
             self.move_on_from(asked);
             self.route.not_before = shared.now.after(GUESS_PAUSE);
@@ -207,13 +221,14 @@ impl Gateway {
     }
 
     /// The volume's voters are others by now. What was sent to one that is none any more is answered, or times out.
-    pub(crate) fn update_members(&mut self, shared: &Shared, revision: LogIndex, voters: &[Member]) {
+    pub(crate) fn update_members(&mut self, shared: &mut Shared, revision: LogIndex, voters: &[Member]) {
         if revision <= self.revision || voters.is_empty() {
             return;
         }
         self.revision = revision;
         self.voters = voters.to_vec();
         self.local = local_voter(voters, shared);
+        self.note_generation(shared, generation_of(revision.get()));
         self.route.not_before = shared.now;
     }
 
@@ -267,7 +282,7 @@ impl Gateway {
 
     pub(super) fn check_timeouts(&mut self, shared: &mut Shared) {
         let now = shared.now;
-        let timeout = shared.config.timing.request_timeout;
+        let timeout: Duration = self.probe.request_timeout(shared);
         let leader = self.route.leader;
         let is_late = |sent: &SentRequest| {
             let age = now.since(sent.at);
@@ -281,10 +296,16 @@ impl Gateway {
                     .values()
                     .all(|part| part.sent.is_none_or(|sent| sent.to != *leader || !is_late(&sent)))
             });
+            if leader.is_some() && known.is_none() {
+                self.note_timeout(shared);
+            }
             self.fail_over(shared);
             self.route.leader = known;
         }
         if let Some(asked) = self.attachment.late(now, timeout, GUESS_TIMEOUT, leader) {
+            if leader == Some(asked) {
+                self.note_timeout(shared);
+            }
             self.attachment.doubt();
             self.route.leader = None;
             self.move_on_from(asked);
@@ -295,7 +316,8 @@ impl Gateway {
     pub(super) fn keep_alive(&mut self, shared: &mut Shared) {
         let period = shared.config.timing.holder_timeout / 5;
         let Some(epoch) = self.attachment.epoch() else { return };
-        if !self.serves_volume() || shared.now.since(self.route.kept_alive_at) < period {
+        let is_due: bool = shared.now.since(self.route.kept_alive_at) >= period;
+        if !is_due || !self.serves_volume() || !self.hears_leader(shared, period * 3) {
             return;
         }
         self.route.kept_alive_at = shared.now;
@@ -310,7 +332,8 @@ impl Gateway {
             .route
             .preferred_at
             .is_none_or(|at| self.attachment.epoch().is_some() && shared.now.since(at) >= PREFER_PAUSE);
-        let wants_to_lead: bool = shared.config.limits.move_leadership && !shared.avoids_leading;
+        let wants_to_lead: bool =
+            shared.config.limits.move_leadership && !shared.avoids_leading && !shared.latency.is_suspect(shared.now);
         if !(wants_to_lead && is_elsewhere && is_due && self.serves_volume()) {
             return;
         }
@@ -320,7 +343,14 @@ impl Gateway {
 
     /// Sends what wants no reply.
     fn tell(&mut self, shared: &mut Shared, op: GatewayOp) {
-        let Some(Member { disk, .. }) = self.target(shared) else {
+        if let Some(member) = self.target(shared) {
+            self.tell_member(shared, member.replica, op);
+        }
+    }
+
+    /// The same, to this member.
+    pub(super) fn tell_member(&self, shared: &mut Shared, to: ReplicaId, op: GatewayOp) {
+        let Some(&Member { disk, .. }) = self.voters.iter().find(|member| member.replica == to) else {
             return;
         };
         let request = GatewayRequest {

@@ -18,6 +18,7 @@ use super::{Group, Proposal};
 use crate::disk::{Origin, Shared};
 use crate::event::Stage;
 use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
+use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::pace::throttle::Kind;
 
@@ -86,7 +87,15 @@ pub(crate) fn apply_header(
             ApplyOutcome::Attached(*next)
         }
         EntryHeader::Command { .. } => ApplyOutcome::External,
-        EntryHeader::Members { change } => ApplyOutcome::Members(*change),
+        EntryHeader::Members { change } => {
+            if let MemberChange::Salvage(salvage) = change
+                && first_epoch(salvage.generation) > *epoch
+                && !mutated!(seeded, SalvageKeepsWriters)
+            {
+                (*epoch, *holder) = (first_epoch(salvage.generation), NodeId::NIL);
+            }
+            ApplyOutcome::Members(*change)
+        }
         EntryHeader::Resize { size_blocks } => {
             // Never smaller, and never a volume out of the meta group: one that was repeated, or overtaken by a larger one,
             // has no effect on any replica.
@@ -159,6 +168,7 @@ impl Group {
         if applied == before {
             return;
         }
+        self.early_acks.applied(applied);
         self.account(shared);
         self.note_floor();
         self.node.advance_apply_to(applied);
@@ -203,10 +213,9 @@ impl Group {
         } else {
             self.apply_data(shared, entry)
         };
-        let Some(proposal) = self.proposals.remove(entry.index) else {
+        let Some(proposal) = self.take_proposal(entry.index) else {
             return;
         };
-        self.proposal_bytes = self.proposal_bytes.saturating_sub(proposal.bytes);
         if proposal.term != entry.term {
             // Another leader's entry took the index: the proposal is gone for good.
             shared.reply(
@@ -216,10 +225,7 @@ impl Group {
             );
             return;
         }
-        shared.measured(Stage::Commit, proposal.since);
-        if proposal.bytes > 0 && !self.is_external() {
-            shared.throttle.served(Kind::Commit, proposal.since, shared.now);
-        }
+        self.measure_commit(shared, &proposal);
         if matches!(outcome, ApplyOutcome::Attached(_)) && !self.holder.is_nil() {
             self.holder_at = Some(proposal.origin.unasked());
         }
@@ -234,6 +240,20 @@ impl Group {
             ApplyOutcome::External => return self.external.expect_reply(entry.index, proposal.origin),
         };
         shared.reply(self.spec.group, proposal.origin, result);
+    }
+
+    /// The proposal at `index`, which is about to be answered.
+    pub(super) fn take_proposal(&mut self, index: u64) -> Option<Proposal> {
+        let proposal: Proposal = self.proposals.remove(index)?;
+        self.proposal_bytes = self.proposal_bytes.saturating_sub(proposal.bytes);
+        Some(proposal)
+    }
+
+    pub(super) fn measure_commit(&self, shared: &mut Shared, proposal: &Proposal) {
+        shared.measured(Stage::Commit, proposal.since);
+        if proposal.bytes > 0 && !self.is_external() {
+            shared.throttle.served(Kind::Commit, proposal.since, shared.now);
+        }
     }
 
     fn apply_data(&mut self, shared: &mut Shared, entry: &Entry) -> ApplyOutcome {
@@ -268,14 +288,20 @@ impl Group {
         }
         match outcome {
             ApplyOutcome::Attached(epoch) => {
-                self.holder_heard = shared.now;
                 tracing::info!(group = %self.spec.group, %epoch, holder = %self.holder, "attached");
+                // A renewal is no sign of life: a holder that hears no reply repeats it for ever.
                 if self.holder != holder_before {
+                    self.holder_heard = shared.now;
                     self.tell_former_holder(shared, holder_before, epoch);
                 }
                 outcome
             }
             ApplyOutcome::Members(change) => self.apply_members(entry.index, &change),
+            ApplyOutcome::Snapshot(_) => {
+                // After a restart without a quorum, nobody could tell this replica that the snapshot is committed.
+                self.remember(shared);
+                outcome
+            }
             outcome => outcome,
         }
     }

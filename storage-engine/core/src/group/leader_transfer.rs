@@ -1,51 +1,109 @@
-//! Raft leadership transfer: on request, or automatically from a disk that avoids leading.
+//! Raft leadership transfer: on request, or automatically from a disk that avoids leading, is stalled or is slow.
 //!
-//! A disk avoids leading while its node is about to go offline. It must not simply refuse a transfer, because a leader accepts no
-//! writes while it waits for its successor, for up to an election timeout. Instead it tells its leaders in advance, by setting `reject`
-//! in its heartbeat responses, which Raft and earlier releases ignore. It transfers its own leadership only to a voter that has
-//! reported in this term that it does not avoid leading, so two such disks never pass a group back and forth. Elections ignore all
-//! this: a group has a leader whenever it can have one.
+//! A leader accepts no writes while it waits for its successor, for up to an election timeout, so a successor must not simply refuse.
+//! Instead each follower describes its disk in its heartbeat responses ([`Fitness`]), in fields that Raft and earlier releases ignore.
+//!
+//! | the leader's disk | it hands over to a voter that |
+//! |---|---|
+//! | avoids leading, because its node is about to go offline | does not avoid leading |
+//! | is stalled | is not stalled, and has lately waited at most a third as long |
+//! | is slow | does not avoid leading, and is at least ten times as fast |
+//!
+//! Each rule compares two disks, and only favours the clearly better one. So when all disks are slow or stalled at once, leadership
+//! stays where it is. For the same reason a heartbeat response does not wait for the follower's disk ([`Group::may_answer_at_once`]):
+//! the leader would otherwise lose its quorum, and an election would follow each common stall.
+//!
+//! A stalled leader may be unable to hand over, because its followers need entries from its disk. It then steps down, if the others are
+//! a quorum without it. A stalled replica lets others campaign first. One whose writes are hung neither leads, votes nor answers.
+//! Otherwise elections ignore all this: a group has a leader whenever it can have one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use cairn_api::ids::ReplicaId;
+use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::peer::{RaftKind, RaftMessage};
+use raft::INVALID_ID;
+use raft::eraftpb::{Message, MessageType};
 
 use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::Shared;
+use crate::disk::latency::STALLED_AFTER;
 use crate::time::Timestamp;
 
-/// Election time-outs between two attempts of a disk that avoids leading: one that fails holds writes up for one of them.
+/// Election time-outs between two attempts to hand over: one that fails holds writes up for one of them.
 const ATTEMPT_PAUSE: u32 = 5;
+/// A stalled disk must have waited so many times as long as its successor.
+const WAIT_RATIO: u32 = 3;
+/// A slow disk must take so many times as long as its successor.
+const SERVICE_TIME_RATIO: u32 = 10;
+/// No disk with a shorter service time is slow.
+const SERVICE_TIME_MIN: Duration = Duration::from_millis(2);
+/// A stalled replica lets so many election time-outs pass before it campaigns.
+const CAMPAIGNS_SKIPPED: u32 = 2;
+
+/// What a follower says of its disk. One of an earlier release says only whether it avoids leading.
+#[derive(Clone, Copy, Default)]
+struct Fitness {
+    avoids: bool,
+    is_stalled: bool,
+    recent_wait: Duration,
+    service_time: Duration,
+}
 
 /// What a leader knows of who would take over, since it leads.
 #[derive(Default)]
 pub(super) struct Succession {
-    /// Whether each that has answered a heartbeat avoids leading.
-    avoids: BTreeMap<ReplicaId, bool>,
+    /// Of each that has answered a heartbeat.
+    fitness: BTreeMap<ReplicaId, Fitness>,
     next_attempt: Timestamp,
+    /// Election time-outs that a stalled follower has let pass.
+    campaigns_skipped: u32,
 }
 
 impl Succession {
     /// A follower has answered.
     pub(super) fn heard(&mut self, answer: &RaftMessage) {
         if answer.kind == RaftKind::HeartbeatResponse {
-            self.avoids.insert(answer.from, answer.reject);
+            let fitness = Fitness {
+                avoids: answer.reject,
+                is_stalled: answer.log_term.get() != 0,
+                recent_wait: Duration::from_micros(answer.index.get()),
+                service_time: Duration::from_micros(answer.reject_hint.get()),
+            };
+            self.fitness.insert(answer.from, fitness);
         }
+    }
+
+    /// Whether a follower has said that its disk is stalled.
+    pub(super) fn is_stalled(&self, replica: ReplicaId) -> bool {
+        self.fitness.get(&replica).is_some_and(|fitness| fitness.is_stalled)
+    }
+
+    /// Whether a follower has said that it would take over.
+    pub(super) fn is_willing(&self, replica: ReplicaId) -> bool {
+        self.fitness.get(&replica).is_some_and(|fitness| !fitness.avoids)
     }
 }
 
-/// Says in a follower's answer whether its disk avoids leading.
+/// Describes a follower's disk in its answer.
 pub(super) fn tell(shared: &Shared, answer: &mut RaftMessage) {
     if answer.kind == RaftKind::HeartbeatResponse {
-        answer.reject = shared.avoids_leading || shared.draining;
+        let micros = |time: Duration| LogIndex(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        let is_stalled: bool = shared.latency.is_stalled(shared.now);
+        answer.reject = shared.avoids_leading || shared.draining || is_stalled;
+        answer.log_term = Term(is_stalled.into());
+        answer.index = micros(shared.latency.recent_wait(shared.now));
+        answer.reject_hint = micros(shared.latency.worst_service_time());
     }
 }
 
 impl Group {
     /// Hands leadership to `to`; true if the attempt was started.
     pub(crate) fn transfer(&mut self, shared: &mut Shared, to: ReplicaId) -> bool {
-        let leads = self.leads_with_all_applied() && !self.is_transferring() && to != self.replica;
+        // A stalled leader applies nothing, and finishes nothing.
+        let is_settled: bool = self.leads_with_all_applied() && self.swap.is_none();
+        let may_leave: bool = is_settled || (self.is_leader() && shared.latency.is_stalled(shared.now));
+        let leads = may_leave && !self.is_transferring() && to != self.replica;
         let reachable = self.membership.is_voter(to) && self.address(to).is_some_and(|disk| shared.links.is_up(disk));
         let active = self
             .node
@@ -53,7 +111,7 @@ impl Group {
             .prs()
             .get(to.get())
             .is_some_and(|progress| progress.recent_active);
-        if !(leads && reachable && active && self.is_close(to)) || self.swap.is_some() {
+        if !(leads && reachable && active && self.is_close(to)) || self.succession.is_stalled(to) {
             return false;
         }
         self.lease.revoke(shared.seeded);
@@ -63,10 +121,14 @@ impl Group {
 
     /// The best voter to lead next: one that keeps up, if possible one that does not avoid it, and of those the one whose log is furthest.
     pub(crate) fn successor(&self, shared: &Shared) -> Option<ReplicaId> {
+        self.successor_among(shared, |_| true)
+    }
+
+    fn successor_among(&self, shared: &Shared, is_fit: impl Fn(ReplicaId) -> bool) -> Option<ReplicaId> {
         self.other_voters()
-            .filter(|voter| self.address(*voter).is_some_and(|disk| shared.links.is_up(disk)))
+            .filter(|voter| is_fit(*voter) && self.address(*voter).is_some_and(|disk| shared.links.is_up(disk)))
             .max_by_key(|voter| {
-                let avoids: bool = self.succession.avoids.get(voter) == Some(&true);
+                let avoids: bool = self.succession.fitness.get(voter).is_some_and(|fitness| fitness.avoids);
                 let keeps_up: bool = self.is_live(shared, *voter) && self.is_close(*voter);
                 (keeps_up, !avoids, self.matched(*voter))
             })
@@ -76,19 +138,91 @@ impl Group {
         self.matched(replica) + MESSAGES_IN_FLIGHT_MAX as u64 >= self.node.store().last()
     }
 
-    /// Time passes: a disk that avoids leading hands over, if somebody would take over.
-    pub(super) fn tick_succession(&mut self, shared: &mut Shared) {
-        if shared.avoids_leading
-            && self.is_leader()
-            && shared.now >= self.succession.next_attempt
-            && let Some(successor) = self.successor(shared)
-            && self.succession.avoids.get(&successor) == Some(&false)
-            && self.is_live(shared, successor)
-            && self.transfer(shared, successor)
-        {
-            self.succession.next_attempt = shared
-                .now
-                .after(shared.config.timing.election_timeout() * ATTEMPT_PAUSE);
+    /// Whether a voter is live, and its disk is as asked.
+    fn is_fit(&self, shared: &Shared, voter: ReplicaId, is_better: impl Fn(&Fitness) -> bool) -> bool {
+        self.is_live(shared, voter) && self.succession.fitness.get(&voter).is_some_and(is_better)
+    }
+
+    /// Hands over to the best voter whose disk is as asked, unless an attempt was made lately.
+    fn hand_over_to(&mut self, shared: &mut Shared, is_better: impl Fn(&Fitness) -> bool) -> bool {
+        let is_due: bool = shared.now >= self.succession.next_attempt;
+        let successor = self.successor_among(shared, |voter| is_due && self.is_fit(shared, voter, &is_better));
+        let is_begun: bool = successor.is_some_and(|successor| self.transfer(shared, successor));
+        if is_begun {
+            let pause: Duration = shared.config.timing.election_timeout() * ATTEMPT_PAUSE;
+            self.succession.next_attempt = shared.now.after(pause);
         }
+        is_begun
+    }
+
+    /// Time passes: a leader hands over if another disk should lead.
+    pub(super) fn tick_succession(&mut self, shared: &mut Shared) {
+        if !self.is_leader() || self.membership.voters.len() == 1 {
+            return;
+        }
+        let service_time: Duration = shared.latency.steady_service_time();
+        let is_faster = |other: &Fitness| !other.avoids && other.service_time <= service_time / SERVICE_TIME_RATIO;
+        if shared.latency.is_stalled(shared.now) {
+            self.leave_stalled_disk(shared);
+        } else if shared.avoids_leading {
+            self.hand_over_to(shared, |other| !other.avoids);
+        } else if service_time >= SERVICE_TIME_MIN && self.hand_over_to(shared, is_faster) {
+            tracing::warn!(group = %self.spec.group, ?service_time, "the disk is slow: transferring leadership");
+            shared.latency.note_slow(shared.now);
+        }
+    }
+
+    fn leave_stalled_disk(&mut self, shared: &mut Shared) {
+        let wait: Duration = shared.latency.wait(shared.now);
+        // Of a successor's past, no more than a stall counts: it may be a pause of its process.
+        let is_better = |other: &Fitness| wait >= other.recent_wait.min(STALLED_AFTER) * WAIT_RATIO;
+        if self.hand_over_to(shared, is_better) {
+            tracing::warn!(group = %self.spec.group, ?wait, "the disk is stalled: transferring leadership");
+            return;
+        }
+        let fit = self
+            .other_voters()
+            .filter(|voter| self.is_fit(shared, *voter, is_better));
+        let is_replaceable: bool = fit.count() > self.membership.voters.len() / 2;
+        let has_tried: bool =
+            wait >= STALLED_AFTER + shared.config.timing.election_timeout() && !self.is_transferring();
+        if (is_replaceable && has_tried) || shared.latency.are_writes_hung(shared.now) {
+            tracing::warn!(group = %self.spec.group, ?wait, "the disk is stalled: stepping down");
+            self.step_down();
+        }
+    }
+
+    /// Leads no more, or forgets who does.
+    pub(super) fn step_down(&mut self) {
+        let term: u64 = self.term();
+        self.node.raft.become_follower(term, INVALID_ID);
+    }
+
+    /// Lets the election time-out pass without a campaign, if it ends with this tick and the disk is stalled. The replica forgets its
+    /// leader at the tick at which a campaign would have, so leases hold.
+    pub(super) fn skip_campaign(&mut self, shared: &Shared) -> bool {
+        let raft = &self.node.raft;
+        if self.is_leader() || raft.election_elapsed + 1 < raft.randomized_election_timeout() {
+            return false;
+        }
+        let is_early: bool = self.succession.campaigns_skipped < CAMPAIGNS_SKIPPED;
+        let skips: bool =
+            shared.latency.are_writes_hung(shared.now) || (shared.latency.is_stalled(shared.now) && is_early);
+        self.succession.campaigns_skipped = if skips && is_early {
+            self.succession.campaigns_skipped + 1
+        } else {
+            0
+        };
+        if skips {
+            self.step_down();
+        }
+        skips
+    }
+
+    /// Whether a follower's message may overtake what is on its way to the disk. A heartbeat response confirms no entry. It promises
+    /// not to vote for a while, which a restart keeps anyway ([`Group::may_vote`]), provided that the replica exists on the disk: it
+    /// does once its present term is durable.
+    pub(super) fn may_answer_at_once(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.term == self.durable_term
     }
 }

@@ -52,7 +52,6 @@ use bytes::Bytes;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::{Member, MemberChange};
-use raft::INVALID_ID;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
 
 use super::apply::ApplyOutcome;
@@ -89,17 +88,23 @@ pub(super) fn header_of(entry: &Entry) -> &Bytes {
     }
 }
 
-fn conf_change(change: &MemberChange) -> ConfChangeV2 {
+fn conf_change(kind: ConfChangeType, replica: ReplicaId) -> ConfChangeV2 {
     let mut single = ConfChangeSingle::default();
-    single.set_change_type(match change {
-        MemberChange::AddLearner(_) => ConfChangeType::AddLearnerNode,
-        MemberChange::Promote(_) => ConfChangeType::AddNode,
-        MemberChange::Remove(_) => ConfChangeType::RemoveNode,
-    });
-    single.node_id = change.replica().get();
+    single.set_change_type(kind);
+    single.node_id = replica.get();
     let mut conf_change = ConfChangeV2::default();
     conf_change.set_changes(vec![single].into());
     conf_change
+}
+
+/// A change as raft-rs sees it. Of a salvage, that is its first step.
+fn conf_change_of(change: &MemberChange) -> ConfChangeV2 {
+    let kind: ConfChangeType = match change {
+        MemberChange::AddLearner(_) => ConfChangeType::AddLearnerNode,
+        MemberChange::Promote(_) | MemberChange::Salvage(_) => ConfChangeType::AddNode,
+        MemberChange::Remove(_) => ConfChangeType::RemoveNode,
+    };
+    conf_change(kind, change.replica())
 }
 
 /// A change of members that is applied, and on its way to be known to a restart.
@@ -137,6 +142,9 @@ impl Group {
     /// Whether a message of `replica`, from `disk`, is to be taken: a member's from its own disk, or one of a replica
     /// that became a member in a part of the log that is not applied here.
     pub(super) fn hears(&mut self, replica: ReplicaId, disk: DiskId) -> bool {
+        if self.salvaging.is_some() {
+            return false;
+        }
         if let Some(member) = self.member(replica) {
             return member.disk == disk;
         }
@@ -181,6 +189,9 @@ impl Group {
 
     /// Makes a change of the members, if this leader may.
     pub(crate) fn change_members(&mut self, shared: &mut Shared, id: CommandId, change: &MemberChange) {
+        if let MemberChange::Salvage(salvage) = change {
+            return self.salvage(shared, id, *salvage);
+        }
         let origin = Origin::Command(id);
         if !self.may_propose(shared, origin) {
             return;
@@ -203,17 +214,17 @@ impl Group {
             return shared.end_command(id, refused(reason));
         }
         let header = EntryHeader::Members { change: *change }.encode().to_vec();
-        if let Err(error) = self.node.propose_conf_change(header, conf_change(change)) {
+        if let Err(error) = self.node.propose_conf_change(header, conf_change_of(change)) {
             tracing::debug!(group = %self.spec.group, %error, "change of members dropped");
             return shared.end_command(id, refused("the leader is busy: ask again".to_owned()));
         }
-        self.note_proposal(shared, origin, 0);
+        self.note_proposal(shared, origin, 0, None);
     }
 
     /// Whether the group would still be able to commit with those of its members who answer now.
     fn check_live(&mut self, shared: &mut Shared, change: &MemberChange) -> Result<(), String> {
         match *change {
-            MemberChange::AddLearner(_) => Ok(()),
+            MemberChange::AddLearner(_) | MemberChange::Salvage(_) => Ok(()),
             MemberChange::Promote(replica) => self.check_caught_up(shared, replica),
             MemberChange::Remove(replica) if replica == self.replica => Err(self.hand_over(shared)),
             MemberChange::Remove(replica) => {
@@ -253,8 +264,13 @@ impl Group {
         progress.map_or(0, |progress| progress.matched)
     }
 
-    /// Whether a member has answered within an election time-out.
+    /// Whether a member answers, and its disk does too.
     pub(super) fn is_live(&self, shared: &Shared, replica: ReplicaId) -> bool {
+        self.answers_in_time(shared, replica) && !self.succession.is_stalled(replica)
+    }
+
+    /// Whether a member has answered within an election time-out.
+    pub(super) fn answers_in_time(&self, shared: &Shared, replica: ReplicaId) -> bool {
         let timeout = shared.config.timing.election_timeout();
         replica == self.replica
             || self
@@ -282,11 +298,19 @@ impl Group {
 
     /// Applies a change, here and in raft-rs.
     pub(super) fn apply_members(&mut self, index: u64, change: &MemberChange) -> ApplyOutcome {
+        let before: Vec<ReplicaId> = self.membership.all().map(|member| member.replica).collect();
         if !self.membership.apply(LogIndex(index), change) {
             tracing::warn!(group = %self.spec.group, index, ?change, "a change of members has no effect");
             return ApplyOutcome::Void;
         }
-        let counted = self.node.apply_conf_change(&conf_change(change));
+        let mut counted = self.node.apply_conf_change(&conf_change_of(change));
+        if let MemberChange::Salvage(_) = change {
+            for fenced in before.into_iter().filter(|former| *former != change.replica()) {
+                counted = self
+                    .node
+                    .apply_conf_change(&conf_change(ConfChangeType::RemoveNode, fenced));
+            }
+        }
         let mut counted = counted.map_or_else(|_| Vec::new(), |conf_state| conf_state.voters);
         let mut voters: Vec<u64> = self
             .membership
@@ -298,14 +322,14 @@ impl Group {
         voters.sort_unstable();
         assert_eq!(counted, voters, "raft-rs counts the voters that the log names");
         let replica = change.replica();
-        self.strangers.remove(&replica);
+        self.strangers
+            .retain(|stranger, _| *stranger > self.membership.replica_last);
         if self.member(replica).is_none() {
             self.outboxes.remove(&replica);
             self.rooms.forget(replica);
         }
         if self.is_leader() && !self.membership.is_voter(self.replica) {
-            let term = self.term();
-            self.node.raft.become_follower(term, INVALID_ID);
+            self.step_down();
         }
         self.members_changed = true;
         tracing::info!(group = %self.spec.group, index, ?change, voters = ?self.membership.voters, "members changed");

@@ -8,6 +8,7 @@ mod apply;
 mod catch_up;
 mod changes;
 mod cut;
+mod early_ack;
 mod external;
 mod flatten;
 mod free_space;
@@ -19,10 +20,12 @@ mod message;
 mod moving;
 mod outbox;
 mod paging;
+mod reach;
 mod read;
 mod repair;
 mod request;
 mod restore;
+mod salvage;
 mod snapshot;
 mod storage;
 mod swap;
@@ -40,7 +43,7 @@ use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 
 use crate::disk::{Origin, Room, Shared};
-use crate::event::{CommandError, GroupSpec, GroupStatus, Member, Report, Role, Stage};
+use crate::event::{CommandError, CommandId, GroupSpec, GroupStatus, Member, Report, Role, Stage};
 use crate::in_flight::Load;
 use crate::log::{Record, Ticket};
 use crate::map::{BlockMap, Maps};
@@ -53,7 +56,7 @@ use crate::time::Timestamp;
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
 pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, Staging, membership_of};
 pub(crate) use moving::Moving;
-pub(crate) use request::STATUS_BLOCKS_MAX;
+pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
 pub(crate) use storage::{BASE, BASE_ENTRY, GroupLog, Location, LogEntry};
 
@@ -65,6 +68,9 @@ const MESSAGE_HEADER_BYTES_MAX: u64 = 3 << 10;
 const MESSAGES_IN_FLIGHT_MAX: usize = 256;
 /// Entries that wait to be applied, because leaves of the map are evicted, beyond which a follower takes no more: its leader sends them again.
 const UNAPPLIED_MAX: usize = 8192;
+/// A stalled follower takes no more entries once so many batches of a group, or so many bytes of all groups, wait for its disk.
+const STALLED_PERSISTS_MAX: usize = 64;
+const STALLED_BYTES_MAX: u64 = 4 << 20;
 /// Ticks after which the first member of a fresh group campaigns again if nobody leads: its peers may not have made
 /// their replicas yet.
 const FRESH_CAMPAIGN_TICKS: u32 = 4;
@@ -78,12 +84,15 @@ struct Proposal {
     origin: Origin,
     since: Timestamp,
     bytes: u64,
+    write: Option<early_ack::ClientWrite>,
 }
 
 /// A ready whose records are on their way to the disk.
 struct Persist {
     ticket: Ticket,
     number: u64,
+    /// The replica's term then.
+    term: u64,
     since: Timestamp,
     /// The indices of its entries.
     entries: Option<RangeInclusive<u64>>,
@@ -134,6 +143,12 @@ pub(crate) struct Group {
     /// The removal that follows a promotion which is under way.
     swap: Option<swap::Swap>,
     succession: leader_transfer::Succession,
+    reach: reach::Reach,
+    /// The command whose salvage is on its way to the disk.
+    salvaging: Option<CommandId>,
+    /// The latest term that is known to be on the disk.
+    durable_term: u64,
+    early_acks: early_ack::EarlyAcks,
     node: RawNode<GroupLog>,
     map: BlockMap,
     /// The state that is kept for replicas that are behind the log.
@@ -304,6 +319,10 @@ impl Group {
             strangers: BTreeMap::new(),
             swap: None,
             succession: leader_transfer::Succession::default(),
+            reach: reach::Reach::default(),
+            salvaging: None,
+            durable_term: 0,
+            early_acks: early_ack::EarlyAcks::default(),
             node,
             map: found.map,
             mark: None,
@@ -403,17 +422,18 @@ impl Group {
         self.tick_receiver(shared);
         self.tick_leading(shared);
         self.tick_succession(shared);
+        self.tick_reach(shared);
         self.tick_lack(shared);
         self.tick_uncommitted(shared);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
-        if self.is_installing() {
+        if self.is_installing() || self.salvaging.is_some() {
             return;
         }
         if shared.draining && !self.is_leader() {
             return;
         }
         self.draw_election_timeout(shared);
-        if !self.may_not_campaign() {
+        if !self.may_not_campaign() && !self.skip_campaign(shared) {
             self.node.tick();
         }
         let is_first = self
@@ -422,7 +442,8 @@ impl Group {
             .first()
             .is_some_and(|member| member.replica == self.replica);
         let nobody_leads = self.node.raft.leader_id == 0;
-        if self.fresh && is_first && nobody_leads && self.ticks.is_multiple_of(FRESH_CAMPAIGN_TICKS) {
+        let is_due: bool = self.ticks.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !shared.latency.is_stalled(shared.now);
+        if self.fresh && is_first && nobody_leads && is_due {
             self.campaign();
         }
         self.fresh &= nobody_leads;
@@ -473,7 +494,7 @@ impl Group {
             tracing::debug!(group = %self.spec.group, from = %wire.from, to = %wire.to, "message for another replica");
             return;
         }
-        if !self.accepts(shared, &wire) {
+        if !self.accepts(shared, &wire) || self.take_reach_message(shared, &wire) {
             return;
         }
         if let Some(reason) = self.forgotten(&wire) {
@@ -532,7 +553,11 @@ impl Group {
     }
 
     fn accepts(&self, shared: &Shared, wire: &RaftMessage) -> bool {
+        let is_backed_up =
+            || self.persists.len() > STALLED_PERSISTS_MAX || shared.log.queued_bytes() > STALLED_BYTES_MAX;
         match wire.kind {
+            _ if shared.latency.are_writes_hung(shared.now) => false,
+            RaftKind::Append if shared.latency.is_stalled(shared.now) && is_backed_up() => false,
             RaftKind::RequestVote | RaftKind::RequestPreVote => self.may_vote(shared) && self.is_above_floor(wire),
             RaftKind::TimeoutNow => !shared.draining && !self.is_installing() && self.floor.is_none(),
             RaftKind::Append => !shared.log.is_exhausted() && self.unapplied.len() < UNAPPLIED_MAX,
@@ -597,13 +622,14 @@ impl Group {
             self.apply(shared, Vec::new());
             self.persist_revision(shared);
             self.note_read_states(shared, Vec::new());
+            self.finish_salvage(shared);
         }
         self.take_placed(shared);
         self.serve_waiting(shared);
         self.feed_learners(shared);
         while self.node.has_ready() {
             let mut ready = self.node.ready();
-            let number = ready.number();
+            let (number, term): (u64, u64) = (ready.number(), self.term());
             self.note_leader(shared);
             let restored = ready.snapshot().get_metadata().index;
             let installed = (restored != 0).then(|| self.install(shared, restored, number));
@@ -626,6 +652,9 @@ impl Group {
             for message in message::join_appends(leader_messages) {
                 self.send(shared, message);
             }
+            while let Some(place) = messages.iter().position(|message| self.may_answer_at_once(message)) {
+                self.send(shared, messages.remove(place));
+            }
             if mutated!(shared.seeded, AcksBeforeDurable) {
                 let is_confirmation = |message: &mut Message| message.get_msg_type() == MessageType::MsgAppendResponse;
                 let early: Vec<Message> = messages.extract_if(.., is_confirmation).collect();
@@ -642,12 +671,15 @@ impl Group {
                 Persist {
                     ticket: ticket.unwrap_or(Ticket(0)),
                     number,
+                    term,
                     since: shared.now,
                     entries: indices,
                     messages,
                 },
             );
+            self.finish_salvage(shared);
         }
+        self.acknowledge_committed(shared);
         self.unstage(shared);
         self.truncate_log(shared);
         self.serve_lagging(shared);
@@ -717,6 +749,7 @@ impl Group {
 
     fn persisted(&mut self, shared: &mut Shared, persist: Persist) {
         self.node.on_persist_ready(persist.number);
+        self.durable_term = persist.term;
         self.installed(persist.number);
         if let Some(entries) = persist.entries {
             let last: Option<&LogEntry> = self.node.store().get(*entries.end());
@@ -794,6 +827,9 @@ impl Group {
 
     /// The replica is about to be dropped: nobody waits for it any longer.
     pub(crate) fn abandon(&mut self, shared: &mut Shared) {
+        if let Some(id) = self.salvaging.take() {
+            shared.end_command(id, Err(CommandError::Uncertain));
+        }
         self.lacks_nothing(shared);
         self.abandon_reads(shared);
         self.forget_gathering(shared);
@@ -870,6 +906,8 @@ impl Group {
             committed: LogIndex(self.node.raft.raft_log.committed),
             applied: LogIndex(self.applied),
             last: LogIndex(self.node.raft.raft_log.last_index()),
+            last_term: Term(self.node.raft.raft_log.last_term()),
+            is_discarded: self.floor.is_some(),
             epoch: self.epoch,
             holder: self.holder,
             size_blocks: self.map.size_blocks(),

@@ -28,7 +28,7 @@ use crate::mutation::mutated;
 use crate::ring::Ring;
 use crate::time::Timestamp;
 
-/// A read that waits for Raft to confirm that this replica still leads.
+/// A read that waits for Raft to confirm that this replica still leads, or for an entry to be applied.
 struct Confirming {
     token: u64,
     origin: Origin,
@@ -113,6 +113,9 @@ impl Group {
         if matches!(query, Query::Blocks { snapshot: None, .. }) {
             shared.throttle.volume_read(shared.now);
         }
+        if self.serves_snapshot_alone(query) {
+            return self.answer(shared, origin, query, self.applied);
+        }
         let may_read_early = self.is_leader() && mutated!(shared.seeded, ReadsBeforeOwnTerm);
         if !self.leads_with_all_applied() && !may_read_early {
             return match self.is_leader() {
@@ -123,7 +126,16 @@ impl Group {
         let is_leased = self.lease_end(shared).is_some_and(|end| shared.now < end);
         if is_leased || mutated!(shared.seeded, ReadsWithoutLease) {
             let committed = self.node.raft.raft_log.committed;
-            return self.answer(shared, origin, query, committed);
+            let Some(index) = blocks_of(query).and_then(|blocks| self.unapplied_write_to(shared, &blocks)) else {
+                return self.answer(shared, origin, query, committed);
+            };
+            return self.reads.confirming.push(Confirming {
+                token: 0,
+                origin,
+                query,
+                index: Some(index),
+                since: shared.now,
+            });
         }
         self.reads.token_last += 1;
         let token = self.reads.token_last;
@@ -137,9 +149,20 @@ impl Group {
         self.node.read_index(token.to_le_bytes().to_vec());
     }
 
+    /// Whether a replica without a leader answers a read. A snapshot never changes, so whoever has it needs no quorum to read it.
+    fn serves_snapshot_alone(&self, query: Query) -> bool {
+        let (Query::Blocks { snapshot, .. } | Query::Status { snapshot, .. }) = query else {
+            return false;
+        };
+        self.leader().is_none() && snapshot.is_some_and(|snapshot| self.map.snapshot(snapshot).is_some())
+    }
+
     /// Where blocks are, with their checksums: if they may be read under the lease, and are data in one place.
     pub(crate) fn locate(&self, shared: &Shared, lba: Lba, blocks: usize) -> Option<(DiskBlock, &[u32])> {
-        let may_read: bool = self.leads_with_all_applied() && shared.now < self.lease_end(shared)?;
+        let is_current: bool = self
+            .unapplied_write_to(shared, &(lba.0..lba.0 + blocks as u64))
+            .is_none();
+        let may_read: bool = is_current && self.leads_with_all_applied() && shared.now < self.lease_end(shared)?;
         may_read.then(|| self.map.look(|map| map.in_one_place(lba, blocks)).ok()?)?
     }
 
@@ -162,7 +185,11 @@ impl Group {
             Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if shared.is_link_full(disk)) => {
                 shared.reply(self.spec.group, origin, GatewayResult::Retry);
             }
-            // A write is acknowledged when it is applied here, so that what is applied is all that anyone was told of.
+            // Or before a disk that is stalled.
+            Query::Blocks { .. } if shared.reading.waiting() > 0 && shared.latency.is_stalled(shared.now) => {
+                shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            }
+            // All writes to these blocks that anyone was told of are applied here.
             Query::Blocks { .. } | Query::Status { .. } => {
                 let group = self.spec.group;
                 let read = MapRead { group, origin, query };
@@ -502,6 +529,24 @@ impl Group {
             }
             Reader::Filling(plan) => self.fill_read(shared, &plan, &pieces, done.failure.as_ref()),
         }
+    }
+}
+
+/// The blocks of the volume itself that a query is about.
+fn blocks_of(query: Query) -> Option<Range<u64>> {
+    match query {
+        Query::Blocks {
+            lba,
+            blocks,
+            snapshot: None,
+        } => Some(lba.0..lba.0 + u64::from(blocks)),
+        Query::Status {
+            lba,
+            blocks,
+            snapshot: None,
+            ..
+        } => Some(lba.0..lba.0 + blocks),
+        _ => None,
     }
 }
 

@@ -9,6 +9,7 @@ use cairn_format::checksum::block_crcs;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader, EntryId, LBA_END_MAX};
 use cairn_format::peer::{AttachMode, GatewayOp, GatewayResult};
 
+use super::early_ack::ClientWrite;
 use super::{Group, Proposal};
 use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
@@ -18,6 +19,9 @@ use crate::mutation::mutated;
 
 /// Blocks of one status request, so that its answer and the time it takes are bounded: 32 GiB.
 pub(crate) const STATUS_BLOCKS_MAX: u64 = 1 << 23;
+
+/// A request to hand leadership to this replica is a gateway's probe.
+pub(crate) const PROBE: ReplicaId = ReplicaId(0);
 
 impl Group {
     /// Tells a gateway that knows the members of `revision` of newer ones.
@@ -103,12 +107,18 @@ impl Group {
         }
     }
 
-    /// Moves leadership to the replica of the node that uses the volume.
+    /// Moves leadership to the replica of the node that uses the volume, or to one that a gateway reaches.
     fn prefer(&mut self, shared: &mut Shared, origin: Origin, to: ReplicaId) {
+        if !self.is_leader() {
+            if to == self.replica {
+                self.ask_to_lead(shared, ReplicaId(0));
+            }
+            return self.refuse_not_leading(shared, origin);
+        }
         // Leadership follows the writer: a reader elsewhere does not pull it away from a live holder.
         let is_holder = self.member(to).is_some_and(|member| member.node == self.holder);
         let is_holder = is_holder || self.holder_at == Some(origin.unasked());
-        if is_holder || self.holder.is_nil() || !self.is_holder_alive(shared) {
+        if (is_holder || self.holder.is_nil() || !self.is_holder_alive(shared)) && !self.reach.is_pinned(shared.now) {
             self.transfer(shared, to);
         }
         shared.reply(self.spec.group, origin, GatewayResult::Done);
@@ -201,7 +211,7 @@ impl Group {
             self.refuse_not_leading(shared, origin);
             return false;
         }
-        if self.is_transferring() {
+        if self.is_transferring() || shared.latency.are_writes_hung(shared.now) {
             shared.reply(self.spec.group, origin, GatewayResult::Retry);
             return false;
         }
@@ -211,7 +221,7 @@ impl Group {
     pub(super) fn propose(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
         let bytes: u64 = payload.len() as u64;
         if self.append(shared, header, payload) {
-            self.note_proposal(shared, origin, bytes);
+            self.note_proposal(shared, origin, bytes, ClientWrite::of(header));
         } else {
             shared.reply(self.spec.group, origin, GatewayResult::Retry);
         }
@@ -233,7 +243,13 @@ impl Group {
     }
 
     /// Remembers who waits for the entry that raft-rs has just appended.
-    pub(super) fn note_proposal(&mut self, shared: &Shared, origin: Origin, bytes: u64) -> EntryId {
+    pub(super) fn note_proposal(
+        &mut self,
+        shared: &Shared,
+        origin: Origin,
+        bytes: u64,
+        write: Option<ClientWrite>,
+    ) -> EntryId {
         let entry = self.last_proposed();
         self.proposal_bytes += bytes;
         self.proposals.insert(
@@ -243,6 +259,7 @@ impl Group {
                 origin,
                 since: shared.now,
                 bytes,
+                write,
             },
         );
         entry
@@ -268,6 +285,9 @@ impl Group {
         match refusal {
             Some(error) => shared.reply(self.spec.group, origin, GatewayResult::Failed(error)),
             None => {
+                if mode != AttachMode::Resume && ClientId::of_holder(holder).is_some() {
+                    self.holder_heard = shared.now;
+                }
                 let header = EntryHeader::Attach {
                     epoch: self.epoch.next(),
                     holder,

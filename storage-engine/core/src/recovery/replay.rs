@@ -15,6 +15,7 @@ use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 use cairn_api::units::Lba;
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::frame::MovedRun;
+use cairn_format::member::MemberChange;
 use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::HardState;
 
@@ -305,7 +306,25 @@ impl Replay {
             ));
         }
         let is_change = EntryHeader::is_members(&entry.header);
+        let is_salvage: bool = is_change
+            && matches!(
+                EntryHeader::decode(&entry.header),
+                Ok(EntryHeader::Members {
+                    change: MemberChange::Salvage(_)
+                })
+            );
+        let term: u64 = entry.term;
         found.log.append(index, entry);
+        if is_salvage && !mutated!(self.seeded, SalvageNotReplayed) {
+            // It is committed by being there. The hard state that says so, and has its term, may have been lost with the next frame.
+            let mut hard_state: HardState = found.log.hard_state().clone();
+            if hard_state.term < term {
+                (hard_state.term, hard_state.vote) = (term, 0);
+            }
+            found.log.set_hard_state(hard_state);
+            self.changes.remove(&group);
+            return self.committed(group, index);
+        }
         if self.changes.get(&group).is_some_and(|change| *change >= index) {
             self.changes.remove(&group);
         }
@@ -624,7 +643,7 @@ impl Replay {
 #[cfg(test)]
 mod tests {
     use cairn_api::ids::{DiskId, NodeId, Term};
-    use cairn_format::member::{Member, MemberChange};
+    use cairn_format::member::Member;
     use cairn_format::superblock::Geometry;
 
     use super::*;

@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 2] = ["OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 52] = [
+pub(crate) const CALLS: [(&str, Nature); 56] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -42,6 +42,7 @@ pub(crate) const CALLS: [(&str, Nature); 52] = [
     ("GetHealth", Reads),
     ("GetKeyStatus", Reads),
     ("GetNode", Reads),
+    ("GetRemains", Internal),
     ("GetReplacement", Reads),
     ("GetSnapshot", Reads),
     ("GetVolume", Reads),
@@ -71,6 +72,9 @@ pub(crate) const CALLS: [(&str, Nature); 52] = [
     (RESTORE, Changes(&[CsiController])),
     ("ReturnNode", Changes(&[Operator])),
     ("RewrapVolume", Changes(&[])),
+    ("SalvageCluster", Changes(&[])),
+    ("SalvageReplica", Internal),
+    ("SalvageVolume", Changes(&[])),
     ("ScrubDisk", Changes(&[])),
     ("SetReplicas", Changes(&[Operator, CsiController])),
     ("UpdateVolume", Changes(&[Operator, CsiController])),

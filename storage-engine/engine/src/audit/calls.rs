@@ -28,6 +28,8 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "ResizeVolume" => told::<api::ResizeVolumeRequest>(message),
         "ReturnNode" => told::<api::ReturnNodeRequest>(message),
         "RewrapVolume" => told::<api::RewrapVolumeRequest>(message),
+        "SalvageCluster" => told::<api::SalvageClusterRequest>(message),
+        "SalvageVolume" => told::<api::SalvageVolumeRequest>(message),
         "ScrubDisk" => told::<api::ScrubDiskRequest>(message),
         "SetReplicas" => told::<api::SetReplicasRequest>(message),
         "UpdateVolume" => told::<api::UpdateVolumeRequest>(message),

@@ -9,13 +9,17 @@ mod read;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
+use crate::file_worker::FileWorker;
 use file::Rotated;
 pub(crate) use read::newest;
+
+/// How long a call waits for its line to be written.
+const WRITE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Where the audit log is, and how much of it is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,20 +35,29 @@ pub struct AuditConfig {
 /// See the module.
 #[derive(Debug)]
 pub struct AuditLog {
-    file: Mutex<Rotated>,
+    file: Arc<Mutex<Rotated>>,
+    worker: FileWorker,
 }
 
 impl AuditLog {
     /// As configured. The file is made when something is to be written.
     pub fn new(config: &AuditConfig) -> Self {
         let file = Rotated::new(config.path.clone(), config.bytes_max, config.files_max);
-        Self { file: Mutex::new(file) }
+        Self {
+            file: Arc::new(Mutex::new(file)),
+            worker: FileWorker::start(),
+        }
     }
 
     /// A line that cannot be written must not keep anybody from mending the disk that it cannot be written to.
     fn write(&self, line: &Value) {
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Err(error) = file.write(&format!("{line}\n")) {
+        let (file, text): (Arc<Mutex<Rotated>>, String) = (Arc::clone(&self.file), format!("{line}\n"));
+        let written = self.worker.run(WRITE_PATIENCE, move || {
+            if let Err(error) = file.lock().unwrap_or_else(PoisonError::into_inner).write(&text) {
+                tracing::error!(%error, line = text.trim_end(), "the audit log cannot be written");
+            }
+        });
+        if let Err(error) = written {
             tracing::error!(%error, %line, "the audit log cannot be written");
         }
     }

@@ -100,7 +100,11 @@ pub(super) async fn changes(
         Box::pin(async move { client.list_changes(request).await })
     });
     let (others, mut reply) = (others.await, api::ListChangesReply::default());
-    match own.await.map_err(|error| Status::internal(error.to_string()))? {
+    // An audit log on a filesystem that hangs is like none.
+    let own = tokio::time::timeout(CHANGES_PATIENCE, own)
+        .await
+        .unwrap_or(Ok(Ok(None)));
+    match own.map_err(|error| Status::internal(error.to_string()))? {
         Ok(Some(changes)) => reply.changes = changes,
         Ok(None) => reply.silent.push(engine.config.name.clone()),
         Err(error) => {

@@ -18,6 +18,7 @@ mod removal;
 mod replacements;
 mod replicas;
 mod restore;
+mod salvage;
 mod scrub;
 mod settings;
 pub mod snapshots;
@@ -34,7 +35,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
-use crate::peers::{node, on_leader, pools, report, route, survey};
+use crate::peers::{node, on_leader, pools, remains, report, route, survey};
 use crate::reconcile::{group_snapshots, hold, init, join, openings};
 use crate::state::Engine;
 
@@ -320,7 +321,31 @@ impl Control for ControlService {
     async fn ping(&self, _request: Request<api::PingRequest>) -> Reply<api::PingReply> {
         Ok(Response::new(api::PingReply {
             node_id: self.engine.node().to_string(),
+            salvages: remains::salvages(&self.engine),
         }))
+    }
+
+    async fn salvage_volume(&self, request: Request<api::SalvageVolumeRequest>) -> Reply<api::SalvageReply> {
+        on_leader!(
+            &self.engine,
+            request,
+            salvage_volume,
+            |engine, request| salvage::volume(&engine, request)
+        )
+    }
+
+    async fn salvage_cluster(&self, request: Request<api::SalvageClusterRequest>) -> Reply<api::SalvageReply> {
+        salvage::cluster(&self.engine, request).await.map(Response::new)
+    }
+
+    async fn get_remains(&self, request: Request<api::GetRemainsRequest>) -> Reply<api::GetRemainsReply> {
+        remains::serve(&self.engine, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn salvage_replica(&self, request: Request<api::SalvageReplicaRequest>) -> Reply<api::SalvageReplicaReply> {
+        salvage::replica(&self.engine, request.get_ref())
+            .await
+            .map(Response::new)
     }
 
     async fn get_replacement(&self, request: Request<api::GetReplacementRequest>) -> Reply<api::Replacement> {
@@ -346,8 +371,8 @@ impl Control for ControlService {
         request: Request<api::ListLocalReplicasRequest>,
     ) -> Reply<api::ListLocalReplicasReply> {
         let request = request.get_ref();
-        let replicas = survey::local_replicas(&self.engine, request.volume_id, request.with_snapshots).await;
-        Ok(Response::new(api::ListLocalReplicasReply { replicas }))
+        let reply = survey::local_reply(&self.engine, request.volume_id, request.with_snapshots).await;
+        Ok(Response::new(reply))
     }
 
     async fn report_replica(&self, request: Request<api::ReportReplicaRequest>) -> Reply<api::ReportReplicaReply> {

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
@@ -25,6 +26,11 @@ pub use space::Fullness;
 
 use crate::config::DiskConfig;
 use crate::sysfs::Places;
+
+/// A disk that leaves an operation unanswered for so long is reported, gets no replicas, and counts as missing.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
+/// How long a thread that seems blocked gets to show that it is not: the whole process may have been stopped.
+const BLOCKED_GRACE: Duration = Duration::from_millis(250);
 
 /// What a disk's superblock says of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -147,6 +153,21 @@ pub trait DiskThread: Send + Sync {
     fn command(&self, command: Command, callback: CommandCallback);
     /// What it counts.
     fn stats(&self) -> DiskStats;
+    /// For how long its disk has left the oldest operation unanswered, or the thread has been blocked.
+    fn wait(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// For how long the thread itself has been blocked.
+    fn blocked_for(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether the disk counts as hung. The thread may still serve its clients from other replicas.
+    fn is_unresponsive(&self) -> bool {
+        self.wait() >= UNRESPONSIVE_AFTER
+    }
+
     /// Asks the thread to end.
     fn stop(&self);
     /// Waits for its end.
@@ -171,11 +192,13 @@ pub enum AskError {
 }
 
 /// Asks a disk's thread and waits for the answer.
-pub async fn ask(
-    thread: &Arc<dyn DiskThread>,
-    command: Command,
-    patience: std::time::Duration,
-) -> Result<CommandReply, AskError> {
+pub async fn ask(thread: &Arc<dyn DiskThread>, command: Command, patience: Duration) -> Result<CommandReply, AskError> {
+    // A thread that has been blocked for longer than the caller would wait does not get all that time again.
+    let patience: Duration = if thread.blocked_for() > patience {
+        BLOCKED_GRACE
+    } else {
+        patience
+    };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     thread.command(
         command,

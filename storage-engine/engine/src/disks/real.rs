@@ -236,6 +236,14 @@ impl DiskThread for ReactorThread {
         }
     }
 
+    fn wait(&self) -> Duration {
+        self.handle.counters().pulse.wait()
+    }
+
+    fn blocked_for(&self) -> Duration {
+        self.handle.counters().pulse.blocked_for()
+    }
+
     fn stop(&self) {
         self.handle.stop();
     }

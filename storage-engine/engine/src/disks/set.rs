@@ -1,11 +1,15 @@
 //! The state of each configured disk, in the order of the configuration. Each region of a disk counts as one here; they are claimed and fail together.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::Duration;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 
 use super::{DiskBackend, DiskError, DiskLabel, DiskObserver, DiskThread};
 use crate::config::DiskConfig;
+
+/// How long a disk may take to show its superblock at a start. One that is spun down takes some seconds.
+const INSPECT_PATIENCE: Duration = Duration::from_secs(20);
 
 /// What a disk is up to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,6 +86,12 @@ impl DiskView {
         self.id().is_none_or(|own| own.region_number() == 0)
     }
 
+    /// For how long it has not answered, if it counts as hung.
+    pub fn unresponsive_for(&self) -> Option<Duration> {
+        let thread = self.thread.as_ref().filter(|thread| thread.is_unresponsive());
+        thread.map(|thread| thread.wait())
+    }
+
     /// Its id and thread, if it serves.
     pub fn serving(&self) -> Option<(DiskId, &Arc<dyn DiskThread>)> {
         match (&self.state, &self.label, &self.thread) {
@@ -93,7 +103,11 @@ impl DiskView {
 
 /// Opens a disk and reads its superblock.
 fn look(backend: &dyn DiskBackend, config: &DiskConfig) -> DiskView {
-    let (label, state) = match backend.inspect(&config.path) {
+    view_of(config, backend.inspect(&config.path))
+}
+
+fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> DiskView {
+    let (label, state) = match inspected {
         Ok(label) if label.cluster.is_nil() => (Some(label), DiskState::Unclaimed),
         Ok(label) => (Some(label), DiskState::Claimed),
         Err(error) => (None, DiskState::Failed(error.to_string())),
@@ -114,12 +128,25 @@ pub struct DiskSet {
 }
 
 impl DiskSet {
-    /// Reads the superblock of each disk. One that cannot be read does not stop the others.
+    /// Reads the superblock of each disk. One that cannot be read, or hangs, does not stop the others.
     pub fn inspect(backend: Arc<dyn DiskBackend>, configs: &[DiskConfig]) -> Self {
-        let slots = configs
-            .iter()
-            .flat_map(|config| look(backend.as_ref(), config).regions())
-            .collect();
+        let begin = |config: &DiskConfig| {
+            let ((sender, receiver), backend, path) = (mpsc::channel(), Arc::clone(&backend), config.path.clone());
+            std::thread::spawn(move || sender.send(backend.inspect(&path)));
+            receiver
+        };
+        let mut slots: Vec<DiskView> = Vec::new();
+        for config in configs {
+            // One after the other: of two paths to one disk, the first gets it.
+            let inspected = begin(config).recv_timeout(INSPECT_PATIENCE);
+            let silent = |_| {
+                Err(DiskError(format!(
+                    "it does not answer within {} s",
+                    INSPECT_PATIENCE.as_secs()
+                )))
+            };
+            slots.extend(view_of(config, inspected.unwrap_or_else(silent)).regions());
+        }
         Self {
             backend,
             slots: Mutex::new(slots),
@@ -203,6 +230,14 @@ impl DiskSet {
             .into_iter()
             .find(|(id, _)| *id == disk)
             .map(|(_, thread)| thread)
+    }
+
+    /// Whether a disk counts as hung.
+    pub fn is_unresponsive(&self, disk: DiskId) -> bool {
+        let slots = self.slots();
+        slots
+            .iter()
+            .any(|slot| slot.id() == Some(disk) && slot.unresponsive_for().is_some())
     }
 
     /// Whether any disk could still serve.

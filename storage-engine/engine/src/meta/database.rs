@@ -12,11 +12,11 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_catalogue::{Catalogue, Change, codec};
 
@@ -163,12 +163,18 @@ enum Job {
     Flush,
 }
 
-/// The way to the thread; dropped, it waits for its end.
+/// Since when the thread has been at its present job.
+type BusySince = Arc<Mutex<Option<Instant>>>;
+
+/// The way to the thread; dropped, it waits for its end, unless it hangs.
 #[derive(Debug)]
 pub(super) struct Database {
     jobs: Option<SyncSender<(Job, Option<SyncSender<()>>)>>,
     thread: Option<JoinHandle<()>>,
     has_failed: Arc<AtomicBool>,
+    busy_since: BusySince,
+    /// When a flush last followed a batch.
+    flushed: Option<Instant>,
     /// Whether everything was sent since the last whole catalogue.
     is_complete: bool,
     /// Whether something is not in the database and waits for the next whole catalogue, for whoever watches the engine.
@@ -181,7 +187,9 @@ impl Database {
         let (jobs, receiver) = sync_channel(JOBS_MAX);
         let has_failed = Arc::new(AtomicBool::new(false));
         let is_behind = Arc::new(AtomicBool::new(false));
+        let busy_since: BusySince = BusySince::default();
         let mut writer = Writer {
+            busy_since: Arc::clone(&busy_since),
             path: path.to_owned(),
             files: None,
             has_failed: Arc::clone(&has_failed),
@@ -199,6 +207,8 @@ impl Database {
             jobs: Some(jobs),
             thread: Some(thread),
             has_failed,
+            busy_since,
+            flushed: None,
             is_complete: true,
             is_behind,
         })
@@ -206,8 +216,19 @@ impl Database {
 
     /// Whether all that was sent is written, or will be as far as is known.
     pub(super) fn is_complete(&mut self) -> bool {
+        if self.is_complete && self.is_hung() {
+            tracing::warn!("data_dir does not answer: the engine goes on with the catalogue that it has in memory");
+            self.is_complete = false;
+        }
         self.is_complete &= !self.has_failed.load(Ordering::Acquire);
+        self.is_behind.fetch_or(!self.is_complete, Ordering::Relaxed);
         self.is_complete
+    }
+
+    /// Whether the thread has been at one job for longer than anybody waits.
+    pub(super) fn is_hung(&self) -> bool {
+        let since: Option<Instant> = *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
+        since.is_some_and(|since| since.elapsed() >= FLUSH_PATIENCE)
     }
 
     fn send(&mut self, job: Job, done: Option<SyncSender<()>>) -> bool {
@@ -223,6 +244,11 @@ impl Database {
     pub(super) fn put(&mut self, batch: sled::Batch) {
         if self.is_complete() {
             self.send(Job::Batch(batch), None);
+            // sled takes batches without touching its files. Only a flush shows that they hang.
+            if self.flushed.is_none_or(|at| at.elapsed() >= FLUSH_PATIENCE) && self.is_complete {
+                self.flushed = Some(Instant::now());
+                self.send(Job::Flush, None);
+            }
         }
     }
 
@@ -254,7 +280,7 @@ impl Database {
 impl Drop for Database {
     fn drop(&mut self) {
         drop(self.jobs.take());
-        if let Some(thread) = self.thread.take() {
+        if let Some(thread) = self.thread.take().filter(|_| !self.is_hung()) {
             // Its jobs do not panic: what sled does is caught.
             let _ = thread.join();
         }
@@ -262,6 +288,7 @@ impl Drop for Database {
 }
 
 struct Writer {
+    busy_since: BusySince,
     path: PathBuf,
     /// None after a write that failed.
     files: Option<Files>,
@@ -274,7 +301,9 @@ struct Writer {
 impl Writer {
     fn run(mut self, jobs: &Receiver<(Job, Option<SyncSender<()>>)>) {
         while let Ok((job, done)) = jobs.recv() {
+            *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             let result = catch_unwind(AssertUnwindSafe(|| self.carry_out(job)));
+            *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner) = None;
             let problem = match result {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(error.to_string()),

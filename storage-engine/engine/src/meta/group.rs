@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
 use cairn_catalogue::cut::Cut;
-use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide};
+use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide, generation};
 use cairn_core::event::{Command as CoreCommand, CommandError, Member};
 use tokio::sync::{oneshot, watch};
 
@@ -84,6 +84,8 @@ enum Item {
 pub struct ApplyQueue {
     sender: mpsc::Sender<Item>,
     length: Arc<AtomicU64>,
+    /// The generation of the meta group that the replica on each disk belongs to.
+    generations: Arc<Mutex<BTreeMap<DiskId, u64>>>,
 }
 
 impl ApplyQueue {
@@ -91,6 +93,15 @@ impl ApplyQueue {
         self.length.fetch_add(1, Ordering::Relaxed);
         // The receiver ends only when the engine stops or the store has failed, which stops the engine.
         let _ = self.sender.send(item);
+    }
+
+    fn generation(&self, disk: DiskId) -> u64 {
+        lock(&self.generations).get(&disk).copied().unwrap_or(0)
+    }
+
+    /// The catalogue's revision for an entry in the log of the replica on this disk.
+    pub fn revision(&self, disk: DiskId, index: LogIndex) -> LogIndex {
+        LogIndex(generation::first_revision(self.generation(disk)).get() + index.get())
     }
 
     /// A committed command.
@@ -136,7 +147,7 @@ pub struct Meta {
 }
 
 /// This engine's replicas of the meta group: one, or two while a disk of this engine takes the place of another.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Local {
     threads: BTreeMap<DiskId, Arc<dyn DiskThread>>,
     /// The members, as the replicas here know them.
@@ -164,7 +175,7 @@ impl Local {
     fn thread(&self) -> Option<Arc<dyn DiskThread>> {
         let leads = |disk: &DiskId| self.leaders.get(disk).is_some_and(|(_, is_local)| *is_local);
         let leading = self.threads.iter().find(|(disk, _)| leads(disk));
-        let any = leading.or_else(|| self.threads.iter().next());
+        let any = leading.or_else(|| self.threads.iter().min_by_key(|(_, thread)| thread.is_unresponsive()));
         any.map(|(_, thread)| Arc::clone(thread))
     }
 }
@@ -199,7 +210,11 @@ impl Meta {
                 }
             })?;
         Ok(Self {
-            queue: ApplyQueue { sender, length },
+            queue: ApplyQueue {
+                sender,
+                length,
+                generations: Arc::default(),
+            },
             waiters,
             view,
             leader: watch::channel(MetaLeader::default()).0,
@@ -246,7 +261,7 @@ impl Meta {
 
     /// Finds out anew who leads. A leader whose number was not known to be anybody's may be known by now.
     pub fn publish_leader(&self) {
-        let (leader, is_local) = self.local().leader();
+        let (leader, is_local) = self.current().leader();
         let member = leader.and_then(|replica| self.member(replica));
         let leader = MetaLeader { member, is_local };
         self.leader.send_if_modified(|known| {
@@ -294,11 +309,39 @@ impl Meta {
     }
 
     pub(super) fn threads(&self) -> Vec<Arc<dyn DiskThread>> {
-        self.local().threads.values().cloned().collect()
+        self.current().threads.into_values().collect()
     }
 
     pub(super) fn thread(&self) -> Option<Arc<dyn DiskThread>> {
-        self.local().thread()
+        self.current().thread()
+    }
+
+    /// Whether the replica on this disk is from before the salvage that the view has come from.
+    fn is_fenced(&self, disk: DiskId) -> bool {
+        self.queue.generation(disk) < generation::of(self.view().applied.get())
+    }
+
+    /// The replicas here that are not fenced.
+    fn current(&self) -> Local {
+        let mut local: Local = self.local().clone();
+        local.threads.retain(|disk, _| !self.is_fenced(*disk));
+        local.leaders.retain(|disk, _| !self.is_fenced(*disk));
+        local
+    }
+
+    /// Those that are, and are to be dropped.
+    pub fn fenced(&self) -> Vec<(DiskId, Arc<dyn DiskThread>)> {
+        let threads = self.local().threads.clone().into_iter();
+        threads.filter(|(disk, _)| self.is_fenced(*disk)).collect()
+    }
+
+    /// The replica on `disk`, of this generation, is about to deliver its commands. Gives the index behind which it is to.
+    pub fn begin_applying(&self, disk: DiskId, own: u64) -> LogIndex {
+        lock(&self.queue.generations).insert(disk, own);
+        let first: LogIndex = generation::first_revision(own);
+        // A later generation's log starts with a state, like one that was cut.
+        self.queue.skip(first);
+        LogIndex(self.applied().get().saturating_sub(first.get()))
     }
 
     /// A replica of the meta group lives on this disk's thread, and these are the group's members.
@@ -357,16 +400,16 @@ impl Meta {
     }
 
     /// Whether a replica here is a member, as far as is known. One that was just made, to take another's place, hears from
-    /// nobody before it is; one that was removed never again.
+    /// nobody before it is; one that was removed never again; one whose disk hangs applies nothing.
     pub fn counts(&self) -> bool {
         let view = self.view();
         let is_named = |disk: &DiskId| {
             let mut members = view.cluster.iter().flat_map(|cluster| &cluster.members);
             view.cluster.is_none() || members.any(|member| member.disk == *disk)
         };
-        let local = self.local();
-        let mut counting = local.threads.keys().filter(|disk| !local.removed.contains(disk));
-        counting.any(is_named)
+        let local: Local = self.current();
+        let mut responsive = local.threads.iter().filter(|(_, thread)| !thread.is_unresponsive());
+        responsive.any(|(disk, _)| !local.removed.contains(disk) && is_named(disk))
     }
 
     /// The replica on `disk` has applied its own removal: what it says of the group is of the past.
@@ -410,7 +453,7 @@ impl Meta {
     pub async fn execute(&self, command: &Command) -> Result<Outcome, MetaError> {
         // What is hopeless costs no entry; the view is current first, so that nothing is refused for old reasons.
         let view = self.barrier().await?;
-        if view.applied == LogIndex(0) {
+        if generation::index_of(view.applied) == LogIndex(0) {
             // What is shown is the plan of a cluster that is being founded; a moment later the log has it.
             return Err(MetaError::NotLeader);
         }
@@ -514,6 +557,7 @@ impl Applier {
             match item {
                 Item::Apply(index, data) => next = self.apply_batch(index, &data)?,
                 Item::Skip(upto) => self.store.skip(upto),
+                Item::Copy(late) if generation::of(late.applied.get()) < generation::of(self.copied.get()) => {}
                 Item::Copy(catalogue) => {
                     let catalogue = Arc::new(*catalogue);
                     self.store.keep_copy(Arc::clone(&catalogue));

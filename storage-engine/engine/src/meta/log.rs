@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_catalogue::cut::{self, Cut};
+use cairn_catalogue::generation;
 use cairn_core::event::{Command, CommandReply};
 
 use super::group::{Meta, MetaError, PATIENCE};
@@ -20,7 +21,11 @@ impl Meta {
 
     /// Cuts the log of the replicas here behind the last state that was applied. Gives how many entries are left.
     pub async fn cut_log(&self) -> Result<u64, MetaError> {
-        let cut: Option<Cut> = *self.cut.borrow();
+        let present: u64 = generation::of(self.view().applied.get());
+        let cut: Option<Cut> = self
+            .cut
+            .borrow()
+            .filter(|cut| generation::of(cut.complete.get()) == present);
         for thread in self.threads() {
             // A second replica here may be behind. It is asked again the next time, and keeps nobody else from cutting.
             if let Some(Cut { behind, complete }) = cut
@@ -28,8 +33,8 @@ impl Meta {
                     &thread,
                     Command::CutLog {
                         group: META,
-                        behind,
-                        complete,
+                        behind: generation::index_of(behind),
+                        complete: generation::index_of(complete),
                     },
                     PATIENCE,
                 )

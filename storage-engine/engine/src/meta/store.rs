@@ -234,7 +234,7 @@ impl Store {
     /// Writes everything anew if something could not be written, and the last attempt was a while ago.
     pub fn catch_up(&mut self) {
         let is_due = self.renewed.is_none_or(|renewed| renewed.elapsed() >= RETRY_PAUSE);
-        if is_due && !self.is_written() {
+        if !self.is_written() && is_due && !self.database.is_hung() {
             self.renewed = Some(Instant::now());
             self.write_anew();
         }

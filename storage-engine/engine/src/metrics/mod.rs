@@ -52,6 +52,7 @@ pub struct Metrics {
     pub(crate) checkpoints: AtomicU64,
     pub(crate) checkpoint_bytes: AtomicU64,
     led: Mutex<BTreeSet<(DiskId, GroupId)>>,
+    stalled: Mutex<BTreeMap<DiskId, Vec<(GroupId, Duration)>>>,
     disks: Mutex<BTreeMap<DiskId, Arc<DiskMetrics>>>,
     /// By the disk or the region whose thread it is.
     traffic: Mutex<BTreeMap<DiskId, Arc<ThreadTraffic>>>,
@@ -237,6 +238,17 @@ impl Metrics {
     /// A disk serves no more, and leads nothing.
     pub fn disk_failed(&self, disk: DiskId) {
         locked(&self.led).retain(|(of, _)| *of != disk);
+        locked(&self.stalled).remove(&disk);
+    }
+
+    /// A disk's thread tells which volumes leave its clients waiting.
+    pub(crate) fn note_stalled(&self, disk: DiskId, volumes: Vec<(GroupId, Duration)>) {
+        locked(&self.stalled).insert(disk, volumes);
+    }
+
+    /// The volumes that leave this engine's clients waiting, with the longest wait.
+    pub(crate) fn stalled(&self) -> BTreeMap<GroupId, Duration> {
+        locked(&self.stalled).values().flatten().copied().collect()
     }
 
     pub(crate) fn groups_led(&self) -> usize {

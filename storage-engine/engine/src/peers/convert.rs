@@ -322,6 +322,7 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
         snapshot_bytes: bytes(status.space.snapshots + status.space.merging),
         snapshots: status.snapshots as u64,
         holder_name: String::new(),
+        disk_unresponsive: false,
         snapshot_space: Vec::new(),
         has_base: status.base.is_some(),
         filled_bytes: bytes(status.filled_blocks),

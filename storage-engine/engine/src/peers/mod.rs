@@ -23,6 +23,7 @@ pub(crate) mod lookup;
 pub(crate) mod node;
 pub(crate) mod observe;
 pub(crate) mod pools;
+pub(crate) mod remains;
 pub(crate) mod report;
 pub mod route;
 pub(crate) mod rules;

@@ -68,6 +68,9 @@ fn access(engine: &Engine) -> &'static str {
 
 /// What a disk does, and how full it is if somebody should know.
 fn describe(view: &DiskView) -> String {
+    if let Some(wait) = view.unresponsive_for() {
+        return format!("unresponsive: an operation has been waiting for {} s", wait.as_secs());
+    }
     let state = view.state.describe();
     match view.thread.as_ref().map(|thread| thread.stats().fullness) {
         Some(fullness) if view.state == DiskState::Ok && fullness > Fullness::Roomy => format!("{state}, {fullness}"),

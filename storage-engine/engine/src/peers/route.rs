@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_catalogue::{Catalogue, Refusal};
+use cairn_catalogue::{Catalogue, Refusal, generation};
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
@@ -288,6 +288,9 @@ pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc
     let reply = client.get_catalogue(request).await?.into_inner();
     if reply.record.is_empty() && reply.revision == view.applied.get() {
         return Ok(view);
+    }
+    if generation::of(reply.revision) < generation::of(view.applied.get()) {
+        return Err(no_leader("that engine follows a meta group from before its salvage"));
     }
     super::convert::catalogue_from(&reply).map(Arc::new)
 }

@@ -22,6 +22,8 @@ pub(crate) const PERMITS: u32 = 4;
 pub(crate) const RESTORES: u32 = 5;
 /// For stored pools and replica counts, rebuilds of clones, and the cancellation of more than one move.
 pub(crate) const PLACEMENT: u32 = 6;
+/// For the salvage of volumes.
+pub(crate) const SALVAGE: u32 = 6;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///

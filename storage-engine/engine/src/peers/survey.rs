@@ -7,12 +7,12 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_catalogue::observation::BEHIND_MAX;
-use cairn_catalogue::{Catalogue, ReplicaRecord, VolumePhase, VolumeRecord};
+use cairn_catalogue::{Catalogue, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tonic::{Response, Status};
 
 use super::convert::{self, ROLE_DAMAGED};
-use crate::disks::ask;
+use crate::disks::{AskError, ask};
 use crate::state::Engine;
 
 /// How long an engine may take to tell of its replicas.
@@ -25,6 +25,8 @@ pub struct Survey {
     pub replicas: BTreeMap<ReplicaId, api::ReplicaStatus>,
     /// The engines that answered.
     pub answered: BTreeSet<NodeId>,
+    /// Volumes whose clients get no answers, through any of those engines.
+    stalled: BTreeSet<u64>,
     /// The names of clients, by their ids, as far as those engines know them.
     holders: BTreeMap<String, String>,
 }
@@ -37,7 +39,7 @@ impl Survey {
         self.replicas.insert(replica, status);
     }
 
-    /// Whether the replica's engine answers, and its disk has it.
+    /// Whether the replica's engine answers, and its disk has it and does not hang.
     pub fn is_alive(&self, replica: ReplicaId) -> bool {
         is_alive(self.replicas.get(&replica))
     }
@@ -58,9 +60,16 @@ impl Survey {
 /// The groups on each disk of this engine whose core tells of them. Of a disk that is not there nothing is known:
 /// its core is busy or stops, and its groups are not gone.
 pub async fn groups_by_disk(engine: &Engine) -> BTreeMap<DiskId, Vec<GroupStatus>> {
+    let inspect = |(disk, thread)| {
+        (
+            disk,
+            tokio::spawn(async move { ask(&thread, Command::Inspect, PATIENCE).await }),
+        )
+    };
+    let asked: Vec<_> = engine.disks.serving().into_iter().map(inspect).collect();
     let mut told = BTreeMap::new();
-    for (disk, thread) in engine.disks.serving() {
-        match ask(&thread, Command::Inspect, PATIENCE).await {
+    for (disk, answer) in asked {
+        match answer.await.unwrap_or(Err(AskError::Gone)) {
             Ok(CommandReply::Groups(found)) => {
                 told.insert(disk, found);
             }
@@ -71,14 +80,36 @@ pub async fn groups_by_disk(engine: &Engine) -> BTreeMap<DiskId, Vec<GroupStatus
     told
 }
 
-/// The groups on this engine's disks, as those cores see them that tell.
+/// The groups on this engine's disks, as those cores see them that tell. Replicas that a salvage has fenced are left out: whatever they
+/// lead is another history.
 pub async fn local_groups(engine: &Engine) -> Vec<(DiskId, GroupStatus)> {
     let told = groups_by_disk(engine).await.into_iter();
+    let view: Arc<Catalogue> = engine.meta.view();
+    let is_fenced = |status: &GroupStatus| {
+        let Some(volume) = view.volumes.get(&status.spec.group) else {
+            let is_meta: bool = status.spec.group == GroupId::META;
+            return is_meta && generation::of_meta_group(&status.spec) < generation::of(view.applied.get());
+        };
+        let is_earlier: bool = status.membership.generation() < volume.member_changes.generation();
+        is_earlier
+            && volume
+                .members_and_coming()
+                .all(|member| member.replica != status.replica)
+    };
     told.flat_map(|(disk, groups)| groups.into_iter().map(move |status| (disk, status)))
+        .filter(|(_, status)| !is_fenced(status))
         .collect()
 }
 
-/// This engine's replicas for the control API; `volume_id` 0 asks for those of all volumes.
+/// What this engine knows of volumes, for the control API; `volume_id` 0 asks for all.
+pub async fn local_reply(engine: &Engine, volume_id: u64, with_snapshots: bool) -> api::ListLocalReplicasReply {
+    api::ListLocalReplicasReply {
+        replicas: local_replicas(engine, volume_id, with_snapshots).await,
+        stalled_volume_ids: engine.metrics.stalled().keys().map(|group| group.get()).collect(),
+    }
+}
+
+/// This engine's replicas.
 pub async fn local_replicas(engine: &Engine, volume_id: u64, with_snapshots: bool) -> Vec<api::LocalReplica> {
     let wanted = |group: GroupId| match volume_id {
         0 => group != GroupId::META,
@@ -89,12 +120,14 @@ pub async fn local_replicas(engine: &Engine, volume_id: u64, with_snapshots: boo
     let told = groups_by_disk(engine).await;
     let of_disk = |(disk, groups): (&DiskId, &Vec<GroupStatus>)| -> Vec<api::LocalReplica> {
         let groups = groups.iter().filter(|status| wanted(status.spec.group));
+        let disk_unresponsive: bool = engine.disks.is_unresponsive(*disk);
         let replica = |status: &GroupStatus| api::LocalReplica {
             volume_id: status.spec.group.get(),
             replica_id: status.replica.get(),
             disk_id: disk.to_string(),
             status: Some(api::ReplicaStatus {
                 holder_name: engine.clients.name_of(status.holder).unwrap_or_default(),
+                disk_unresponsive,
                 ..convert::replica_status(status)
             }),
         };
@@ -251,9 +284,10 @@ async fn ask_engines(
     let mut survey = Survey::default();
     for (node, answer) in asked {
         match answer.await {
-            Ok(Ok(replicas)) => {
+            Ok(Ok(reply)) => {
                 survey.answered.insert(node);
-                for replica in replicas {
+                survey.stalled.extend(reply.stalled_volume_ids);
+                for replica in reply.replicas {
                     if let Some(status) = replica.status {
                         survey.add(ReplicaId(replica.replica_id), status);
                     }
@@ -271,13 +305,13 @@ async fn ask_engine(
     node: NodeId,
     address: &str,
     question: ReplicaQuestion,
-) -> Result<Vec<api::LocalReplica>, Status> {
+) -> Result<api::ListLocalReplicasReply, Status> {
     let ReplicaQuestion {
         volume_id,
         with_snapshots,
     } = question;
     if node == engine.node() {
-        return Ok(local_replicas(engine, volume_id, with_snapshots).await);
+        return Ok(local_reply(engine, volume_id, with_snapshots).await);
     }
     let mut client = engine.channels.client(address)?;
     let request = api::ListLocalReplicasRequest {
@@ -285,7 +319,7 @@ async fn ask_engine(
         with_snapshots,
     };
     match tokio::time::timeout(PATIENCE, client.list_local_replicas(request)).await {
-        Ok(reply) => reply.map(Response::into_inner).map(|reply| reply.replicas),
+        Ok(reply) => reply.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded("no answer in time")),
     }
 }
@@ -340,7 +374,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
                 is_alive(status) && keeps_up(status, leader_committed) && !stays_behind()
             })
             .count();
-        message.health = match (leader.is_some(), alive) {
+        message.health = match (leader.is_some() && !survey.stalled.contains(&volume.group.get()), alive) {
             (true, alive) if alive == all && all >= volume.policy.replicas.unwrap_or(0) as usize => "healthy",
             (true, alive) if alive * 2 > all => "degraded",
             _ => "unavailable",
@@ -364,7 +398,7 @@ fn keeps_up(status: Option<&api::ReplicaStatus>, leader_committed: u64) -> bool 
 }
 
 fn is_alive(status: Option<&api::ReplicaStatus>) -> bool {
-    status.is_some_and(|status| status.role != ROLE_DAMAGED)
+    status.is_some_and(|status| status.role != ROLE_DAMAGED && !status.disk_unresponsive)
 }
 
 #[cfg(test)]

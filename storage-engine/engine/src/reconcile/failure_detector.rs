@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::{Code, Request};
 
-use crate::peers::report;
+use crate::peers::{remains, report};
 use crate::state::Engine;
 
 /// Runs until the engine drains.
@@ -45,12 +45,18 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     }
 }
 
-async fn answers(engine: &Engine, node: NodeId, address: &str) -> bool {
+async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
     let Ok(mut client) = engine.channels.client(address) else {
         return false;
     };
     match client.ping(api::PingRequest {}).await {
-        Ok(reply) => reply.get_ref().node_id == node.to_string(),
+        Ok(reply) => {
+            let (engine, address, count) = (Arc::clone(engine), address.to_owned(), reply.get_ref().salvages);
+            if count > remains::salvages(&engine) {
+                tokio::spawn(async move { remains::catch_up(&engine, &address, count).await });
+            }
+            reply.get_ref().node_id == node.to_string()
+        }
         // An engine of an earlier release.
         Err(status) => status.code() == Code::Unimplemented,
     }

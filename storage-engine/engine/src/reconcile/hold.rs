@@ -53,6 +53,7 @@ pub(crate) async fn serve(
             Err(AskError::Core(error @ (CommandError::UnknownGroup(_) | CommandError::NotLeader { .. }))) => {
                 reason = error.to_string();
             }
+            Err(error) if thread.is_unresponsive() => reason = error.to_string(),
             Err(error) => return Err(Status::failed_precondition(error.to_string())),
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, ReplicaId};
+use cairn_catalogue::generation;
 use cairn_catalogue::{Catalogue, Command, DiskRecord, NodeRecord, carry_out, decide};
 use cairn_core::event::{Command as CoreCommand, CommandReply, Member};
 use tokio::time::Instant;
@@ -328,20 +329,20 @@ async fn attach(
     if let Err(error) = note_made(engine) {
         tracing::error!(%error, "cannot note that the meta group's replica was made: this is tried again");
     }
+    let status = match ask(thread, CoreCommand::Inspect, COMMAND_PATIENCE).await? {
+        CommandReply::Groups(groups) => groups.into_iter().find(|status| status.spec.group == GroupId::META),
+        _ => None,
+    };
+    let own: u64 = status
+        .as_ref()
+        .map_or(0, |status| generation::of_meta_group(&status.spec));
     let start = CoreCommand::StartApply {
         group: GroupId::META,
-        applied: engine.meta.applied(),
+        applied: engine.meta.begin_applying(disk, own),
     };
     ask(thread, start, COMMAND_PATIENCE).await?;
-    let members = match ask(thread, CoreCommand::Inspect, COMMAND_PATIENCE).await? {
-        CommandReply::Groups(groups) => groups
-            .into_iter()
-            .find(|status| status.spec.group == GroupId::META)
-            .map(|status| status.membership.all().copied().collect())
-            .unwrap_or_default(),
-        _ => Vec::new(),
-    };
-    engine.meta.attach(disk, Arc::clone(thread), members);
+    let members = status.iter().flat_map(|status| status.membership.all()).copied();
+    engine.meta.attach(disk, Arc::clone(thread), members.collect());
     Ok(())
 }
 

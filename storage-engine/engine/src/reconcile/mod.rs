@@ -17,6 +17,7 @@ mod leaderships;
 mod members;
 pub mod openings;
 mod planner;
+mod refound;
 mod replicas;
 mod resolve;
 mod sampling;

@@ -29,7 +29,7 @@ use cairn_api::ids::DiskId;
 use cairn_core::event::Command as CoreCommand;
 
 use crate::disks::{DiskState, DiskThread, ask};
-use crate::peers::route;
+use crate::peers::{remains, route};
 use crate::state::Engine;
 use crate::state::openings::{Opening, judge};
 
@@ -77,6 +77,7 @@ pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Res
             .map(|known| known.address)
             .unwrap_or_default(),
         incarnation: openings.last_written(disk),
+        salvages: remains::salvages(engine),
     })
 }
 
@@ -174,15 +175,17 @@ async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) ->
     addresses.dedup();
     let asked: Vec<_> = addresses
         .into_iter()
-        .filter_map(|address| Some((engine.channels.client(&address).ok()?, request.clone())))
-        .map(|(mut client, request)| {
-            tokio::spawn(async move { tokio::time::timeout(ANSWER_PATIENCE, client.open_disk(request)).await })
+        .filter_map(|address| Some((engine.channels.client(&address).ok()?, request.clone(), address)))
+        .map(|(mut client, request, address)| {
+            let answer = async move { tokio::time::timeout(ANSWER_PATIENCE, client.open_disk(request)).await };
+            (address, tokio::spawn(answer))
         })
         .collect();
     let mut is_to_wait = false;
-    for answer in asked {
+    for (address, answer) in asked {
         let Ok(Ok(Ok(reply))) = answer.await else { continue };
         let reply = reply.into_inner();
+        remains::catch_up(engine, &address, reply.salvages).await;
         match reply.verdict() {
             OpenVerdict::Granted | OpenVerdict::Unspecified => {}
             OpenVerdict::Wait => is_to_wait = true,

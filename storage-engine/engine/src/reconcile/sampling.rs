@@ -33,7 +33,8 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         engine.metrics.recent().note(Instant::now(), counts);
         if engine.metrics.space().note(now_unix_s(), &used(engine)) {
             let (path, text): (PathBuf, String) = (path.clone(), engine.metrics.space().to_string());
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || replace_file(&path, &text)).await {
+            let written = tokio::task::spawn_blocking(move || replace_file(&path, &text));
+            if let Ok(Ok(Err(error))) = tokio::time::timeout(WINDOW, written).await {
                 tracing::warn!(%error, "{FILE_NAME} cannot be written: the history of used space ends with this process");
             }
         }

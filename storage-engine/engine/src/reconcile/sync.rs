@@ -81,6 +81,9 @@ async fn bring_in_line(engine: &Arc<Engine>) {
 
 impl Task {
     async fn pass(&mut self, engine: &Arc<Engine>) {
+        if let Err(problem) = super::refound::follow(engine).await {
+            self.problem(&problem);
+        }
         let made = init::ensure_meta_group(engine).await;
         if let Err(status) = &made {
             self.problem(status.message());
@@ -222,6 +225,10 @@ impl Task {
         is_reconciled &= disks.iter().all(|disk| told.contains_key(disk));
         self.close_deleted(engine, &view);
         for (disk, groups) in &told {
+            if engine.disks.is_unresponsive(*disk) {
+                is_reconciled = false;
+                continue;
+            }
             for result in self.local.make_and_drop(engine, &view, *disk, groups).await {
                 is_reconciled = false;
                 if let Err(problem) = result {

@@ -79,16 +79,18 @@ impl Teller {
 }
 
 async fn tell(engine: &Arc<Engine>, volume: &VolumeRecord, news: &VolumeUpdate) -> Result<(), AskError> {
-    // A core that has no gateway of the volume ignores it.
+    let members = (news.revision > LogIndex(0)).then(|| CoreCommand::UpdateMembers {
+        group: volume.group,
+        revision: news.revision,
+        voters: volume.members(),
+    });
+    // A core that has no gateway of the volume ignores it. One whose thread is blocked finds it in its mailbox, before any request.
     for (_, thread) in engine.disks.serving() {
-        ask(&thread, news.update.clone(), PATIENCE).await?;
-        if news.revision > LogIndex(0) {
-            let update = CoreCommand::UpdateMembers {
-                group: volume.group,
-                revision: news.revision,
-                voters: volume.members(),
-            };
-            ask(&thread, update, PATIENCE).await?;
+        for command in std::iter::once(news.update.clone()).chain(members.clone()) {
+            match ask(&thread, command, PATIENCE).await {
+                Err(AskError::TimedOut) if thread.is_unresponsive() => {}
+                result => drop(result?),
+            }
         }
     }
     Ok(())

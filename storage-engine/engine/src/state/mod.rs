@@ -22,6 +22,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::config::{Config, Listener};
 use crate::devices::Scout;
 use crate::disks::{DiskSet, DiskState, DiskView};
+use crate::file_worker::FileWorker;
 use crate::identity::{self, Identity, IdentityError};
 use crate::keys::Keyring;
 use crate::meta::group::Meta;
@@ -36,6 +37,8 @@ use rules::KnownRules;
 
 /// Engines remembered for having asked this one: one that knows the leader is enough.
 const ASKERS_MAX: usize = 8;
+/// How long the data directory may take to store the identity.
+const IDENTITY_PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// What others dial, as advertised.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -112,6 +115,8 @@ pub struct Engine {
     /// Control addresses of engines that have asked this one, the latest last.
     askers: Mutex<Vec<String>>,
     identity: Mutex<Identity>,
+    /// Saves it.
+    files: FileWorker,
     draining: AtomicBool,
     events: mpsc::UnboundedSender<DiskEvent>,
 }
@@ -158,6 +163,7 @@ impl Engine {
             gateways: Mutex::default(),
             askers: Mutex::default(),
             identity: Mutex::new(identity),
+            files: FileWorker::start(),
             draining: AtomicBool::new(false),
             events,
         }
@@ -180,7 +186,14 @@ impl Engine {
 
     /// Changes who this engine is, on the media first.
     pub fn set_identity(&self, identity: Identity) -> Result<(), IdentityError> {
-        identity::save(&self.config.data_dir, &identity)?;
+        let data_dir: PathBuf = self.config.data_dir.clone();
+        let saved = self
+            .files
+            .run(IDENTITY_PATIENCE, move || identity::save(&data_dir, &identity));
+        saved.map_err(|error| IdentityError::File {
+            path: self.config.data_dir.clone(),
+            source: std::io::Error::other(error),
+        })??;
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = identity;
         Ok(())
     }
@@ -222,7 +235,12 @@ impl Engine {
         }
         let recovers =
             |state: &DiskState| matches!(state, DiskState::Recovering | DiskState::Claimed | DiskState::Unclaimed);
-        if self.disks.views().iter().any(|view| recovers(&view.state)) {
+        if self
+            .disks
+            .views()
+            .iter()
+            .any(|view| recovers(&view.state) && view.unresponsive_for().is_none())
+        {
             Phase::Recovering
         } else {
             Phase::Ready
@@ -312,7 +330,7 @@ impl Engine {
             .and_then(DiskView::id);
         let (last, first): (Vec<DiskId>, Vec<DiskId>) = serving
             .into_iter()
-            .partition(|disk| view.is_given_up(*disk) || gateway == Some(*disk));
+            .partition(|disk| view.is_given_up(*disk) || gateway == Some(*disk) || self.disks.is_unresponsive(*disk));
         let choice = if first.is_empty() { last } else { first };
         let local = volume.replicas.iter().find(|replica| choice.contains(&replica.disk));
         let disk = local

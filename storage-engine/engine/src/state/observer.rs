@@ -71,8 +71,12 @@ impl DiskReporter {
             Report::AsksToOpen { incarnation } => self.tell(DiskEvent::AsksToOpen(disk, incarnation)),
             Report::Recovered(summary) => self.tell(DiskEvent::Recovered(disk, summary)),
             Report::DiskFailed(reason) => self.tell(DiskEvent::Failed(disk, reason)),
-            Report::Apply { group, index, data } if group == GroupId::META => self.apply.apply(index, data),
-            Report::Skipped { group, upto } if group == GroupId::META => self.apply.skip(upto),
+            Report::Apply { group, index, data } if group == GroupId::META => {
+                self.apply.apply(self.apply.revision(disk, index), data);
+            }
+            Report::Skipped { group, upto } if group == GroupId::META => {
+                self.apply.skip(self.apply.revision(disk, upto));
+            }
             Report::Apply { group, index, .. } | Report::Skipped { group, upto: index } => {
                 tracing::error!(%group, %index, "a command of a group that has no state machine here was delivered");
             }
@@ -111,6 +115,7 @@ impl DiskReporter {
             Report::Collected(report) => self.metrics.collected(report),
             Report::Checkpointed(report) => self.metrics.checkpointed(report),
             Report::Scrubbed { blocks, is_over } => self.metrics.scrubbed(blocks, is_over),
+            Report::Stalled(volumes) => self.metrics.note_stalled(disk, volumes),
             // The reason follows in words, and the disk's thread keeps the space.
             Report::RecoveryRefused(_) | Report::Space(_) => {}
         }

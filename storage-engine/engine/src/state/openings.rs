@@ -9,10 +9,13 @@ use cairn_api::control::{OpenStage, OpenVerdict};
 use cairn_api::ids::DiskId;
 use serde::{Deserialize, Serialize};
 
+use crate::file_worker::FileWorker;
 use crate::files::replace_file;
 
 /// In the data directory.
 const FILE: &str = "openings.toml";
+/// How long the engine waits for it to be written: less than another engine waits for its answer.
+const WRITE_PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// An opening that this engine knows of.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -41,6 +44,7 @@ pub struct Openings {
     written: Mutex<BTreeMap<DiskId, u64>>,
     /// Whether the file lacks some of them.
     is_unwritten: AtomicBool,
+    worker: FileWorker,
 }
 
 impl Openings {
@@ -62,6 +66,7 @@ impl Openings {
             known: Mutex::default(),
             written: Mutex::new(file.written),
             is_unwritten: AtomicBool::new(false),
+            worker: FileWorker::start(),
         }
     }
 
@@ -100,7 +105,7 @@ impl Openings {
 
     /// Writes again what could not be written: the data directory may have had no room.
     pub(crate) fn write_again(&self) {
-        if self.is_unwritten.load(Ordering::Relaxed) {
+        if self.is_unwritten.load(Ordering::Relaxed) && !self.worker.is_stuck() {
             self.write(&self.written.lock().unwrap_or_else(PoisonError::into_inner));
         }
     }
@@ -111,9 +116,11 @@ impl Openings {
         let file = KeptOpenings {
             written: written.clone(),
         };
-        let kept = toml::to_string(&file)
-            .map_err(std::io::Error::other)
-            .and_then(|text| replace_file(&self.path, &text));
+        let path: PathBuf = self.path.clone();
+        let kept = self.worker.run(WRITE_PATIENCE, move || {
+            replace_file(&path, &toml::to_string(&file).map_err(std::io::Error::other)?)
+        });
+        let kept: std::io::Result<()> = kept.unwrap_or_else(|error| Err(std::io::Error::other(error)));
         let was_unwritten = self.is_unwritten.swap(kept.is_err(), Ordering::Relaxed);
         if let Err(error) = kept.as_ref()
             && !was_unwritten

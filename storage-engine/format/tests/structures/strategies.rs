@@ -137,6 +137,13 @@ fn member_change() -> impl Strategy<Value = MemberChange> {
         member().prop_map(MemberChange::AddLearner),
         (1_u64..).prop_map(|replica| MemberChange::Promote(ReplicaId(replica))),
         (1_u64..).prop_map(|replica| MemberChange::Remove(ReplicaId(replica))),
+        (member(), any::<u64>(), any::<u8>()).prop_map(|(survivor, last, generation)| {
+            MemberChange::Salvage(cairn_format::member::Salvage {
+                survivor,
+                replica_last: ReplicaId(last),
+                generation,
+            })
+        }),
     ]
 }
 

@@ -112,15 +112,26 @@ impl Cluster {
         let leader = self.leader(spec.group).filter(|leader| *leader != to)?;
         let from = self.nodes[to].config.disk;
         let member = spec.members.iter().find(|member| member.disk == from)?;
+        self.ask_for_transfer(leader, spec.group, *member);
+        Some(())
+    }
+
+    /// Asks a node, as the gateway on a member's disk does, to hand over to that member.
+    pub fn ask_for_transfer(&mut self, node: usize, group: GroupId, member: Member) {
         let request = GatewayRequest {
-            group: spec.group,
+            group,
             request: 0,
             revision: LogIndex(0),
             op: GatewayOp::TransferLeader { to: member.replica },
         };
         let messages = vec![PeerMessage::Request(request)];
-        self.deliver(leader, Event::Peer { from, messages });
-        Some(())
+        self.deliver(
+            node,
+            Event::Peer {
+                from: member.disk,
+                messages,
+            },
+        );
     }
 
     pub fn await_leader(&mut self, group: GroupId, limit: Duration) -> usize {

@@ -203,13 +203,6 @@ impl Cluster {
         }
     }
 
-    /// Whether either direction between two nodes is clogged.
-    pub fn is_clogged(&self, one: usize, other: usize) -> bool {
-        [(one, other), (other, one)]
-            .iter()
-            .any(|pair| self.links.get(pair).is_some_and(|link| link.clog.is_some()))
-    }
-
     /// Stops what `from` sends to `to`, in this direction only.
     pub fn block(&mut self, from: usize, to: usize) {
         if let Some(link) = self.links.get_mut(&(from, to)) {

@@ -43,6 +43,9 @@ pub const MICROSECOND: u64 = 1_000;
 pub const MILLISECOND: u64 = 1_000_000;
 pub const SECOND: u64 = 1_000_000_000;
 
+/// How soon a stalled operation ends after its disk has healed.
+const STALL_CHECK: u64 = 100 * MILLISECOND;
+
 /// How a cluster is made.
 #[derive(Clone, Debug)]
 pub struct Setup {
@@ -204,6 +207,8 @@ pub struct Cluster {
     /// What a run wants to know at once; filled only if [`Self::takes_notice`].
     pub notices: Vec<Notice>,
     pub takes_notice: bool,
+    /// A group has two histories, each with leaders and leases of its own.
+    pub is_salvaged: bool,
     effects: Vec<Effect>,
     secrets: secrets::Secrets,
 }
@@ -247,6 +252,7 @@ impl Cluster {
             names_last: 0,
             notices: Vec::new(),
             takes_notice: false,
+            is_salvaged: false,
             effects: Vec::new(),
             secrets: secrets::Secrets::default(),
             rows: RowCounts::default(),
@@ -413,12 +419,15 @@ impl Cluster {
                 let (from, to) = self.nodes[number].write_latency.unwrap_or(self.setup.write_latency);
                 let bytes = buffers.iter().map(|buffer| buffer.len() as u64).sum();
                 self.nodes[number].disk.submit(io, offset, buffers);
-                let latency = self.rng.between(from, to) + self.transfer(number, bytes);
+                let slowdown: u64 = self.nodes[number]
+                    .write_latency
+                    .map_or(self.nodes[number].slowdown, |_| 1);
+                let latency = self.rng.between(from, to) * slowdown + self.transfer(number, bytes);
                 self.plan(self.now + latency, Happening::Written { node: number, life, io });
             }
             Effect::Read { io, offset, length } => {
                 let latency = self.rng.between(self.setup.read_latency.0, self.setup.read_latency.1);
-                let at = self.now + latency + self.transfer(number, u64::from(length));
+                let at = self.now + latency * self.nodes[number].slowdown + self.transfer(number, u64::from(length));
                 let node = number;
                 let read = Happening::Read {
                     node,
@@ -497,7 +506,7 @@ impl Cluster {
 
     fn on_leader_changed(&mut self, number: usize, group: GroupId, (leader, is_local): (Option<ReplicaId>, bool)) {
         self.nodes[number].leaders.insert(group, (leader, is_local));
-        if is_local {
+        if is_local && !self.is_salvaged {
             self.check_leases(number, group);
         }
     }
@@ -609,6 +618,11 @@ impl Cluster {
         };
         assert!(at >= self.now);
         self.now = at;
+        if let Some(until) = self.stalled_until(&happening) {
+            // Looked at again and again, since the disk may heal earlier.
+            self.plan(until.min(self.now + STALL_CHECK), happening);
+            return true;
+        }
         match happening {
             Happening::Wake { node, life } => self.on_wake(node, life),
             Happening::Timer { node, life } => self.on_timer(node, life),
@@ -642,6 +656,32 @@ impl Cluster {
         true
     }
 
+    /// Until when a disk holds an operation up that would end now.
+    fn stalled_until(&self, happening: &Happening) -> Option<u64> {
+        let (node, life, until): (usize, u64, u64) = match *happening {
+            Happening::Written { node, life, .. } => (node, life, self.nodes[node].stalled_until),
+            Happening::Read { node, life, .. } => (node, life, self.nodes[node].reads_stalled_until),
+            _ => return None,
+        };
+        (self.nodes[node].life == life && until > self.now).then_some(until)
+    }
+
+    /// No write of a disk ends for so long, and perhaps no read.
+    pub fn hang_disk(&mut self, number: usize, nanos: u64, with_reads: bool) {
+        let (until, node): (u64, &mut Node) = (self.now + nanos, &mut self.nodes[number]);
+        node.stalled_until = node.stalled_until.max(until);
+        if with_reads {
+            node.reads_stalled_until = node.reads_stalled_until.max(until);
+        }
+    }
+
+    /// A disk is as fast as the others again.
+    pub fn heal_disk(&mut self, number: usize) {
+        let node: &mut Node = &mut self.nodes[number];
+        (node.stalled_until, node.reads_stalled_until) = (0, 0);
+        (node.write_latency, node.slowdown) = (None, 1);
+    }
+
     fn on_wake(&mut self, number: usize, life: u64) {
         let node = &mut self.nodes[number];
         if node.life != life || node.wake_at != Some(self.now) {
@@ -673,11 +713,6 @@ impl Cluster {
 
     fn on_written(&mut self, number: usize, life: u64, io: IoId) {
         if self.nodes[number].life != life {
-            return;
-        }
-        if self.nodes[number].stalled_until > self.now {
-            let at = self.nodes[number].stalled_until;
-            self.plan(at, Happening::Written { node: number, life, io });
             return;
         }
         let result: Option<Result<(), DiskFault>> = self.nodes[number].disk.complete(io, &mut self.rng);

@@ -24,15 +24,12 @@ pub(super) const SERVES_WITHIN: Duration = Duration::from_secs(20);
 const ENDS_WITHIN: Duration = Duration::from_secs(40);
 
 impl ScenarioRun<'_> {
-    /// The nodes that heal: in the scenario's order, until every volume has a majority among them.
+    /// The nodes that heal: in the scenario's order and bad disks last, until every volume has a majority among them.
     fn majority(&self) -> Vec<usize> {
         let mut chosen = Vec::new();
-        for node in self
-            .scenario
-            .heal_order
-            .iter()
-            .filter(|node| !self.atlas.is_damaged(**node))
-        {
+        let mut order: Vec<usize> = self.scenario.heal_order.clone();
+        order.sort_by_key(|node| self.bad_disks.contains(node));
+        for node in order.iter().filter(|node| !self.atlas.is_damaged(**node)) {
             let is_enough = (0..self.users.len()).all(|volume| {
                 let (of, needed) = self.needed(volume);
                 of.iter().filter(|node| chosen.contains(*node)).count() >= needed
@@ -71,35 +68,9 @@ impl ScenarioRun<'_> {
                 self.heal_link(*from, *to);
             }
         }
-        self.await_others(&healed);
         let began = self.cluster.now;
         self.serve(&healed);
         self.served_after_ns = self.cluster.now - began;
-    }
-
-    /// A node that stays outside, and hears or reaches only some of those that healed, is cut off from all of them. Two that
-    /// stay outside, one of which does not hear the other, are cut off from each other.
-    ///
-    /// With such a node in the lead, one of the majority could be served by nobody: it neither hears the leader nor is
-    /// elected, because the others do hear it. And one that is heard by a leader outside, and hears nothing, would keep its
-    /// volumes attached: it is alive, and asks for them again and again.
-    fn await_others(&mut self, healed: &[usize]) {
-        let nodes = 0..self.scenario.nodes;
-        for node in nodes.clone().filter(|node| !healed.contains(node)) {
-            let is_hampered = |other: usize| {
-                let links = [(node, other), (other, node)];
-                links.iter().any(|link| self.cuts.contains_key(link)) || self.cluster.is_clogged(node, other)
-            };
-            let is_outside = healed.iter().any(|other| is_hampered(*other));
-            let apart: Vec<usize> = nodes
-                .clone()
-                .filter(|other| *other != node && (is_hampered(*other) || (is_outside && healed.contains(other))))
-                .collect();
-            for other in apart {
-                self.cluster.block(node, other);
-                self.cluster.block(other, node);
-            }
-        }
     }
 
     fn end_users(&mut self, volume: usize) {
@@ -114,10 +85,8 @@ impl ScenarioRun<'_> {
     }
 
     fn heal_node(&mut self, node: usize) {
-        let now = self.cluster.now;
+        self.cluster.heal_disk(node);
         let state = &mut self.cluster.nodes[node];
-        state.write_latency = None;
-        state.stalled_until = now;
         state.disk.read_errors_percent = 0;
         state.disk.misreads_percent = 0;
         state.disk.show_hidden();

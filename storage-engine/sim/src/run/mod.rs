@@ -18,6 +18,7 @@ mod inject;
 mod members;
 mod meta;
 mod pages;
+mod salvage;
 mod snapshots;
 mod together;
 mod users;
@@ -124,6 +125,8 @@ pub(crate) struct ScenarioRun<'a> {
     lost: BTreeSet<usize>,
     /// Nodes whose disks have acknowledged what they did not write.
     liars: BTreeSet<usize>,
+    /// Nodes whose disks hang or crawl until they are healed.
+    bad_disks: BTreeSet<usize>,
     ambushes: Ambushes,
     /// Nodes whose next write was made to fail, and how long they stay down after it.
     failing: BTreeMap<usize, u64>,
@@ -204,6 +207,7 @@ impl<'a> ScenarioRun<'a> {
             atlas: Atlas::new(scenario),
             lost: BTreeSet::new(),
             liars: BTreeSet::new(),
+            bad_disks: BTreeSet::new(),
             ambushes: Ambushes::default(),
             failing: BTreeMap::new(),
             draining: BTreeSet::new(),
@@ -259,6 +263,7 @@ impl<'a> ScenarioRun<'a> {
         self.heal_all();
         self.verify();
         pages::check(self.scenario.seed, self.cluster.setup.mutant);
+        salvage::check(self.scenario.seed, self.cluster.setup.mutant);
     }
 
     fn create(&mut self, volume: usize) {

@@ -69,6 +69,7 @@ impl Scenario {
         add_growth(&mut scenario);
         add_checkpoints(&mut scenario);
         add_hidden_tails(&mut scenario);
+        add_bad_disks(&mut scenario);
         // From a generator of its own: whether a volume is encrypted changes nothing else of the run.
         let own = &mut Rng::new(seed ^ 0x5EA1_ED00);
         for volume in &mut scenario.volumes {
@@ -173,7 +174,7 @@ fn draw_faults(rng: &mut Rng, scenario: &Scenario) -> Vec<Planned> {
         Kind::Rot | Kind::BadSectors if has_damage => *pick(rng, &[0, 1, 2, 6]),
         Kind::Phantom | Kind::Misdirected | Kind::Wipe | Kind::Shrink if has_damage => *pick(rng, &[0, 0, 1, 2]),
         kind if kind.is_damage() => 0,
-        Kind::Grow | Kind::CheckpointAmbush | Kind::HiddenTail => 0,
+        Kind::Grow | Kind::CheckpointAmbush | Kind::HiddenTail | Kind::Hang | Kind::Crawl => 0,
         Kind::Replace => *pick(rng, &[0, 1, 3, 6]),
         _ => *pick(rng, &[0, 0, 1, 2, 6]),
     };
@@ -254,6 +255,25 @@ fn add_hidden_tails(scenario: &mut Scenario) {
             down_us: some_time(rng, 2 * S),
         };
         let at_us = rng.below(scenario.heal_at_us);
+        scenario.faults.push(Planned { at_us, fault });
+    }
+    scenario.faults.sort_by_key(|planned| planned.at_us);
+}
+
+/// Disks that hang or crawl for good. Their nodes are the last to be healed, so that the majority has to do without them.
+fn add_bad_disks(scenario: &mut Scenario) {
+    let rng = &mut Rng::new(scenario.seed ^ 0x4A96_D15C);
+    for _ in 0..*pick(rng, &[0, 0, 0, 1, 1, 2]) {
+        let node: Target = target(rng, scenario);
+        let fault: Fault = match rng.below(3) {
+            0 => Fault::Crawl { node },
+            kind => Fault::Hang {
+                node,
+                with_reads: kind == 1,
+            },
+        };
+        // Mostly late, since the volumes may stand still from then on.
+        let at_us: u64 = scenario.heal_at_us - some_time(rng, scenario.heal_at_us);
         scenario.faults.push(Planned { at_us, fault });
     }
     scenario.faults.sort_by_key(|planned| planned.at_us);

@@ -78,6 +78,10 @@ pub enum Fault {
     SlowDisk { node: Target, latency_us: u64, for_us: u64 },
     /// No write ends for a while.
     Stall { node: Target, for_us: u64 },
+    /// No write ends any more, and perhaps no read, until the node is healed.
+    Hang { node: Target, with_reads: bool },
+    /// The disk is a hundred times slower than its peers, until the node is healed.
+    Crawl { node: Target },
     /// The next write fails.
     WriteError { node: Target, down_us: u64 },
     /// Reads fail.
@@ -206,10 +210,12 @@ pub enum Kind {
     Grow,
     CheckpointAmbush,
     HiddenTail,
+    Hang,
+    Crawl,
 }
 
 impl Kind {
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 41] = [
         Self::Crash,
         Self::Kill,
         Self::PowerCut,
@@ -249,6 +255,8 @@ impl Kind {
         Self::Grow,
         Self::CheckpointAmbush,
         Self::HiddenTail,
+        Self::Hang,
+        Self::Crawl,
     ];
 }
 
@@ -283,6 +291,8 @@ impl Fault {
             | Self::Pause { node, .. }
             | Self::SlowDisk { node, .. }
             | Self::Stall { node, .. }
+            | Self::Hang { node, .. }
+            | Self::Crawl { node }
             | Self::WriteError { node, .. }
             | Self::ReadErrors { node, .. }
             | Self::Misreads { node, .. }
@@ -331,6 +341,8 @@ impl Fault {
             Self::Garble { .. } => Kind::Garble,
             Self::SlowDisk { .. } => Kind::SlowDisk,
             Self::Stall { .. } => Kind::Stall,
+            Self::Hang { .. } => Kind::Hang,
+            Self::Crawl { .. } => Kind::Crawl,
             Self::WriteError { .. } => Kind::WriteError,
             Self::ReadErrors { .. } => Kind::ReadErrors,
             Self::Misreads { .. } => Kind::Misreads,

@@ -25,6 +25,7 @@ mod fencing;
 mod full_disk;
 mod grow;
 mod guards;
+mod hung;
 mod io;
 mod lease;
 mod limits;

@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -63,6 +63,8 @@ pub mod command {
         MoveReplica(super::MoveReplica),
         #[prost(message, tag = "90")]
         Maintenance(super::Maintenance),
+        #[prost(message, tag = "91")]
+        Salvage(super::Salvage),
     }
 }
 /// An entry of the log that is no command. An engine that does not know it takes it for a command of an unknown kind, and stops.
@@ -719,6 +721,10 @@ pub struct Cluster {
     pub next_snapshot: u64,
     #[prost(message, optional, tag = "6")]
     pub succession: ::core::option::Option<Succession>,
+    #[prost(uint64, tag = "41")]
+    pub salvages: u64,
+    #[prost(uint64, repeated, tag = "42")]
+    pub unaccounted: ::prost::alloc::vec::Vec<u64>,
 }
 /// A whole catalogue: as engines outside the meta group are sent it, and keep it over a restart.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -735,4 +741,59 @@ pub struct Snapshot {
     pub replacements: ::prost::alloc::vec::Vec<Replacement>,
     #[prost(message, repeated, tag = "40")]
     pub snapshots: ::prost::alloc::vec::Vec<VolumeSnapshot>,
+}
+/// Begins the salvage of a volume if it names a survivor, and else completes it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Salvage {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub survivor: ::core::option::Option<MetaMember>,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    #[prost(uint64, repeated, tag = "4")]
+    pub snapshots: ::prost::alloc::vec::Vec<u64>,
+}
+/// What a replica says of itself to a salvage. It is never stored.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Remains {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub created_blocks: u64,
+    #[prost(message, optional, tag = "3")]
+    pub created_base: ::core::option::Option<RemainingSnapshot>,
+    #[prost(message, repeated, tag = "4")]
+    pub founders: ::prost::alloc::vec::Vec<MetaMember>,
+    #[prost(message, optional, tag = "5")]
+    pub member: ::core::option::Option<MetaMember>,
+    #[prost(message, repeated, tag = "6")]
+    pub voters: ::prost::alloc::vec::Vec<MetaMember>,
+    #[prost(message, repeated, tag = "7")]
+    pub learners: ::prost::alloc::vec::Vec<MetaMember>,
+    #[prost(uint64, tag = "8")]
+    pub revision: u64,
+    #[prost(uint64, tag = "9")]
+    pub last_term: u64,
+    #[prost(uint64, tag = "10")]
+    pub last_index: u64,
+    #[prost(uint64, tag = "11")]
+    pub size_blocks: u64,
+    #[prost(bool, tag = "12")]
+    pub has_base: bool,
+    #[prost(bool, tag = "13")]
+    pub discarded: bool,
+    #[prost(message, repeated, tag = "14")]
+    pub snapshots: ::prost::alloc::vec::Vec<RemainingSnapshot>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemainingSnapshot {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    #[prost(uint64, tag = "4")]
+    pub size_blocks: u64,
 }

@@ -71,6 +71,7 @@ impl Group {
         shared.discard_map(self.spec.group, &mut std::mem::replace(&mut self.map, map));
         // All of it is contained in the state.
         self.unapplied.clear();
+        self.early_acks.applied(index);
         self.staging_since = None;
         shared.is_checkpoint_void = true;
         self.membership = membership_of(&state);

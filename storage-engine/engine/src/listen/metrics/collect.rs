@@ -260,14 +260,18 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
             )?;
         }
     }
-    let help = "1 while the disk is online";
+    let help = "1 while the disk is online and responds";
     let mut family = encoder.encode_descriptor("cairn_disk_up", help, None, MetricType::Gauge)?;
     for regions in engine.disks.views().chunk_by(|_, next| !next.is_first()) {
         let path = regions[0].config.path.display().to_string();
         let disk: String = regions[0].id().map(|disk| disk.whole().to_string()).unwrap_or_default();
         gauge(
             family.encode_family(&[("path", path.as_str()), ("disk", disk.as_str())])?,
-            u64::from(regions.iter().all(|view| view.state == DiskState::Ok)),
+            u64::from(
+                regions
+                    .iter()
+                    .all(|view| view.state == DiskState::Ok && view.unresponsive_for().is_none()),
+            ),
         )?;
     }
     Ok(())

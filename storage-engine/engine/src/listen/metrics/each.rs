@@ -15,7 +15,32 @@ pub(super) fn encode(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> En
     gauge(family.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?, 1)?;
     owners(engine, encoder)?;
     traffic(engine, encoder)?;
+    waits(engine, encoder)?;
     disks(engine, encoder)
+}
+
+/// What has not been answered, and so is in no histogram yet.
+fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let view = engine.meta.view();
+    let help: &str = "Age of a volume's oldest unanswered request through this engine; absent below ten seconds";
+    let mut family = encoder.encode_descriptor("cairn_volume_stalled_seconds", help, None, MetricType::Gauge)?;
+    for (group, wait) in engine.metrics.stalled() {
+        if let Some(volume) = view.volumes.get(&group) {
+            gauge(
+                family.encode_family(&[("volume", volume.name.as_str())])?,
+                wait.as_secs(),
+            )?;
+        }
+    }
+    let help: &str = "For how long the disk or region has left its oldest operation unanswered";
+    let mut family = encoder.encode_descriptor("cairn_disk_stalled_seconds", help, None, MetricType::Gauge)?;
+    for (disk, thread) in engine.disks.threads() {
+        gauge(
+            family.encode_family(&[("disk", disk.to_string())])?,
+            thread.wait().as_secs(),
+        )?;
+    }
+    Ok(())
 }
 
 /// Several engines tell of each volume, so that somebody still does when it has stopped.

@@ -6,6 +6,9 @@ use crate::scenario::Fault;
 use super::super::ScenarioRun;
 use super::super::agenda::Act;
 
+/// Longer than any run.
+const FOR_GOOD: u64 = 3600 * SECOND;
+
 impl ScenarioRun<'_> {
     pub(super) fn disturb_disk(&mut self, fault: &Fault) -> Option<()> {
         match *fault {
@@ -21,9 +24,17 @@ impl ScenarioRun<'_> {
             }
             Fault::Stall { node, for_us } => {
                 let node = self.resolve(node)?;
-                let end = self.cluster.now + for_us * MICROSECOND;
-                let until = &mut self.cluster.nodes[node].stalled_until;
-                *until = (*until).max(end);
+                self.cluster.hang_disk(node, for_us * MICROSECOND, false);
+            }
+            Fault::Hang { node, with_reads } => {
+                let node = self.resolve(node)?;
+                self.cluster.hang_disk(node, FOR_GOOD, with_reads);
+                self.bad_disks.insert(node);
+            }
+            Fault::Crawl { node } => {
+                let node = self.resolve(node)?;
+                self.cluster.nodes[node].slowdown = 100;
+                self.bad_disks.insert(node);
             }
             Fault::WriteError { node, down_us } => {
                 let node = self.running(node).filter(|node| !self.must_keep_power(*node))?;

@@ -63,6 +63,8 @@ impl ScenarioRun<'_> {
             | Fault::Garble { .. } => self.disturb_network(fault),
             Fault::SlowDisk { .. }
             | Fault::Stall { .. }
+            | Fault::Hang { .. }
+            | Fault::Crawl { .. }
             | Fault::WriteError { .. }
             | Fault::ReadErrors { .. }
             | Fault::Misreads { .. }

@@ -1,0 +1,42 @@
+//! The result of a salvage.
+
+use cairn_api::control;
+use serde::Serialize;
+
+use super::View;
+
+/// A volume or the meta group goes on from one node.
+#[derive(Serialize, Debug)]
+pub struct SalvageView {
+    /// The volume; none for the meta group.
+    pub volume: Option<String>,
+    /// That node.
+    pub node: String,
+    /// What may be lost.
+    pub consequences: Vec<String>,
+}
+
+impl SalvageView {
+    pub(crate) fn new(volume: Option<&str>, reply: control::SalvageReply) -> Self {
+        Self {
+            volume: volume.map(str::to_owned),
+            node: reply.node,
+            consequences: reply.consequences,
+        }
+    }
+}
+
+impl View for SalvageView {
+    fn table(&self) -> String {
+        let node: &str = &self.node;
+        match &self.volume {
+            Some(volume) => format!(
+                "Volume '{volume}' is salvaged from {node}. It has one replica until the others are rebuilt. Restart its clients."
+            ),
+            None => format!(
+                "The meta group runs again, on {node}, and grows as nodes allow. Next, salvage the volumes that `cairn status` shows \
+                 as unavailable, and remove the lost nodes."
+            ),
+        }
+    }
+}

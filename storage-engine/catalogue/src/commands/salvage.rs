@@ -1,0 +1,153 @@
+//! Salvaging a volume: [`crate::SalvageCommand`]. RFC 0007 has the procedure.
+//!
+//! It takes two commands, with the survivor's own step between them. [`begin`] makes the survivor the only replica, and lists all others
+//! as removed. They are not dropped until [`complete`], so a survivor that fails in between can be exchanged for one of them. Each
+//! attempt is a generation of its own, so only the last one counts.
+
+use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_core::event::Member;
+use cairn_core::membership::{first_revision, generation_of};
+
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
+use crate::commands::deletion;
+use crate::member_changes::{MemberChanges, Replacement};
+use crate::records::{Cluster, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
+
+fn standing(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
+    let volume = catalogue.volumes.get(&group).filter(|volume| !volume.deleting);
+    volume.ok_or_else(|| Refusal::NotFound(format!("there is no volume {group}")))
+}
+
+/// Decides on [`crate::SalvageCommand::Begin`].
+pub(crate) fn begin(catalogue: &Catalogue, group: GroupId, survivor: Member) -> Decision {
+    let volume: &VolumeRecord = standing(catalogue, group)?;
+    let (name, before): (&str, &MemberChanges) = (&volume.name, &volume.member_changes);
+    if before.is_salvaging() && volume.members() == [survivor] {
+        return Ok((Outcome::Done, Vec::new()));
+    }
+    let (Some(cluster), true) = (&catalogue.cluster, volume.salvageable().contains(&survivor)) else {
+        return Err(Refusal::NotFound(format!(
+            "volume '{name}' has no replica {}",
+            survivor.replica
+        )));
+    };
+    let generation: u8 = before.generation().checked_add(1).ok_or_else(|| {
+        Refusal::Precondition(format!(
+            "volume '{name}' was salvaged 255 times, the most there can be: use `cairn disk export`"
+        ))
+    })?;
+    let mut removed: Vec<Member> = [volume.salvageable(), before.removed.clone()].concat();
+    removed.sort_by_key(|member| member.replica);
+    removed.dedup();
+    removed.retain(|member| *member != survivor);
+    let mut after: VolumeRecord = volume.clone();
+    after.policy.replicas = u32::try_from(volume.replicas_wanted()).ok();
+    after
+        .policy
+        .settled_pool
+        .get_or_insert_with(|| catalogue.pool_of(volume).to_owned());
+    after.replicas = vec![ReplicaRecord {
+        created: true,
+        ..ReplicaRecord::planned(survivor)
+    }];
+    after.member_changes = MemberChanges {
+        initial: before.initial(&volume.members()),
+        removed,
+        revision: first_revision(generation),
+        ..MemberChanges::default()
+    };
+    if let Some(origin) = &mut after.origin {
+        origin.whole.retain(|replica| *replica == survivor.replica);
+    }
+    let cluster = Cluster {
+        salvages: cluster.salvages + 1,
+        ..cluster.clone()
+    };
+    Ok((Outcome::Done, vec![Change::Cluster(cluster), Change::Volume(after)]))
+}
+
+/// Decides on [`crate::SalvageCommand::Complete`].
+pub(crate) fn complete(
+    catalogue: &Catalogue,
+    group: GroupId,
+    revision: LogIndex,
+    snapshots: &[SnapshotId],
+) -> Decision {
+    let mut volume: VolumeRecord = standing(catalogue, group)?.clone();
+    if generation_of(revision.get()) != volume.member_changes.generation() {
+        return Err(Refusal::Precondition(format!(
+            "volume '{}' was salvaged again meanwhile",
+            volume.name
+        )));
+    }
+    if !volume.member_changes.is_salvaging() {
+        return Ok((Outcome::Done, Vec::new()));
+    }
+    volume.member_changes.revision = revision;
+    let mut changes: Vec<Change> = deletion::with_fewer_replicas(catalogue, volume);
+    let lost = lost_snapshots(catalogue, group, snapshots).cloned();
+    changes.extend(lost.map(|snapshot| {
+        Change::Snapshot(SnapshotRecord {
+            phase: SnapshotPhase::Deleting,
+            ..snapshot
+        })
+    }));
+    // The survivor may have missed their deletion.
+    let deleted = snapshots
+        .iter()
+        .filter(|id| !catalogue.snapshots.contains_key(&(group, **id)));
+    changes.extend(deleted.map(|id| {
+        Change::Snapshot(SnapshotRecord {
+            phase: SnapshotPhase::Deleting,
+            hidden: true,
+            ..found_snapshot(group, *id)
+        })
+    }));
+    let mut after: Catalogue = catalogue.clone();
+    carry_out(&mut after, catalogue.applied, &changes);
+    changes.extend(recount(&after));
+    Ok((Outcome::Done, changes))
+}
+
+/// The snapshots of a volume that go because its survivor has only these. One that a clone reads from stays for that clone's sake.
+pub(crate) fn lost_snapshots<'a>(
+    catalogue: &'a Catalogue,
+    group: GroupId,
+    present: &'a [SnapshotId],
+) -> impl Iterator<Item = &'a SnapshotRecord> {
+    catalogue.snapshots_of(group).filter(move |snapshot| {
+        let is_missing: bool = snapshot.phase == SnapshotPhase::Ready && !present.contains(&snapshot.id);
+        is_missing && !deletion::is_needed(catalogue, group, snapshot.id)
+    })
+}
+
+/// A record for a snapshot that is only known from a disk.
+pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
+    SnapshotRecord {
+        group,
+        id,
+        name: format!("salvaged-{id}"),
+        created_unix_s: 0,
+        phase: SnapshotPhase::Ready,
+        index: LogIndex(0),
+        size_bytes: 0,
+        together: None,
+        hidden: false,
+    }
+}
+
+/// Counts again what is left on the disks that others replace: groups have left them without a move.
+pub(crate) fn recount(catalogue: &Catalogue) -> Vec<Change> {
+    let replaced = catalogue
+        .replacements
+        .values()
+        .filter(|known| !known.is_spread() && !known.is_done());
+    let counted = replaced.filter_map(|known| {
+        let left: u32 = u32::try_from(catalogue.groups_on(known.old).count()).ok()?;
+        (left < known.left).then_some(Replacement { left, ..*known })
+    });
+    counted
+        .flat_map(|replacement| deletion::record(catalogue, replacement))
+        .collect()
+}

@@ -1,0 +1,31 @@
+//! Generations of the meta group: each `cairn cluster salvage` begins one ([`crate::salvage`]).
+//!
+//! A generation has a Raft log of its own, whose indices start again. All numbers of the catalogue jump by [`STRIDE`] instead: its
+//! revision, and the ids of new volumes, replicas and snapshots. So every comparison of revisions prefers the later generation, and no id
+//! is given twice, whatever the lost members had given out. The stride is decimal so that people can still read the numbers.
+
+use cairn_api::ids::LogIndex;
+use cairn_core::event::GroupSpec;
+
+/// More than a cluster uses of any number in its life.
+pub const STRIDE: u64 = 1_000_000_000_000;
+
+/// The generation in which a number was given out.
+pub const fn of(number: u64) -> u64 {
+    number / STRIDE
+}
+
+/// The generation that a replica of the meta group belongs to: that of its first members.
+pub fn of_meta_group(spec: &GroupSpec) -> u64 {
+    of(spec.replica_last().get())
+}
+
+/// The revision of the catalogue that a generation starts with. An entry's revision is this plus its index.
+pub const fn first_revision(generation: u64) -> LogIndex {
+    LogIndex(generation * STRIDE)
+}
+
+/// The index of a revision in its generation's log; 0 while the generation is only planned.
+pub const fn index_of(revision: LogIndex) -> LogIndex {
+    LogIndex(revision.0 % STRIDE)
+}

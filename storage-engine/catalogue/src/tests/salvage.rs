@@ -1,0 +1,156 @@
+//! Salvaging a volume, and refounding the meta group from an old catalogue.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId, Term};
+use cairn_core::event::Member;
+use cairn_core::membership::first_revision;
+
+use crate::duties::{self, Duty};
+use crate::samples::{add_volume, disk, node, run, sample};
+use crate::{Catalogue, Command, Remains, SalvageCommand, SnapshotCommand, SnapshotPhase, codec, generation, salvage};
+
+fn remains(catalogue: &Catalogue, group: GroupId, place: usize, last: u64) -> Remains {
+    let volume = &catalogue.volumes[&group];
+    let remains = Remains {
+        spec: volume.spec(),
+        member: volume.members()[place],
+        voters: volume.members(),
+        learners: Vec::new(),
+        revision: LogIndex(0),
+        last: (Term(7), LogIndex(last)),
+        size_blocks: 2,
+        has_base: false,
+        is_discarded: false,
+        snapshots: Vec::new(),
+    };
+    codec::decode_remains(&codec::encode_remains(&remains)).unwrap()
+}
+
+/// Runs a command as it comes out of the log.
+fn commit(catalogue: &mut Catalogue, command: SalvageCommand) -> bool {
+    let bytes: Vec<u8> = codec::encode_command(1, &Command::Salvage(command));
+    run(catalogue, &codec::decode_command(&bytes).unwrap().1).is_ok()
+}
+
+fn drops(catalogue: &Catalogue, number: u8) -> bool {
+    let duties = duties::of_disk(catalogue, disk(number), &BTreeSet::new());
+    duties.iter().any(|(duty, ..)| *duty == Duty::Drop)
+}
+
+#[test]
+fn the_most_recent_replica_is_chosen_unless_there_is_a_quorum() {
+    let mut catalogue: Catalogue = sample(5);
+    let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3, 4, 5]);
+    let found: Vec<Remains> = [(0, 20), (1, 30), (2, 10)]
+        .map(|(place, last)| remains(&catalogue, group, place, last))
+        .to_vec();
+    let volume = &catalogue.volumes[&group];
+    let choose = |found, from| salvage::choose(&catalogue, volume, found, from).map(|one| one.member.node);
+    assert!(
+        choose(&found, None)
+            .unwrap_err()
+            .contains("has a quorum, on n1, n2, n3")
+    );
+    assert_eq!(choose(&found[..2], None), Ok(node(2)));
+    assert_eq!(choose(&found[..2], Some(node(1))), Ok(node(1)));
+    assert!(choose(&found[..2], Some(node(4))).unwrap_err().contains("on n1, n2"));
+    assert!(choose(&[], None).unwrap_err().contains("disk export"));
+    let told: String = salvage::consequences(&catalogue, volume, &found[..2], &found[0]).join(" ");
+    assert!(told.contains("n2 responds, and has later writes"), "{told}");
+}
+
+#[test]
+fn nothing_is_dropped_until_a_survivor_has_gone_on_and_only_the_last_attempt_counts() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
+    let create = SnapshotCommand::Create {
+        group,
+        name: "s".to_owned(),
+        created_unix_s: 7,
+    };
+    run(&mut catalogue, &Command::Snapshot(create)).unwrap();
+    catalogue
+        .snapshots
+        .values_mut()
+        .for_each(|snapshot| snapshot.phase = SnapshotPhase::Ready);
+    let (spec, members) = (catalogue.volumes[&group].spec(), catalogue.volumes[&group].members());
+    let complete = |generation: u8| SalvageCommand::Complete {
+        group,
+        revision: LogIndex(first_revision(generation).get() + 9),
+        snapshots: vec![SnapshotId(77)],
+    };
+    for survivor in [members[0], members[0], members[1]] {
+        assert!(commit(&mut catalogue, SalvageCommand::Begin { group, survivor }));
+        assert!((1..=3).all(|number| !drops(&catalogue, number)));
+    }
+    let order = salvage::order(&catalogue, &catalogue.volumes[&group]).unwrap();
+    assert_eq!(
+        (order.survivor, order.replica_last, order.generation),
+        (members[1], members[2].replica, 2)
+    );
+    assert!(!commit(&mut catalogue, complete(1)) && commit(&mut catalogue, complete(2)));
+    assert_eq!([1, 2, 3].map(|number| drops(&catalogue, number)), [true, false, true]);
+    let volume = &catalogue.volumes[&group];
+    assert_eq!((volume.spec(), volume.replicas_wanted()), (spec, 3));
+    let phases: Vec<SnapshotPhase> = catalogue.snapshots_of(group).map(|snapshot| snapshot.phase).collect();
+    assert_eq!(
+        phases,
+        [SnapshotPhase::Deleting; 2],
+        "the one that it lacks, and the one that it has kept"
+    );
+    assert!(
+        !commit(
+            &mut catalogue,
+            SalvageCommand::Begin {
+                group,
+                survivor: members[2]
+            }
+        ),
+        "it is fenced for good"
+    );
+}
+
+#[test]
+fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew() {
+    let mut old: Catalogue = sample(5);
+    let moved: GroupId = add_volume(&mut old, "moved", 8192, &[1, 2, 3]);
+    let mut lost: Catalogue = old.clone();
+    let [late, unseen] = ["late", "unseen"].map(|name| add_volume(&mut lost, name, 8192, &[3, 4, 5]));
+    let newcomer = Member {
+        replica: ReplicaId(900),
+        node: node(4),
+        disk: disk(4),
+    };
+    let mut of_moved: Remains = remains(&old, moved, 2, 50);
+    let former: Member = std::mem::replace(&mut of_moved.voters[0], newcomer);
+    (of_moved.revision, of_moved.size_blocks) = (LogIndex(40), 4);
+    of_moved.snapshots.push((SnapshotId(500), LogIndex(45), 4));
+    let found: [Remains; 3] = [
+        remains(&old, moved, 1, 20),
+        of_moved.clone(),
+        remains(&lost, late, 0, 9),
+    ];
+    let (next, told) = salvage::refound(&old, &found, of_moved.member).unwrap();
+    assert_eq!(
+        codec::decode_catalogue(&codec::encode_catalogue(&next)).as_ref(),
+        Ok(&next)
+    );
+    let volume = &next.volumes[&moved];
+    assert_eq!((volume.members(), volume.size_bytes), (of_moved.voters, 16384));
+    assert_eq!(
+        (volume.spec(), &volume.member_changes.departing[..]),
+        (of_moved.spec, &[former][..])
+    );
+    assert!(next.snapshot_by_name(moved, "salvaged-500").is_some() && told.len() == 2);
+    assert_eq!(next.volumes[&late].spec(), lost.volumes[&late].spec());
+    assert!(!next.is_forgotten(unseen));
+    let cluster = next.cluster.as_ref().unwrap();
+    assert_eq!(
+        (
+            generation::of(next.applied.get()),
+            generation::of_meta_group(&cluster.meta_spec())
+        ),
+        (1, 1)
+    );
+}

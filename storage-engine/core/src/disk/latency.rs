@@ -1,0 +1,209 @@
+//! Measures how the disk responds, so that a hung or slow one does not lead ([`crate::group`]'s `leader_transfer`).
+//!
+//! A busy disk must not be mistaken for a bad one: load follows leadership, so leadership would wander for ever. Neither measure
+//! therefore grows with the length of the queue.
+//!
+//! - The **wait** is for how long one operation has been the oldest of its direction. On a busy disk the oldest operation changes all
+//!   the time, however long each one has queued. A disk is *stalled* when the wait reaches [`STALLED_AFTER`], and *hung* at
+//!   [`HUNG_AFTER`].
+//! - The **service time** is the time with any operation outstanding, divided by the work that was completed in it.
+
+use std::time::Duration;
+
+use crate::event::{Effect, IoId};
+use crate::ring::Ring;
+use crate::time::Timestamp;
+
+/// Ten times what the slowest flush of a working disk usually takes.
+pub const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// From here on the disk's replicas behave as if they were offline, so that nothing piles up behind it.
+pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// For so long, and at most twice that, a wait is remembered after it has ended.
+const WAIT_REMEMBERED: Duration = Duration::from_secs(5);
+/// The period of one sample of the service time.
+const WINDOW: Duration = Duration::from_millis(500);
+/// Samples that are kept. One slow sample is a hiccup.
+const SAMPLES: usize = 4;
+/// An operation is one unit of work, and one more for so many bytes.
+const UNIT_BYTES: u64 = 64 << 10;
+/// A read counts for so many writes: it may have to seek, while the log is written in order.
+const READ_WEIGHT: u64 = 10;
+/// For so long a disk that gave up leadership for being slow keeps reporting that service time. As a follower it serves no reads,
+/// and would look fast at once.
+const SLOWNESS_REMEMBERED: Duration = Duration::from_secs(300);
+
+/// The outstanding operations of one direction, with the work of each.
+#[derive(Debug, Default)]
+struct Outstanding {
+    work: Ring<u64>,
+    /// Since when the oldest has been the oldest.
+    oldest_since: Timestamp,
+}
+
+impl Outstanding {
+    fn wait(&self, now: Timestamp) -> Duration {
+        if self.work.is_empty() {
+            Duration::ZERO
+        } else {
+            now.since(self.oldest_since)
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Latency {
+    reads: Outstanding,
+    writes: Outstanding,
+    /// The longest wait that ended in this period of [`WAIT_REMEMBERED`], and in the one before.
+    waits: [Duration; 2],
+    period_end: Timestamp,
+    /// Of this window: the time with an operation outstanding, as far as it is counted, and the work that was completed.
+    busy: Duration,
+    counted_to: Timestamp,
+    work: u64,
+    window_end: Timestamp,
+    /// Service times of the last windows in which anything was completed.
+    samples: [Duration; SAMPLES],
+    /// The service time at which the disk gave up leadership, and until when that counts.
+    slowness: Option<(Duration, Timestamp)>,
+}
+
+impl Latency {
+    /// Notes the disk operations among effects that have just been emitted.
+    pub(crate) fn begun(&mut self, effects: &[Effect], now: Timestamp) {
+        for effect in effects {
+            match effect {
+                Effect::Read { io, length, .. } => {
+                    self.begin(false, *io, (1 + u64::from(*length) / UNIT_BYTES) * READ_WEIGHT, now);
+                }
+                Effect::Write { io, buffers, .. } => {
+                    let bytes: u64 = buffers.iter().map(|buffer| buffer.len() as u64).sum();
+                    self.begin(true, *io, 1 + bytes / UNIT_BYTES, now);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    const fn direction(&mut self, is_write: bool) -> &mut Outstanding {
+        if is_write { &mut self.writes } else { &mut self.reads }
+    }
+
+    fn begin(&mut self, is_write: bool, io: IoId, work: u64, now: Timestamp) {
+        if self.reads.work.is_empty() && self.writes.work.is_empty() {
+            self.counted_to = now;
+        }
+        let outstanding: &mut Outstanding = self.direction(is_write);
+        if outstanding.work.is_empty() {
+            outstanding.oldest_since = now;
+        }
+        outstanding.work.insert(io.0, work);
+    }
+
+    /// An operation has completed, well or not.
+    pub(crate) fn ended(&mut self, is_write: bool, io: IoId, now: Timestamp) {
+        let outstanding: &mut Outstanding = self.direction(is_write);
+        let was_oldest: bool = outstanding.work.first() == Some(io.0);
+        let Some(work) = outstanding.work.remove(io.0) else {
+            return;
+        };
+        if was_oldest {
+            let wait: Duration = now.since(std::mem::replace(&mut outstanding.oldest_since, now));
+            self.waits[0] = self.waits[0].max(wait);
+        }
+        self.busy += now.since(std::mem::replace(&mut self.counted_to, now));
+        self.work += work;
+    }
+
+    /// Time passes.
+    pub(crate) fn tick(&mut self, now: Timestamp) {
+        if now >= self.period_end {
+            (self.waits, self.period_end) = ([Duration::ZERO, self.waits[0]], now.after(WAIT_REMEMBERED));
+        }
+        if now >= self.window_end && self.work > 0 {
+            self.samples.rotate_right(1);
+            self.samples[0] = self.busy / u32::try_from(self.work).unwrap_or(u32::MAX);
+            (self.busy, self.work, self.window_end) = (Duration::ZERO, 0, now.after(WINDOW));
+        }
+        let present: Duration = self.steady_service_time();
+        self.slowness
+            .take_if(|(then, until)| now >= *until && present < *then / 4);
+    }
+
+    /// The wait, now.
+    pub(crate) fn wait(&self, now: Timestamp) -> Duration {
+        self.reads.wait(now).max(self.writes.wait(now))
+    }
+
+    /// The longest wait of the last seconds.
+    pub(crate) fn recent_wait(&self, now: Timestamp) -> Duration {
+        self.wait(now).max(self.waits[0]).max(self.waits[1])
+    }
+
+    pub(crate) fn is_stalled(&self, now: Timestamp) -> bool {
+        self.wait(now) >= STALLED_AFTER
+    }
+
+    /// Whether nothing gets durable any more.
+    pub(crate) fn are_writes_hung(&self, now: Timestamp) -> bool {
+        self.writes.wait(now) >= HUNG_AFTER
+    }
+
+    /// The lowest of the last service times: a disk is slow only if it is slow all the time.
+    pub(crate) fn steady_service_time(&self) -> Duration {
+        self.samples.into_iter().min().unwrap_or_default()
+    }
+
+    /// The highest of them: what a leader should expect of this disk as its successor.
+    pub(crate) fn worst_service_time(&self) -> Duration {
+        let remembered = self.slowness.map(|(then, _)| then);
+        self.samples.into_iter().chain(remembered).max().unwrap_or_default()
+    }
+
+    /// The disk gives up leadership because it is slow.
+    pub(crate) fn note_slow(&mut self, now: Timestamp) {
+        self.slowness = Some((self.steady_service_time(), now.after(SLOWNESS_REMEMBERED)));
+    }
+
+    /// Whether the disk should not ask for leadership.
+    pub(crate) fn is_suspect(&self, now: Timestamp) -> bool {
+        self.slowness.is_some() || self.recent_wait(now) >= STALLED_AFTER
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Timestamp {
+        Timestamp::from_nanos(millis * 1_000_000)
+    }
+
+    #[test]
+    fn a_long_queue_is_neither_a_stall_nor_slowness() {
+        let mut latency: Latency = Latency::default();
+        (0..5000).for_each(|io| latency.begin(true, IoId(io), 1, at(0)));
+        for io in 0..4999 {
+            latency.ended(true, IoId(io), at(io + 1));
+            latency.tick(at(io + 1));
+        }
+        assert_eq!(latency.recent_wait(at(4999)), Duration::from_millis(1));
+        assert_eq!(latency.worst_service_time(), Duration::from_millis(1));
+    }
+
+    #[test]
+    fn one_operation_that_hangs_is_a_stall_while_others_complete() {
+        let mut latency: Latency = Latency::default();
+        latency.begin(false, IoId(0), 1, at(0));
+        for io in 1..12_000 {
+            latency.begin(io % 2 == 0, IoId(io), 1, at(io));
+            latency.ended(io % 2 == 0, IoId(io), at(io));
+        }
+        assert!(latency.is_stalled(at(12_000)) && !latency.are_writes_hung(at(12_000)));
+        latency.ended(false, IoId(0), at(12_000));
+        assert!(!latency.is_stalled(at(12_000)) && latency.is_suspect(at(12_000)));
+        [13_000, 18_000].into_iter().for_each(|millis| latency.tick(at(millis)));
+        assert!(!latency.is_suspect(at(18_000)));
+    }
+}

@@ -1,0 +1,122 @@
+//! Tells a leader that is slow from one that cannot be reached, by probes that any replica answers without its disk.
+//!
+//! A probe is sent when a request has waited for a while, and by a holder that has heard nothing for a while. The outcome decides:
+//!
+//! - **The leader answers.** It is only slow. Requests get more time after each timeout, or a volume on slow disks would resend them
+//!   for ever.
+//! - **Another replica leads.** The gateway goes there.
+//! - **No answer.** If the followers keep naming that leader, it is alive and only this gateway does not reach it. The gateway then
+//!   asks a follower to take over (`group::reach`).
+//!
+//! A holder sends keep-alives only while it hears the leader. One that can send and not receive would otherwise keep a volume that it
+//! cannot use.
+
+use std::time::Duration;
+
+use cairn_api::ids::ReplicaId;
+use cairn_format::peer::{GatewayOp, GatewayResult};
+
+use super::{Gateway, SentRequest};
+use crate::disk::Shared;
+use crate::group::PROBE;
+use crate::time::Timestamp;
+
+/// A request that has waited for so long is followed by probes, at this interval.
+const PROBE_AFTER: Duration = Duration::from_millis(500);
+/// Followers stop naming a dead leader within this time, and a link that has merely broken is back.
+const UNREACHED_AFTER: Duration = Duration::from_millis(1500);
+/// How often the time for a request doubles.
+const DOUBLINGS_MAX: u32 = 4;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Probe {
+    sent: Option<SentRequest>,
+    next: Timestamp,
+    /// When a leader last answered anything.
+    answered: Timestamp,
+    /// The member that has not answered its probe.
+    silent: Option<ReplicaId>,
+    /// Since when followers have named a leader that this gateway does not reach.
+    unreached_since: Option<Timestamp>,
+    doublings: u32,
+}
+
+impl Probe {
+    pub(super) fn is_reply(&self, request: u64) -> bool {
+        self.sent.is_some_and(|sent| sent.request == request)
+    }
+
+    pub(super) fn is_silent(&self, member: ReplicaId) -> bool {
+        self.silent == Some(member)
+    }
+
+    /// A leader has answered a request that was sent at `sent`.
+    pub(super) fn served(&mut self, shared: &Shared, sent: Timestamp) {
+        (self.answered, self.silent, self.unreached_since) = (shared.now, None, None);
+        if self.doublings > 0 && shared.now.since(sent) < self.request_timeout(shared) / 4 {
+            self.doublings -= 1;
+        }
+    }
+
+    /// How long a request to the leader may take.
+    pub(super) fn request_timeout(&self, shared: &Shared) -> Duration {
+        shared.config.timing.request_timeout * (1 << self.doublings)
+    }
+}
+
+impl Gateway {
+    /// Whether the leader has answered within this time, or is on this disk.
+    pub(super) fn hears_leader(&self, shared: &Shared, within: Duration) -> bool {
+        self.is_led_here() || shared.now.since(self.probe.answered) < within
+    }
+
+    /// A request to the leader has timed out.
+    pub(super) fn note_timeout(&mut self, shared: &Shared) {
+        if self.hears_leader(shared, PROBE_AFTER * 2) {
+            self.probe.doublings = (self.probe.doublings + 1).min(DOUBLINGS_MAX);
+        }
+    }
+
+    /// Time passes.
+    pub(super) fn probe_leader(&mut self, shared: &mut Shared) {
+        let (now, timing) = (shared.now, shared.config.timing);
+        if let Some(sent) = self
+            .probe
+            .sent
+            .take_if(|sent| now.since(sent.at) > timing.request_timeout)
+        {
+            self.probe.silent = Some(sent.to);
+            self.give_up_on(sent.to);
+        }
+        if self.probe.sent.is_some() || now < self.probe.next || self.is_led_here() {
+            return;
+        }
+        let requests = self.parts.values().filter_map(|part| part.sent);
+        let is_waiting: bool = requests
+            .chain(self.attachment.asked())
+            .any(|sent| now.since(sent.at) > PROBE_AFTER);
+        let holds: bool = self.attachment.epoch().is_some() && self.serves_volume();
+        if is_waiting || (holds && !self.hears_leader(shared, timing.holder_timeout / 5)) {
+            self.probe.next = now.after(PROBE_AFTER);
+            self.probe.sent = self.send(shared, GatewayOp::TransferLeader { to: PROBE });
+        }
+    }
+
+    pub(super) fn probe_reply(&mut self, shared: &mut Shared, result: &GatewayResult) {
+        let Some(sent) = self.probe.sent.take() else { return };
+        self.probe.silent.take_if(|silent| *silent == sent.to);
+        match result {
+            GatewayResult::NotLeader { leader } => self.note_hint(shared, sent.to, *leader),
+            _ => (self.probe.answered, self.probe.unreached_since) = (shared.now, None),
+        }
+    }
+
+    /// A follower has named a leader that this gateway does not reach.
+    pub(super) fn note_unreached(&mut self, shared: &mut Shared, follower: ReplicaId, leader: ReplicaId) {
+        let since: Timestamp = *self.probe.unreached_since.get_or_insert(shared.now);
+        if self.probe.is_silent(leader) || shared.now.since(since) >= UNREACHED_AFTER {
+            self.tell_member(shared, follower, GatewayOp::TransferLeader { to: follower });
+        }
+    }
+}

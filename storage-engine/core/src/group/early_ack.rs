@@ -1,0 +1,111 @@
+//! Acknowledges committed writes before the leader's own disk has them, so that no write waits for the slowest replica.
+//!
+//! A leader applies an entry only when it is durable on its own disk, because the map must point at data that can be read. But a write
+//! that a quorum of followers has is durable already, and the client need not wait.
+//!
+//! # Why the reply is right
+//! Applying a write can have one other outcome than success: it is fenced if the attachment's epoch has changed. So writes are
+//! acknowledged early only in an unbroken run behind the last applied entry, all with the present epoch. No entry of such a run
+//! changes the epoch.
+//!
+//! # Why reads see these writes
+//! A read of blocks that such a write changes waits until the write is applied ([`Group::unapplied_write_to`]). Everything else that
+//! must see them (snapshots, clones, a new leader's reads) follows them in the log.
+//!
+//! The run is bounded. Beyond that, writes wait for the disk again, until a faster one leads ([`super::leader_transfer`]).
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use cairn_api::ids::Epoch;
+use cairn_format::entry::EntryHeader;
+use cairn_format::peer::GatewayResult;
+
+use super::Group;
+use crate::disk::Shared;
+use crate::mutation::mutated;
+
+/// Writes of one volume that are acknowledged and not applied, and their payload.
+const WRITES_MAX: usize = 1024;
+const BYTES_MAX: u64 = 8 << 20;
+/// With more of them, a read waits for all instead of looking at each.
+const SEARCHED_MAX: usize = 64;
+
+/// What a proposal changes, if it is a client's write.
+#[derive(Clone)]
+pub(super) struct ClientWrite {
+    epoch: Epoch,
+    blocks: Range<u64>,
+}
+
+impl ClientWrite {
+    pub(super) fn of(header: &EntryHeader) -> Option<Self> {
+        let (epoch, first, count): (Epoch, u64, u64) = match header {
+            EntryHeader::Write { epoch, lba, block_crcs } => (*epoch, lba.0, block_crcs.len() as u64),
+            EntryHeader::Zero { epoch, lba, blocks, .. } => (*epoch, lba.0, *blocks),
+            _ => return None,
+        };
+        let blocks: Range<u64> = first..first + count;
+        Some(Self { epoch, blocks })
+    }
+}
+
+struct Acknowledged {
+    index: u64,
+    blocks: Range<u64>,
+    bytes: u64,
+}
+
+/// The writes that are acknowledged and not applied, in the order of the log.
+#[derive(Default)]
+pub(super) struct EarlyAcks {
+    writes: VecDeque<Acknowledged>,
+    bytes: u64,
+}
+
+impl EarlyAcks {
+    /// Everything up to `index` is applied.
+    pub(super) fn applied(&mut self, index: u64) {
+        while self.writes.front().is_some_and(|write| write.index <= index) {
+            self.bytes -= self.writes.pop_front().map_or(0, |write| write.bytes);
+        }
+    }
+}
+
+impl Group {
+    /// Acknowledges what can be.
+    pub(super) fn acknowledge_committed(&mut self, shared: &mut Shared) {
+        let committed: u64 = self.node.raft.raft_log.committed;
+        let last: Option<u64> = self.early_acks.writes.back().map(|write| write.index);
+        for index in last.unwrap_or(0).max(self.applied) + 1..=committed {
+            let has_room: bool = self.early_acks.writes.len() < WRITES_MAX && self.early_acks.bytes < BYTES_MAX;
+            let proposal = self.proposals.get(index);
+            let own = proposal.filter(|proposal| has_room && proposal.term == self.term() && self.is_leader());
+            let Some(ClientWrite { epoch, blocks }) = own.and_then(|proposal| proposal.write.clone()) else {
+                return;
+            };
+            if epoch != self.epoch {
+                return;
+            }
+            let Some(proposal) = self.take_proposal(index) else {
+                return;
+            };
+            self.measure_commit(shared, &proposal);
+            shared.reply(self.spec.group, proposal.origin, GatewayResult::Done);
+            let bytes: u64 = proposal.bytes;
+            self.early_acks.bytes += bytes;
+            self.early_acks.writes.push_back(Acknowledged { index, blocks, bytes });
+        }
+    }
+
+    /// The entry that must be applied before these blocks are read, if there is one.
+    pub(super) fn unapplied_write_to(&self, shared: &Shared, blocks: &Range<u64>) -> Option<u64> {
+        let writes: &VecDeque<Acknowledged> = &self.early_acks.writes;
+        let overlaps = |write: &&Acknowledged| write.blocks.start < blocks.end && blocks.start < write.blocks.end;
+        let last = writes
+            .iter()
+            .rfind(|write| writes.len() > SEARCHED_MAX || overlaps(write));
+        last.filter(|_| !mutated!(shared.seeded, ReadsPassAcknowledged))
+            .map(|write| write.index)
+    }
+}

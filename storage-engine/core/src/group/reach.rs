@@ -1,0 +1,167 @@
+//! Moves leadership away from a leader that reaches only some of its peers or gateways.
+//!
+//! Raft keeps a leader for as long as a quorum hears it. Whoever cannot talk to that leader would never be served. So a follower that
+//! can talk to both asks for leadership, in two cases:
+//!
+//! - **A gateway does not reach the leader.** It asks a follower to lead (`gateway::probe`), which passes that on.
+//! - **The leader does not reach a voter.** Once a second it has its followers probe the silent one. A follower that gets an answer
+//!   asks for leadership, and gets it after several such answers. A voter that is down, paused or hung answers nobody, so nothing moves.
+//!
+//! Perhaps no replica reaches everybody. Each replica therefore waits twice as long before it hands over for a voter again, and one
+//! that leads for a gateway's sake does not give way to the volume's user for a while.
+//!
+//! A leader whose quorum answers only after more than an election timeout has no lease and commits too slowly to serve. It steps down.
+//!
+//! Probes are messages of the kind `Unreachable`, which Raft never sends and earlier releases ignore. None of this affects safety: it
+//! only starts ordinary transfers and elections.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::ids::{LogIndex, ReplicaId, Term};
+use cairn_format::peer::{RaftKind, RaftMessage};
+
+use super::Group;
+use crate::disk::Shared;
+use crate::time::Timestamp;
+
+/// Between two probes of a silent voter, and between two requests of a follower for leadership.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+/// Probes that must have been answered. A node that restarts is reached by one peer a little earlier than by another.
+const ANSWERS_MIN: u32 = 4;
+/// The pause after a transfer for a voter's sake: the first one, and how often it doubles.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
+const DOUBLINGS_MAX: u32 = 6;
+/// For so long a replica that leads for somebody's sake does not give way to the volume's user.
+const PINNED_FOR: Duration = Duration::from_secs(60);
+/// Election time-outs without a quorum of timely answers after which a leader steps down.
+const LATE_TIMEOUTS_MAX: u32 = 3;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Reach {
+    next_probe: Timestamp,
+    /// Requests for leadership on behalf of a voter, since all voters last answered.
+    answers: u32,
+    /// Transfers for a voter's sake that this replica has made.
+    transfers: u32,
+    next_transfer: Timestamp,
+    next_request: Timestamp,
+    pinned_until: Timestamp,
+    /// Since when this leader has had no quorum of timely answers.
+    late_since: Option<Timestamp>,
+}
+
+impl Reach {
+    /// Whether leadership stays here for the sake of somebody who does not reach the others.
+    pub(super) fn is_pinned(&self, now: Timestamp) -> bool {
+        now < self.pinned_until
+    }
+}
+
+impl Group {
+    /// Time passes.
+    pub(super) fn tick_reach(&mut self, shared: &mut Shared) {
+        if !self.is_leader() {
+            (self.reach.late_since, self.reach.answers) = (None, 0);
+            return;
+        }
+        if shared.now < self.reach.next_probe {
+            return;
+        }
+        self.reach.next_probe = shared.now.after(PROBE_PAUSE);
+        let (timely, silent): (Vec<ReplicaId>, Vec<ReplicaId>) = self
+            .other_voters()
+            .partition(|voter| self.answers_in_time(shared, *voter));
+        if silent.is_empty() {
+            self.reach.answers = 0;
+        }
+        if timely.len() >= self.membership.voters.len() / 2 {
+            self.reach.late_since = None;
+        } else if shared.now.since(*self.reach.late_since.get_or_insert(shared.now))
+            >= shared.config.timing.election_timeout() * LATE_TIMEOUTS_MAX
+        {
+            tracing::warn!(group = %self.spec.group, "the quorum answers too late: stepping down");
+            return self.step_down();
+        }
+        if shared.now >= self.reach.next_transfer {
+            for (follower, lost) in timely
+                .iter()
+                .flat_map(|one| silent.iter().map(move |lost| (*one, *lost)))
+            {
+                self.send_about(shared, RaftKind::Unreachable, follower, lost);
+            }
+        }
+    }
+
+    /// Sends a message that Raft does not see; `index` names the replica that it is about.
+    fn send_about(&mut self, shared: &mut Shared, kind: RaftKind, to: ReplicaId, about: ReplicaId) {
+        let message = RaftMessage {
+            group: self.spec.group,
+            kind,
+            from: self.replica,
+            to,
+            term: Term(self.term()),
+            log_term: Term(0),
+            index: LogIndex(about.get()),
+            commit: LogIndex(0),
+            commit_term: Term(0),
+            reject: false,
+            reject_hint: LogIndex(0),
+            context: Bytes::new(),
+            stamp_ns: shared.now.as_nanos(),
+            free_blocks: 0,
+            room_blocks: 0,
+            entries: Vec::new(),
+        };
+        self.send_wire(shared, message);
+    }
+
+    /// Takes a probe or a request for leadership; false for any other message.
+    pub(super) fn take_reach_message(&mut self, shared: &mut Shared, wire: &RaftMessage) -> bool {
+        let about: ReplicaId = ReplicaId(wire.index.get());
+        match wire.kind {
+            RaftKind::Unreachable if shared.latency.is_stalled(shared.now) => {}
+            RaftKind::Unreachable if about == wire.from => self.ask_to_lead(shared, about),
+            RaftKind::Unreachable if about == self.replica => self.send_about(shared, wire.kind, wire.from, about),
+            RaftKind::Unreachable => self.send_about(shared, wire.kind, about, about),
+            RaftKind::TransferLeader if wire.term.get() == self.term() => self.asked_to_yield(shared, wire.from, about),
+            RaftKind::TransferLeader => {}
+            _ => return false,
+        }
+        true
+    }
+
+    /// Asks the leader for leadership, for the sake of a voter or, if that is 0, of a gateway.
+    pub(super) fn ask_to_lead(&mut self, shared: &mut Shared, sake: ReplicaId) {
+        let is_able: bool = !shared.draining && !shared.latency.is_stalled(shared.now);
+        if let Some(leader) = self.leader().filter(|leader| *leader != self.replica)
+            && is_able
+            && shared.now >= self.reach.next_request
+        {
+            self.reach.next_request = shared.now.after(PROBE_PAUSE / 2);
+            self.reach.pinned_until = shared.now.after(PINNED_FOR);
+            self.send_about(shared, RaftKind::TransferLeader, leader, sake);
+        }
+    }
+
+    fn asked_to_yield(&mut self, shared: &mut Shared, to: ReplicaId, sake: ReplicaId) {
+        if !self.is_leader() || !self.is_live(shared, to) {
+            return;
+        }
+        if sake.get() == 0 {
+            if self.transfer(shared, to) {
+                tracing::warn!(group = %self.spec.group, %to, "a gateway does not reach this leader: transferring leadership");
+            }
+            return;
+        }
+        self.reach.answers += 1;
+        let is_due: bool = self.reach.answers >= ANSWERS_MIN && shared.now >= self.reach.next_transfer;
+        if is_due && !self.answers_in_time(shared, sake) && self.succession.is_willing(to) && self.transfer(shared, to)
+        {
+            tracing::warn!(group = %self.spec.group, %to, voter = %sake, "this leader does not reach a voter: transferring leadership");
+            self.reach.next_transfer = shared.now.after(TRANSFER_PAUSE * (1 << self.reach.transfers));
+            self.reach.transfers = (self.reach.transfers + 1).min(DOUBLINGS_MAX);
+        }
+    }
+}

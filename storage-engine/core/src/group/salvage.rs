@@ -1,0 +1,90 @@
+//! Salvage: one replica of a volume that has lost its quorum for good goes on alone. RFC 0007 has the whole procedure.
+//!
+//! It is one log entry, [`MemberChange::Salvage`], which the survivor appends to its own log in a new term. The entry counts as
+//! committed as soon as it is durable, and so does everything before it: the survivor keeps all that it has acknowledged. A crash
+//! leaves the replica either as it was, or salvaged (`recovery::replay`). New replicas get the entry like any other.
+//!
+//! # Why the old history never mixes with the new one
+//! The other replicas may return, and may even be a quorum among themselves. The entry starts a new *generation*:
+//!
+//! - **Replicas.** The survivor becomes the only member, and every id that the cluster has given out so far counts as removed,
+//!   including those of members that it never heard of. It drops their messages (`Group::hears`), from the moment at which it appends
+//!   the entry. They cannot reach new replicas, whose ids only the new history is given.
+//! - **Writers.** The attachment is taken away, and the epoch jumps above any that the old history can reach. No earlier client can
+//!   write, or renew its attachment. Its caches may hold what the volume has lost.
+//! - **Gateways.** The members' revision jumps in the same way, so no news of the old history's members replaces the new ones.
+
+use cairn_api::ids::ReplicaId;
+use cairn_format::entry::EntryHeader;
+use cairn_format::member::{MemberChange, Salvage};
+use raft::eraftpb::{Message, MessageType};
+
+use super::Group;
+use super::members::raft_entry;
+use crate::disk::Shared;
+use crate::event::{CommandError, CommandId, CommandReply};
+use crate::mutation::mutated;
+
+/// Who sends the entry, as far as raft-rs knows: no replica has this id, so the answer goes nowhere.
+const NOBODY: ReplicaId = ReplicaId(u64::MAX);
+
+impl Group {
+    /// Makes this replica the only member. Replies when that is durable and applied; done already is done.
+    pub(super) fn salvage(&mut self, shared: &mut Shared, id: CommandId, mut salvage: Salvage) {
+        if let Some(reason) = self.refuse_salvage(&salvage) {
+            return shared.end_command(id, Err(CommandError::Refused(reason)));
+        }
+        if self.membership.generation() == salvage.generation {
+            return shared.end_command(id, Ok(CommandReply::Done));
+        }
+        let log = &self.node.raft.raft_log;
+        let last: u64 = if mutated!(shared.seeded, SalvageDropsTail) {
+            log.committed
+        } else {
+            log.last_index()
+        };
+        let (last_term, term): (u64, u64) = (log.term(last).unwrap_or_default(), self.term() + 1);
+        if mutated!(shared.seeded, SalvageHearsStrangers) {
+            salvage.replica_last = self.replica;
+        }
+        let change: MemberChange = MemberChange::Salvage(salvage);
+        let mut message: Message = Message::default();
+        message.set_msg_type(MessageType::MsgAppend);
+        (message.from, message.to, message.term) = (NOBODY.get(), self.replica.get(), term);
+        (message.index, message.log_term, message.commit) = (last, last_term, last + 1);
+        message.set_entries(vec![raft_entry(last + 1, term, &EntryHeader::Members { change }.encode())].into());
+        tracing::warn!(group = %self.spec.group, last, generation = salvage.generation, "salvaging: this replica goes on alone");
+        self.receiver = None;
+        self.salvaging = Some(id);
+        self.step_raft(message);
+        self.step_down();
+    }
+
+    fn refuse_salvage(&self, salvage: &Salvage) -> Option<String> {
+        let (group, replica) = (self.spec.group, self.replica);
+        if self.is_external() || salvage.survivor.replica != replica {
+            Some(format!(
+                "replica {replica} of group {group} is not the volume's replica that is to be salvaged"
+            ))
+        } else if self.membership.generation() > salvage.generation {
+            Some(format!("group {group} was salvaged again since"))
+        } else if self.floor.is_some() {
+            Some(format!(
+                "replica {replica} of group {group} has discarded its data for a rebuild"
+            ))
+        } else if self.salvaging.is_some() || self.is_installing() {
+            Some(format!("replica {replica} of group {group} is busy: ask again"))
+        } else {
+            None
+        }
+    }
+
+    /// The entry is applied: the survivor leads.
+    pub(super) fn finish_salvage(&mut self, shared: &mut Shared) {
+        let is_applied: bool = self.applied == self.node.raft.raft_log.last_index();
+        if let Some(id) = self.salvaging.take_if(|_| is_applied) {
+            self.campaign();
+            shared.end_command(id, Ok(CommandReply::Done));
+        }
+    }
+}

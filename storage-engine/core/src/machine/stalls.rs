@@ -1,0 +1,38 @@
+//! Reports the volumes whose clients get no answers, whatever the cause.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_api::ids::GroupId;
+
+use crate::disk::Shared;
+use crate::event::Report;
+use crate::gateway::Gateway;
+use crate::time::Timestamp;
+
+/// Longer than any failover, and than the wait for a former holder.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+const REPORT_PAUSE: Duration = Duration::from_secs(1);
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Stalls {
+    next: Timestamp,
+    was_any: bool,
+}
+
+impl Stalls {
+    pub(super) fn tick(&mut self, shared: &mut Shared, gateways: &BTreeMap<GroupId, Gateway>) {
+        if shared.now < self.next {
+            return;
+        }
+        self.next = shared.now.after(REPORT_PAUSE);
+        let waits = gateways
+            .iter()
+            .map(|(group, gateway)| (*group, gateway.longest_wait(shared.now)));
+        let stalled: Vec<(GroupId, Duration)> = waits.filter(|(_, wait)| *wait >= STALLED_AFTER).collect();
+        if std::mem::replace(&mut self.was_any, !stalled.is_empty()) || self.was_any {
+            shared.report(Report::Stalled(stalled));
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The last resorts after a permanent loss of quorum: salvaging a volume, or the meta group. RFC 0007 has the procedures.
+//!
+//! Without `confirmed`, a request only returns what would be lost. A request that was interrupted is completed by asking again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
+use cairn_catalogue::{
+    Catalogue, Command, NodeRecord, Remains, SalvageCommand, VolumeRecord, codec, generation, salvage,
+};
+use cairn_core::event::{Command as CoreCommand, Member, MemberChange, Salvage};
+use tonic::{Request, Status};
+
+use crate::disks::ask;
+use crate::peers::remains::{self, Left};
+use crate::peers::{convert, lookup, route, rules, survey};
+use crate::state::Engine;
+
+/// How long the survivor's disk, or the new meta group, may take.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// On the meta leader.
+pub(super) async fn volume(
+    engine: &Arc<Engine>,
+    request: api::SalvageVolumeRequest,
+) -> Result<api::SalvageReply, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let volume: &VolumeRecord = lookup::volume_or_kept(&catalogue, &request.name)?;
+    let from: Option<NodeId> = match request.from_node.as_str() {
+        "" => None,
+        name => Some(lookup::node(&catalogue, name)?.id),
+    };
+    let group: GroupId = volume.group;
+    let holders: BTreeSet<NodeId> = volume.salvageable().iter().map(|member| member.node).collect();
+    let nodes: Vec<NodeRecord> = holders
+        .iter()
+        .filter_map(|node| catalogue.nodes.get(node))
+        .cloned()
+        .collect();
+    let question = api::GetRemainsRequest {
+        with_replicas: true,
+        volume_id: group.get(),
+        ..Default::default()
+    };
+    let found: Vec<Remains> = remains::gather(engine, nodes, question).await?.replicas;
+    let chosen: &Remains = salvage::choose(&catalogue, volume, &found, from).map_err(Status::failed_precondition)?;
+    let survivor: Member = chosen.member;
+    let reply = api::SalvageReply {
+        node: catalogue.node_name(survivor.node),
+        consequences: salvage::consequences(&catalogue, volume, &found, chosen),
+        done: request.confirmed,
+    };
+    rules::check(engine, rules::SALVAGE).await?;
+    if !request.confirmed {
+        return Ok(reply);
+    }
+    engine
+        .meta
+        .execute(&Command::Salvage(SalvageCommand::Begin { group, survivor }))
+        .await?;
+    let salvaged: Remains = have_salvaged(engine, group, survivor).await?;
+    let snapshots = salvaged.snapshots.iter().map(|(id, ..)| *id).collect();
+    let complete = SalvageCommand::Complete {
+        group,
+        revision: salvaged.revision,
+        snapshots,
+    };
+    engine.meta.execute(&Command::Salvage(complete)).await?;
+    engine.wake.notify_one();
+    tracing::warn!(volume = volume.name, from = reply.node, "a volume is salvaged");
+    Ok(reply)
+}
+
+/// Has the survivor's engine do what the catalogue has begun.
+async fn have_salvaged(engine: &Arc<Engine>, group: GroupId, survivor: Member) -> Result<Remains, Status> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let order: Option<Salvage> = view
+        .volumes
+        .get(&group)
+        .and_then(|volume| salvage::order(&view, volume));
+    let (Some(order), Some(node)) = (
+        order.filter(|order| order.survivor == survivor),
+        view.nodes.get(&survivor.node),
+    ) else {
+        return Err(Status::aborted(
+            "somebody else salvages or deletes the volume at the same time",
+        ));
+    };
+    let request = api::SalvageReplicaRequest {
+        volume_id: group.get(),
+        replica_id: survivor.replica.get(),
+        disk_id: survivor.disk.to_string(),
+        replica_last: order.replica_last.get(),
+        generation: order.generation.into(),
+    };
+    let reply: api::SalvageReplicaReply = if node.id == engine.node() {
+        replica(engine, &request).await?
+    } else {
+        let mut client = engine.channels.client(&node.control_address)?;
+        client
+            .salvage_replica(request)
+            .await
+            .map_err(|status| Status::unavailable(status.message()))?
+            .into_inner()
+    };
+    codec::decode_remains(&reply.replica).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// On the survivor's engine.
+pub(super) async fn replica(
+    engine: &Engine,
+    request: &api::SalvageReplicaRequest,
+) -> Result<api::SalvageReplicaReply, Status> {
+    let (group, disk): (GroupId, DiskId) = (
+        GroupId(request.volume_id),
+        convert::parse_id("disk_id", &request.disk_id)?,
+    );
+    let unfinished = |why: &dyn std::fmt::Display| {
+        Status::unavailable(format!("the salvage is not complete, so repeat the command: {why}"))
+    };
+    let change = MemberChange::Salvage(Salvage {
+        survivor: Member {
+            replica: ReplicaId(request.replica_id),
+            node: engine.node(),
+            disk,
+        },
+        replica_last: ReplicaId(request.replica_last),
+        generation: u8::try_from(request.generation)
+            .map_err(|_| Status::invalid_argument("generation is above 255"))?,
+    });
+    let thread = engine
+        .disks
+        .thread_of(disk)
+        .ok_or_else(|| unfinished(&"the disk does not serve"))?;
+    ask(&thread, CoreCommand::ChangeMembers { group, change }, PATIENCE)
+        .await
+        .map_err(|error| unfinished(&error))?;
+    let groups = survey::groups_by_disk(engine).await.remove(&disk).unwrap_or_default();
+    let status = groups.iter().find(|status| status.spec.group == group);
+    let salvaged: Remains = remains::describe(
+        engine,
+        disk,
+        status.ok_or_else(|| unfinished(&"the disk does not answer"))?,
+    )
+    .await?;
+    Ok(api::SalvageReplicaReply {
+        replica: codec::encode_remains(&salvaged),
+    })
+}
+
+/// On any engine. It passes the request on to the one with the lowest id, so that two requests at once have one founder.
+pub(super) async fn cluster(
+    engine: &Arc<Engine>,
+    request: Request<api::SalvageClusterRequest>,
+) -> Result<api::SalvageReply, Status> {
+    route::require_cluster(engine)?;
+    let one_at_a_time = engine.initialising.lock().await;
+    let (best, left): (Catalogue, Left) = what_is_left(engine).await?;
+    refuse_with_quorum(&best, &left)?;
+    let founder = left.nodes.iter().find_map(|node| best.nodes.get(node));
+    let founder: &NodeRecord =
+        founder.ok_or_else(|| Status::failed_precondition("no engine that answers has a disk that responds"))?;
+    if founder.id != engine.node() && !route::was_passed_on(&request) {
+        drop(one_at_a_time);
+        let mut client = engine.channels.client(&founder.control_address)?;
+        return Ok(client
+            .salvage_cluster(route::pass_on(request.into_inner()))
+            .await?
+            .into_inner());
+    }
+    let disks = engine.disks.serving().into_iter().map(|(disk, _)| disk);
+    let disk = disks.filter(|disk| best.disk(*disk).is_some() && !engine.disks.is_unresponsive(*disk));
+    let disk = disk.min_by_key(|disk| best.is_given_up(*disk));
+    let own = disk.map(|disk| Member {
+        replica: ReplicaId(0),
+        node: engine.node(),
+        disk,
+    });
+    let Some((next, learnt)) = own.and_then(|own| salvage::refound(&best, &left.replicas, own)) else {
+        return Err(Status::failed_precondition(format!(
+            "engine '{}' has no disk for the meta group",
+            engine.config.name
+        )));
+    };
+    let reply = api::SalvageReply {
+        node: engine.config.name.clone(),
+        consequences: [consequences(&best, &left), learnt].concat(),
+        done: request.get_ref().confirmed,
+    };
+    if reply.done {
+        let planned: LogIndex = next.applied;
+        engine.meta.keep_copy(next);
+        engine.meta.fence().await;
+        engine.wake.notify_one();
+        let mut view = engine.meta.watch_view();
+        let founded = tokio::time::timeout(PATIENCE, view.wait_for(|view| view.applied > planned)).await;
+        founded
+            .map(drop)
+            .map_err(|_| Status::deadline_exceeded("the new meta group does not run yet: see the engine's log"))?;
+    }
+    Ok(reply)
+}
+
+/// Asks every node that any copy of the catalogue names.
+async fn what_is_left(engine: &Arc<Engine>) -> Result<(Catalogue, Left), Status> {
+    let mut nodes: Vec<NodeRecord> = engine.meta.view().nodes.values().cloned().collect();
+    let question = api::GetRemainsRequest {
+        with_catalogue: true,
+        with_replicas: true,
+        volume_id: 0,
+    };
+    loop {
+        let mut left: Left = remains::gather(engine, nodes.clone(), question).await?;
+        let best: Catalogue = left.catalogue.take().filter(|copy| copy.applied > LogIndex(0)).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "engine '{}' has no copy of the catalogue: ask another engine, or read the disks with `cairn disk export`",
+                engine.config.name
+            ))
+        })?;
+        let is_asked = |node: &NodeRecord| {
+            nodes
+                .iter()
+                .any(|known| (known.id, &known.control_address) == (node.id, &node.control_address))
+        };
+        let more: Vec<NodeRecord> = best.nodes.values().filter(|node| !is_asked(node)).cloned().collect();
+        if more.is_empty() {
+            return Ok((best, left));
+        }
+        nodes.extend(more);
+    }
+}
+
+fn refuse_with_quorum(best: &Catalogue, left: &Left) -> Result<(), Status> {
+    let present: u64 = generation::of(best.applied.get());
+    let is_member = |one: &&Remains| one.spec.group == GroupId::META && generation::of_meta_group(&one.spec) >= present;
+    let members: Vec<&Remains> = left.replicas.iter().filter(is_member).collect();
+    let Some(latest) = members.iter().max_by_key(|one| one.recency()) else {
+        return Ok(());
+    };
+    let answering = latest
+        .voters
+        .iter()
+        .filter(|voter| members.iter().any(|one| one.member == **voter));
+    let names: Vec<String> = answering.map(|voter| best.node_name(voter.node)).collect();
+    if names.len() * 2 <= latest.voters.len() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "the meta group has a quorum, on {}, and needs no salvage. A volume without a quorum needs `cairn volume salvage`",
+        names.join(", ")
+    )))
+}
+
+fn consequences(best: &Catalogue, left: &Left) -> Vec<String> {
+    let missing = best.nodes.values().filter(|node| !left.nodes.contains(&node.id));
+    let missing: String = Vec::from_iter(missing.map(|node| node.name.as_str())).join(", ");
+    vec![
+        format!(
+            "These nodes do not answer, or have no disk that does: {missing}. If they are still running elsewhere, stop them first."
+        ),
+        format!(
+            "The most recent copy of the catalogue has revision {} and {} volumes. Later changes, such as deletions, labels and limits, are lost.",
+            best.applied,
+            best.visible_volumes().count()
+        ),
+        "The former members of the meta group are fenced. No volume's data changes.".to_owned(),
+    ]
+}

@@ -1,0 +1,188 @@
+//! What is left after a disaster, as engines tell each other without a meta leader: their own copies of the catalogue, and their replicas.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, NodeId};
+use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec};
+use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use super::{convert, survey};
+use crate::disks::{DiskState, ask};
+use crate::state::Engine;
+
+/// How long an engine may take. One that is passed over for being slow may have the best replica.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// What the engines that answer have.
+#[derive(Default)]
+pub(crate) struct Left {
+    /// Those that have a disk that responds.
+    pub(crate) nodes: BTreeSet<NodeId>,
+    /// The most recent copy of the catalogue.
+    pub(crate) catalogue: Option<Catalogue>,
+    pub(crate) replicas: Vec<Remains>,
+}
+
+/// What a replica here says of itself.
+pub(crate) async fn describe(engine: &Engine, disk: DiskId, status: &GroupStatus) -> Result<Remains, Status> {
+    let thread = engine
+        .disks
+        .thread_of(disk)
+        .ok_or_else(|| Status::unavailable(format!("disk {disk} has just failed")))?;
+    let snapshots = match ask(&thread, Command::Snapshots(status.spec.group), PATIENCE).await {
+        Ok(CommandReply::Snapshots(snapshots)) => snapshots,
+        other => {
+            return Err(Status::unavailable(format!(
+                "disk {disk} does not list its snapshots: {other:?}"
+            )));
+        }
+    };
+    let member = Member {
+        replica: status.replica,
+        node: engine.node(),
+        disk,
+    };
+    Ok(Remains::of(member, status, &snapshots))
+}
+
+/// Answers another engine.
+pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> Result<api::GetRemainsReply, Status> {
+    let mut reply = api::GetRemainsReply {
+        node_id: engine.node().to_string(),
+        ..Default::default()
+    };
+    let view: Arc<Catalogue> = engine.meta.view();
+    if request.with_catalogue && view.cluster.is_some() {
+        reply.catalogue = Some(convert::catalogue_record(&view));
+    }
+    if !request.with_replicas {
+        return Ok(reply);
+    }
+    for view in engine
+        .disks
+        .views()
+        .iter()
+        .filter(|view| view.unresponsive_for().is_none())
+    {
+        reply.is_starting |= matches!(view.state, DiskState::Claimed | DiskState::Recovering);
+        reply.has_disk |= view.state == DiskState::Ok;
+    }
+    for (disk, groups) in survey::groups_by_disk(engine).await {
+        let is_asked = |status: &&GroupStatus| request.volume_id == 0 || status.spec.group.get() == request.volume_id;
+        for status in groups
+            .iter()
+            .filter(is_asked)
+            .filter(|_| !engine.disks.is_unresponsive(disk))
+        {
+            reply
+                .replicas
+                .push(codec::encode_remains(&describe(engine, disk, status).await?));
+        }
+    }
+    Ok(reply)
+}
+
+async fn ask_engine(
+    engine: &Engine,
+    address: &str,
+    request: api::GetRemainsRequest,
+) -> Result<api::GetRemainsReply, Status> {
+    if address == engine.addresses.control {
+        return serve(engine, &request).await;
+    }
+    let mut client = engine.channels.client(address)?;
+    let reply = tokio::time::timeout(PATIENCE, client.get_remains(request)).await;
+    Ok(reply
+        .map_err(|_| Status::deadline_exceeded("no answer in time"))??
+        .into_inner())
+}
+
+/// Asks these nodes at once. Fails where an engine runs and cannot tell yet: what it has must not be taken for lost.
+pub(crate) async fn gather(
+    engine: &Arc<Engine>,
+    nodes: Vec<NodeRecord>,
+    request: api::GetRemainsRequest,
+) -> Result<Left, Status> {
+    let mut asked: JoinSet<(NodeRecord, Result<api::GetRemainsReply, Status>)> = JoinSet::new();
+    for node in nodes {
+        let engine: Arc<Engine> = Arc::clone(engine);
+        asked.spawn(async move {
+            let address: &str = if node.id == engine.node() {
+                &engine.addresses.control
+            } else {
+                &node.control_address
+            };
+            let reply = ask_engine(&engine, address, request).await;
+            (node, reply)
+        });
+    }
+    let mut left: Left = Left::default();
+    for (node, reply) in asked.join_all().await {
+        let refuse = |why: &str| {
+            Err(Status::failed_precondition(format!(
+                "the engine of node '{}' {why}",
+                node.name
+            )))
+        };
+        let reply: api::GetRemainsReply = match reply {
+            Ok(reply) if reply.node_id != node.id.to_string() => continue,
+            Ok(reply) if reply.is_starting => return refuse("is still reading its disks: wait for that"),
+            Ok(reply) => reply,
+            Err(status) if status.code() == Code::Unimplemented => {
+                return refuse("is too old to take part: upgrade it first");
+            }
+            Err(_) => continue,
+        };
+        left.nodes.extend(reply.has_disk.then_some(node.id));
+        for bytes in &reply.replicas {
+            left.replicas
+                .push(codec::decode_remains(bytes).map_err(|error| Status::internal(error.to_string()))?);
+        }
+        let copies = [left.catalogue.take(), own_cluster(engine, &reply)];
+        left.catalogue = copies.into_iter().flatten().max_by_key(|copy| copy.applied);
+    }
+    Ok(left)
+}
+
+fn own_cluster(engine: &Engine, reply: &api::GetRemainsReply) -> Option<Catalogue> {
+    let catalogue: Catalogue = convert::catalogue_from(reply.catalogue.as_ref()?).ok()?;
+    (catalogue.cluster.as_ref().map(|cluster| cluster.id) == engine.cluster()).then_some(catalogue)
+}
+
+/// The catalogue's count of salvages, as known here.
+pub(crate) fn salvages(engine: &Engine) -> u64 {
+    engine
+        .meta
+        .view()
+        .cluster
+        .as_ref()
+        .map_or(0, |cluster| cluster.salvages)
+}
+
+/// Another engine has told its count of salvages. If that is news, its catalogue is taken at once: replicas here may be fenced, and may
+/// have a quorum of their own that would never tell of it.
+pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
+    if count <= salvages(engine) {
+        return;
+    }
+    let request = api::GetRemainsRequest {
+        with_catalogue: true,
+        ..Default::default()
+    };
+    let reply = ask_engine(engine, address, request).await;
+    let copy: Option<Catalogue> = reply.ok().and_then(|reply| own_cluster(engine, &reply));
+    if let Some(copy) = copy.filter(|copy| copy.applied > engine.meta.view().applied) {
+        tracing::warn!(
+            from = address,
+            "something was salvaged without this engine: taking that engine's catalogue"
+        );
+        engine.meta.keep_copy(copy);
+        engine.meta.fence().await;
+        engine.wake.notify_one();
+    }
+}

@@ -1,0 +1,145 @@
+//! Disks and data directories that stop answering without an error, while their engines run on.
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::freezer::Freezer;
+use cairn_tests::load::{Load, Outcome};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
+
+const DISK_BYTES: u64 = 256 << 20;
+
+/// What of engine a is on the filesystem that freezes.
+#[derive(Clone, Copy)]
+enum Frozen {
+    Disk,
+    DataDir,
+}
+
+fn options() -> ClusterOptions {
+    ClusterOptions {
+        disk_bytes: DISK_BYTES,
+        lost_after_s: Some(5),
+        balance_after_s: Some(0),
+        ..scene::options()
+    }
+}
+
+fn with_freezer(frozen: Frozen, work: impl FnOnce(&mut Cluster, &mut Freezer) -> Result<()>) -> Result<()> {
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options())?;
+    let at: PathBuf = cluster.dir().join("frozen");
+    // Dropped first: an engine cannot end while it waits for this filesystem.
+    let mut freezer: Freezer = Freezer::mount(&at, 2 * DISK_BYTES)?;
+    match frozen {
+        Frozen::Disk => cluster.engines[0].config.disks = vec![at.join("disk")],
+        Frozen::DataDir => cluster.engines[0].config.data_dir = at.join("data"),
+    }
+    cluster.found(DISK_BYTES)?;
+    work(&mut cluster, &mut freezer).with_context(|| cluster.story())
+}
+
+fn status_says(cluster: &Cluster, words: &[&str]) -> Result<()> {
+    wait::until(&format!("the status says {words:?}"), PATIENCE, || {
+        let said: String = cluster.run(&["status"])?.stdout;
+        ensure!(words.iter().all(|word| said.contains(word)), "it says: {said}");
+        Ok(())
+    })
+}
+
+fn health_is(cluster: &Cluster, volume: &str, health: &str) -> Result<()> {
+    wait::until(&format!("{volume} is {health}"), PATIENCE, || {
+        let shown: Value = cluster.volume(volume)?;
+        ensure!(shown["health"] == health, "{shown}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client_goes_on() -> Result<()> {
+    with_freezer(Frozen::Disk, |cluster, freezer| {
+        cluster.create_volume(VOLUME, scene::BLOCKS * 4096)?;
+        let ledger = cairn_tests::ledger::Ledger::new(1, 0, scene::BLOCKS);
+        let load: Load = Load::start(&cluster.engines[0].nbd_tcp(), VOLUME, ledger, scene::plan())?;
+        wait::until("a leads", PATIENCE, || Ok(ensure!(cluster.leader(VOLUME)? == 0)))?;
+        freezer.freeze()?;
+        wait::until("another leads", PATIENCE, || Ok(ensure!(cluster.leader(VOLUME)? != 0)))?;
+        scene::progresses(&load)?;
+        status_says(cluster, &["DiskFailed", "unresponsive", "VolumesDegraded"])?;
+        // Through the engine whose member of the meta group hangs.
+        cluster
+            .cairn_to(&[0])
+            .args(["snapshot", "create", VOLUME, "--name", "s"])
+            .ok()?;
+        let spare: usize = cluster.add_engine(&options())?;
+        scene::healthy(cluster)?;
+        ensure!(cluster.volume(VOLUME)?["replicas"].to_string().contains("\"d\""));
+        scene::progresses(&load)?;
+        let mut outcome: Outcome = scene::stop_clean(load)?;
+        scene::read_back(cluster, spare, &mut outcome.ledger)?;
+        // The kernel keeps the process until the write ends, but the engine stops, and frees its ports.
+        cluster.engines[0].signal(Signal::SIGTERM)?;
+        let config = &cluster.engines[0].config;
+        wait::until("a has stopped", PATIENCE, || {
+            ensure!(cluster.engines[0].log_tail(20).contains("stopped"));
+            Ok(drop(TcpListener::bind(config.at(config.control))?))
+        })
+    })
+}
+
+#[test]
+fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()> {
+    with_freezer(Frozen::Disk, |cluster, freezer| {
+        let create = [
+            "volume",
+            "create",
+            "one",
+            "--size",
+            "4MiB",
+            "--replicas",
+            "1",
+            "--near",
+            "a",
+        ];
+        cluster.cairn().args(create).ok()?;
+        let mut client: Client = Client::connect(&cluster.engines[GATEWAY].nbd_tcp(), "one")?;
+        client.write(0, &[1; 4096])?;
+        freezer.freeze()?;
+        let writer = std::thread::spawn(move || client.write(0, &[2; 4096]));
+        health_is(cluster, "one", "unavailable")?;
+        freezer.thaw()?;
+        writer.join().ok().context("the writer has panicked")??;
+        health_is(cluster, "one", "healthy")
+    })
+}
+
+#[test]
+fn a_data_directory_that_hangs_is_reported_and_stops_nothing() -> Result<()> {
+    with_freezer(Frozen::DataDir, |cluster, freezer| {
+        let load: Load = scene::load_through_gateway(cluster)?;
+        freezer.freeze()?;
+        // Each of these has engine a write there: its audit log, its catalogue, and who has opened which disk.
+        for name in ["one", "two", "three", "four"] {
+            cluster
+                .cairn_to(&[0])
+                .args(["snapshot", "create", VOLUME, "--name", name])
+                .ok()?;
+        }
+        cluster.engines[1].kill()?;
+        cluster.start_engines()?;
+        cluster.wait_ready()?;
+        cluster
+            .cairn_to(&[0])
+            .args(["volume", "create", "w", "--size", "4MiB"])
+            .ok()?;
+        health_is(cluster, "w", "healthy")?;
+        status_says(cluster, &["CatalogueUnwritten"])?;
+        scene::progresses(&load)?;
+        scene::stop_clean(load).map(drop)
+    })
+}

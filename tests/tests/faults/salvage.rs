@@ -1,0 +1,201 @@
+//! A quorum is gone for good: the manual's commands bring the data back, and what returns afterwards stays out.
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::command::Ran;
+use cairn_tests::ledger::Ledger;
+use cairn_tests::load::{Load, Outcome};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, verify, wait};
+use serde_json::Value;
+
+use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
+
+const PAGE: &str = include_str!("../../../docs/operations/disaster-recovery.md");
+
+/// The commands that the manual prints under a heading.
+fn printed(heading: &str) -> Result<Vec<Vec<&'static str>>> {
+    let section: &str = PAGE
+        .split("\n## ")
+        .find(|section| section.starts_with(heading))
+        .context("no such section")?;
+    let commands = section
+        .lines()
+        .filter_map(|line| line.strip_prefix("    ")?.trim().strip_prefix("cairn "));
+    Ok(commands.map(|command| command.split(' ').collect()).collect())
+}
+
+fn nodes_of(volume: &Value) -> Vec<&str> {
+    let replicas = volume["replicas"].as_array().into_iter().flatten();
+    let mut nodes: Vec<&str> = replicas.filter_map(|replica| replica["node"].as_str()).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+fn meta_members(cluster: &Cluster, count: usize) -> Result<()> {
+    wait::until(&format!("the meta group has {count} members"), PATIENCE, || {
+        let status: String = cluster.run(&["cluster", "status"])?.stdout;
+        ensure!(status.matches(" member ").count() == count, "{status}");
+        Ok(())
+    })
+}
+
+#[test]
+fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volume_back() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        cluster.create_volume("data", scene::BLOCKS * 4096)?;
+        let ledger: Ledger = Ledger::new(1, 0, scene::BLOCKS);
+        let load: Load = Load::start(&cluster.engines[GATEWAY].nbd_tcp(), "data", ledger, scene::plan())?;
+        scene::progresses(&load)?;
+        for refused in [
+            &["cluster", "salvage", "--yes"][..],
+            &["volume", "salvage", "data", "--yes"],
+        ] {
+            let ran: Ran = cluster.run(refused)?;
+            ensure!(
+                ran.code == Some(1) && ran.stderr.contains("has a quorum"),
+                "{}",
+                ran.text()
+            );
+        }
+        // From here on c has acknowledged all that the client is told of.
+        cluster.engines[0].kill()?;
+        scene::progresses(&load)?;
+        cluster.engines[1].kill()?;
+        let unconfirmed: Ran = cluster.run(&["cluster", "salvage"])?;
+        ensure!(
+            unconfirmed.code == Some(6) && unconfirmed.stderr.contains("are lost"),
+            "{}",
+            unconfirmed.text()
+        );
+        for command in printed("Salvage after a permanent quorum loss")? {
+            cluster.cairn_to(&[GATEWAY]).args(command).ok()?;
+        }
+        let mut outcome: Outcome = load.stop()?;
+        ensure!(outcome.failure.is_some(), "the client from before is not fenced");
+        verify::expect_clean(&outcome.mismatches)?;
+        let read_back = |cluster: &Cluster, engine: usize, ledger: &mut Ledger| {
+            verify::expect_clean(&verify::region(&cluster.engines[engine].nbd_tcp(), "data", ledger)?.mismatches)
+        };
+        read_back(cluster, GATEWAY, &mut outcome.ledger)?;
+        ensure!(cluster.volume("data")?["health"] == "degraded");
+        let load: Load = Load::start(
+            &cluster.engines[GATEWAY].nbd_tcp(),
+            "data",
+            outcome.ledger,
+            scene::plan(),
+        )?;
+        for _ in 0..2 {
+            cluster.add_engine(&scene::options())?;
+        }
+        wait::until("the replicas are rebuilt", PATIENCE, || {
+            let volume: Value = cluster.volume("data")?;
+            ensure!(
+                volume["health"] == "healthy" && nodes_of(&volume) == ["c", "d", "e"],
+                "{volume}"
+            );
+            Ok(())
+        })?;
+        meta_members(cluster, 3)?;
+        let mut outcome: Outcome = scene::stop_clean(load)?;
+        // The new members have all of it.
+        cluster.engines[GATEWAY].kill()?;
+        cluster
+            .cairn()
+            .args(["snapshot", "create", "data", "--name", "after"])
+            .ok()?;
+        read_back(cluster, 3, &mut outcome.ledger)
+    })
+}
+
+#[test]
+fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        cluster.create_volume(VOLUME, 4 << 20)?;
+        let write = |cluster: &Cluster, engine: usize, byte: u8| -> Result<()> {
+            let mut client: Client = Client::connect(&cluster.engines[engine].nbd_tcp(), VOLUME)?;
+            client.write(0, &[byte; 4096])?;
+            client.disconnect()
+        };
+        let read = |cluster: &Cluster, engine: usize, export: &str| -> Result<u8> {
+            Ok(Client::connect(&cluster.engines[engine].nbd_tcp(), export)?.read(0, 4096)?[0])
+        };
+        cluster.engines[0].kill()?;
+        write(cluster, GATEWAY, 1)?;
+        cluster
+            .cairn()
+            .args(["snapshot", "create", VOLUME, "--name", "s"])
+            .ok()?;
+        write(cluster, GATEWAY, 1)?;
+        cluster.start_engines()?;
+        scene::healthy(cluster)?;
+        cluster.engines[GATEWAY].kill()?;
+        write(cluster, 0, 2)?;
+        cluster
+            .cairn()
+            .args(["volume", "create", "lost", "--size", "4MiB", "--replicas", "1"])
+            .ok()?;
+        (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
+        cluster.engines[GATEWAY].start()?;
+        cluster.engines[GATEWAY].wait_healthy(PATIENCE)?;
+        ensure!(read(cluster, GATEWAY, "v@s")? == 1, "a snapshot needs no quorum");
+        cluster.cairn().args(["cluster", "salvage", "--yes"]).ok()?;
+        cluster
+            .cairn()
+            .args(["volume", "salvage", VOLUME, "--from", "c", "--yes"])
+            .ok()?;
+        ensure!(read(cluster, GATEWAY, VOLUME)? == 1);
+        write(cluster, GATEWAY, 3)?;
+        cluster.start_engines()?;
+        ensure!(
+            read(cluster, 0, VOLUME)? == 3 && read(cluster, 1, VOLUME)? == 3,
+            "the old history is served"
+        );
+        scene::healthy(cluster)?;
+        meta_members(cluster, 3)?;
+        cluster.engines[GATEWAY].kill()?;
+        ensure!(read(cluster, 0, VOLUME)? == 3 && read(cluster, 1, "v@s")? == 1);
+        cluster
+            .cairn()
+            .args(["volume", "create", "new", "--size", "4MiB", "--replicas", "1"])
+            .ok()?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> Result<()> {
+    let options = ClusterOptions {
+        disk_bytes: 256 << 20,
+        ..scene::options()
+    };
+    with_fresh(&options, |cluster| {
+        let outsider: usize = cluster.add_engine(&options)?;
+        let create = [
+            "volume",
+            "create",
+            VOLUME,
+            "--size",
+            "4MiB",
+            "--replicas",
+            "1",
+            "--near",
+            "d",
+        ];
+        cluster.cairn().args(create).ok()?;
+        Client::connect(&cluster.engines[outsider].nbd_tcp(), VOLUME)?.write(0, &[7; 4096])?;
+        (0..3).try_for_each(|engine| cluster.engines[engine].kill())?;
+        cluster.cairn().args(["cluster", "salvage", "--yes"]).ok()?;
+        cluster
+            .cairn()
+            .args(["snapshot", "create", VOLUME, "--name", "s"])
+            .ok()?;
+        // The new log alone has the catalogue.
+        cluster.engines[outsider].kill()?;
+        std::fs::remove_dir_all(cluster.engines[outsider].config.data_dir.join("catalogue"))?;
+        cluster.engines[outsider].start()?;
+        cluster.engines[outsider].wait_ready(PATIENCE)?;
+        ensure!(Client::connect(&cluster.engines[outsider].nbd_tcp(), "v@s")?.read(0, 4096)?[0] == 7);
+        Ok(())
+    })
+}
