@@ -57,6 +57,32 @@ fn an_unknown_key_is_refused_by_name() -> Result<()> {
 }
 
 #[test]
+fn a_value_of_another_type_or_a_key_in_another_section_is_told_what_to_write() -> Result<()> {
+    for (above, below, advice) in [
+        (
+            "lost_after_s = \"10m\"",
+            "",
+            "seconds, without quotes: write lost_after_s = 600",
+        ),
+        ("full_wait_s = \"60\"", "", "write full_wait_s = 60"),
+        ("balance_after_s = 1h", "", "write balance_after_s = 3600"),
+        ("rack = 12", "", "write rack = \"12\""),
+        ("zone = west # here", "", "write zone = \"west\""),
+        ("", "scrub_rate = 0", "write scrub_rate = \"0\""),
+        ("", "alarm_percent = \"95%\"", "write alarm_percent = 95"),
+        ("", "[nbd]\nmove_leadership = \"no\"", "true or false"),
+        ("", "[control]\nseeds = \"b:7400\"", "write seeds = [\"b:7400\"]"),
+        ("", "zone = \"west\"", "`zone` belongs above the first section"),
+        ("", "[control]\nrack = \"r\"", "`rack` belongs above the first section"),
+        ("pool = \"fast\"", "", "`pool` belongs below [[disk]]"),
+    ] {
+        let text: String = complaint(&format!("{above}\n{GOOD}{below}\n"))?;
+        ensure!(text.contains(advice), "{text}");
+    }
+    Ok(())
+}
+
+#[test]
 fn values_out_of_range_are_refused_with_the_key() -> Result<()> {
     let text = complaint(&GOOD.replace("\"a\"", "\"No Such Name\""))?;
     ensure!(text.contains("name"), "{text}");

@@ -4,6 +4,7 @@
 //! and every range checked. A parameter that cannot be read is refused by name: there is no silent default for it.
 
 pub(crate) mod address;
+mod advice;
 mod audit;
 mod check;
 mod encryption;
@@ -225,8 +226,10 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file is not valid TOML, or has a key that the engine does not know or a value of the wrong type.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {source}{advice}", path.display())]
     Syntax {
+        /// What to write instead; may be empty.
+        advice: String,
         /// The file.
         path: PathBuf,
         /// What and where: the message has line, column and, for an unknown key, the list of allowed ones.
@@ -318,6 +321,7 @@ impl Config {
     pub fn parse(path: &Path, text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
         let mut file: FileConfig = toml::from_str(text).map_err(|source| ConfigError::Syntax {
             path: path.to_owned(),
+            advice: advice::advice(text, &source),
             source: Box::new(source),
         })?;
         file.apply(overrides);
