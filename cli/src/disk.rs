@@ -27,6 +27,9 @@ pub(crate) fn format(args: &FormatArgs) -> Result<FormattedView, CliError> {
             "give --size to make a file, or name a device that exists (`lsblk` lists them)",
         ));
     }
+    if let (Some(size), Some(regions @ 2..)) = (size, args.regions) {
+        disk::check_regions(path, size.0, regions).map_err(of_disk)?;
+    }
     let file_bytes = found.filter(fs::Metadata::is_file).map_or(0, |metadata| metadata.len());
     if let Some(size) = size.filter(|size| size.0 > file_bytes) {
         refuse_if_too_small(path, size)?;
@@ -57,6 +60,16 @@ pub(crate) fn format(args: &FormatArgs) -> Result<FormattedView, CliError> {
         size_bytes: superblock.device_size,
         regions: superblock.regions,
     })
+}
+
+/// What to tell of a formatted disk whose writes may need space from what it lies on.
+pub(crate) fn space_warning(path: &Path) -> Option<String> {
+    let what: String = cairn_reactor::backing::needs_space(path)?;
+    Some(format!(
+        "warning: '{}' is {what}: its writes need free space beneath it, and wait while there is none. Reserve that space, or \
+         use a plain device or a new file on ext4, XFS or btrfs",
+        path.display()
+    ))
 }
 
 /// Clears one block of a disk's log that cannot be read.

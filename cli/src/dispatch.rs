@@ -74,7 +74,7 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
             disks: args.paths.iter().map(local::look).collect(),
         }),
         #[cfg(target_os = "linux")]
-        Command::Disk(DiskCommand::Format(args)) => output.show(&local::format(args)?),
+        Command::Disk(DiskCommand::Format(args)) => format(output, args),
         #[cfg(target_os = "linux")]
         Command::Disk(DiskCommand::Clear(args)) => output.show(&local::clear(&args.path, args.at)?),
         #[cfg(target_os = "linux")]
@@ -82,6 +82,13 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         #[cfg(not(target_os = "linux"))]
         Command::Copy { .. } | Command::Dev(_) | Command::Disk(_) => Err(crate::error::needs_linux()),
     }
+}
+
+#[cfg(target_os = "linux")]
+fn format(output: Output, args: &crate::args::FormatArgs) -> Result<(), CliError> {
+    output.show(&local::format(args)?)?;
+    local::space_warning(&args.path).inspect(|warning| crate::output::remark(warning));
+    Ok(())
 }
 
 async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), CliError> {

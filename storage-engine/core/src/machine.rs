@@ -2,6 +2,7 @@
 
 mod commands;
 mod dirty;
+mod lost;
 mod stalls;
 
 use std::collections::BTreeMap;
@@ -53,6 +54,7 @@ struct Running {
     groups: BTreeMap<GroupId, Group>,
     /// The number under which each group was last dropped: that number and those below it never come back.
     dropped: BTreeMap<GroupId, ReplicaId>,
+    lost: BTreeMap<GroupId, lost::LostReplica>,
     checkpoints: Checkpoints,
     collector: Collector,
     space: Teller,
@@ -213,6 +215,19 @@ impl Core {
         }
     }
 
+    /// Why a replica has stopped that is not dropped yet, if one has: for checks.
+    pub fn lost_replica(&self) -> Option<&str> {
+        match &self.phase {
+            Phase::Running(running) => running.lost.values().next().map(|lost| lost.reason.as_str()),
+            _ => None,
+        }
+    }
+
+    /// Whether the log has a damaged header that is not cut off yet: for checks.
+    pub fn has_damaged_log(&self) -> bool {
+        matches!(&self.phase, Phase::Running(running) if running.shared.damaged_frame.is_some())
+    }
+
     /// The lease of a local group: for checks.
     pub fn lease(&self, group: GroupId) -> Option<LeaseStatus> {
         match &self.phase {
@@ -309,11 +324,12 @@ fn refuse(event: &Event, effects: &mut Vec<Effect>) {
 
 impl Running {
     fn new(config: &CoreConfig, now: Timestamp, ready: Ready) -> Self {
-        Self {
+        let mut running: Self = Self {
             next_tick: now.after(config.timing.tick),
             shared: ready.shared,
             groups: ready.groups,
             dropped: ready.dropped,
+            lost: BTreeMap::new(),
             checkpoints: ready.checkpoints,
             collector: Collector::new(now),
             space: Teller::default(),
@@ -330,7 +346,11 @@ impl Running {
             flattener: Flattener::new(now),
             anchors: ready.anchors,
             opening: Some((ready.summary, ready.early)),
+        };
+        for (status, what) in ready.lost {
+            running.note_lost(status, &what);
         }
+        running
     }
 
     /// Runs `step` with the caller's effects in place.
@@ -432,7 +452,7 @@ impl Running {
         match message {
             PeerMessage::Raft(wire) => {
                 let Some(group) = self.groups.get_mut(&wire.group) else {
-                    return;
+                    return self.call_to_lost(&wire);
                 };
                 self.dirty.insert(wire.group);
                 group.step(&mut self.shared, from, wire);
@@ -547,6 +567,7 @@ impl Running {
                 self.begin_again();
             }
             self.continue_hand_over();
+            self.tick_lost();
             self.shared.tick_repairs();
             let groups = &self.groups;
             let is_staging = |group: GroupId| groups.get(&group).is_some_and(Group::is_staging);
@@ -674,7 +695,11 @@ impl Running {
             | ReadPurpose::Scrub { .. }
             | ReadPurpose::Collect(_)
             | ReadPurpose::DiscardedPages { .. } => {}
-            ReadPurpose::Page(page) => group.page_read(shared, page, result),
+            ReadPurpose::Page(page) => {
+                if let Err(what) = group.page_read(shared, page, result) {
+                    self.lose(number, &what);
+                }
+            }
             ReadPurpose::BlockRead { read, places, .. } => {
                 for (piece, loss) in group.block_read(shared, read, places, &result) {
                     self.find_lost(&loss, number, read, piece);
@@ -776,7 +801,9 @@ impl Running {
                 groups: &mut self.groups,
                 dropped: &self.dropped,
             };
-            self.checkpoints.step(&mut self.shared, &mut replicas);
+            if self.lost.is_empty() {
+                self.checkpoints.step(&mut self.shared, &mut replicas);
+            }
             self.collector.step(&mut self.shared, &mut self.groups);
             self.shared.release_dead();
             self.scrub.step(&mut self.shared, &self.groups);

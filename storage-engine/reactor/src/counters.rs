@@ -1,7 +1,7 @@
 //! What a reactor counts, for the engine's metrics. Any thread may read them.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_api::ids::DiskId;
@@ -39,6 +39,7 @@ pub struct Counters {
     pub turns: AtomicU64,
     /// Whether the disk and the thread respond.
     pub pulse: Pulse,
+    pub(crate) is_out_of_space: AtomicBool,
     links: Mutex<BTreeMap<DiskId, Arc<LinkCounters>>>,
 }
 

@@ -15,7 +15,7 @@ use cairn_format::superblock::{self, SUPERBLOCK_BYTES, Superblock, segment_size_
 use crate::aligned::AlignedBuffer;
 use crate::disk_lock::open_exclusively;
 use crate::error::DiskError;
-use crate::{extents, recognise, regions};
+use crate::{backing, extents, recognise, regions};
 
 /// Zeros are written in pieces of this size: large enough for full bandwidth, small enough for a smooth progress bar.
 const ZERO_BYTES: usize = 4 << 20;
@@ -154,6 +154,13 @@ fn format_locked(
     let is_device = is_block_device(path, &file)?;
     // Checked under the lock: another process may have created and filled the file since it was found missing.
     let is_only_reserved: bool = options.no_zero && create && size_of(path, &file)? == 0;
+    let found_bytes: u64 = size_of(path, &file)?;
+    if let Some(regions) = options.regions {
+        check_regions(path, options.size.map_or(found_bytes, |size| size.0), regions)?;
+    }
+    if !is_device && found_bytes == 0 {
+        backing::overwrite_in_place(&file);
+    }
     let size_bytes = settle_size(path, &file, options.size, is_device)?;
     let created_unix_s = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -168,15 +175,12 @@ fn format_locked(
     let segment_size = options
         .segment_size
         .unwrap_or_else(|| segment_size_for(size_bytes / u64::from(regions.max(1))));
+    check_regions(path, size_bytes, regions)?;
     let superblock = Superblock::unclaimed(DiskId::random(), size_bytes, segment_size, created_unix_s)
         .and_then(|one| one.divided(regions))
         .map_err(|error| DiskError::Size {
             path: path.to_owned(),
-            reason: if regions > 1 {
-                format!("{error} for {regions} regions")
-            } else {
-                error.to_string()
-            },
+            reason: error.to_string(),
         })?;
     let whole = size_bytes & !(BLOCK_BYTES - 1);
     let edge = (1_u64 << 20).min(whole);
@@ -204,6 +208,25 @@ fn format_locked(
         sync_directory_of(path).map_err(|source| disk.io("flushing its directory", source))?;
     }
     Ok(superblock)
+}
+
+/// Refuses a size that is too small for so many regions.
+pub fn check_regions(path: &Path, size_bytes: u64, regions: u8) -> Result<(), DiskError> {
+    let needed: u64 = superblock::DEVICE_BYTES_MIN * u64::from(regions);
+    if size_bytes >= needed {
+        return Ok(());
+    }
+    let (size, least): (ByteSize, ByteSize) = (ByteSize(size_bytes), ByteSize(needed.next_multiple_of(1 << 20)));
+    let reason: String = match regions {
+        1 => format!("{size} is too small: a disk needs at least {least}"),
+        _ => {
+            format!("{size} is too small: {regions} regions need at least {least}. Use a larger disk, or fewer regions")
+        }
+    };
+    Err(DiskError::Size {
+        path: path.to_owned(),
+        reason,
+    })
 }
 
 /// Makes the name of a new file durable.

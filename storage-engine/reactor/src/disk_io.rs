@@ -1,12 +1,28 @@
 //! The disk on the ring: carries out the core's reads and writes, and turns their ends into events.
+//!
+//! # No space beneath the disk
+//!
+//! A file with copy-on-write, a sparse file or a thin device may refuse a write with `ENOSPC` or `EDQUOT`. The core is not told. The write
+//! stays under way, and is submitted again after a pause until it succeeds. To the core that is a slow write: it has acknowledged nothing
+//! that depends on it, and after a crash any part of it may be on the media.
+//!
+//! A failed *flush* is never repeated and trusted, because the second one does not carry the data: the kernel or the device may have
+//! dropped what it could not write, and then reports success for nothing. This is different. The write owns its buffers, which never
+//! change, and each attempt hands the kernel all bytes that no successful attempt has confirmed, with `RWF_DSYNC`. Its success therefore
+//! vouches for exactly those bytes. Earlier writes were each durable when they ended, so a refusal has none of them to lose. Any other
+//! error may mean that the device has lost more than this write, and still fails the disk.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::event::{DiskFault, Event, IoId};
+use cairn_core::time::Timestamp;
 
 use crate::buffers::BufferPurpose;
 use crate::context::{Context, Tag};
@@ -22,11 +38,19 @@ const ALIGNMENT_FALLBACK: usize = 512;
 /// The longest frame header that is moved into the arena; a usual one is a block or two.
 const STAGED_BYTES_MAX: usize = 64 << 10;
 
+/// The pause before a write is tried again for which there was no space.
+const NO_SPACE_PAUSE: Duration = Duration::from_millis(250);
+
 /// The disk of a reactor.
 pub(crate) struct DiskIo {
     file: Rc<RingFile>,
     /// Writes to be submitted at the end of the turn.
     writes: Vec<(IoId, Box<GatherWrite>)>,
+    /// Writes that found no space and have not ended since. Those that pause are in `paused`, until `retry_at`.
+    starved: BTreeSet<IoId>,
+    paused: Vec<(IoId, Box<GatherWrite>)>,
+    retry_at: Option<Timestamp>,
+    path: PathBuf,
     /// What direct I/O needs of addresses and lengths; a power of two.
     alignment: usize,
     /// Of the region, from which the core counts.
@@ -35,12 +59,16 @@ pub(crate) struct DiskIo {
 
 impl DiskIo {
     pub(crate) fn new(disk: Disk, context: &mut Context) -> Result<Self, Failure> {
-        let (start, file) = (disk.start(), disk.into_file());
+        let (path, start, file) = (disk.path().to_owned(), disk.start(), disk.into_file());
         let alignment = direct_io_alignment(&file).map_err(|error| Failure::Disk(error.to_string()))?;
         let alignment = (alignment as usize).max(ALIGNMENT_FALLBACK);
         Ok(Self {
             file: context.ring.adopt(OwnedFd::from(file)),
             writes: Vec::new(),
+            starved: BTreeSet::new(),
+            paused: Vec::new(),
+            retry_at: None,
+            path,
             alignment,
             start,
         })
@@ -69,9 +97,33 @@ impl DiskIo {
     /// At the end of a turn, after the sends: handing a write to the device takes longer than handing a frame to a
     /// socket, and followers must not wait for the leader's own disk.
     pub(crate) fn flush(&mut self, context: &mut Context) {
+        if self.retry_at.take_if(|at| *at <= context.now).is_some() {
+            self.writes.append(&mut self.paused);
+        }
         for (io, write) in self.writes.drain(..) {
             context.ring.submit(Tag::DiskWrite(io), Operation::Write(write));
         }
+    }
+
+    /// When writes are to be tried again.
+    pub(crate) const fn next_deadline(&self) -> Option<Timestamp> {
+        self.retry_at
+    }
+
+    /// Keeps a write that found no space.
+    fn pause(&mut self, context: &Context, io: IoId, write: Box<GatherWrite>, error: &io::Error) {
+        if self.starved.is_empty() {
+            context.counters.is_out_of_space.store(true, Ordering::Relaxed);
+            tracing::error!(
+             path = %self.path.display(),
+             %error,
+             "the storage beneath the disk is out of space: its writes wait. Free space or raise the quota in the filesystem or \
+                           thin pool that holds it"
+            );
+        }
+        self.starved.insert(io);
+        self.paused.push((io, write));
+        self.retry_at.get_or_insert(context.now.after(NO_SPACE_PAUSE));
     }
 
     /// Starts a read into a buffer of its own.
@@ -97,7 +149,7 @@ impl DiskIo {
 
     /// A write has ended, or a piece of it.
     pub(crate) fn written(
-        &self,
+        &mut self,
         context: &mut Context,
         io: IoId,
         mut write: Box<GatherWrite>,
@@ -118,12 +170,19 @@ impl DiskIo {
                     .fetch_add(u64::from(bytes), Ordering::Relaxed);
                 Ok(())
             }
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {
+                return self.pause(context, io, write, &error);
+            }
             Err(error) if is_transient(&error) => Ok(()),
             Err(error) => Err(DiskFault::Os(error.to_string())),
         };
         if result.is_ok() && write.gather.left() > 0 {
             context.ring.submit(Tag::DiskWrite(io), Operation::Write(write));
             return;
+        }
+        if self.starved.remove(&io) && self.starved.is_empty() && result.is_ok() {
+            context.counters.is_out_of_space.store(false, Ordering::Relaxed);
+            tracing::info!(path = %self.path.display(), "the storage beneath the disk has space again");
         }
         context.counters.disk_writes.fetch_add(1, Ordering::Relaxed);
         context.events.push(Event::Written { io, result });

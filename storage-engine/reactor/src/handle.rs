@@ -274,6 +274,14 @@ impl ReactorHandle {
         outcome
     }
 
+    /// Whether writes wait because the filesystem or thin pool beneath the disk has no space.
+    pub fn is_out_of_space(&self) -> bool {
+        self.shared
+            .counters
+            .is_out_of_space
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// What it has counted.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.shared.counters

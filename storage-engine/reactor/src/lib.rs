@@ -4,6 +4,7 @@
 //! events, and carries out the core's effects. All `unsafe` of the data path is here, each block with its reason.
 
 mod aligned;
+pub mod backing;
 mod buddy;
 mod buffers;
 mod context;

@@ -322,6 +322,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         let deadlines = [
             Some(self.machine.next_deadline()),
             self.links.next_deadline(),
+            self.disk.next_deadline(),
             self.stop_at,
         ];
         let earliest = deadlines

@@ -51,7 +51,8 @@ fn volumes_snapshots_and_clones_are_exported_from_a_disk_with_regions() -> Resul
         ..ClusterOptions::default()
     };
     let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
-    let dir: &Path = &cluster.dir().to_owned();
+    let home: PathBuf = cluster.dir().to_owned();
+    let dir: &Path = &home;
     keys::write(dir, 1)?;
     cluster.engines[0].config.master_keys = Some(keys::path(dir));
     cluster.engines[0].config.flatten_rate = Some("1MiB");
@@ -123,7 +124,8 @@ fn a_damaged_disk_without_the_catalogue_gives_all_that_it_has() -> Result<()> {
         ..ClusterOptions::default()
     };
     let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
-    let dir: &Path = &cluster.dir().to_owned();
+    let home: PathBuf = cluster.dir().to_owned();
+    let dir: &Path = &home;
     cluster.engines[0].config.disks.push(dir.join("second.disk"));
     cluster.found(options.disk_bytes)?;
     let mut content: Vec<u8> = vec![0; MIB];

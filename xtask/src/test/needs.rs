@@ -37,7 +37,8 @@ pub(super) enum Need {
     Kubernetes,
 }
 
-const CLIENTS: [Package; 15] = [
+const CLIENTS: [Package; 16] = [
+    apt::BTRFS_PROGS,
     apt::CURL,
     apt::E2FSPROGS,
     apt::FIO,

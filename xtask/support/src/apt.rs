@@ -124,6 +124,11 @@ pub const UTIL_LINUX: Package = Package {
     name: "util-linux",
     proof: Proof::Program("nsenter"),
 };
+/// `mkfs.btrfs`.
+pub const BTRFS_PROGS: Package = Package {
+    name: "btrfs-progs",
+    proof: Proof::Program("mkfs.btrfs"),
+};
 /// `mkfs.xfs` and `xfs_repair`.
 pub const XFSPROGS: Package = Package {
     name: "xfsprogs",

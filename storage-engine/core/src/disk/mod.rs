@@ -253,6 +253,8 @@ pub(crate) struct Shared {
     pub(crate) stray_writes: BTreeSet<IoId>,
     /// Somebody needs what a checkpoint would free.
     pub(crate) wants_checkpoint: bool,
+    /// The first frame of the last segment of the log in which a header is damaged: the log is to be cut past that segment.
+    pub(crate) damaged_frame: Option<u64>,
     /// A replica's map was replaced by another: a checkpoint under way names leaves that are gone.
     pub(crate) is_checkpoint_void: bool,
     /// The cold segment that is being filled.
@@ -317,6 +319,7 @@ impl Shared {
             writers: Writers::default(),
             stray_writes: BTreeSet::new(),
             wants_checkpoint: false,
+            damaged_frame: None,
             is_checkpoint_void: false,
             cold_segment: None,
             disorder: Disorder::default(),
@@ -393,6 +396,21 @@ impl Shared {
         for freed in self.segments.take_retired(oldest, is_used) {
             self.repairs.forget_blocks(&self.segments.blocks_of(freed.segment));
             self.log.release(freed);
+        }
+    }
+
+    /// The header of the frame at `offset` cannot be read back. The next start would refuse the disk for it.
+    pub(crate) fn header_damaged(&mut self, offset: u64) {
+        if let Some(begins) = self.log.ordinal(offset).and_then(|ordinal| self.log.beginning(ordinal)) {
+            self.header_damaged_in(begins.sequence, offset);
+        }
+    }
+
+    /// The same, of the segment that begins with the frame `first`.
+    pub(crate) fn header_damaged_in(&mut self, first: u64, offset: u64) {
+        if self.log.has_frame(first) && self.damaged_frame < Some(first) {
+            tracing::warn!(disk = %self.config.disk, offset, "a header of the log is damaged: a checkpoint will take its place");
+            self.damaged_frame = Some(first);
         }
     }
 

@@ -17,12 +17,12 @@
 //!
 //! # Unreadable pages
 //! A failed read of a page is retried, because disks have transient errors. If the page stays unreadable or corrupt, part of the map is
-//! lost, and the disk is taken out of service. Recovery decides the same way (`recovery::checkpoint`).
+//! lost, and its replica stops (`machine::lost`). Recovery decides the same way (`recovery::checkpoint`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::page::{LeafKey, LeafPage};
 use cairn_format::table::PagePlace;
@@ -33,7 +33,7 @@ use crate::map::{BlockMap, Eviction, LeafId, Missing, Weight, WeightChange};
 
 /// Pages that are read at once: enough to keep any disk busy.
 const READS_MAX: usize = 256;
-/// A page that cannot be read is tried so many times before the disk is given up for it: disks misread now and then, and kernels have
+/// A page that cannot be read is tried so many times before its replica is given up: disks misread now and then, and kernels have
 /// tried for long before they report an error.
 const TRIES_MAX: u32 = 32;
 /// The queue is not looked through for leaves that have gone before it is so long.
@@ -95,14 +95,6 @@ pub(crate) enum Arrival {
     Again(PageRead),
     /// It cannot be read: what is wrong with the disk, and whose map it is.
     Lost(String, GroupId),
-}
-
-/// Why a disk is given up of which a page cannot be read.
-pub(crate) fn page_lost(disk: DiskId, what: &str, group: GroupId) -> String {
-    format!(
-        "disk {disk} {what}, where a part of the map of group {group} is. Start the engine again to try once more; if it stays so, let \
-         its peers rebuild its replicas on another disk: `cairn disk replace {disk} NEW`"
-    )
 }
 
 /// See the module.

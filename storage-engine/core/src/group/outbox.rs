@@ -353,7 +353,10 @@ impl Group {
                     self.node.mut_store().park(entry.index.get(), parked);
                 }
             }
-            Err(error) => tracing::error!(%group, %error, "old entries cannot be read back"),
+            Err(error) => {
+                tracing::error!(%group, %error, "old entries cannot be read back");
+                shared.header_damaged(frame.offset);
+            }
         }
         let Some(waiting) = self.fetches.get_mut(&fetch) else {
             return;

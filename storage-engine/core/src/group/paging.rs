@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::Group;
-use crate::disk::pager::{Arrival, PageRead, Pager, page_lost};
+use crate::disk::pager::{Arrival, PageRead, Pager};
 use crate::disk::{ReadPurpose, Shared};
-use crate::event::{DiskFault, ReadRange, Report};
+use crate::event::{DiskFault, ReadRange};
 
 impl Group {
     /// See [`Pager::load_all`].
@@ -13,18 +13,21 @@ impl Group {
         pager.load_all(self.spec.group, &mut self.map, read);
     }
 
-    /// The page of a leaf has come from the disk.
-    pub(crate) fn page_read(&mut self, shared: &mut Shared, page: PageRead, result: Result<Bytes, DiskFault>) {
+    /// The page of a leaf has come from the disk. Says what is wrong with the disk if the page is lost.
+    pub(crate) fn page_read(
+        &mut self,
+        shared: &mut Shared,
+        page: PageRead,
+        result: Result<Bytes, DiskFault>,
+    ) -> Result<(), String> {
         match shared.pager.arrived(self.map_mut(), page, result) {
             Arrival::Done => {}
             Arrival::Again(page) => {
                 let ReadRange { offset, length } = page.range();
                 shared.read(offset, length, ReadPurpose::Page(page));
             }
-            Arrival::Lost(what, group) => {
-                let reason = page_lost(shared.config.disk, &what, group);
-                shared.report(Report::DiskFailed(reason));
-            }
+            Arrival::Lost(what, _) => return Err(what),
         }
+        Ok(())
     }
 }

@@ -127,7 +127,12 @@ impl Group {
         } else {
             HELD_SEGMENTS_MAX
         };
-        if held <= held_max {
+        // A damaged header has to leave the log, whatever that costs.
+        let holds_damage: bool = held > 0
+            && shared
+                .damaged_frame
+                .is_some_and(|first| log.ordinal(oldest) <= Some(log.ordinal_of(first)));
+        if held <= held_max && !holds_damage {
             return false;
         }
         let store = self.node.store();
@@ -135,7 +140,8 @@ impl Group {
         let blocks: u64 = entries
             .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
             .sum();
-        blocks * GROWN_BY_MIN <= held as u64 * geometry.segment_blocks() && blocks <= log.free_blocks_in_reserve()
+        (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * geometry.segment_blocks())
+            && blocks <= log.free_blocks_in_reserve()
     }
 
     /// Reads the next batch.

@@ -304,6 +304,16 @@ impl LogWriter {
         sequence <= self.durable_sequence
     }
 
+    /// Every frame up to this one is durable.
+    pub const fn durable_sequence(&self) -> u64 {
+        self.durable_sequence
+    }
+
+    /// Whether the frame of this sequence is not cut off the log.
+    pub fn has_frame(&self, sequence: u64) -> bool {
+        self.window.front().is_some_and(|first| first.sequence <= sequence)
+    }
+
     /// How many segments the log is in, from its beginning on.
     pub fn window_len(&self) -> usize {
         self.window.len()

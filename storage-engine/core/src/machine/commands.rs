@@ -37,7 +37,10 @@ impl Running {
     }
 
     fn inspect(&mut self, id: CommandId) {
-        let groups = self.groups.values().map(|group| group.status(&self.shared)).collect();
+        let running = self.groups.values().map(|group| group.status(&self.shared));
+        let groups = running
+            .chain(self.lost.values().map(|lost| lost.status.clone()))
+            .collect();
         self.shared.end_command(id, Ok(CommandReply::Groups(groups)));
     }
 
@@ -200,6 +203,7 @@ impl Running {
         if self.groups.contains_key(&number) {
             return self.shared.end_command(id, Ok(CommandReply::Done));
         }
+        self.drop_lost(number);
         match Group::start(Recovered::empty(spec.clone(), replica), true, &self.shared) {
             Ok(mut group) => {
                 // What the group writes from here on follows this record in the log.
@@ -270,6 +274,10 @@ impl Running {
     }
 
     fn drop_group(&mut self, id: CommandId, number: GroupId) {
+        if let Some(ticket) = self.drop_lost(number) {
+            self.durable_commands.insert((number, ticket), id);
+            return;
+        }
         let Some(group) = self.give_up(number) else {
             return self.shared.end_command(id, Ok(CommandReply::Done));
         };
@@ -320,7 +328,7 @@ impl Running {
     }
 
     /// Takes a replica away from the disk, and all that was under way for it.
-    fn give_up(&mut self, number: GroupId) -> Option<Group> {
+    pub(super) fn give_up(&mut self, number: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&number)?;
         group.abandon(&mut self.shared);
         // What it was reading must not be taken for something that a successor under another number has asked for.

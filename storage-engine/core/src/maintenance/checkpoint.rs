@@ -34,6 +34,9 @@
 //! would stay there forever. So they also trigger a checkpoint, but rarely. The log first moves to a new segment, and everything before
 //! that is truncated, unless another replica still lacks it.
 //!
+//! A damaged header in the log would make the next start refuse the disk, although the running core has all that it said. So the log
+//! moves to a new segment if need be, and a checkpoint cuts it past the damage as soon as no replica needs that part any more.
+//!
 //! # Special cases
 //! - If a replica is dropped or installs a received state meanwhile, its leaves are gone. The checkpoint is abandoned and restarted.
 //! - A state that is still being received is not part of a checkpoint. The log is retained from that transfer's first record, and
@@ -50,7 +53,7 @@ use cairn_format::chunk::{self, CHUNK_HEAD_BYTES, ChunkInfo, ChunkKind, chunk_bl
 use cairn_format::segment::HeadKind;
 use cairn_format::table::{LeafPlace, PagePlace, Table};
 
-use crate::capacity::needed_segments;
+use crate::capacity::{needed_segments, reserve_segments};
 use crate::disk::Shared;
 use crate::disk::space::head::{ChunkPlace, Head};
 use crate::disk::space::segments::Role;
@@ -182,7 +185,11 @@ impl Checkpoints {
             self.abandon(shared, replicas.groups);
         }
         let may_begin = self.under.is_none() && self.may_begin(shared);
-        if may_begin && (self.is_due(shared) || self.is_due_for_order(shared, replicas.groups)) {
+        if may_begin
+            && (is_due_for_damage(shared, replicas.groups)
+                || self.is_due(shared)
+                || self.is_due_for_order(shared, replicas.groups))
+        {
             self.begin(shared, replicas);
         }
         if self.under.as_ref().is_some_and(|under| under.io.is_none()) {
@@ -496,6 +503,13 @@ impl Checkpoints {
         let cut = shared.log.begin_at(under.begins);
         let sequence = shared.log.next_sequence();
         shared.segments.cut_off(&cut, sequence);
+        if shared
+            .damaged_frame
+            .take_if(|first| !shared.log.has_frame(*first))
+            .is_some()
+        {
+            tracing::info!(disk = %shared.config.disk, "the log is cut past its damaged header");
+        }
         for group in &under.table.groups {
             if let Some(present) = replicas.groups.get_mut(&group.group) {
                 present.count_kept(shared, group.begins_behind.index.get());
@@ -526,6 +540,19 @@ impl Checkpoints {
     }
 }
 
+/// Whether a checkpoint would cut a damaged header off the log. Sees to it that one will.
+fn is_due_for_damage(shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
+    let Some(damaged) = shared.damaged_frame.map(|first| shared.log.ordinal_of(first)) else {
+        return false;
+    };
+    if damaged + 1 == shared.log.window_len()
+        && shared.log.free_segments_count() >= reserve_segments(&shared.config.geometry)
+    {
+        shared.log.end_segment();
+    }
+    choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal > damaged)
+}
+
 /// Where a log may begin.
 struct Beginning {
     /// The segment's place among those that the log is in.
@@ -544,16 +571,17 @@ fn choose_beginning(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Optio
     let geometry = &shared.config.geometry;
     // Writers wait, or are about to: nothing is kept for who is behind.
     let is_pressing = log.free_segments_count() <= needed_segments(geometry);
-    let is_for_order = shared.disorder.is_held_by_log && !is_pressing;
+    let is_for_order = shared.disorder.is_held_by_log && !is_pressing && shared.damaged_frame.is_none();
     let kept = match (is_pressing, is_for_order) {
         (true, _) => 1,
         (false, true) => 0,
         (false, false) => shared.config.limits.space.window_segments_kept(geometry),
     };
-    let latest = log.window_len().saturating_sub(1 + kept);
+    let past_damage: Option<usize> = shared.damaged_frame.map(|first| log.ordinal_of(first) + 1);
+    let latest = log.window_len().saturating_sub(1 + kept).max(past_damage.unwrap_or(0));
     let needed = groups
         .values()
-        .filter_map(|group| group.oldest_frame_needed(!is_pressing));
+        .filter_map(|group| group.oldest_frame_needed(!is_pressing && past_damage.is_none()));
     let lacked = groups
         .values()
         .filter(|_| is_for_order)

@@ -6,8 +6,10 @@
 //!   last checkpoint. All later changes are then in the log after it, and if any of that space was reused, a checksum or the log's
 //!   chain fails. So either everything is recovered, or the disk is refused.
 //! - If neither anchor is valid, the disk is refused. It is never mistaken for a new disk, because formatting writes both.
-//! - If a table or page fails its checksum, or does not belong where it was read, the disk is refused as having lost acknowledged data.
+//! - If the table fails its checksum, or does not belong where it was read, the disk is refused as having lost acknowledged data.
 //!   If it is only unreadable, the disk is refused too, but recovery may be retried.
+//! - A page that is corrupt or unreadable is read once more, alone, and then costs its replica (`machine::lost`). With only one anchor
+//!   it costs the disk: it may show that the checkpoint is an old one, whose space was reused.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -50,6 +52,8 @@ pub(crate) struct Loaded {
     pub(crate) pager: Pager,
     /// How much of each segment they name.
     pub(crate) segments: Segments,
+    /// The replicas of which a page is lost, with what is wrong with the disk.
+    pub(crate) lost: BTreeMap<GroupId, String>,
     /// Bytes read.
     pub(crate) bytes_read: u64,
 }
@@ -65,6 +69,7 @@ impl Loaded {
             groups: BTreeMap::new(),
             pager: Pager::new(map_bytes_max),
             segments: Segments::new(geometry),
+            lost: BTreeMap::new(),
             bytes_read: 0,
         }
     }
@@ -80,8 +85,12 @@ pub(crate) enum LoadOutcome {
 
 enum CheckpointRead {
     Anchor(usize),
-    Chunk { block: u64 },
+    Chunk {
+        block: u64,
+    },
     Pages(Stretch),
+    /// One that was flawed among others.
+    PageAlone(Stretch),
 }
 
 /// What one anchor's place holds.
@@ -101,6 +110,8 @@ pub(crate) struct Loading {
     chunks: Vec<Bytes>,
     loaded: Loaded,
     stretches: VecDeque<Stretch>,
+    /// Pages that are to be read again, one in each.
+    flawed: VecDeque<Stretch>,
     reads: RetriedReads<CheckpointRead>,
     rows: Rows,
 }
@@ -115,6 +126,7 @@ impl Loading {
             chunks: Vec::new(),
             loaded: Loaded::new(geometry, map_bytes_max),
             stretches: VecDeque::new(),
+            flawed: VecDeque::new(),
             reads: RetriedReads::new(),
             rows: Rows::none(),
         }
@@ -164,10 +176,8 @@ impl Loading {
                 Ok(bytes) => self.chunk(block, &bytes, io_ids, out),
                 Err(words) => Err(self.unreadable(read.offset, &words)),
             },
-            CheckpointRead::Pages(stretch) => match result {
-                Ok(bytes) => self.pages(&stretch, &bytes),
-                Err(words) => Err(self.unreadable(read.offset, &words)),
-            },
+            CheckpointRead::Pages(stretch) => self.pages(&stretch, &result, false),
+            CheckpointRead::PageAlone(stretch) => self.pages(&stretch, &result, true),
         };
         if let Err(reason) = taken {
             self.reads.clear();
@@ -365,26 +375,56 @@ impl Loading {
     }
 
     fn read_pages(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) {
-        while self.reads.len() < READS_MAX
-            && let Some(stretch) = self.stretches.pop_front()
-        {
+        while self.reads.len() < READS_MAX {
+            let is_alone: bool = !self.flawed.is_empty();
+            let Some(stretch) = self.flawed.pop_front().or_else(|| self.stretches.pop_front()) else {
+                return;
+            };
+            if stretch
+                .leaves
+                .iter()
+                .all(|leaf| self.loaded.lost.contains_key(&leaf.key.group))
+            {
+                continue;
+            }
             let range = ReadRange {
                 offset: stretch.offset,
                 length: stretch.length,
             };
-            self.reads.begin(range, CheckpointRead::Pages(stretch), io_ids, out);
+            let purpose: CheckpointRead = if is_alone {
+                CheckpointRead::PageAlone(stretch)
+            } else {
+                CheckpointRead::Pages(stretch)
+            };
+            self.reads.begin(range, purpose, io_ids, out);
         }
     }
 
-    fn pages(&mut self, stretch: &Stretch, bytes: &Bytes) -> Result<(), String> {
+    fn pages(&mut self, stretch: &Stretch, read: &Result<Bytes, String>, is_alone: bool) -> Result<(), String> {
+        let has_both_anchors: bool = self
+            .anchors
+            .iter()
+            .all(|found| matches!(found, Some(FoundAnchor::Anchor(_))));
         for leaf in &stretch.leaves {
             let offset = leaf.page.block * BLOCK_BYTES + u64::from(leaf.page.at);
-            let page = stretch.page(leaf, bytes).map_err(|flaw| match flaw {
-                Flaw::Format(error) => self.damaged(offset, &error.to_string()),
-                Flaw::Foreign(words) => self.damaged(offset, words),
-            })?;
-            let put = self.loaded.put(&page, leaf);
-            put.map_err(|words| self.damaged(offset, &words))?;
+            let what: String = match read.as_ref().map(|bytes| stretch.page(leaf, bytes)) {
+                Ok(Ok(page)) => {
+                    let put = self.loaded.put(&page, leaf);
+                    put.map_err(|words| self.damaged(offset, &words))?;
+                    continue;
+                }
+                _ if !is_alone => {
+                    self.flawed.extend(stretch::plan(vec![*leaf]));
+                    continue;
+                }
+                Ok(Err(Flaw::Format(error))) if error.is_newer() => return Err(self.not_decoded(offset, &error)),
+                Ok(Err(_)) if has_both_anchors => format!("has lost what was at byte {offset}"),
+                Err(words) if has_both_anchors => format!("cannot be read at byte {offset}: {words}"),
+                Ok(Err(Flaw::Format(error))) => return Err(self.damaged(offset, &error.to_string())),
+                Ok(Err(Flaw::Foreign(words))) => return Err(self.damaged(offset, words)),
+                Err(words) => return Err(self.unreadable(offset, words)),
+            };
+            self.loaded.lost.entry(leaf.key.group).or_insert(what);
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Recovery of a core at startup: loads the last checkpoint, then replays the log from that checkpoint's beginning.
 
 mod checkpoint;
+mod lost;
 mod replay;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,11 +12,12 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_format::segment::HeadKind;
 
 use self::checkpoint::{Loaded, Loading};
+use self::lost::LostReplicas;
 use self::replay::Replay;
 use crate::config::CoreConfig;
-use crate::disk::pager::{Arrival, PageRead, page_lost};
-use crate::event::{DiskFault, Event, IoId, ReadRange, RecoverySummary};
-use crate::group::Group;
+use crate::disk::pager::{Arrival, PageRead};
+use crate::event::{DiskFault, Event, GroupStatus, IoId, ReadRange, RecoverySummary};
+use crate::group::{Group, Recovered};
 use crate::log::recovery::{LogOutcome, LogRead, LogStart, LogSummary, Recovery, Rows};
 use crate::log::{LogSettings, LogTail, LogWriter, SegmentEpoch};
 use crate::maintenance::merge::Merger;
@@ -61,6 +63,8 @@ pub(crate) struct Ready {
     pub(crate) shared: Shared,
     pub(crate) groups: BTreeMap<GroupId, Group>,
     pub(crate) dropped: BTreeMap<GroupId, ReplicaId>,
+    /// The replicas of which a page is lost, with what is wrong with the disk.
+    pub(crate) lost: Vec<(GroupStatus, String)>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) merger: Merger,
     pub(crate) summary: RecoverySummary,
@@ -92,7 +96,7 @@ impl Recovering {
     ) -> Option<Result<LogOutcome, String>> {
         let numbers = &mut self.io;
         if let Some(reading) = &mut self.reading {
-            return reading.read(config.disk, io, result, numbers, reads);
+            return reading.read(io, result, numbers, reads).map(Ok);
         }
         let loaded = match self.loading.completed(io, result, &mut || numbers.next(), reads)? {
             checkpoint::LoadOutcome::Refused(reason) => return Some(Err(reason)),
@@ -130,7 +134,7 @@ impl Recovering {
         let (Some(reading), Some(anchors)) = (self.reading, self.loading.anchors()) else {
             return Err(format!("the log of disk {} was not read", config.disk));
         };
-        let (recovery, replay) = (reading.recovery, reading.replay);
+        let (recovery, mut replay) = (reading.recovery, reading.replay);
         if let Some(problem) = replay.problem {
             return Err(format!("the log of disk {} contradicts itself: {problem}", config.disk));
         }
@@ -139,6 +143,7 @@ impl Recovering {
         }
         let incarnation = tail.incarnation;
         let dropped = replay.dropped().clone();
+        let lost: LostReplicas = std::mem::take(&mut replay.lost);
         let (recovered, mut footprint) = replay.finish();
         let segments = &mut footprint.segments;
         for found in recovered.values() {
@@ -148,7 +153,7 @@ impl Recovering {
         let chunks = reading.chunks;
         let mut index = reading.pages;
         index.extend(chunks.iter().filter_map(|chunk| segment_of(chunk.block)));
-        assign_roles(segments, &mut tail, &recovery, &index);
+        assign_roles(segments, &mut tail, &recovery, &index, &lost.held());
         let last = chunks.first().copied();
         let mut checkpoints = Checkpoints::new(reading.generation, chunks);
         if let Some(ChunkPlace { block, blocks }) = last
@@ -158,24 +163,18 @@ impl Recovering {
         }
         let log = log_from(config, seeded, tail);
         let shared = Shared::new(config.clone(), seeded, log, footprint, now, self.io);
-        let mut summary = RecoverySummary {
+        let summary = RecoverySummary {
             frames: found.frames,
             entries: found.entries,
             segments: found.segments,
             incarnation,
             torn_tail,
             rows,
-            groups: Vec::new(),
+            groups: recovered.keys().copied().collect(),
         };
-        let mut groups = BTreeMap::new();
-        let mut merger = Merger::new(now);
-        for (number, found) in recovered {
-            summary.groups.push(number);
-            let group = Group::start(found, false, &shared).map_err(|error| error.to_string())?;
-            merger.note(number, &group);
-            groups.insert(number, group);
-        }
+        let (groups, merger) = start_all(recovered, &shared)?;
         Ok(Ready {
+            lost: lost.statuses(&shared)?,
             anchors,
             shared,
             groups,
@@ -210,6 +209,10 @@ impl Reading {
             let dropped = loaded.table.dropped.iter().copied().collect();
             let (begins, next_sequence) = (place.begins.sequence, loaded.table.next_sequence);
             replay = replay.behind(begins, next_sequence, loaded.groups, dropped);
+            loaded
+                .lost
+                .into_iter()
+                .for_each(|(group, what)| replay.lose(group, what));
         }
         Self {
             recovery: Recovery::new(config.disk, geometry, start).seeded(seeded),
@@ -226,17 +229,16 @@ impl Reading {
     /// A read has ended: of the log, or of a leaf that its replay waits for.
     fn read(
         &mut self,
-        disk: DiskId,
         io: IoId,
         result: Result<Bytes, DiskFault>,
         numbers: &mut IoNumbers,
         reads: &mut Vec<LogRead>,
-    ) -> Option<Result<LogOutcome, String>> {
+    ) -> Option<LogOutcome> {
         if let Some(page) = self.leaves.remove(&io) {
             match self.replay.page_read(page, result) {
                 Arrival::Done => {}
                 Arrival::Again(page) => self.read_page(page, numbers, reads),
-                Arrival::Lost(what, group) => return Some(Err(page_lost(disk, &what, group))),
+                Arrival::Lost(what, group) => self.replay.lose(group, what),
             }
         } else {
             self.waiting.push_back((io, result));
@@ -250,7 +252,7 @@ impl Reading {
                 return None;
             }
             if let Some(outcome) = self.outcome.take() {
-                return Some(Ok(outcome));
+                return Some(outcome);
             }
             let (io, result) = self.waiting.pop_front()?;
             let replay = &mut self.replay;
@@ -268,6 +270,19 @@ impl Reading {
     }
 }
 
+fn start_all(
+    recovered: BTreeMap<GroupId, Recovered>,
+    shared: &Shared,
+) -> Result<(BTreeMap<GroupId, Group>, Merger), String> {
+    let (mut groups, mut merger): (BTreeMap<GroupId, Group>, Merger) = (BTreeMap::new(), Merger::new(shared.now));
+    for (number, found) in recovered {
+        let group: Group = Group::start(found, false, shared).map_err(|error| error.to_string())?;
+        merger.note(number, &group);
+        groups.insert(number, group);
+    }
+    Ok((groups, merger))
+}
+
 /// The log, to be written on from where it ends.
 fn log_from(config: &CoreConfig, seeded: Seeded, tail: LogTail) -> LogWriter {
     let settings = LogSettings {
@@ -279,13 +294,19 @@ fn log_from(config: &CoreConfig, seeded: Seeded, tail: LogTail) -> LogWriter {
 
 /// What each segment is used for. A segment that was free at the checkpoint is in use if the log has come there since, if it
 /// holds the checkpoint itself, or blocks that were moved there since.
-fn assign_roles(segments: &mut Segments, tail: &mut LogTail, recovery: &Recovery, index: &BTreeSet<u32>) {
+fn assign_roles(
+    segments: &mut Segments,
+    tail: &mut LogTail,
+    recovery: &Recovery,
+    index: &BTreeSet<u32>,
+    held: &BTreeSet<u32>,
+) {
     let headers = recovery.headers();
     let of_log: BTreeSet<u32> = tail.window.iter().map(|begins| begins.segment).collect();
     for segment in 0..segments.count() {
         let header = headers.get(&segment);
         let (epoch, sequence) = header.map_or((0, 0), |header| (header.epoch, header.first_sequence));
-        let is_alive = segments.live_in(segment) > 0;
+        let is_alive = segments.live_in(segment) > 0 || held.contains(&segment);
         let head = header.map_or(HeadKind::Hot, |header| header.head);
         let role = if of_log.contains(&segment) {
             Role::Log

@@ -19,6 +19,7 @@ use cairn_format::member::MemberChange;
 use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::HardState;
 
+use super::lost::LostReplicas;
 use crate::disk::MapFootprint;
 use crate::disk::pager::{Arrival, PageRead};
 use crate::event::{DiskFault, GroupSpec};
@@ -65,6 +66,7 @@ pub(crate) struct Replay {
     dropped: BTreeMap<GroupId, ReplicaId>,
     /// The last change of members in each group's log that is not known to be committed.
     changes: BTreeMap<GroupId, u64>,
+    pub(super) lost: LostReplicas,
     /// The first record that made no sense.
     pub(crate) problem: Option<String>,
     /// What is to be done next, in order.
@@ -115,6 +117,7 @@ impl Replay {
             next_sequence: 0,
             dropped: BTreeMap::new(),
             changes: BTreeMap::new(),
+            lost: LostReplicas::default(),
             problem: None,
             steps: VecDeque::new(),
             missing: None,
@@ -147,6 +150,19 @@ impl Replay {
             next_sequence,
             ..self
         }
+    }
+
+    /// A page of the group's map is lost: from here on its records mean nothing.
+    pub(crate) fn lose(&mut self, group: GroupId, what: String) {
+        let is_upcoming: bool = self.upcoming.contains_key(&group);
+        let Some(mut found) = self.upcoming.remove(&group).or_else(|| self.groups.remove(&group)) else {
+            return;
+        };
+        self.footprint.discard(group, &mut found.map);
+        self.changes.remove(&group);
+        self.past.insert(group);
+        self.dropped.insert(group, found.replica);
+        self.lost.add(found, what, is_upcoming);
     }
 
     /// Does what can be done with the leaves that are here.
@@ -251,6 +267,7 @@ impl Replay {
     /// A replica was made, or gave its own state up for that of `floor`.
     fn created(&mut self, spec: GroupSpec, replica: ReplicaId, floor: Option<EntryId>, sequence: u64) {
         let group = spec.group;
+        self.lost.created(group, replica);
         let is_awaited = |found: &Recovered| found.created_sequence == sequence;
         if self.upcoming.get(&group).is_some_and(is_awaited) {
             self.groups.extend(self.upcoming.remove_entry(&group));
@@ -453,6 +470,8 @@ impl Replay {
         if sequence < self.next_sequence && !mutated!(self.seeded, MovedAgain) {
             return;
         }
+        let segments = runs.iter().map(|run| self.footprint.segments.segment_of(run.to));
+        self.lost.moved_to.extend(segments);
         // A group that was dropped since names nothing any more.
         let Some(found) = self.groups.get_mut(&group) else {
             return;
@@ -471,6 +490,15 @@ impl Replay {
             }
         }
         self.footprint.account(&mut found.map);
+    }
+
+    fn drop_group(&mut self, group: GroupId) {
+        self.lost.dropped(group);
+        self.changes.remove(&group);
+        if let Some(mut found) = self.groups.remove(&group) {
+            self.dropped.insert(group, found.replica);
+            self.footprint.discard(group, &mut found.map);
+        }
     }
 
     fn complain(&mut self, problem: String) {
@@ -629,13 +657,7 @@ impl Replay {
                 self.created(spec, replica, floor, sequence);
             }
             RecoveredRecord::Moved { group, runs, sequence } => self.moved(group, &runs, sequence),
-            RecoveredRecord::GroupDropped(group) => {
-                self.changes.remove(&group);
-                if let Some(mut found) = self.groups.remove(&group) {
-                    self.dropped.insert(group, found.replica);
-                    self.footprint.discard(group, &mut found.map);
-                }
-            }
+            RecoveredRecord::GroupDropped(group) => self.drop_group(group),
         }
     }
 }

@@ -94,7 +94,7 @@ fn compare(what: &str, map: &BlockMap, view: View<'_>, image: &Image<'_>, is_har
                 }
             }
             MapRun::Hole { .. } if map.base().is_some() => {
-                found.retain(|lba, _| !blocks.contains(lba) || !map.base_range().contains(lba))
+                found.retain(|lba, _| !blocks.contains(lba) || !map.base_range().contains(lba));
             }
             MapRun::Hole { .. } | MapRun::Zeros { .. } | MapRun::Trimmed { .. } => {}
         }

@@ -368,6 +368,14 @@ impl Cluster {
             core.handle(time, event, &mut effects);
         }
         core.poll(time, &mut effects);
+        assert!(
+            node.disk.was_harmed || !core.has_damaged_log(),
+            "[disk] node {number} finds a damaged header on a disk that nothing was done to"
+        );
+        // A run has no planner that would rebuild one replica: it replaces the disk.
+        if let Some(why) = core.lost_replica().filter(|_| self.takes_notice).map(str::to_owned) {
+            return self.on_disk_failed(number, why);
+        }
         self.carry_out(number, &mut effects);
         self.effects = effects;
         self.arm_timer(number);

@@ -459,6 +459,15 @@ impl SimDisk {
         true
     }
 
+    /// Flips a bit of the byte at `offset`.
+    pub fn flip(&mut self, offset: u64) {
+        let page: u64 = offset / PAGE as u64;
+        let mut bytes: Vec<u8> = self.copy_of(page);
+        bytes[usize::try_from(offset % PAGE as u64).unwrap()] ^= 1;
+        self.was_harmed = true;
+        self.pages[usize::try_from(page).unwrap()] = Some(Bytes::from(bytes));
+    }
+
     /// Overwrites what a power failure left unreadable with zeroes, as an operator does who knows that nothing else stood
     /// there; true if there was anything.
     pub fn clear_spoiled(&mut self) -> bool {

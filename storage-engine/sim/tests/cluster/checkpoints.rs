@@ -155,9 +155,11 @@ fn a_damaged_checkpoint_is_lost_and_never_taken_for_an_empty_disk() {
     let reason = refusal(&mut cluster);
     assert!(reason.contains("has lost a part of its last checkpoint"), "{reason}");
 
-    // A page is in the chunk before the table.
+    // A page, which is in the chunk before the table, of a checkpoint that may not be the last.
     let (mut cluster, _) = stopped_after(2);
-    let table = anchor(&cluster, newest(&cluster)).checkpoint.unwrap().table;
+    let last: usize = newest(&cluster);
+    let table = anchor(&cluster, last).checkpoint.unwrap().table;
+    cluster.nodes[0].disk.rot(ANCHOR_OFFSETS[1 - last]);
     cluster.nodes[0].disk.rot((table.block - 1) * BLOCK_BYTES + 90);
     let reason = refusal(&mut cluster);
     assert!(reason.contains("has lost a part of its last checkpoint"), "{reason}");

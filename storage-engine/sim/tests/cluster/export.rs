@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::event::{Command, CommandReply, DeviceId};
 use cairn_export::{Image, Region};
@@ -103,4 +103,55 @@ fn the_loss_of_any_one_block_is_harmless_or_reported() {
         reported += usize::from(!is_complete);
     }
     assert!(reported >= expected.len() + 20, "only {reported} losses were reported");
+}
+
+/// The state keeps blocks of the checkpoint and of the log behind it, and no checkpoint has it yet.
+#[test]
+fn a_state_that_was_received_is_read_from_the_log() {
+    let mut setup: Setup = Setup::new(11);
+    (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
+    let mut cluster: Cluster = Cluster::new(setup);
+    let spec = cluster.spec(VOLUME, 4096, 3);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    for write in 1..=300_u64 {
+        let (lba, data): (u64, Bytes) = (
+            if write < 30 { write * 100 } else { write % 50 * 20 },
+            write.to_le_bytes().repeat(1024).into(),
+        );
+        assert_eq!(
+            cluster.call(
+                0,
+                device,
+                BlockOp::Write {
+                    offset: lba * BLOCK_BYTES,
+                    data
+                }
+            ),
+            Ok(BlockReply::Done)
+        );
+        match write {
+            15 => drop(cluster.command(2, Command::Checkpoint).unwrap()),
+            20 | 100 => drop(
+                cluster
+                    .command(
+                        0,
+                        Command::CreateSnapshot {
+                            group: VOLUME,
+                            snapshot: SnapshotId(write),
+                        },
+                    )
+                    .unwrap(),
+            ),
+            29 => cluster.kill(2),
+            _ => {}
+        }
+    }
+    cluster.run(Duration::from_secs(5));
+    cluster.start(2);
+    cluster.await_recovery();
+    cluster.quiesce(&spec);
+    cluster.run(Duration::from_secs(1));
+    assert!(cluster.nodes[2].caught_up_bytes > 0, "it has caught up from the log");
+    assert_eq!((cluster.check_exports(2), cluster.space.checkpoints), (3, 1));
 }

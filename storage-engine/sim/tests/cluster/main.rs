@@ -16,6 +16,7 @@ mod catch_up_state;
 mod checkpoints;
 mod clones;
 mod cut;
+mod damage;
 mod determinism;
 mod encryption;
 mod export;

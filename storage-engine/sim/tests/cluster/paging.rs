@@ -130,9 +130,9 @@ fn a_volume_that_is_dropped_gives_back_all_its_space() {
     }
 }
 
-/// Nobody can know what a lost part of a map said: the disk is out, and the others serve.
+/// Nobody can know what a lost part of a map said: the replica is out, and the others serve.
 #[test]
-fn a_disk_that_has_lost_a_part_of_a_map_is_given_up() {
+fn a_replica_that_has_lost_a_part_of_its_map_is_given_up() {
     let spoil = |disk: &mut SimDisk, offset| disk.spoil(offset);
     lose_a_part_of_the_map(spoil, "cannot be read");
     // Behind the header of the frame that the leaves are in.
@@ -158,18 +158,38 @@ fn lose_a_part_of_the_map(lose: impl Fn(&mut SimDisk, u64), what: &str) {
     cluster.close(0, device);
     let spec = cluster.spec(VOLUME, BLOCKS, 3);
     let device = cluster.open(1, &spec);
+    let mut failure: String = String::new();
     for write in 0..WRITES / 10 {
         let (offset, data) = (place(write) * BLOCK_BYTES, data(write));
         assert_eq!(
             cluster.call(1, device, BlockOp::Write { offset, data }),
             Ok(BlockReply::Done)
         );
+        failure.extend(
+            cluster.nodes[0]
+                .core
+                .as_ref()
+                .unwrap()
+                .lost_replica()
+                .filter(|_| failure.is_empty()),
+        );
     }
     check(&mut cluster, 1, device);
-    let is_out = cluster.run_until(Duration::from_secs(10), |cluster| cluster.nodes[0].failure.is_some());
-    assert!(is_out, "{:?}", space(&mut cluster, 0));
-    let failure = cluster.nodes[0].failure.clone().unwrap();
-    assert!(failure.contains(what), "{failure}");
-    assert!(failure.contains("a part of the map of group 2"), "{failure}");
-    assert!(failure.contains("`cairn disk replace"), "{failure}");
+    assert!(
+        failure.contains(what) && failure.contains("a part of the map of group 2"),
+        "{failure}"
+    );
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(
+        cluster.command(0, Command::Inspect),
+        Ok(CommandReply::Groups(Vec::new()))
+    );
+    cluster.crash(0);
+    cluster.start(0);
+    cluster.await_recovery();
+    assert_eq!(
+        cluster.command(0, Command::Inspect),
+        Ok(CommandReply::Groups(Vec::new()))
+    );
+    assert_eq!(space(&mut cluster, 0).live_blocks, 0);
 }

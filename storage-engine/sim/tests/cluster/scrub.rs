@@ -110,13 +110,16 @@ fn a_pass_reads_every_block_once_wherever_it_begins() {
     }
 }
 
+/// What is read for the headers of the log that [`quiet`] leaves: 64 KiB at each of its long frames.
+const LOG_BLOCKS: u64 = 7 * 16;
+
 #[test]
 fn the_pace_is_kept() {
     let mut cluster = quiet();
     for mib_per_s in [1, 2] {
         begin(&mut cluster, 1, mib_per_s << 20);
         let report = finished(&mut cluster, 1);
-        let expected = report.blocks as f64 * BLOCK_BYTES as f64 / (mib_per_s << 20) as f64;
+        let expected = (report.blocks + LOG_BLOCKS) as f64 * BLOCK_BYTES as f64 / (mib_per_s << 20) as f64;
         let took = report.took.as_secs_f64();
         assert!((took / expected - 1.0).abs() < 0.05, "{took} s instead of {expected} s");
     }
@@ -236,7 +239,8 @@ fn single_blocks_count_for_more_than_they_are() {
         (WRITTEN + singles..WRITTEN + singles + 64).contains(&report.blocks),
         "{report:?}"
     );
-    let expected = ((WRITTEN + singles * 4) * BLOCK_BYTES) as f64 / f64::from(1 << 20);
+    // Each single block is also read with the log, where it has a header of its own.
+    let expected = ((WRITTEN + LOG_BLOCKS + singles * (4 + 2)) * BLOCK_BYTES) as f64 / f64::from(1 << 20);
     let took = report.took.as_secs_f64();
     assert!((took / expected - 1.0).abs() < 0.1, "{took} s instead of {expected} s");
 }

@@ -245,6 +245,7 @@ impl Shared {
                 .find(|entry| (entry.index, entry.term) == (search.entry.index, search.entry.term)),
             Err(error) => {
                 tracing::error!(group = %request.group, %error, "an old entry cannot be read back for a peer");
+                self.header_damaged(frame.offset);
                 None
             }
         };

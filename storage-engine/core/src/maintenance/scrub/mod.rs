@@ -8,8 +8,8 @@
 //! # What a pass covers
 //! It visits groups by id, and in each the volume's blocks by address, then those of each snapshot. It starts at a random position and
 //! wraps around, so an engine that restarts more often than a pass takes still covers everything eventually. Blocks written during a
-//! pass may or may not be included. Frame headers are not scrubbed: recovery reads those of the log at every start. Nor is overwritten
-//! payload: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
+//! pass may or may not be included. The [`headers`] of the log are read first.
+//! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
 //! # Why it is safe
 //! It reads the locations in the map, and a block stays intact until its segment is reused. Location and checksum are taken together,
@@ -20,6 +20,7 @@
 //! as at least [`READ_BYTES_MIN`] against the rate. Up to [`STRETCHES_MAX`] reads start together, because a wake-up for each would cost
 //! a client a fifth of its writes on a machine with two CPUs. A pass pauses while one of its blocks is being repaired.
 
+mod headers;
 mod stretch;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -34,10 +35,11 @@ use crate::config::ScrubSettings;
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
 use crate::disk::{ReadPurpose, Shared, blocks_match};
-use crate::event::{DamageCounts, DiskFault, Report, ScrubReport, ScrubRequest, ScrubStatus};
+use crate::event::{DamageCounts, DiskFault, ReadRange, Report, ScrubReport, ScrubRequest, ScrubStatus};
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
+use headers::HeaderScrub;
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 
 /// Stretches that are read together.
@@ -75,6 +77,8 @@ struct Batch {
 
 enum ScrubStep {
     Ready,
+    /// Headers of the log are being read.
+    ReadingLog,
     Reading(Batch),
     /// A block of the first stretch is being repaired.
     Repairing(Batch),
@@ -83,6 +87,7 @@ enum ScrubStep {
 struct Pass {
     began: Timestamp,
     bytes_per_s: u64,
+    headers: HeaderScrub,
     origin: ScrubPlace,
     at: ScrubPlace,
     has_wrapped: bool,
@@ -202,6 +207,7 @@ impl Scrub {
         self.pass = Some(Pass {
             began: now,
             bytes_per_s,
+            headers: HeaderScrub::new(shared),
             origin,
             at: origin,
             has_wrapped: false,
@@ -225,6 +231,26 @@ impl Scrub {
         if now < pass.next {
             return;
         }
+        let since: Timestamp = if now.since(pass.next) > CATCH_UP_MAX {
+            now
+        } else {
+            pass.next
+        };
+        if let Some(ReadRange { offset, length }) = pass.headers.next(shared) {
+            self.serial += 1;
+            pass.step = ScrubStep::ReadingLog;
+            pass.next = since.after(Duration::from_secs_f64(
+                f64::from(length) / pass.bytes_per_s.max(1) as f64,
+            ));
+            return shared.read(
+                offset,
+                length,
+                ReadPurpose::Scrub {
+                    group: GroupId(0),
+                    serial: self.serial,
+                },
+            );
+        }
         let stretches = match pass.next_stretches(groups) {
             Ok(stretches) if stretches.is_empty() => return self.end(shared),
             Ok(stretches) => stretches,
@@ -235,8 +261,7 @@ impl Scrub {
                 return;
             }
         };
-        let is_late = now.since(pass.next) > CATCH_UP_MAX;
-        pass.next = if is_late { now } else { pass.next }.after(pass.time_for(&stretches));
+        pass.next = since.after(pass.time_for(&stretches));
         let first = self.serial + 1;
         for stretch in &stretches {
             self.serial += 1;
@@ -274,6 +299,10 @@ impl Scrub {
         result: Result<Bytes, DiskFault>,
     ) {
         let Some(pass) = self.pass.as_mut() else { return };
+        if matches!(pass.step, ScrubStep::ReadingLog) && serial == self.serial {
+            pass.step = ScrubStep::Ready;
+            return pass.headers.read(shared, &result);
+        }
         let ScrubStep::Reading(batch) = &mut pass.step else {
             return;
         };

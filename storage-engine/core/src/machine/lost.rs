@@ -1,0 +1,116 @@
+//! Replicas that have lost a page of their map. The loss costs that replica, and the disk's other replicas go on.
+//!
+//! Nobody knows what the page said, so the replica stops at once: it neither votes, acknowledges nor serves. To its group it is a
+//! member that is down. It reports itself as no member, so that the planner rebuilds it under a new number.
+//!
+//! # Its blocks stay until they are known to be elsewhere
+//!
+//! All but 2 MiB of the replica can still be exported, and it may be the last one. So it is dropped durably only when
+//!
+//! - the control plane drops it, because it was replaced or its volume was deleted, or
+//! - a leader still calls it after [`SILENCE_TIMEOUTS`] election time-outs. A leader without a quorum steps down sooner, so a majority
+//!   has the volume without this replica.
+//!
+//! Until then the disk writes no checkpoint. The last checkpoint and its log therefore stay as they are, and no segment is freed. A
+//! restart finds the same loss again. If the page can be read by then, the replica resumes, as after any time for which it was down:
+//! nothing that it had promised was discarded.
+//!
+//! A disk cannot do without checkpoints for ever. When writers have to wait for one, the disk fails rather than destroy the replica.
+
+use std::time::Duration;
+
+use cairn_api::ids::{GroupId, LogIndex};
+use cairn_format::peer::{RaftKind, RaftMessage};
+
+use super::Running;
+use crate::capacity::needed_segments;
+use crate::event::{GroupStatus, Report, Role};
+use crate::log::{Record, Ticket};
+use crate::time::Timestamp;
+
+const SILENCE_TIMEOUTS: u32 = 3;
+
+/// The disk does not fail for a lost replica before: a leader may yet call, or somebody may delete the volume.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A replica that has stopped, and is not dropped yet.
+pub(super) struct LostReplica {
+    pub(super) status: GroupStatus,
+    /// What is wrong with the disk, as a sentence.
+    pub(super) reason: String,
+    since: Timestamp,
+}
+
+impl Running {
+    /// Stops a replica whose page is lost; `what` says how.
+    pub(super) fn lose(&mut self, number: GroupId, what: &str) {
+        let Some(status) = self.groups.get(&number).map(|group| group.status(&self.shared)) else {
+            return;
+        };
+        self.give_up(number);
+        self.note_lost(status, what);
+    }
+
+    pub(super) fn note_lost(&mut self, mut status: GroupStatus, what: &str) {
+        let (disk, group, replica) = (self.shared.config.disk, status.spec.group, status.replica);
+        let reason: String = format!("disk {disk} {what}, where a part of the map of group {group} is");
+        tracing::error!(
+            %replica,
+            "{reason}. That replica has stopped and is rebuilt from the others; the disk's other replicas go on. If there is no \
+             other, stop the engine and save the rest with `cairn disk export`, then delete the volume"
+        );
+        let members = &mut status.membership;
+        members.voters.retain(|member| member.replica != replica);
+        members.learners.retain(|member| member.replica != replica);
+        members.replica_last = members.replica_last.max(replica);
+        // Nothing may be concluded from what it had, such as that a clone needs its source no more.
+        (status.role, status.leader, status.base) = (Role::Follower, None, status.spec.base);
+        (status.committed, status.applied, status.last) = (LogIndex(0), LogIndex(0), LogIndex(0));
+        status.matched.clear();
+        self.dropped.insert(group, replica);
+        self.lost.insert(
+            group,
+            LostReplica {
+                status,
+                reason,
+                since: self.shared.now,
+            },
+        );
+    }
+
+    /// A message has come for a group that has no replica here that runs.
+    pub(super) fn call_to_lost(&mut self, wire: &RaftMessage) {
+        let silence: Duration = self.shared.config.timing.election_timeout() * SILENCE_TIMEOUTS;
+        let is_led = |lost: &LostReplica| {
+            matches!(wire.kind, RaftKind::Append | RaftKind::Heartbeat)
+                && wire.term >= lost.status.term
+                && self.shared.now.since(lost.since) >= silence
+        };
+        if self.lost.get(&wire.group).is_some_and(is_led) {
+            self.drop_lost(wire.group);
+        }
+    }
+
+    /// Drops the group's lost replica for good, if it has one; gives the record that says so.
+    pub(super) fn drop_lost(&mut self, number: GroupId) -> Option<Ticket> {
+        let lost: LostReplica = self.lost.remove(&number)?;
+        tracing::info!(group = %number, replica = %lost.status.replica, "dropped a replica that had lost a part of its map");
+        self.shared.wants_checkpoint = true;
+        Some(self.shared.log.push(Record::GroupDropped(number)))
+    }
+
+    /// Fails the disk if it needs a checkpoint that a lost replica forbids.
+    pub(super) fn tick_lost(&mut self) {
+        let shared = &mut self.shared;
+        let Some(lost) = self.lost.values().find(|lost| shared.now.since(lost.since) >= PATIENCE) else {
+            return;
+        };
+        if shared.log.free_segments_count() <= needed_segments(&shared.config.geometry) || shared.pager.holds_back() {
+            shared.report(Report::DiskFailed(format!(
+                "{}. No majority of other replicas is known to have that volume, and the disk cannot go on without overwriting \
+                 this one. Stop the engine, save the volume with `cairn disk export`, start the engine and delete the volume",
+                lost.reason
+            )));
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The replicas of which recovery finds a page lost (`machine::lost`). Their records are not replayed, but they say whether such a replica
+//! was dropped since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::ids::{GroupId, ReplicaId, Term};
+
+use crate::disk::Shared;
+use crate::event::{GroupSpec, GroupStatus};
+use crate::group::{Group, Recovered};
+
+struct Lost {
+    spec: GroupSpec,
+    replica: ReplicaId,
+    term: Term,
+    /// What is wrong with the disk.
+    what: String,
+    /// The log has not come to its creation yet: a drop is that of a predecessor.
+    is_upcoming: bool,
+}
+
+#[derive(Default)]
+pub(super) struct LostReplicas {
+    by_group: BTreeMap<GroupId, Lost>,
+    /// The segments to which blocks were moved since the checkpoint.
+    pub(super) moved_to: BTreeSet<u32>,
+}
+
+impl LostReplicas {
+    pub(super) fn add(&mut self, found: Recovered, what: String, is_upcoming: bool) {
+        let term: Term = Term(found.log.hard_state().term);
+        self.by_group.insert(
+            found.spec.group,
+            Lost {
+                spec: found.spec,
+                replica: found.replica,
+                term,
+                what,
+                is_upcoming,
+            },
+        );
+    }
+
+    /// The segments that must not be taken for free ones: a later start that can read a lost page replays the moves to them.
+    pub(super) fn held(&self) -> BTreeSet<u32> {
+        if self.by_group.is_empty() {
+            BTreeSet::new()
+        } else {
+            self.moved_to.clone()
+        }
+    }
+
+    pub(super) fn created(&mut self, group: GroupId, replica: ReplicaId) {
+        if let Some(lost) = self.by_group.get_mut(&group).filter(|lost| lost.replica == replica) {
+            lost.is_upcoming = false;
+        }
+    }
+
+    pub(super) fn dropped(&mut self, group: GroupId) {
+        if self.by_group.get(&group).is_some_and(|lost| !lost.is_upcoming) {
+            self.by_group.remove(&group);
+        }
+    }
+
+    /// Each as a replica that has nothing, with what is wrong with the disk.
+    pub(super) fn statuses(self, shared: &Shared) -> Result<Vec<(GroupStatus, String)>, String> {
+        let status = |Lost {
+                          spec,
+                          replica,
+                          term,
+                          what,
+                          ..
+                      }: Lost| {
+            let empty: Group =
+                Group::start(Recovered::empty(spec, replica), false, shared).map_err(|error| error.to_string())?;
+            Ok((
+                GroupStatus {
+                    term,
+                    ..empty.status(shared)
+                },
+                what,
+            ))
+        };
+        self.by_group.into_values().map(status).collect()
+    }
+}

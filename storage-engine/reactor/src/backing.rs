@@ -1,0 +1,86 @@
+//! What lies beneath a disk, as far as it decides whether overwriting a block can need space.
+
+use std::fs::{self, File, Metadata};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use nix::sys::statfs::fstatfs;
+
+/// Filesystems by the magic numbers of `statfs(2)`.
+const BTRFS: u32 = 0x9123_683E;
+const COPYING: [(u32, &str); 4] = [
+    (BTRFS, "btrfs"),
+    (0x2FC1_2FC1, "ZFS"),
+    (0xCA45_1A4E, "bcachefs"),
+    (0x3434, "NILFS"),
+];
+
+/// `FS_NOCOW_FL` and `FS_COMPR_FL` of `ioctl_iflags(2)`, which exclude each other.
+const NO_COPY_ON_WRITE: libc::c_int = 0x0080_0000;
+const COMPRESSED: libc::c_int = 0x4;
+
+#[allow(
+    clippy::cast_possible_truncation,
+    clippy::unnecessary_cast,
+    reason = "32 bits, in a type that differs between targets"
+)]
+fn filesystem_of(file: &File) -> Option<u32> {
+    fstatfs(file).ok().map(|status| status.filesystem_type().0 as u32)
+}
+
+fn flags_of(file: &File) -> libc::c_int {
+    let mut flags: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and the kernel writes one `int` to `flags`, or nothing if it fails.
+    unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) };
+    flags
+}
+
+/// Has btrfs overwrite a file in place. That takes effect only while the file is empty; [`needs_space`] tells whether it did.
+pub(crate) fn overwrite_in_place(file: &File) {
+    if filesystem_of(file) == Some(BTRFS) {
+        let flags: libc::c_int = flags_of(file) & !COMPRESSED | NO_COPY_ON_WRITE;
+        // SAFETY: the descriptor is open, and the kernel reads one `int` from `flags`.
+        unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) };
+    }
+}
+
+/// Why writes to a formatted disk may need space from what it lies on, if that is known: "a file on ZFS, with copy-on-write".
+pub fn needs_space(path: &Path) -> Option<String> {
+    let metadata: Metadata = fs::metadata(path).ok()?;
+    if metadata.file_type().is_block_device() {
+        let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
+        return of_device(
+            &PathBuf::from(format!("/sys/dev/block/{major}:{minor}"))
+                .canonicalize()
+                .ok()?,
+        );
+    }
+    let file: File = File::open(path).ok()?;
+    let filesystem: u32 = filesystem_of(&file)?;
+    match COPYING.iter().find(|(magic, _)| *magic == filesystem) {
+        Some((_, name)) if flags_of(&file) & NO_COPY_ON_WRITE == 0 => {
+            Some(format!("a file on {name}, with copy-on-write"))
+        }
+        _ => (metadata.blocks() * 512 < metadata.len()).then(|| "a sparse file".to_owned()),
+    }
+}
+
+/// The same of a device, by its directory in sysfs.
+fn of_device(directory: &Path) -> Option<String> {
+    let text = |path: PathBuf| fs::read_to_string(path).ok().map(|text| text.trim_end().to_owned());
+    if directory.join("partition").exists() {
+        return of_device(directory.parent()?);
+    }
+    if directory.file_name()?.to_string_lossy().starts_with("zd") {
+        return Some("a ZFS volume, with copy-on-write".to_owned());
+    }
+    if text(directory.join("dm/uuid")).is_some_and(|uuid| uuid.ends_with("-tpool") || uuid.ends_with("-pool")) {
+        return Some("a volume in a thin pool".to_owned());
+    }
+    if let Some(file) = text(directory.join("loop/backing_file")) {
+        return needs_space(Path::new(&file)).map(|what| format!("a loop device on {what}"));
+    }
+    let mut below = fs::read_dir(directory.join("slaves")).ok()?.flatten();
+    below.find_map(|device| of_device(&device.path().canonicalize().ok()?))
+}

@@ -1,0 +1,229 @@
+//! Damage stays small: a lost page of a map, a damaged frame header, and storage that runs out beneath a disk.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::{scratch_dir, with_fresh};
+use cairn_tests::command::{Ran, system};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, wait};
+
+const PATIENCE: Duration = Duration::from_secs(180);
+const BLOCK: usize = 4096;
+const MIB: u32 = 1 << 20;
+
+fn await_log(engine: &Engine, words: &str) -> Result<()> {
+    wait::until(&format!("the log says '{words}'"), PATIENCE, || {
+        engine.log().contains(words).then_some(()).context("not yet")
+    })
+}
+
+/// Changes a byte in each block of a disk at which `place` finds one; says how many.
+fn damage(disk: &Path, place: impl Fn(&[u8], &[u8]) -> Option<usize>) -> Result<usize> {
+    let (stored, file): (Vec<u8>, File) = (fs::read(disk)?, OpenOptions::new().write(true).open(disk)?);
+    let mut count: usize = 0;
+    for start in (0..stored.len() - BLOCK).step_by(BLOCK) {
+        if let Some(at) = place(&stored[start..start + BLOCK], &stored[start + BLOCK..][..BLOCK]) {
+            file.write_all_at(&[!stored[start + at]], (start + at) as u64)?;
+            count += 1;
+        }
+    }
+    file.sync_all()?;
+    Ok(count)
+}
+
+fn nodes_of(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
+    let shown = cluster.volume(volume)?;
+    let replicas = shown["replicas"].as_array().context("no replicas")?.iter();
+    Ok(replicas
+        .filter_map(|replica| Some(replica["node"].as_str()?.to_owned()))
+        .collect())
+}
+
+#[test]
+fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 4,
+        disk_bytes: 64 << 20,
+        ..ClusterOptions::default()
+    };
+    with_fresh(&options, |cluster| {
+        cluster.create_volume("v", 4 << 20)?;
+        cluster.create_volume("w", 4 << 20)?;
+        let (of_v, of_w): (Vec<String>, Vec<String>) = (nodes_of(cluster, "v")?, nodes_of(cluster, "w")?);
+        let has_both = |engine: &Engine| of_v.contains(&engine.config.name) && of_w.contains(&engine.config.name);
+        let harmed: usize = cluster.engines.iter().position(has_both).context("no node has both")?;
+        // Enough for checkpoints, after which only the page of `v` locates its block.
+        Client::connect(&cluster.engines[harmed].nbd_tcp(), "v")?.write(0, &[1; BLOCK])?;
+        let mut client: Client = Client::connect(&cluster.engines[harmed].nbd_tcp(), "w")?;
+        (0..16).try_for_each(|_| client.write(0, &vec![2; MIB as usize]))?;
+        client.disconnect()?;
+        cluster.engines[harmed].terminate(PATIENCE)?;
+        let key: Vec<u8> = [cluster.volume("v")?["volume_id"].as_u64().context("no id")?, 0, 0]
+            .map(u64::to_le_bytes)
+            .concat();
+        let is_page = |block: &[u8], _: &[u8]| (block.starts_with(b"CAIRNCHK") && block[88..112] == key).then_some(120);
+        ensure!(
+            damage(&cluster.engines[harmed].config.disks[0], is_page)? > 0,
+            "no page of `v` was written"
+        );
+        cluster.start_engines()?;
+        await_log(&cluster.engines[harmed], "a part of the map")?;
+        let name: String = cluster.engines[harmed].config.name.clone();
+        wait::until("the replica is rebuilt, and the other one serves", PATIENCE, || {
+            let (v, w) = (cluster.volume("v")?, cluster.volume("w")?);
+            ensure!(
+                !nodes_of(cluster, "v")?.contains(&name) && v["health"] == "healthy",
+                "{v}"
+            );
+            ensure!(
+                nodes_of(cluster, "w")?.contains(&name) && w["health"] == "healthy",
+                "{w}"
+            );
+            Ok(())
+        })?;
+        ensure!(Client::connect(&cluster.engines[harmed].nbd_tcp(), "v")?.read(0, 4096)? == [1; BLOCK]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_damaged_frame_header_that_a_scrub_finds_does_not_stop_the_next_start() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 1,
+        disk_bytes: 64 << 20,
+        ..ClusterOptions::default()
+    };
+    with_fresh(&options, |cluster| {
+        cluster.create_volume("v", 4 << 20)?;
+        let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
+        (1..=9).try_for_each(|at: u8| client.write(u64::from(at) * BLOCK as u64, &[at; BLOCK]))?;
+        let is_header =
+            |block: &[u8], next: &[u8]| (block.starts_with(b"CAIRNFRM") && next == [3; BLOCK]).then_some(70);
+        ensure!(
+            damage(&cluster.engines[0].config.disks[0], is_header)? == 1,
+            "the frame was not found"
+        );
+        cluster.json(&["disk", "scrub", &cluster.disk_id(0)?, "--wait"])?;
+        await_log(&cluster.engines[0], "the log is cut past")?;
+        cluster.engines[0].kill()?;
+        cluster.start_engines()?;
+        cluster.wait_ready()?;
+        let read = || Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.read(3 * BLOCK as u64, 4096);
+        ensure!(wait::until("the volume serves", PATIENCE, read)? == [3; BLOCK]);
+        Ok(())
+    })
+}
+
+/// A filesystem in a file, for as long as this lives.
+struct Mounted(PathBuf);
+
+impl Mounted {
+    fn new(dir: &Path, kind: &str, bytes: u64) -> Result<Self> {
+        let (image, at): (PathBuf, PathBuf) = (dir.join("filesystem.img"), dir.join("filesystem"));
+        File::create(&image)?.set_len(bytes)?;
+        fs::create_dir(&at)?;
+        Tool::new(system(&format!("mkfs.{kind}"))).arg("-q").arg(&image).ok()?;
+        Tool::new("mount").args(["-o", "loop"]).arg(&image).arg(&at).ok()?;
+        Ok(Self(at))
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        // An engine may have a file open there.
+        let _ = Tool::new("umount").arg("--lazy").arg(&self.0).run();
+    }
+}
+
+#[test]
+fn a_disk_waits_while_the_filesystem_beneath_it_is_full() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 1,
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    let beneath: Mounted = Mounted::new(cluster.dir(), "ext4", 96 << 20)?;
+    let disk: PathBuf = beneath.0.join("disk");
+    cluster.engines[0].config.disks = vec![disk.clone()];
+    cluster.format(0, 64 << 20)?;
+    Tool::new("fallocate")
+        .args(["--punch-hole", "--offset", "1MiB", "--length", "62MiB"])
+        .arg(&disk)
+        .ok()?;
+    cluster.start_engines()?;
+    cluster.init()?;
+    cluster.create_volume("v", 16 << 20)?;
+    let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "v")?;
+    client.write(0, &[1; BLOCK])?;
+    let mut other: File = File::create(beneath.0.join("other"))?;
+    while other.write_all(&[0; 16 * BLOCK]).is_ok() {}
+    other.sync_all()?;
+    let writer =
+        std::thread::spawn(move || (1..12).try_for_each(|at: u64| client.write(at << 20, &vec![2; MIB as usize])));
+    await_log(&cluster.engines[0], "is out of space")?;
+    ensure!(!writer.is_finished(), "the writes do not wait");
+    other.set_len(0)?;
+    other.sync_all()?;
+    writer.join().ok().context("the writer panicked")??;
+    await_log(&cluster.engines[0], "has space again")?;
+    cluster.engines[0].kill()?;
+    cluster.start_engines()?;
+    let read = || Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.read(u64::from(MIB), 11 * MIB);
+    ensure!(
+        wait::until("the volume serves", PATIENCE, read)?
+            .iter()
+            .all(|byte| *byte == 2),
+        "a write is lost"
+    );
+    Ok(())
+}
+
+fn format(disk: &Path, flags: &str) -> Result<Ran> {
+    Tool::new(&Binaries::for_tests()?.cli)
+        .args(["disk", "format"])
+        .arg(disk)
+        .args(flags.split(' '))
+        .run()
+}
+
+#[test]
+fn a_file_on_btrfs_is_made_without_copy_on_write_or_warned_of() -> Result<()> {
+    let dir: PathBuf = scratch_dir("btrfs")?;
+    let beneath: Mounted = Mounted::new(&dir, "btrfs", 256 << 20)?;
+    let ran: Ran = format(&beneath.0.join("new"), "--size 40MiB --no-zero")?;
+    let flags: String = Tool::new("lsattr").arg("new").dir(&beneath.0).ok()?.stdout;
+    ensure!(
+        ran.code == Some(0) && !ran.text().contains("warning") && flags.contains('C'),
+        "{flags}{}",
+        ran.text()
+    );
+    fs::write(beneath.0.join("old"), [0; BLOCK])?;
+    let ran: Ran = format(&beneath.0.join("old"), "--size 40MiB")?;
+    ensure!(
+        ran.code == Some(0) && ran.stderr.contains("btrfs, with copy-on-write"),
+        "{}",
+        ran.text()
+    );
+    drop(beneath);
+    Ok(fs::remove_dir_all(&dir)?)
+}
+
+#[test]
+fn a_disk_too_small_for_its_regions_is_told_the_least_size() -> Result<()> {
+    let dir: PathBuf = scratch_dir("regions")?;
+    for size in ["64MiB", "1MiB", "264MiB"] {
+        let ran: Ran = format(&dir.join("disk"), &format!("--size {size} --regions 8"))?;
+        ensure!(
+            ran.code == Some(2) && ran.text().contains("8 regions need at least 265 MiB"),
+            "{}",
+            ran.text()
+        );
+    }
+    ensure!(format(&dir.join("disk"), "--size 265MiB --regions 8 --no-zero")?.code == Some(0));
+    Ok(fs::remove_dir_all(&dir)?)
+}
