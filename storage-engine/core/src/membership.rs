@@ -19,7 +19,7 @@ pub const fn first_revision(generation: u8) -> LogIndex {
 }
 
 /// The epoch with which a generation begins.
-pub(crate) const fn first_epoch(generation: u8) -> Epoch {
+pub const fn first_epoch(generation: u8) -> Epoch {
     Epoch((generation as u64) << GENERATION_SHIFT)
 }
 

@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use cairn_api::ids::{Epoch, LogIndex, SnapshotId};
+use cairn_core::membership::first_epoch;
 use cairn_format::base::Base;
 use cairn_format::entry::EntryHeader;
 
@@ -95,6 +96,8 @@ impl History {
             }
             EntryHeader::Members { change } => {
                 end.members.apply(LogIndex(index), &change);
+                // A salvage fences all earlier writers.
+                end.epoch = end.epoch.max(first_epoch(end.members.generation()));
             }
             EntryHeader::Resize { size_blocks } => end.size_blocks = end.size_blocks.max(size_blocks),
             EntryHeader::SnapshotCreate { snapshot } if snapshot > end.snapshot_last => {

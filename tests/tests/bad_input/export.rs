@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::scratch_dir;
+use cairn_tests::cluster::{scratch_dir, with_fresh};
 use cairn_tests::command::Ran;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, keys};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, keys, wait};
 
 const BLOCK: usize = 4096;
 const MIB: usize = 1 << 20;
@@ -177,6 +177,42 @@ fn a_damaged_disk_without_the_catalogue_gives_all_that_it_has() -> Result<()> {
         "more is missing than was damaged"
     );
     Ok(())
+}
+
+#[test]
+fn a_salvaged_volume_is_exported_with_its_later_writes() -> Result<()> {
+    with_fresh(
+        &ClusterOptions {
+            disk_bytes: 64 << 20,
+            ..ClusterOptions::default()
+        },
+        |cluster| {
+            cluster.create_volume("v", MIB as u64)?;
+            let (address, mut content) = (cluster.engines[0].nbd_tcp(), vec![0; MIB]);
+            put(&mut Client::connect(&address, "v")?, &mut content, 0, b'a')?;
+            cluster.engines[1].kill()?;
+            cluster.engines[2].kill()?;
+            let patience: Duration = Duration::from_secs(120);
+            for words in [
+                "cluster salvage --yes",
+                "volume salvage v --yes",
+                "snapshot create v --name s",
+            ] {
+                wait::until(words, patience, || cluster.cairn_to(&[0]).args(words.split(' ')).ok())?;
+            }
+            let snapshot: Vec<u8> = content.clone();
+            wait::until("it serves", patience, || {
+                put(&mut Client::connect(&address, "v")?, &mut content, BLOCK, b'b')
+            })?;
+            cluster.engines[0].kill()?;
+            // The names are to come from the disk alone.
+            ["a", "b", "c"]
+                .iter()
+                .try_for_each(|name| fs::remove_file(cluster.dir().join(format!("{name}.toml"))))?;
+            expect_image(cluster.dir(), "a.disk v", &content)?;
+            expect_image(cluster.dir(), "a.disk v@s", &snapshot)
+        },
+    )
 }
 
 #[test]
