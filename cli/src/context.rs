@@ -61,13 +61,16 @@ impl Context {
                     .await
                     .map(Response::into_inner)
             })
-            .await
-            .unwrap_or_default();
-        catalogue
-            .nodes
-            .into_iter()
-            .map(|node| (node.node_id, node.name))
-            .collect()
+            .await;
+        let nodes: Vec<control::NodeSpec> = match catalogue {
+            Some(catalogue) => catalogue.nodes,
+            // Without a meta leader, each engine still has its own copy.
+            None => {
+                let status: control::ClusterStatus = joining::nodes(&self.engines).await.unwrap_or_default();
+                status.nodes.into_iter().filter_map(|node| node.spec).collect()
+            }
+        };
+        nodes.into_iter().map(|node| (node.node_id, node.name)).collect()
     }
 
     /// The claims of volumes; none after a failure, likewise. A list of volumes needs no majority, as the catalogue would.

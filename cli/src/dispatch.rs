@@ -5,8 +5,8 @@ use crate::args::{
     SnapshotCommand, VolumeCommand,
 };
 use crate::commands::{
-    access, add, attach, backup, cluster, device, disk, key, manual, moves, node, replace, replicas, salvage, scrub,
-    snapshot, volume, watch,
+    access, add, attach, backup, cluster, device, disk, disk_removal, key, manual, moves, node, replace, replicas,
+    salvage, scrub, snapshot, volume, watch,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -48,6 +48,8 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         Command::Disk(DiskCommand::Add(args)) => device::add(&context()?, args).await,
         Command::Disk(DiskCommand::Pools(args)) => device::pools(&context()?, args).await,
         Command::Disk(DiskCommand::Replace(args)) => replace::replace(&context()?, args).await,
+        Command::Disk(DiskCommand::Remove(args)) => disk_removal::remove(&context()?, args).await,
+        Command::Disk(DiskCommand::Move(args)) => device::change_pool(&context()?, args).await,
         Command::Disk(DiskCommand::Scrub(args)) => scrub::scrub(&context()?, args).await,
         Command::Authority(AuthorityCommand::Create(args)) => access::create(output, args),
         Command::Authority(AuthorityCommand::Issue(args)) => access::issue(output, args),

@@ -74,7 +74,7 @@ async fn ask_one(context: &Context, address: String, after: Duration) -> Result<
     let engines: Engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
     let answer = engines
         .ask(&address, "the engines do not say who is silent", async |client| {
-            client.get_health(api::GetHealthRequest {}).await
+            client.get_health(api::GetHealthRequest::default()).await
         })
         .await;
     match answer {

@@ -3,10 +3,10 @@ groups:
   - name: cairn
     rules:
       - alert: "CairnVolumesUnavailable"
-        expr: "max by (volume, claim) (cairn_volume_info) unless on (volume) cairn_volume_replicas_away"
+        expr: "max by (volume, claim) (cairn_volume_info) unless on (volume) (cairn_volume_replicas_away unless on (volume) cairn_volume_stalled_seconds)"
         for: "2m"
         labels: {"severity":"critical"}
-        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook VolumesUnavailable` says what to do.","summary":"Volumes are unavailable: they have lost their quorum of replicas."}
+        annotations: {"description":"Volume {{ or $labels.claim $labels.volume }}. `cairn runbook VolumesUnavailable` says what to do.","summary":"Volumes are unavailable: they have lost their quorum of replicas, or leave requests unanswered."}
       - alert: "CairnNoMajority"
         expr: "(sum(cairn_meta_is_leader) or vector(0)) == 0 unless on () max(cairn_meta_applied_index) == 0"
         for: "2m"
@@ -21,7 +21,7 @@ groups:
         expr: "cairn_disk_up == 0"
         for: "5m"
         labels: {"severity":"critical"}
-        annotations: {"description":"Disk {{ $labels.path }} of {{ $labels.instance }}. `cairn runbook DiskFailed` says what to do.","summary":"A disk has failed or is offline."}
+        annotations: {"description":"Disk {{ $labels.path }} of {{ $labels.instance }}. `cairn runbook DiskFailed` says what to do.","summary":"A disk has failed, hangs or is offline."}
       - alert: "CairnDiskNearlyFull"
         expr: "cairn_disk_fullness >= 2"
         for: "5m"

@@ -18,15 +18,17 @@ pub enum ClusterCommand {
     /// Add engines to a running cluster
     ///
     /// Each engine must be running, and must not belong to a cluster yet. It starts empty. New volumes use its disks,
-    /// and rebalancing moves replicas to them after the engines' `balance_after_s`.
+    /// and rebalancing moves replicas to them after the engines' `balance_after_s`. A node that was retired comes back
+    /// in the same way.
     #[command(after_help = "Examples:
   cairn cluster add 10.0.0.4 --engine 10.0.0.1,10.0.0.2        --engine names engines of the cluster")]
     Add(AddArgs),
     /// Remove a node that is permanently gone
     ///
     /// Cairn rebuilds the node's replicas on the remaining nodes, and its name can be reused. Rebuilds also start
-    /// automatically after the engines' `lost_after_s`. The command is refused while the node is reachable. A removed
-    /// node that returns is used again.
+    /// automatically after the engines' `lost_after_s`. The command is refused while the node is reachable, and
+    /// without --force if a volume has no quorum without it. A removed node that returns is used again, unless it was
+    /// retired. The command also ends the notice about a node that was declared lost.
     #[command(after_help = "Examples:
   cairn cluster remove node4
   cairn disk list                                    show the rebuild progress")]
@@ -60,6 +62,9 @@ pub struct InitArgs {
 pub struct RemoveArgs {
     /// The node's name or id
     pub node: String,
+    /// Remove it although volumes have no quorum without it
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Arguments of `cairn cluster add`.

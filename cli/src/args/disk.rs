@@ -63,8 +63,27 @@ pub enum DiskCommand {
     #[command(after_help = "Examples:
   cairn disk list                                                  show the disk ids
   cairn disk replace 5f0c1d7e 91ab33f0                             rebuild in the background
-  cairn disk replace 5f0c1d7e d:/dev/sdb --wait --timeout 60m      wait for the rebuild")]
+  cairn disk replace 5f0c1d7e d:/dev/sdb --wait --timeout 60m      wait for the rebuild
+  cairn disk replace 5f0c1d7e --cancel                             keep the old disk")]
     Replace(ReplaceArgs),
+    /// Remove a disk: move its replicas to other disks, and take it out of the cluster
+    ///
+    /// Volumes stay online, and keep all their replicas throughout. The command is rejected if a replica has no other
+    /// place. The engine then closes the disk, unless it is its last one. It also forgets a disk that has failed or
+    /// was replaced. If the command times out, the removal continues: run it again to keep waiting.
+    ///
+    /// Name a disk by its id, a prefix of its id, or NODE:PATH. To use it again, format it with --force and add it.
+    #[command(after_help = "Examples:
+  cairn disk remove node-b:/dev/sdc --timeout 60m
+  cairn disk remove node-b:/dev/sdc --cancel")]
+    Remove(RemoveDiskArgs),
+    /// Move a disk to another pool
+    ///
+    /// Volumes stay in their pool, so their replicas leave the disk in the background. The command is rejected if one
+    /// has no other place. The pool of a disk that is named in an engine's configuration is changed there instead.
+    #[command(after_help = "Examples:
+  cairn disk move node-b:/dev/sdc --pool fast")]
+    Move(MoveDiskArgs),
     /// Scrub disks: verify checksums, and repair corrupt blocks from other replicas
     ///
     /// Engines scrub automatically, once a day or as often as their `scrub_rate` allows. Without a disk, the command
@@ -178,10 +197,37 @@ pub struct ReplaceArgs {
     /// The old disk
     pub old: String,
     /// The new disk
-    pub new: String,
+    #[arg(required_unless_present = "cancel")]
+    pub new: Option<String>,
+    /// Cancel the old disk's replacement; replicas that have moved stay where they are
+    #[arg(long, conflicts_with = "wait")]
+    pub cancel: bool,
     /// Wait until the old disk has no replicas left, for at most `--timeout`
     #[arg(long)]
     pub wait: bool,
+}
+
+/// Arguments of `cairn disk remove`.
+#[derive(Args, Debug, Clone)]
+pub struct RemoveDiskArgs {
+    /// The disk
+    pub disk: String,
+    /// Start the removal, show its progress and return
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Cancel the removal; replicas that have moved stay where they are
+    #[arg(long, conflicts_with = "no_wait")]
+    pub cancel: bool,
+}
+
+/// Arguments of `cairn disk move`.
+#[derive(Args, Debug, Clone)]
+pub struct MoveDiskArgs {
+    /// The disk's id, a prefix of its id, or NODE:PATH
+    pub disk: String,
+    /// Its pool from now on
+    #[arg(long)]
+    pub pool: String,
 }
 
 /// Arguments of `cairn disk format`.

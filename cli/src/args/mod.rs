@@ -22,8 +22,8 @@ pub use backup::{BackupCommand, BackupCreateArgs, RestoreArgs, StoreKind, Target
 pub use cluster::{AddArgs, ClusterCommand, ClusterSalvageArgs, InitArgs, RemoveArgs};
 pub use dev::{BASE_PORT_DEFAULT, DISK_SIZE_DEFAULT, DevArgs, ENGINES_DEFAULT};
 pub use disk::{
-    AddDiskArgs, ClearArgs, DevicesArgs, DiskCommand, DiskExportArgs, FormatArgs, ListArgs, PoolsArgs, ReplaceArgs,
-    ScrubArgs,
+    AddDiskArgs, ClearArgs, DevicesArgs, DiskCommand, DiskExportArgs, FormatArgs, ListArgs, MoveDiskArgs, PoolsArgs,
+    RemoveDiskArgs, ReplaceArgs, ScrubArgs,
 };
 pub use key::{KeyCommand, RewrapArgs};
 pub use migrate::MigrateArgs;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::parse_validity;
+use super::values::parse_absence;
 
 /// What can be done with nodes.
 #[derive(Subcommand, Debug)]
@@ -46,7 +46,7 @@ pub struct DrainArgs {
     #[arg(long)]
     pub retire: bool,
     /// How long the node may be offline, at most 24h; after that its replicas are rebuilt, as for any unreachable node
-    #[arg(long = "for", value_name = "TIME", default_value = "30m", value_parser = parse_validity, conflicts_with = "retire")]
+    #[arg(long = "for", value_name = "TIME", default_value = "30m", value_parser = parse_absence, conflicts_with = "retire")]
     pub valid: Duration,
     /// Start the drain, show its progress and return
     #[arg(long)]

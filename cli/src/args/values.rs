@@ -8,6 +8,8 @@ use super::ENGINE_DEFAULT;
 
 /// The longest `--timeout`: an hour. Beyond it a typing mistake is likelier than a wish.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+/// For how long engines let a drain approval count at most.
+const ABSENCE_MAX: Duration = Duration::from_secs(86_400);
 /// For how long engines let a token count at most.
 const VALIDITY_MAX: Duration = Duration::from_secs(7 * 86_400);
 
@@ -76,6 +78,18 @@ pub fn parse_validity(text: &str) -> Result<Duration, String> {
         return Err(format!("{text} is out of bounds: between 1s and 7d"));
     }
     Ok(valid)
+}
+
+/// Reads for how long a node may be away.
+pub(super) fn parse_absence(text: &str) -> Result<Duration, String> {
+    let time: Duration = parse_time(text)
+        .ok_or_else(|| format!("'{text}' is not a time: write a whole number and a unit, such as 30m or 2h"))?;
+    if !(Duration::from_secs(1)..=ABSENCE_MAX).contains(&time) {
+        return Err(format!(
+            "{text} is out of bounds: at least 1s and at most 24h; retire a node that is away for longer"
+        ));
+    }
+    Ok(time)
 }
 
 /// Reads `500ms`, `30s`, `2m`, `1h`, or a bare number of seconds.

@@ -8,21 +8,32 @@ use crate::args::{GlobalArgs, InitArgs, RemoveArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::health::look::ClusterState;
-use crate::views::{ClusterStatusView, RemovedView, ReplacementView};
+use crate::views::{ClusterStatusView, FindingView, RemovedView, ReplacementView};
 
 /// `cairn cluster remove`.
 pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), CliError> {
     let node = args.node.clone();
-    let request = control::RemoveNodeRequest { node: node.clone() };
+    let request = control::RemoveNodeRequest {
+        node: node.clone(),
+        check_volumes: !args.force,
+    };
     let doing = format!("node '{node}' cannot be removed");
     let removed = context
         .engines
         .call(&doing, async |client| {
             client.remove_node(request.clone()).await.map(Response::into_inner)
         })
-        .await?;
+        .await
+        .map_err(|error| match error.what.contains("--force") {
+            true => CliError {
+                kind: Kind::Refused,
+                ..error
+            },
+            false => error,
+        })?;
     context.output.show(&RemovedView {
         node,
+        lost_volumes: FindingView::all(removed.lost_volumes),
         disks: removed.disks.iter().map(ReplacementView::new).collect(),
     })
 }

@@ -3,7 +3,7 @@
 use cairn_api::control;
 use tonic::Response;
 
-use crate::args::{AddDiskArgs, DevicesArgs, PoolsArgs};
+use crate::args::{AddDiskArgs, DevicesArgs, MoveDiskArgs, PoolsArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind, report};
 use crate::output::remark;
@@ -53,15 +53,56 @@ pub(crate) async fn add(context: &Context, args: &AddDiskArgs) -> Result<(), Cli
         pool: args.pool.clone(),
         ..control::AddDiskRequest::default()
     };
-    let doing = format!("cannot add '{path}' of node '{node}'");
+    send(
+        context,
+        &engine,
+        &format!("cannot add '{path}' of node '{node}'"),
+        request,
+    )
+    .await
+}
+
+/// `cairn disk move`.
+pub(crate) async fn change_pool(context: &Context, args: &MoveDiskArgs) -> Result<(), CliError> {
+    let (node, path): (String, String) = match args.disk.split_once(':') {
+        Some((node, path)) => (node.to_owned(), path.to_owned()),
+        None => {
+            let id: String = super::disk::resolve(context, &args.disk).await?;
+            let unknown = || {
+                CliError::new(
+                    Kind::NotFound,
+                    format!("the cluster has no disk {id}"),
+                    "`cairn disk list` shows those it has",
+                )
+            };
+            let disk: DiskView = super::disk::find(context, &id).await.ok_or_else(unknown)?;
+            (disk.node, disk.path)
+        }
+    };
+    let doing: String = format!("cannot move '{path}' of node '{node}' to pool '{}'", args.pool);
+    let request = control::AddDiskRequest {
+        path,
+        pool: args.pool.clone(),
+        change_pool: true,
+        ..control::AddDiskRequest::default()
+    };
+    send(context, &find(context, &node).await?, &doing, request).await
+}
+
+async fn send(
+    context: &Context,
+    engine: &Engine,
+    doing: &str,
+    request: control::AddDiskRequest,
+) -> Result<(), CliError> {
     let disk = context
         .engines
-        .ask(&engine.address, &doing, async |client| {
+        .ask(&engine.address, doing, async |client| {
             client.add_disk(request.clone()).await.map(Response::into_inner)
         })
         .await?;
     context.output.show(&AddedDiskView {
-        disk: DiskView::new(&disk, node, true),
+        disk: DiskView::new(&disk, &engine.node, true),
     })
 }
 

@@ -66,32 +66,64 @@ pub(super) async fn resolve(context: &Context, name: &str) -> Result<String, Cli
     let mut pauses = Pauses::start();
     let mut missing = None;
     loop {
-        let cluster = match (context.cluster().await, missing.take()) {
+        let status: control::ClusterStatus = match (context.cluster().await, missing.take()) {
             (Err(_), Some(missing)) if context.engines.is_over() => return Err(missing),
-            (cluster, _) => ClusterView::new(&cluster?),
+            (status, _) => status?,
         };
+        let cluster: ClusterView = ClusterView::new(&status);
         let disks = cluster.nodes.iter().flat_map(|node| &node.disks);
-        match pick(&disks.collect::<Vec<_>>(), name) {
+        let picked: Result<String, CliError> = match pick(&disks.collect::<Vec<_>>(), name) {
+            Err(error) if error.kind == Kind::NotFound => former(&status, name).ok_or(error),
+            Ok(id) if id.is_empty() => Ok(former(&status, name).unwrap_or(id)),
+            picked => picked,
+        };
+        match picked {
             // Without a leader nobody knows what was added a moment before.
-            Err(error) if error.kind == Kind::NotFound && !has_leader(&cluster) => missing = Some(error),
+            Err(error) if error.kind == Kind::NotFound && is_electing(&cluster) => missing = Some(error),
             found => return found,
         }
         pauses.next().await;
     }
 }
 
-/// Whether the node that is said to lead the meta group answers.
-fn has_leader(cluster: &ClusterView) -> bool {
-    let leads = |node: &&NodeView| node.reachable && Some(&node.name) == cluster.meta_leader.as_ref();
-    cluster.nodes.iter().any(|node| leads(&node))
+/// The id of a disk that is missing, or has left the cluster.
+fn former(status: &control::ClusterStatus, name: &str) -> Option<String> {
+    let is_place = |node: &str, path: &str| name.split_once(':') == Some((node, path));
+    let infos = status.nodes.iter().flat_map(|node| &node.info);
+    let missing = infos.flat_map(|info| {
+        let disks = info.disks.iter().filter(|disk| is_place(&info.name, &disk.path));
+        disks.map(|disk| &disk.expected_disk_id)
+    });
+    let left = status.former_nodes.iter().flat_map(|node| {
+        node.disks
+            .iter()
+            .filter(|(_, path)| is_place(&node.name, path))
+            .map(|(id, _)| id)
+    });
+    let replaced = status.replacements.iter().map(|known| &known.old_disk_id);
+    let replaced: Vec<&String> = replaced
+        .filter(|id| name.len() >= PREFIX_MIN && id.starts_with(&name.to_lowercase()))
+        .collect();
+    let only: Option<&String> = replaced.first().copied().filter(|_| replaced.len() == 1);
+    missing.chain(left).chain(only).find(|id| !id.is_empty()).cloned()
 }
 
-/// The name of the node that has a disk. Nobody knows it any more once the last disk of a node that is gone was replaced.
-pub(super) async fn node_of(context: &Context, disk: &str) -> Option<String> {
+/// Whether no leader of the meta group answers, although enough members do to elect one.
+fn is_electing(cluster: &ClusterView) -> bool {
+    let leads = |node: &&NodeView| node.reachable && Some(&node.name) == cluster.meta_leader.as_ref();
+    let members = || cluster.nodes.iter().filter(|node| node.meta_member);
+    !cluster.nodes.iter().any(|node| leads(&node))
+        && members().filter(|node| node.reachable).count() * 2 > members().count()
+}
+
+/// The disk of this id, if a node of the cluster has it.
+pub(super) async fn find(context: &Context, disk: &str) -> Option<DiskView> {
     let cluster = ClusterView::new(&context.cluster().await.ok()?);
-    let mut nodes = cluster.nodes.into_iter();
-    let node = nodes.find(|node| node.disks.iter().any(|own| own.disk_id == disk));
-    node.map(|node| node.name)
+    cluster
+        .nodes
+        .into_iter()
+        .flat_map(|node| node.disks)
+        .find(|own| own.disk_id == disk)
 }
 
 fn pick(disks: &[&DiskView], name: &str) -> Result<String, CliError> {

@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod device;
 pub(crate) mod disk;
+pub(crate) mod disk_removal;
 pub(crate) mod init;
 pub(crate) mod key;
 pub(crate) mod manual;

@@ -17,9 +17,9 @@ const HOLDER: &str = "cli";
 /// The pause between two requests for a permit: each asks every engine.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What the meta leader knows of nodes and moves.
+/// What the meta leader knows of nodes and moves, or without one any engine.
 pub(super) async fn health(context: &Context, doing: &str) -> Result<control::Health, CliError> {
-    let request = control::GetHealthRequest {};
+    let request = control::GetHealthRequest { without_leader: true };
     context
         .engines
         .call(doing, async |client| {

@@ -1,4 +1,4 @@
-//! `cairn disk replace`: starts a disk replacement, and optionally waits for it to finish. A disk that is named twice stays: its replacement is cancelled.
+//! `cairn disk replace`: starts a disk replacement, and optionally waits for it to finish. The control API cancels a replacement whose new disk is the old one.
 
 use cairn_api::control;
 use cairn_client::Pauses;
@@ -13,11 +13,19 @@ use crate::views::{CancelledReplacementView, ReplacementView};
 
 /// `cairn disk replace`.
 pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(), CliError> {
-    let (old, new) = (
-        disk::resolve(context, &args.old).await?,
-        disk::resolve(context, &args.new).await?,
-    );
-    let old_node = disk::node_of(context, &old).await;
+    let old: String = disk::resolve(context, &args.old).await?;
+    let new: String = match args.new.as_ref().filter(|_| !args.cancel) {
+        Some(new) => disk::resolve(context, new).await?,
+        None => old.clone(),
+    };
+    if new == old && !args.cancel {
+        return Err(CliError::new(
+            Kind::Usage,
+            format!("disk {old} cannot take its own place"),
+            "format it anew, and it comes back under another id; --cancel ends a replacement",
+        ));
+    }
+    let old_node: Option<String> = disk::find(context, &old).await.map(|disk| disk.node);
     let request = control::ReplaceDiskRequest {
         old_disk_id: old.clone(),
         new_disk_id: new,
@@ -27,8 +35,14 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
         .call(&format!("cannot replace disk {old}"), async |client| {
             client.replace_disk(request.clone()).await.map(Response::into_inner)
         })
-        .await?;
-    if request.new_disk_id == old {
+        .await
+        .map_err(|error| match error.kind {
+            Kind::Usage if args.cancel => {
+                CliError::new(Kind::NotFound, format!("disk {old} is not being replaced"), "")
+            }
+            _ => error,
+        })?;
+    if args.cancel {
         return context.output.show(&CancelledReplacementView {
             old_disk_id: old,
             cancelled: true,

@@ -74,6 +74,13 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
             disk(&mut found, one, look.disks.get(&one.disk_id));
         }
     }
+    for name in &look.lost {
+        found.add(
+            "NodeLost",
+            format!("Node {name} stopped answering, and was declared lost"),
+            &[("NODE", name)],
+        );
+    }
     look.engines.iter().for_each(|one| engine(&mut found, one));
     volumes(
         &mut found,
@@ -140,7 +147,15 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
     };
     let percent: u64 = disk.used_percent().unwrap_or(0);
     let full_in: Option<u64> = activity.and_then(|it| full_in_s(disk.free_bytes?, it.growth_bytes_per_s?));
+    let regions: &str = disk.fullest_regions.as_deref().unwrap_or_default();
     match disk.state.as_str() {
+        state @ ("ok, full" | "ok, nearly full") if !regions.is_empty() => add(
+            "DiskNearlyFull",
+            &format!(
+                "is {} {regions}; a volume's data must fit in one region",
+                state.trim_start_matches("ok, ")
+            ),
+        ),
         "missing" => add("DiskFailed", "is missing"),
         state if state.starts_with("failed") => add("DiskFailed", &format!("has {state}")),
         state if state.starts_with("unresponsive") => add("DiskFailed", &format!("is {state}")),
@@ -249,6 +264,24 @@ mod tests {
             ..engine
         };
         ClusterState::new(&status, api::Health::default(), api::Activity { engines: vec![engine] }).problems
+    }
+
+    #[test]
+    fn a_full_region_is_named_with_its_volume_and_not_by_the_percentage_of_the_disk() {
+        let summed = api::Disk {
+            state: "ok, nearly full".to_owned(),
+            regions: 4,
+            regions_in_state: 1,
+            crowded_volumes: vec!["v".to_owned()],
+            ..Default::default()
+        };
+        let mut found = Found::default();
+        disk(&mut found, &DiskView::new(&summed, "a", true), None);
+        let sentence: &str = &found.0[0].sentence;
+        assert!(
+            sentence.contains("is nearly full in 1 of 4 regions, with volume v;"),
+            "{sentence}"
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The state of a whole cluster at one poll: its inventory, its engines' measurements, and its problems.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control as api;
 use cairn_client::{Engines, joining};
@@ -14,6 +14,8 @@ use crate::views::{ClusterView, NodeView, ProblemView};
 pub(crate) struct ClusterState {
     pub(crate) cluster: ClusterView,
     pub(crate) health: api::Health,
+    /// The names of the nodes that were declared lost, and that nobody has removed or replaced since.
+    pub(crate) lost: BTreeSet<String>,
     pub(crate) engines: Vec<api::EngineActivity>,
     /// By their ids.
     pub(crate) disks: BTreeMap<String, api::DiskActivity>,
@@ -51,7 +53,7 @@ impl ClusterState {
             true => None,
             false => {
                 engines
-                    .glance(async |client| client.get_health(api::GetHealthRequest {}).await)
+                    .glance(async |client| client.get_health(api::GetHealthRequest { without_leader: true }).await)
                     .await
             }
         };
@@ -71,7 +73,19 @@ impl ClusterState {
                 add(loads.entry(*volume).or_default(), load);
             }
         }
+        let present = || {
+            status
+                .nodes
+                .iter()
+                .filter(|node| node.reachable || !node.gone)
+                .flat_map(|node| &node.spec)
+        };
+        let lost = status
+            .former_nodes
+            .iter()
+            .filter(|former| former.fate == "lost" && present().all(|spec| spec.name != former.name));
         let mut look = Self {
+            lost: lost.map(|former| former.name.clone()).collect(),
             cluster: ClusterView::new(status),
             health,
             engines: activity.engines,

@@ -161,6 +161,9 @@ impl ClusterView {
             .iter()
             .map(|node| NodeView::new(node, &status.replacements))
             .collect();
+        for disk in nodes.iter_mut().flat_map(|node| &mut node.disks) {
+            disk.leaving = status.leaving_disk_ids.contains(&disk.disk_id);
+        }
         nodes.sort_by(|left, right| left.name.cmp(&right.name));
         let names: NodeNames = nodes
             .iter()

@@ -36,6 +36,15 @@ pub struct DiskView {
     pub pool: Option<String>,
     /// What takes its place, if anything does or did.
     pub given_up: Option<GivenUpView>,
+    /// It is being emptied for its removal.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub leaving: bool,
+    /// The size of its device, if that has grown since it was formatted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grown_to_bytes: Option<u64>,
+    /// Which of its regions are as full as its state says, if it has several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fullest_regions: Option<String>,
 }
 
 /// What takes a disk's place, and how far that is.
@@ -75,6 +84,21 @@ impl DiskView {
             replicas: live.then_some(disk.replicas),
             pool: non_empty(&disk.pool),
             given_up: None,
+            leaving: false,
+            grown_to_bytes: Some(disk.grown_to_bytes).filter(|bytes| *bytes > 0),
+            fullest_regions: (disk.regions > 1 && disk.state.starts_with("ok, ")).then(|| {
+                let with: &str = match disk.crowded_volumes.len() {
+                    0 => "",
+                    1 => ", with volume ",
+                    _ => ", with volumes such as ",
+                };
+                format!(
+                    "in {} of {} regions{with}{}",
+                    disk.regions_in_state,
+                    disk.regions,
+                    disk.crowded_volumes.join(", ")
+                )
+            }),
         }
     }
 
@@ -113,7 +137,14 @@ impl DiskView {
 
     pub(crate) fn state_words(&self) -> String {
         match &self.given_up {
-            None => self.state.clone(),
+            None => {
+                let regions: Option<String> = self.fullest_regions.as_ref().map(|regions| format!(" {regions}"));
+                let leaving: Option<String> = self.leaving.then(|| ", being removed".to_owned());
+                let grown: Option<String> = self
+                    .grown_to_bytes
+                    .map(|bytes| format!(", device grown to {}", ByteSize(bytes)));
+                self.state.clone() + &String::from_iter([regions, leaving, grown].into_iter().flatten())
+            }
             Some(given_up) if given_up.replaced_by.is_empty() => match given_up.done {
                 true => "removed".to_owned(),
                 false => format!(
@@ -166,7 +197,12 @@ impl View for DiskListView {
                 disk.disk_id.clone(),
             ]
         };
-        layout(&columns, self.disks.iter().map(row).collect())
+        let table: String = layout(&columns, self.disks.iter().map(row).collect());
+        if self.disks.iter().all(|disk| disk.grown_to_bytes.is_none()) {
+            return table;
+        }
+        table
+            + "\n\nTo use all of a device that has grown: `cairn disk remove`, `cairn disk format --force` on its node, `cairn disk add`."
     }
 }
 

@@ -30,6 +30,8 @@ pub struct RemovedView {
     pub node: String,
     /// The disks that it had.
     pub disks: Vec<ReplacementView>,
+    /// The volumes that have no quorum without it.
+    pub lost_volumes: Vec<super::FindingView>,
 }
 
 impl View for RemovedView {
@@ -39,13 +41,17 @@ impl View for RemovedView {
             .iter()
             .map(|disk| disk.groups - disk.groups_done.min(disk.groups))
             .sum();
-        match left {
-            0 => format!("Node {} is removed: nothing of it was left.", self.node),
+        let rest: String = match (left as usize).saturating_sub(self.lost_volumes.len()) {
+            0 if self.lost_volumes.is_empty() => ": nothing of it was left.".to_owned(),
+            0 => ".".to_owned(),
             left => format!(
-                "Node {} is removed. {left} replicas are made anew on other nodes, by themselves; `cairn disk list` tells how far that is.",
-                self.node
+                ". {} {} made anew on other nodes; `cairn disk list` tells how far that is.",
+                super::count(left, "replica"),
+                if left == 1 { "is" } else { "are" }
             ),
-        }
+        };
+        format!("Node {} is removed{rest}", self.node)
+            + &super::FindingView::paragraph("Not rebuilt, unless a missing node returns", &self.lost_volumes)
     }
 }
 

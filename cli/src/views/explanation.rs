@@ -22,7 +22,7 @@ pub struct FindingView {
 }
 
 impl FindingView {
-    pub(super) fn all(findings: Vec<control::Finding>) -> Vec<Self> {
+    pub(crate) fn all(findings: Vec<control::Finding>) -> Vec<Self> {
         findings
             .into_iter()
             .map(|finding| Self {

@@ -9,6 +9,7 @@ mod cluster;
 mod device;
 mod diff;
 mod disk;
+mod disk_removal;
 mod done;
 mod explanation;
 mod export;
@@ -35,6 +36,7 @@ pub use device::{AddedDiskView, DeviceListView, DeviceView, PoolListView, PoolVi
 pub use diff::{ChangedExtentView, SnapshotDiffView};
 pub(crate) use disk::is_gateway;
 pub use disk::{ClearedView, DiskListView, DiskView, FormattedView, GivenUpView, LocalDiskListView, LocalDiskView};
+pub use disk_removal::DiskRemovalView;
 pub use done::{AttachedView, DeletedView, DetachedView, DevEngineView, DevView, RemovedView};
 pub use explanation::{ExplanationView, FindingView, WhatIfView};
 pub use export::{ExportListView, ExportView};

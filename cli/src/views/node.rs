@@ -24,6 +24,12 @@ pub struct HealthView {
     /// In how long the balance goes on with volumes that have moved too recently.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balance_resumes_in_s: Option<u64>,
+    /// The names of nodes that were declared lost and hold nothing any more, until somebody removes them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
+    /// Why no meta leader has answered: then this is what one engine knows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_leader: Option<String>,
 }
 
 /// A node.
@@ -51,9 +57,16 @@ impl HealthView {
     /// From the API's answer.
     pub fn new(health: control::Health) -> Self {
         let mut nodes: Vec<NodeHealthView> = health.nodes.into_iter().map(NodeHealthView::new).collect();
+        let lost = health.former_nodes.into_iter().filter(|former| former.fate == "lost");
+        let lost: Vec<String> = lost
+            .map(|former| former.name)
+            .filter(|name| nodes.iter().all(|node| node.name != *name))
+            .collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         Self {
             nodes,
+            lost,
+            no_leader: non_empty(&health.no_leader),
             outage: non_empty(&health.outage),
             waiting: FindingView::all(health.waiting),
             moves: health.moves,
@@ -87,7 +100,7 @@ impl NodeHealthView {
     }
 
     fn row(&self) -> Vec<String> {
-        let silent: Option<String> = (self.silent_ms > 0).then(|| span(self.silent_ms / 1000));
+        let silent: Option<String> = (self.silent_ms > 1).then(|| span(self.silent_ms / 1000));
         vec![
             self.name.clone(),
             or_nothing(self.zone.as_deref()),
@@ -124,7 +137,13 @@ impl View for HealthView {
             .as_ref()
             .map(|text| format!("\n\nOutage: {text}"))
             .unwrap_or_default();
-        let nodes: String = layout(&columns, self.nodes.iter().map(NodeHealthView::row).collect());
+        let mut nodes: String = layout(&columns, self.nodes.iter().map(NodeHealthView::row).collect());
+        if !self.lost.is_empty() {
+            nodes += &format!("\n\nDeclared lost, and not removed yet: {}", self.lost.join(", "));
+        }
+        if let Some(why) = &self.no_leader {
+            return format!("{nodes}\n\nThis is what one engine knows. Nothing moves, since {why}");
+        }
         format!("{nodes}\n\nReplicas moving: {}{rest}{outage}", self.moves)
             + &FindingView::paragraph("Waiting", &self.waiting)
     }

@@ -7,6 +7,10 @@ use crate::fake::{Fake, State};
 /// A node as it tells of itself before it has a cluster.
 pub(crate) fn node(name: &str) -> NodeInfo {
     let disk = Disk {
+        regions_in_state: 0,
+        crowded_volumes: Vec::new(),
+        grown_to_bytes: 0,
+        expected_disk_id: String::new(),
         regions: 0,
         disk_id: format!("disk-{name}"),
         node_id: format!("node-{name}"),
@@ -108,6 +112,8 @@ pub(crate) fn volume(name: &str, size_bytes: u64, replicas: u32) -> Volume {
 /// A fake that belongs to a cluster of three, of which the third does not answer.
 pub(crate) fn member() -> Fake {
     let cluster = ClusterStatus {
+        former_nodes: Vec::new(),
+        leaving_disk_ids: Vec::new(),
         cluster_id: "11111111-2222-3333-4444-555555555555".to_owned(),
         cluster_name: "lab".to_owned(),
         meta_leader: "1".to_owned(),

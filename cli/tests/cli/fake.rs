@@ -119,6 +119,8 @@ impl Control for Service {
         let request = request.into_inner();
         state.node.cluster_id = request.cluster_id.clone();
         state.cluster = ClusterStatus {
+            former_nodes: Vec::new(),
+            leaving_disk_ids: Vec::new(),
             cluster_id: request.cluster_id.clone(),
             cluster_name: request.cluster_name.clone(),
             meta_leader: request.nodes[0].name.clone(),
@@ -202,31 +204,19 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
-    async fn salvage_volume(
-        &self,
-        _: Request<cairn_api::control::SalvageVolumeRequest>,
-    ) -> Answer<cairn_api::control::SalvageReply> {
+    async fn salvage_volume(&self, _: Request<SalvageVolumeRequest>) -> Answer<SalvageReply> {
         Err(Status::unimplemented(""))
     }
 
-    async fn salvage_cluster(
-        &self,
-        _: Request<cairn_api::control::SalvageClusterRequest>,
-    ) -> Answer<cairn_api::control::SalvageReply> {
+    async fn salvage_cluster(&self, _: Request<SalvageClusterRequest>) -> Answer<SalvageReply> {
         Err(Status::unimplemented(""))
     }
 
-    async fn get_remains(
-        &self,
-        _: Request<cairn_api::control::GetRemainsRequest>,
-    ) -> Answer<cairn_api::control::GetRemainsReply> {
+    async fn get_remains(&self, _: Request<GetRemainsRequest>) -> Answer<GetRemainsReply> {
         Err(Status::unimplemented(""))
     }
 
-    async fn salvage_replica(
-        &self,
-        _: Request<cairn_api::control::SalvageReplicaRequest>,
-    ) -> Answer<cairn_api::control::SalvageReplicaReply> {
+    async fn salvage_replica(&self, _: Request<SalvageReplicaRequest>) -> Answer<SalvageReplicaReply> {
         Err(Status::unimplemented(""))
     }
 
@@ -235,6 +225,10 @@ impl Control for Service {
     }
 
     async fn ping(&self, _: Request<PingRequest>) -> Answer<PingReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn remove_disk(&self, _: Request<RemoveDiskRequest>) -> Answer<DiskRemoval> {
         Err(Status::unimplemented(""))
     }
 
@@ -253,7 +247,10 @@ impl Control for Service {
             ..Replacement::default()
         };
         let disks = spec.disks.iter().map(disk).collect();
-        Ok(Response::new(RemoveNodeReply { disks }))
+        Ok(Response::new(RemoveNodeReply {
+            disks,
+            lost_volumes: Vec::new(),
+        }))
     }
 
     async fn create_join_token(&self, request: Request<CreateJoinTokenRequest>) -> Answer<JoinToken> {

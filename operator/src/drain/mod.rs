@@ -19,6 +19,7 @@ mod losses;
 mod observe;
 mod pdb;
 mod permits;
+mod readmission;
 mod report;
 mod signs;
 
@@ -73,6 +74,7 @@ async fn look(context: &Context, absences: &mut Absences, domains: &mut Domains)
     }
     let verdicts = match (&seen.heard.health, &seen.earlier) {
         (Some(health), _) => {
+            readmission::readmit(context, &seen, health).await;
             domains.tell(context, &seen.heard, health, &seen.objects).await;
             permits::ask(context, &seen.heard, health, &seen.nodes).await
         }
@@ -89,7 +91,11 @@ async fn look(context: &Context, absences: &mut Absences, domains: &mut Domains)
 /// Tells the engines that a node is gone for good. They look themselves whether it answers.
 async fn remove(context: &Context, seen: &ObservedNodes, id: &str) -> Result<(), Error> {
     let engines = seen.heard.engines(context);
-    let request = RemoveNodeRequest { node: id.to_owned() };
+    // The machine is gone already: to refuse would save no volume, and keep its name from its successor.
+    let request = RemoveNodeRequest {
+        node: id.to_owned(),
+        check_volumes: false,
+    };
     engines
         .call("the node cannot be removed", async |client| {
             client.remove_node(request.clone()).await.map(|_| ())

@@ -21,6 +21,7 @@ use crate::health::{self, Heard};
 /// What was there a moment ago.
 pub(super) struct ObservedNodes {
     pub(super) heard: Heard,
+    pub(super) pods: Vec<EnginePod>,
     /// The whole cluster, if its engines are of an earlier release.
     pub(super) earlier: Option<ClusterStatus>,
     /// Nodes of Kubernetes, by name.
@@ -83,6 +84,7 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
     Ok(Some(ObservedNodes {
         nodes: views.collect(),
         objects: nodes,
+        pods,
         heard,
         earlier,
         members,

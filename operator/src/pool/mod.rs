@@ -108,6 +108,7 @@ async fn apply(context: &Context, (name, regions): (&str, Option<i32>), seen: &O
             path: claim.path.clone(),
             pool: name.to_owned(),
             unnamed: !claim.named,
+            change_pool: false,
             regions: regions.unwrap_or(0).unsigned_abs(),
         };
         let engines = context.certificates.engines(Vec::new(), CLAIM_TIME_MAX);

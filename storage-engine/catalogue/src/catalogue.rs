@@ -6,6 +6,7 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, SnapshotId};
 use cairn_core::event::Member;
 
+use crate::former::{Fate, FormerNode};
 use crate::generation;
 use crate::group::Group;
 use crate::member_changes::{MemberChanges, Replacement, ReplicaMove};
@@ -67,9 +68,41 @@ impl Catalogue {
 
     /// The node's name, or its id where the catalogue does not know it.
     pub fn node_name(&self, node: NodeId) -> String {
-        self.nodes
-            .get(&node)
-            .map_or_else(|| node.to_string(), |record| record.name.clone())
+        let name: Option<&String> = self.nodes.get(&node).map(|record| &record.name);
+        let former = || {
+            self.former_nodes()
+                .find(|former| former.id == node)
+                .map(|former| &former.name)
+        };
+        name.or_else(former).map_or_else(|| node.to_string(), String::clone)
+    }
+
+    /// The nodes that have left, or whose disks are all given up.
+    pub fn former_nodes(&self) -> impl DoubleEndedIterator<Item = &FormerNode> {
+        let all = self.cluster.iter().flat_map(|cluster| &cluster.former_nodes);
+        all.filter(|former| self.nodes.get(&former.id).is_none_or(|node| self.is_gone(node)))
+    }
+
+    /// Whether the node was retired and forgotten, so that it may not register itself.
+    pub fn is_retired(&self, node: NodeId) -> bool {
+        !self.nodes.contains_key(&node)
+            && self
+                .former_nodes()
+                .any(|former| former.id == node && former.fate == Fate::Retired)
+    }
+
+    /// Whether the disk is being emptied for its removal.
+    pub fn is_leaving(&self, disk: DiskId) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.leaving_disks.contains(&disk))
+    }
+
+    /// Whether the disk was replaced or taken out, and is empty. Unlike one that was lost, it is never used again.
+    pub fn is_out_for_good(&self, disk: DiskId) -> bool {
+        self.replacements
+            .get(&disk)
+            .is_some_and(|known| known.is_done() && !known.is_spread())
     }
 
     /// Who holds a volume: a node, or a client that is called like one. Others are known by their number only.

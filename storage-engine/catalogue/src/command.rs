@@ -4,6 +4,7 @@ use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, Sn
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
 
+use crate::former::Fate;
 use crate::member_changes::MoveStep;
 use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{NodeRecord, WrappedKey};
@@ -368,6 +369,19 @@ pub enum PlacementCommand {
     CancelPoolMove(GroupId),
     /// A disk that is being replaced stays in service, with the replicas that have not left it.
     CancelReplacement(DiskId),
+    /// Notes how a node leaves, before its last disk is given up, or corrects that afterwards.
+    SetFate {
+        /// The node.
+        node: NodeId,
+        /// How it leaves.
+        fate: Fate,
+    },
+    /// A disk gets no new replicas, and the planner moves those that it has.
+    EmptyDisk(DiskId),
+    /// It stays in service after all.
+    CancelEmptying(DiskId),
+    /// A disk that was emptied is taken out for good.
+    RemoveDisk(DiskId),
 }
 
 impl From<PlacementCommand> for Command {

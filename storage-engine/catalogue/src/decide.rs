@@ -9,8 +9,8 @@ use crate::change::Decision;
 use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
-    cancellation, clones, deletion, drains, encryption, group_snapshots, lost_disks, moves, nodes, policy, replacement,
-    replicas, salvage, settings, snapshots, volumes,
+    cancellation, clones, deletion, departures, drains, encryption, group_snapshots, lost_disks, moves, nodes, policy,
+    replacement, replicas, salvage, settings, snapshots, volumes,
 };
 
 /// Decides on `command` in the state `catalogue`.
@@ -129,5 +129,9 @@ fn decide_on_placement(catalogue: &Catalogue, command: &PlacementCommand) -> Dec
         PlacementCommand::CancelMoves { group, joining } => cancellation::of_moves(catalogue, *group, *joining),
         PlacementCommand::CancelPoolMove(group) => cancellation::of_pool_move(catalogue, *group),
         PlacementCommand::CancelReplacement(disk) => cancellation::of_replacement(catalogue, *disk),
+        PlacementCommand::SetFate { node, fate } => departures::set_fate(catalogue, *node, *fate),
+        PlacementCommand::EmptyDisk(disk) => departures::empty_disk(catalogue, *disk),
+        PlacementCommand::CancelEmptying(disk) => departures::cancel_emptying(catalogue, *disk),
+        PlacementCommand::RemoveDisk(disk) => departures::remove_disk(catalogue, *disk),
     }
 }

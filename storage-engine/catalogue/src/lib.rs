@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `records`, `policy`, `member_changes`, `group` | the record types, and the planned membership changes of a Raft group |
+//! | `records`, `policy`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
 //! | `catalogue` | the state: all records |
 //! | `command`, `change` | commands and their results |
 //! | [`names`], [`limits`] | valid names, and limits on counts and sizes |
@@ -32,6 +32,7 @@ pub mod commands;
 pub mod cut;
 mod decide;
 pub mod duties;
+mod former;
 pub mod generation;
 mod group;
 mod layout;
@@ -59,6 +60,7 @@ pub use command::{
     SnapshotCommand, Source,
 };
 pub use decide::decide;
+pub use former::{Fate, FormerNode};
 pub use group::Group;
 pub use member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 pub use policy::{Domain, Drain, DrainRequest, PolicyChange, VolumePolicy};

@@ -319,6 +319,11 @@ impl Replacement {
         self.new.is_nil()
     }
 
+    /// Whether somebody has taken it out, after it was emptied. It then names itself as its successor.
+    pub fn is_taken_out(&self) -> bool {
+        self.new == self.old
+    }
+
     /// Whether no group has a member on the old disk any more.
     pub const fn is_done(&self) -> bool {
         self.left == 0

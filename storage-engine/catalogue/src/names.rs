@@ -51,6 +51,15 @@ pub fn pool_or_default(pool: String) -> String {
     if pool.is_empty() { DEFAULT_POOL.to_owned() } else { pool }
 }
 
+/// The first few names for a message, and how many more there are.
+pub fn some_of(names: &[&str]) -> String {
+    const NAMED_MAX: usize = 10;
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,6 +12,9 @@ use crate::vote::Verdict;
 /// How far a voter's log may end behind what is committed for it to count as up to date: what is on its way to a follower that keeps up.
 pub const BEHIND_MAX: u64 = 512;
 
+/// The trouble with a replica that answers and is behind.
+pub(crate) const CATCHING_UP: &str = "is catching up";
+
 /// What the leader learnt of a node just now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeReport {
@@ -48,6 +51,8 @@ pub struct ReplicaReport {
     pub snapshotted_bytes: u64,
     /// Its disk has no room for what it needs to keep up.
     pub lacks_room: bool,
+    /// Rises as it receives entries or the leader's state.
+    pub progress: u64,
     /// Somebody uses the volume.
     pub is_attached: bool,
     /// On the leader, the members that are silent or behind. Only it sees all of them at one instant.
@@ -73,6 +78,7 @@ impl ReplicaReport {
             allocated_bytes: status.space.allocated * BLOCK_BYTES,
             snapshotted_bytes: (status.space.shared + status.space.snapshots + status.space.merging) * BLOCK_BYTES,
             lacks_room: status.lacking_blocks > 0,
+            progress: status.last.get() + status.catch_up.map_or(0, |catch_up| catch_up.staged_blocks),
             is_attached: !status.holder.is_nil(),
             lagging: status
                 .matched
@@ -148,8 +154,8 @@ impl Observation {
             (ReplicaRole::Void, _) => Some("has lost its replica"),
             _ if report.lacks_room => Some("has no room to keep up"),
             (_, None) => Some("knows no leader"),
-            (ReplicaRole::Learner, _) => Some("is catching up"),
-            (_, Some((_, leader))) => leader.lagging.contains(&member.replica).then_some("is catching up"),
+            (ReplicaRole::Learner, _) => Some(CATCHING_UP),
+            (_, Some((_, leader))) => leader.lagging.contains(&member.replica).then_some(CATCHING_UP),
         }
     }
 

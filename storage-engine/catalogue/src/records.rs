@@ -1,5 +1,6 @@
 //! The catalogue's record types, and the properties that can be derived from a single record.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
@@ -7,6 +8,7 @@ use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{self, Base, GroupSpec, Member};
 
+use crate::former::FormerNode;
 use crate::member_changes::MemberChanges;
 use crate::policy::{Domain, Drain, VolumePolicy};
 
@@ -31,6 +33,10 @@ pub struct Cluster {
     pub salvages: u64,
     /// For each meta group that was lost, the first volume number that it may have given out unknown to its successor.
     pub unaccounted: Vec<GroupId>,
+    /// Nodes that have left, the latest last.
+    pub former_nodes: Vec<FormerNode>,
+    /// Disks that are being emptied for their removal.
+    pub leaving_disks: BTreeSet<DiskId>,
 }
 
 /// An engine.

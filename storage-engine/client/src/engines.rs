@@ -34,6 +34,11 @@ const PING_TIME_MIN: Duration = Duration::from_millis(250);
 /// The pause before engines that answered "not now" are asked again: a meta election takes about a second.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
+/// For how long a meta group without a quorum is waited for: a member may be restarting.
+const QUORUM_GRACE: Duration = Duration::from_secs(3);
+/// Marks the refusal of an engine that reaches no quorum of the meta group, which no election will change.
+pub const NO_QUORUM: &str = "cairn-no-quorum";
+
 /// The engines that may be asked, and the time there is for all that is asked of them.
 ///
 /// An address is `HOST:PORT`, or `unix:PATH` for an engine on this machine. A request is a closure that may be called several
@@ -56,6 +61,8 @@ enum Attempt {
     OutOfTime(String),
     /// It answered that it cannot now: no leader, or no majority.
     NotNow(String),
+    /// It answered that too few members of the meta group are there.
+    NoQuorum(String),
     /// It answered no.
     Refused(Status),
 }
@@ -69,6 +76,10 @@ struct Round {
     somebody_lives: bool,
     /// Whether the command's time ran out while an engine was being asked.
     cut_short: bool,
+    /// What the first engine said that reaches no quorum of the meta group.
+    no_quorum: Option<String>,
+    /// Whether another one said that it cannot now, for some other reason.
+    is_hopeful: bool,
     /// An engine's final no.
     refusal: Option<Status>,
 }
@@ -162,6 +173,7 @@ impl Engines {
     ) -> Result<T, Failure> {
         let mut waiting: Option<Box<dyn Waiting>> = None;
         let mut earlier: Option<Round> = None;
+        let grace_ends: Instant = Instant::now() + QUORUM_GRACE;
         loop {
             let round = match self.round(&request).await {
                 Ok(answer) => return Ok(answer),
@@ -170,7 +182,8 @@ impl Engines {
             if let Some(status) = round.refusal {
                 return Err(Failure::of_status(doing, &status));
             }
-            if !round.somebody_lives || Instant::now() + RETRY_PAUSE >= self.deadline {
+            let is_hopeless: bool = round.no_quorum.is_some() && !round.is_hopeful && Instant::now() >= grace_ends;
+            if is_hopeless || !round.somebody_lives || Instant::now() + RETRY_PAUSE >= self.deadline {
                 // A round that the deadline cut short says less than the whole one before it.
                 return Err(nobody_did(doing, &earlier.filter(|_| round.cut_short).unwrap_or(round)));
             }
@@ -222,8 +235,14 @@ impl Engines {
                     round.cut_short = true;
                     round.reasons.push(format!("{address}: {reason}"));
                 }
-                Err(Attempt::NotNow(reason)) => {
+                // Another engine may be on the side of a partition that has one.
+                Err(Attempt::NoQuorum(reason)) => {
                     round.somebody_lives = true;
+                    round.reasons.push(format!("{address}: {reason}"));
+                    round.no_quorum.get_or_insert(reason);
+                }
+                Err(Attempt::NotNow(reason)) => {
+                    (round.somebody_lives, round.is_hopeful) = (true, true);
                     round.reasons.push(format!("{address}: {reason}"));
                 }
             }
@@ -264,6 +283,9 @@ impl Engines {
                 format!("{doing}: {address}: {reason}"),
                 NOBODY_REMEDY,
             ),
+            Attempt::NoQuorum(reason) => {
+                Failure::new(Kind::Unavailable, format!("{doing}: {reason}"), NO_QUORUM_REMEDY)
+            }
             Attempt::NotNow(reason) | Attempt::OutOfTime(reason) => Failure::new(
                 Kind::Unavailable,
                 format!("{doing}: {address}: {reason}"),
@@ -286,6 +308,9 @@ impl Engines {
             Ok(Err(status)) if wants_certificate(&status) => {
                 let reason = format!("the engine at {address} asks for a certificate");
                 Err(Attempt::Refused(Status::unauthenticated(reason)))
+            }
+            Ok(Err(status)) if status.metadata().contains_key(NO_QUORUM) => {
+                Err(Attempt::NoQuorum(status.message().to_owned()))
             }
             Ok(Err(status)) => Err(match status.code() {
                 // A connection that broke half-way is reported as `Unavailable` too, with its cause as the source.
@@ -346,6 +371,9 @@ impl Engines {
 }
 
 fn nobody_did(doing: &str, round: &Round) -> Failure {
+    if let Some(reason) = round.no_quorum.as_ref().filter(|_| !round.is_hopeful) {
+        return Failure::new(Kind::Unavailable, format!("{doing}: {reason}"), NO_QUORUM_REMEDY);
+    }
     let remedy = if round.somebody_lives || round.cut_short {
         NOT_NOW_REMEDY
     } else {
@@ -363,6 +391,8 @@ fn nobody_did(doing: &str, round: &Round) -> Failure {
 }
 
 const NOBODY_REMEDY: &str = "start an engine (`cairn dev --dir DIR` starts three), or name one that runs with --engine HOST:PORT or CAIRN_ENGINE";
+const NO_QUORUM_REMEDY: &str =
+    "start the missing members, or mend the network. Only if they are gone for good: `cairn cluster salvage`";
 const NOT_NOW_REMEDY: &str =
     "see that a majority of the nodes runs (`cairn cluster status`), or wait longer with --timeout";
 

@@ -28,6 +28,7 @@ pub fn disks(regions: &[Disk]) -> Vec<Disk> {
             disks.push(Disk {
                 disk_id,
                 regions: region.regions.max(1),
+                regions_in_state: region.regions_in_state.max(1),
                 ..region.clone()
             });
             continue;
@@ -40,6 +41,11 @@ pub fn disks(regions: &[Disk]) -> Vec<Disk> {
         disk.replicas += region.replicas;
         if rank(region) < rank(disk) {
             disk.state.clone_from(&region.state);
+            (disk.regions_in_state, disk.crowded_volumes) = (0, Vec::new());
+        }
+        if region.state == disk.state {
+            disk.regions_in_state += 1;
+            disk.crowded_volumes.extend_from_slice(&region.crowded_volumes);
         }
     }
     disks
@@ -95,6 +101,7 @@ mod tests {
                 3,
                 &Disk {
                     regions: 3,
+                    regions_in_state: 1,
                     used_bytes: 15,
                     ..region(0, "ok, full")
                 }

@@ -112,6 +112,15 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
         freezer.freeze()?;
         let writer = std::thread::spawn(move || client.write(0, &[2; 4096]));
         health_is(cluster, "one", "unavailable")?;
+        for words in [
+            "volume create three --size 4MiB",
+            "snapshot create one --name s --timeout 8s",
+        ] {
+            wait::until("the disk is named", PATIENCE, || {
+                let said: String = cluster.run(&Vec::from_iter(words.split(' ')))?.text();
+                Ok(ensure!(said.contains("of node a is unresponsive"), "{words}: {said}"))
+            })?;
+        }
         freezer.thaw()?;
         writer.join().ok().context("the writer has panicked")??;
         health_is(cluster, "one", "healthy")

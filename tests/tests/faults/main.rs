@@ -8,6 +8,8 @@ mod count;
 mod durable;
 mod hung;
 mod kill;
+mod leaderless;
+mod life;
 mod lost;
 mod maintenance;
 mod moved;

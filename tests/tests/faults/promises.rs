@@ -195,7 +195,7 @@ fn work_is_cancelled_while_its_destination_is_dead() -> Result<()> {
         cluster.engines[3].kill()?;
         let cancel = cluster
             .cairn_to(&[GATEWAY])
-            .args(["disk", "replace", &old, &old, "--timeout", "50s"])
+            .args(["disk", "replace", &old, "--cancel", "--timeout", "50s"])
             .run()?;
         // On a very busy machine the engine dies only when the replacement is over.
         ensure!(

@@ -83,9 +83,14 @@ fn a_report_has_what_can_be_had_and_no_key(cluster: &Cluster) -> Result<()> {
         .ok()?
         .stdout;
     ensure!(
-        all.contains("VolumesUnavailable") && all.contains("CreateVolume") && all.contains("nodes.json: error"),
+        all.contains("VolumesUnavailable") && all.contains("CreateVolume") && all.contains("\"no_leader\""),
         "{all}"
     );
+    let of_dead_engine = cluster
+        .cairn_to(&[1])
+        .args(["report", "--file", "dead.tar.gz", "-o", "json"]);
+    let said: String = of_dead_engine.dir(cluster.dir()).ok()?.stdout;
+    ensure!(said.contains("nodes.json: error"), "{said}");
     ensure!(!all.contains(&keys::digits(1)) && !all.contains("PRIVATE KEY"));
     Ok(())
 }

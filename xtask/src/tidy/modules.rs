@@ -32,7 +32,15 @@ const CORE_ROWS: Rows = &[
 
 const CATALOGUE: &str = "storage-engine/catalogue/src";
 const CATALOGUE_ROWS: Rows = &[
-    &["generation", "member_changes", "mutation", "names", "policy", "remains"],
+    &[
+        "former",
+        "generation",
+        "member_changes",
+        "mutation",
+        "names",
+        "policy",
+        "remains",
+    ],
     &["records"],
     &["group"],
     &["catalogue"],
@@ -55,7 +63,7 @@ const COMMANDS_ROWS: Rows = &[
     &["volumes"],
     &["cancellation", "moves", "replicas"],
     &["replacement"],
-    &["lost_disks"],
+    &["departures", "lost_disks"],
     &["mod"],
 ];
 

@@ -91,6 +91,18 @@ pub struct Disk {
     /// that are summed up here; 0 in GetNode and NodeSpec, which tell of each region as of a disk
     #[prost(uint32, tag = "71")]
     pub regions: u32,
+    /// of those, how many are in `state`
+    #[prost(uint32, tag = "72")]
+    pub regions_in_state: u32,
+    /// if it is filling up: some volumes of the fullest regions
+    #[prost(string, repeated, tag = "73")]
+    pub crowded_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the device's size, if it has grown since it was formatted
+    #[prost(uint64, tag = "74")]
+    pub grown_to_bytes: u64,
+    /// without a disk_id: the disk that was added at this path
+    #[prost(string, tag = "75")]
+    pub expected_disk_id: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -151,6 +163,9 @@ pub struct AddDiskRequest {
     /// of an empty device, up to 8; 0 for as many as suit it
     #[prost(uint32, tag = "4")]
     pub regions: u32,
+    /// it is a disk of this engine already, and is to be in `pool` from now on
+    #[prost(bool, tag = "5")]
+    pub change_pool: bool,
 }
 /// About which volumes a pool is asked.
 #[derive(serde::Serialize)]
@@ -359,6 +374,29 @@ pub struct ClusterStatus {
     /// every disk that is or was replaced, without items
     #[prost(message, repeated, tag = "6")]
     pub replacements: ::prost::alloc::vec::Vec<Replacement>,
+    #[prost(message, repeated, tag = "7")]
+    pub former_nodes: ::prost::alloc::vec::Vec<FormerNode>,
+    /// that are being emptied for their removal
+    #[prost(string, repeated, tag = "8")]
+    pub leaving_disk_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A node that has left the cluster, or whose disks are all given up.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FormerNode {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// "lost" until somebody removes it, "removed", or "retired": then only JoinCluster brings it back
+    #[prost(string, tag = "3")]
+    pub fate: ::prost::alloc::string::String,
+    /// the paths of those that it had, by id
+    #[prost(map = "string, string", tag = "4")]
+    pub disks: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -925,14 +963,43 @@ pub struct GetReplacementRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeRequest {
+    /// its name or id
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
+    /// refused if a volume has no quorum without the node
+    #[prost(bool, tag = "2")]
+    pub check_volumes: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemoveNodeReply {
+    /// those that it had
     #[prost(message, repeated, tag = "1")]
     pub disks: ::prost::alloc::vec::Vec<Replacement>,
+    /// that have no quorum without it
+    #[prost(message, repeated, tag = "2")]
+    pub lost_volumes: ::prost::alloc::vec::Vec<Finding>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveDiskRequest {
+    #[prost(string, tag = "1")]
+    pub disk_id: ::prost::alloc::string::String,
+    /// it stays in service, with the replicas that have not left it
+    #[prost(bool, tag = "2")]
+    pub cancel: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskRemoval {
+    #[prost(bool, tag = "1")]
+    pub done: bool,
+    /// that it still holds
+    #[prost(uint32, tag = "2")]
+    pub replicas: u32,
+    /// why one of them cannot move now
+    #[prost(string, tag = "3")]
+    pub waiting: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1080,6 +1147,9 @@ pub struct OpenDiskReply {
 pub struct RegisterNodeRequest {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<NodeSpec>,
+    /// somebody has added it: its retirement ends
+    #[prost(bool, tag = "2")]
+    pub readmit: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1280,7 +1350,11 @@ pub struct ReportWholeRequest {
 pub struct ReportWholeReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetHealthRequest {}
+pub struct GetHealthRequest {
+    /// if there is no meta leader, the engine that is asked tells what it knows
+    #[prost(bool, tag = "1")]
+    pub without_leader: bool,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Health {
@@ -1304,6 +1378,11 @@ pub struct Health {
     /// when volumes that have moved recently may move for the balance; 0 if none waits for that
     #[prost(uint64, tag = "7")]
     pub balance_resumes_in_s: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub former_nodes: ::prost::alloc::vec::Vec<FormerNode>,
+    /// why no meta leader has answered. Then silent_ms is 1 for each node that did not answer just now
+    #[prost(string, tag = "9")]
+    pub no_leader: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2143,7 +2222,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "InitCluster"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this engine a member of a cluster that runs. Repeating it succeeds.
+        /// Makes this engine a member of a cluster that runs, also after it was retired. Repeating it succeeds.
         pub async fn join_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinClusterRequest>,
@@ -2789,6 +2868,28 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RemoveNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Moves all replicas off a disk and takes it out of the cluster for good. Returns at once; repeating it says how far it is.
+        pub async fn remove_disk(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveDiskRequest>,
+        ) -> std::result::Result<tonic::Response<super::DiskRemoval>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/RemoveDisk",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "RemoveDisk"));
+            self.inner.unary(req, path, codec).await
+        }
         /// How far a disk's replacement is.
         pub async fn get_replacement(
             &mut self,
@@ -2972,7 +3073,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ExplainVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// What would stop without some nodes, by the rule that grants permits. Changes nothing.
+        /// What would stop without some nodes, by the rule that grants permits. Changes nothing. Like ExplainVolume, it needs no majority.
         pub async fn what_if(
             &mut self,
             request: impl tonic::IntoRequest<super::WhatIfRequest>,
@@ -3448,7 +3549,7 @@ pub mod control_server {
             tonic::Response<super::InitClusterReply>,
             tonic::Status,
         >;
-        /// Makes this engine a member of a cluster that runs. Repeating it succeeds.
+        /// Makes this engine a member of a cluster that runs, also after it was retired. Repeating it succeeds.
         async fn join_cluster(
             &self,
             request: tonic::Request<super::JoinClusterRequest>,
@@ -3639,6 +3740,11 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::RemoveNodeReply>, tonic::Status>;
+        /// Moves all replicas off a disk and takes it out of the cluster for good. Returns at once; repeating it says how far it is.
+        async fn remove_disk(
+            &self,
+            request: tonic::Request<super::RemoveDiskRequest>,
+        ) -> std::result::Result<tonic::Response<super::DiskRemoval>, tonic::Status>;
         /// How far a disk's replacement is.
         async fn get_replacement(
             &self,
@@ -3680,7 +3786,7 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::ExplainVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Explanation>, tonic::Status>;
-        /// What would stop without some nodes, by the rule that grants permits. Changes nothing.
+        /// What would stop without some nodes, by the rule that grants permits. Changes nothing. Like ExplainVolume, it needs no majority.
         async fn what_if(
             &self,
             request: tonic::Request<super::WhatIfRequest>,
@@ -5169,6 +5275,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/RemoveDisk" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveDiskSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RemoveDiskRequest>
+                    for RemoveDiskSvc<T> {
+                        type Response = super::DiskRemoval;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveDiskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::remove_disk(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveDiskSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

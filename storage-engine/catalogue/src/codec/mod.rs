@@ -14,6 +14,7 @@ use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
 
+use crate::former::Fate;
 use crate::member_changes::MoveStep;
 use crate::records::{ServiceKind, WrappedKey};
 
@@ -119,6 +120,10 @@ fn member_from_wire(member: &wire::MetaMember) -> Result<Member, CodecError> {
 
 fn step(code: u32) -> Result<MoveStep, CodecError> {
     MoveStep::from_code(code).ok_or(CodecError::Field("step"))
+}
+
+fn fate(code: u32) -> Result<Fate, CodecError> {
+    Fate::from_code(code).ok_or(CodecError::Field("fate"))
 }
 
 fn members_to_wire(members: &[Member]) -> Vec<wire::MetaMember> {

@@ -1,9 +1,9 @@
 //! The bytes of [`PlacementCommand`].
 
-use cairn_api::ids::{GroupId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 
 use super::wire::placement::Kind;
-use super::{CodecError, collect, disk_id, place_from_wire, place_to_wire, set_to_wire, wire};
+use super::{CodecError, collect, disk_id, fate, node_id, place_from_wire, place_to_wire, set_to_wire, wire};
 use crate::command::PlacementCommand;
 
 pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
@@ -40,11 +40,22 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
             replica: joining.get(),
         }),
         PlacementCommand::CancelPoolMove(group) => Kind::CancelPoolMove(group.get()),
-        PlacementCommand::CancelReplacement(disk) => Kind::CancelReplacement(wire::NamedDisk {
-            disk: disk.to_bytes().to_vec(),
+        PlacementCommand::CancelReplacement(disk) => Kind::CancelReplacement(named(disk)),
+        PlacementCommand::SetFate { node, fate } => Kind::SetFate(wire::SetFate {
+            node: node.to_bytes().to_vec(),
+            fate: fate.code(),
         }),
+        PlacementCommand::EmptyDisk(disk) => Kind::EmptyDisk(named(disk)),
+        PlacementCommand::CancelEmptying(disk) => Kind::CancelEmptying(named(disk)),
+        PlacementCommand::RemoveDisk(disk) => Kind::RemoveDisk(named(disk)),
     };
     wire::Placement { kind: Some(kind) }
+}
+
+fn named(disk: DiskId) -> wire::NamedDisk {
+    wire::NamedDisk {
+        disk: disk.to_bytes().to_vec(),
+    }
 }
 
 pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCommand, CodecError> {
@@ -76,5 +87,12 @@ pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCom
         },
         Kind::CancelPoolMove(group) => PlacementCommand::CancelPoolMove(GroupId(group)),
         Kind::CancelReplacement(named) => PlacementCommand::CancelReplacement(disk_id(&named.disk)?),
+        Kind::SetFate(set) => PlacementCommand::SetFate {
+            node: node_id(&set.node)?,
+            fate: fate(set.fate)?,
+        },
+        Kind::EmptyDisk(named) => PlacementCommand::EmptyDisk(disk_id(&named.disk)?),
+        Kind::CancelEmptying(named) => PlacementCommand::CancelEmptying(disk_id(&named.disk)?),
+        Kind::RemoveDisk(named) => PlacementCommand::RemoveDisk(disk_id(&named.disk)?),
     })
 }

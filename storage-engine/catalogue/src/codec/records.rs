@@ -1,14 +1,15 @@
 //! The bytes of records, and of a whole catalogue.
 
-use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, SnapshotId};
 use prost::Message;
 
 use super::maintenance::{domain_from_wire, domain_to_wire, policy_from_wire, policy_to_wire};
 use super::{
-    CodecError, cluster_id, collect, disk_id, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
+    CodecError, cluster_id, collect, disk_id, fate, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
     member_from_wire, member_to_wire, members_from_wire, members_to_wire, node_id, snapshots, step, wire,
 };
 use crate::catalogue::Catalogue;
+use crate::former::FormerNode;
 use crate::member_changes::{MemberChanges, Replacement, ReplicaMove};
 use crate::names::{DEFAULT_POOL, pool_or_default};
 use crate::policy::Drain;
@@ -213,6 +214,30 @@ fn volume_from_wire(volume: wire::Volume) -> Result<VolumeRecord, CodecError> {
     })
 }
 
+fn former_to_wire(former: &FormerNode) -> wire::FormerNode {
+    let disk = |(id, path): (&DiskId, &String)| wire::Disk {
+        disk: id.to_bytes().to_vec(),
+        path: path.clone(),
+        ..wire::Disk::default()
+    };
+    wire::FormerNode {
+        node: former.id.to_bytes().to_vec(),
+        name: former.name.clone(),
+        fate: former.fate.code(),
+        disks: former.disks.iter().map(disk).collect(),
+    }
+}
+
+fn former_from_wire(former: wire::FormerNode) -> Result<FormerNode, CodecError> {
+    let disks: Vec<(DiskId, String)> = collect(former.disks, |disk| Ok((disk_id(&disk.disk)?, disk.path)))?;
+    Ok(FormerNode {
+        id: node_id(&former.node)?,
+        name: former.name,
+        fate: fate(former.fate)?,
+        disks: disks.into_iter().collect(),
+    })
+}
+
 fn cluster_to_wire(cluster: &Cluster) -> wire::Cluster {
     wire::Cluster {
         cluster: cluster.id.to_bytes().to_vec(),
@@ -223,6 +248,12 @@ fn cluster_to_wire(cluster: &Cluster) -> wire::Cluster {
         next_snapshot: cluster.next_snapshot.get(),
         salvages: cluster.salvages,
         unaccounted: cluster.unaccounted.iter().map(|group| group.get()).collect(),
+        former_nodes: cluster.former_nodes.iter().map(former_to_wire).collect(),
+        leaving_disks: cluster
+            .leaving_disks
+            .iter()
+            .map(|disk| disk.to_bytes().to_vec())
+            .collect(),
         succession: member_changes_to_wire(&cluster.member_changes),
     }
 }
@@ -237,6 +268,10 @@ fn cluster_from_wire(cluster: wire::Cluster) -> Result<Cluster, CodecError> {
         next_snapshot: SnapshotId(cluster.next_snapshot),
         salvages: cluster.salvages,
         unaccounted: cluster.unaccounted.into_iter().map(GroupId).collect(),
+        former_nodes: collect(cluster.former_nodes, former_from_wire)?,
+        leaving_disks: collect(cluster.leaving_disks, |disk| disk_id(&disk))?
+            .into_iter()
+            .collect(),
         member_changes: member_changes_from_wire(cluster.succession)?,
     })
 }

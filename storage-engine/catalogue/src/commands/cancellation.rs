@@ -50,7 +50,7 @@ pub(crate) fn of_moves(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -
     // The replacement of a disk has counted its moves.
     if let Some(old) = moves.iter().find_map(|own| catalogue.replaced_disk(own)) {
         return Err(Refusal::Precondition(format!(
-            "{name} moves because disk {0} is being replaced: `cairn disk replace {0} {0}` cancels that",
+            "{name} moves because disk {0} is being replaced: `cairn disk replace {0} --cancel` cancels that",
             old.whole()
         )));
     }
@@ -74,7 +74,11 @@ pub(crate) fn of_pool_move(catalogue: &Catalogue, group: GroupId) -> Decision {
 
 /// Decides on [`crate::PlacementCommand::CancelReplacement`]. A move that has changed a voter ends as an ordinary one.
 pub(crate) fn of_replacement(catalogue: &Catalogue, old: DiskId) -> Decision {
-    let Some(known) = catalogue.replacements.get(&old).filter(|known| !known.is_spread()) else {
+    let Some(known) = catalogue
+        .replacements
+        .get(&old)
+        .filter(|known| !known.is_spread() && !known.is_taken_out())
+    else {
         return Ok((Outcome::Done, Vec::new()));
     };
     if known.is_done() {

@@ -18,10 +18,12 @@
 //! | [`cancellation`] | cancelling additional replicas, a pool move or a disk replacement |
 //! | [`replacement`] | replacing one disk with another |
 //! | [`lost_disks`] | disks that are declared lost without a replacement disk |
+//! | [`departures`] | how nodes have left; disks that are emptied and taken out |
 
 pub(crate) mod cancellation;
 pub mod clones;
 pub(crate) mod deletion;
+pub(crate) mod departures;
 pub(crate) mod drains;
 pub mod encryption;
 pub(crate) mod group_snapshots;

@@ -1,5 +1,7 @@
 //! Bootstrapping a cluster, and registering its nodes and their disks.
 
+use std::collections::BTreeSet;
+
 use cairn_api::ids::{ClusterId, GroupId, NodeId, SnapshotId};
 use cairn_core::event::Member;
 
@@ -47,6 +49,8 @@ pub(crate) fn found(
     changes.push(Change::Cluster(Cluster {
         salvages: 0,
         unaccounted: Vec::new(),
+        former_nodes: Vec::new(),
+        leaving_disks: BTreeSet::new(),
         id,
         name: name.to_owned(),
         members: members.to_vec(),
@@ -101,6 +105,12 @@ fn check_node(catalogue: &Catalogue, node: &NodeRecord) -> Result<(), Refusal> {
 pub(crate) fn register(catalogue: &Catalogue, node: &NodeRecord) -> Decision {
     if catalogue.cluster.is_none() {
         return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+    }
+    if catalogue.is_retired(node.id) {
+        return Err(Refusal::Precondition(format!(
+            "node '{}' was retired, and stays out: wipe it, or bring it back with `cairn cluster add {}`",
+            node.name, node.control_address
+        )));
     }
     check_node(catalogue, node)?;
     let mut node = node.clone();

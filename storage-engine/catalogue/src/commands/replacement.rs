@@ -80,6 +80,9 @@ fn is_repeated(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<bool, 
         Some(known) if known.new == new => Ok(true),
         // It was given up by itself: what has no other place yet may go to this one, if anything is left.
         Some(known) if known.is_spread() => Ok(known.is_done()),
+        Some(known) if known.is_taken_out() => Err(Refusal::Exists(format!(
+            "disk {old} was removed already, and nothing is left on it"
+        ))),
         Some(known) if known.is_done() => Err(Refusal::Exists(format!(
             "disk {old} was replaced by {} already, and nothing is left on it",
             known.new
@@ -100,7 +103,7 @@ fn check_disks(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(&Node
         ))
     })?;
     if let Some(known) = catalogue.replacements.get(&new) {
-        let fate = match known.is_spread() {
+        let fate = match known.is_spread() || known.is_taken_out() {
             true => "given up".to_owned(),
             false => format!("replaced by {}", known.new),
         };

@@ -10,7 +10,7 @@ use super::needs::{self, Need};
 use super::targets::Targets;
 use super::{counts, forecast, room};
 use crate::catalogue::Catalogue;
-use crate::command::{Command, MaintenanceCommand, Source};
+use crate::command::{Command, MaintenanceCommand, PlacementCommand, Source};
 use crate::group::Group;
 use crate::layout::Candidate;
 use crate::member_changes::MemberChanges;
@@ -125,6 +125,39 @@ pub fn retirement(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> Re
     results.try_for_each(|(_, successor)| successor.map(drop))
 }
 
+/// Whether each replica that has to leave the disk in this catalogue finds another place. All regions are meant.
+fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<(), String> {
+    let is_there = |member: &Member| member.disk.whole() == disk.whole();
+    let mut targets: Targets<'_> = forecast::promised(changed, seen, |group| group.all().any(is_there));
+    for group in changed.groups().filter(|group| group.all().any(is_there)) {
+        for fate in forecast::play(&mut targets, &group, |_| true) {
+            if let (true, Err(why)) = (is_there(&fate.member) && fate.need <= Need::Pool, &fate.successor) {
+                return Err(needs::unmet(changed, group.id, fate.need, &fate.member, why));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Admits the removal of a disk, which has these regions, if every replica on it finds another place.
+pub fn disk_removal(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId]) -> Result<(), String> {
+    let mut leaving: Catalogue = catalogue.clone();
+    for region in regions {
+        leaving = forecast::after(&leaving, &PlacementCommand::EmptyDisk(*region).into())?;
+    }
+    regions.first().map_or(Ok(()), |disk| can_leave(&leaving, seen, *disk))
+}
+
+/// Admits another pool for a disk if every replica on it finds another place in its own pool.
+pub fn pool_change(catalogue: &Catalogue, seen: &Observation, disk: DiskId, pool: &str) -> Result<(), String> {
+    let mut changed: Catalogue = catalogue.clone();
+    let disks = changed.nodes.values_mut().flat_map(|node| &mut node.disks);
+    for own in disks.filter(|own| own.id.whole() == disk.whole()) {
+        pool.clone_into(&mut own.pool);
+    }
+    can_leave(&changed, seen, disk)
+}
+
 /// Places for so many more replicas than the group will have when its moves are done.
 pub fn more_replicas(
     catalogue: &Catalogue,
@@ -155,6 +188,12 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
         return Err(format!(
             "node {0} retires: choose another disk, or say `cairn node return {0}`",
             to.node.name
+        ));
+    }
+    if catalogue.is_leaving(new) {
+        return Err(format!(
+            "disk {0} is being removed: choose another disk, or say `cairn disk remove {0} --cancel`",
+            new.whole()
         ));
     }
     let mut bytes: u64 = targets.owed.all(new);

@@ -55,6 +55,10 @@ impl Planner {
             } else {
                 "is up to date"
             });
+            let state: String = self
+                .laggards
+                .describe(member.replica)
+                .unwrap_or_else(|| state.to_owned());
             match targets.best(group, member, targets.pool(group), |_| true) {
                 Ok(other) => format!("{place} {state}; the best other place is {}", describe(other, &beside)),
                 Err(why) => format!("{place} {state}; it could not move, since {why}"),
@@ -78,6 +82,17 @@ impl Planner {
                 Some(_) => format!("need the fastest {needed} of {}", counting.join(", ")),
             },
         }
+    }
+
+    fn about_laggard(&self, catalogue: &Catalogue, group: &Group<'_>) -> Option<String> {
+        group.members.iter().find_map(|member| {
+            Some(format!(
+                "the replica on {0} {1}; if it stays so, rebuild it elsewhere with `cairn volume move {2} --from {0}`",
+                catalogue.node_name(member.node),
+                self.laggards.describe(member.replica)?,
+                group.volume?.name
+            ))
+        })
     }
 
     fn intention<'a>(&self, targets: &Targets<'a>, group: &Group<'a>) -> String {
@@ -114,7 +129,9 @@ impl Planner {
             );
         }
         let Some(member) = group.members.iter().find(|member| !targets.seen.serves(member.disk)) else {
-            return "nothing has to move".to_owned();
+            return self
+                .about_laggard(targets.catalogue, group)
+                .unwrap_or_else(|| "nothing has to move".to_owned());
         };
         match (&self.findings.outage, self.settings.lost_after) {
             _ if targets.catalogue.is_permitted(member.node) => {

@@ -12,8 +12,10 @@ use cairn_api::ids::{DiskId, NodeId};
 
 use super::{Planner, Proposal};
 use crate::catalogue::Catalogue;
-use crate::command::Command;
+use crate::command::{Command, PlacementCommand};
+use crate::group::Group;
 use crate::mutation::mutated;
+use crate::names::some_of;
 use crate::observation::Observation;
 use crate::records::{DiskRecord, NodeRecord};
 
@@ -31,6 +33,7 @@ impl Planner {
     /// Keeps the disks that are back, and gives up those that are lost.
     pub(super) fn watch_disks(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         let mut proposals: Vec<Proposal> = self.review_given_up(catalogue, seen);
+        proposals.extend(emptied(catalogue, seen));
         let silent = seen.nodes.iter().filter(|report| report.disks.is_err());
         let silent: BTreeSet<NodeId> = silent.map(|report| report.node).collect();
         self.findings.outage = outage(catalogue, &silent).filter(|_| !mutated!(OutageIsLoss));
@@ -119,6 +122,22 @@ impl Planner {
     }
 }
 
+/// Takes out the leaving disks that are empty. One that serves drops its old replicas first.
+fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
+    let is_empty = |disk: &&DiskId| {
+        let drops: bool = seen.serves(**disk) && catalogue.removed().any(|(_, member)| member.disk == **disk);
+        !drops && catalogue.groups_on(**disk).next().is_none()
+    };
+    let leaving = catalogue.cluster.iter().flat_map(|cluster| &cluster.leaving_disks);
+    let removal = |disk: &DiskId| {
+        (
+            PlacementCommand::RemoveDisk(*disk).into(),
+            "a disk was emptied for its removal",
+        )
+    };
+    leaving.filter(is_empty).map(removal).collect()
+}
+
 /// For how long the node may be away. Renewals do not add up: a program that goes on asking for a dead node must not keep it from being replaced.
 fn permitted_for(node: &NodeRecord) -> Duration {
     let requests = node.drain.requests.values().filter(|_| node.drain.is_permitted);
@@ -156,7 +175,29 @@ fn outage(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "{who} are silent, which looks like the network or the power: nothing is replaced for an hour. If they are gone for good, say \
-         `cairn cluster remove NODE`"
+        "{who} are silent, which looks like the network or the power: nothing is replaced for an hour. {}",
+        advice(catalogue, silent)
     ))
+}
+
+/// What to do about silent nodes that will not return. Nobody is told to remove one that a volume cannot do without.
+fn advice(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> String {
+    let is_stopped = |group: &Group<'_>| {
+        group
+            .members
+            .iter()
+            .filter(|member| silent.contains(&member.node))
+            .count()
+            * 2
+            >= group.members.len()
+    };
+    let stopped = catalogue.groups().filter(is_stopped).filter_map(|group| group.volume);
+    let names: Vec<&str> = stopped.map(|volume| volume.name.as_str()).collect();
+    if names.is_empty() {
+        return "If they are gone for good, say `cairn cluster remove NODE`".to_owned();
+    }
+    format!(
+        "Do not remove or wipe them: these volumes have no quorum without them: {}",
+        some_of(&names)
+    )
 }

@@ -20,7 +20,7 @@ fn eligible(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
     let stores = |node: &&NodeRecord| {
         node.disks
             .iter()
-            .any(|disk| disk.takes_replicas() && !catalogue.is_given_up(disk.id))
+            .any(|disk| disk.takes_replicas() && !catalogue.is_given_up(disk.id) && !catalogue.is_leaving(disk.id))
     };
     catalogue
         .nodes

@@ -11,7 +11,7 @@
 //! | `balance` | which replicas should move for balance, once none must |
 //! | `permits` | whether a node may go offline (drain approval) |
 //! | `forecast`, [`admission`] | whether requested work can end |
-//! | `explain` | nothing: it describes these decisions to users |
+//! | `explain`, `laggards` | nothing: they describe these decisions to users |
 //!
 //! Each pass takes the catalogue, an [`Observation`] and the time, and returns commands. Everything that must survive a change of
 //! leader is in the catalogue. A [`Planner`] mostly remembers since when a condition has held. A new leader restarts those timers, so
@@ -23,6 +23,7 @@ mod cancel;
 mod counts;
 mod explain;
 mod forecast;
+mod laggards;
 mod losses;
 mod meta;
 mod needs;
@@ -99,6 +100,8 @@ pub struct Planner {
     handing_over: BTreeMap<NodeId, Duration>,
     /// When each volume was last seen moving.
     moved: BTreeMap<GroupId, Duration>,
+    /// The replicas that are catching up.
+    laggards: laggards::Laggards,
     /// When the next plan is due if nothing has to move.
     next_plan: Duration,
     /// The nodes at the last plan. Another zone, pool or disk may break a promise, or allow one to be kept.
@@ -138,6 +141,11 @@ impl Planner {
         now >= self.next_plan || self.nodes != catalogue.nodes || needs::is_any(catalogue)
     }
 
+    /// Notes how far the replicas are that catch up, for [`Self::explain`].
+    pub fn note_progress(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) {
+        self.laggards.note(catalogue, seen, now);
+    }
+
     /// Makes a plan due: something is asked of a volume that it may not meet.
     pub const fn plan_soon(&mut self) {
         self.next_plan = Duration::ZERO;
@@ -145,6 +153,7 @@ impl Planner {
 
     /// Plans the moves that can begin now, and calls off those that have lost their point.
     pub fn plan(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
+        self.note_progress(catalogue, seen, now);
         self.moved.extend(catalogue.moves().map(|(group, _)| (group, now)));
         self.moved.retain(|_, at| now < *at + self.settings.move_pause);
         let mut targets = Targets::new(catalogue, seen);

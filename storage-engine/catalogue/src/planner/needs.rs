@@ -31,6 +31,7 @@ pub(super) enum Need {
     Lost,
     Stranded,
     Retire,
+    Remove,
     Drain,
     Pool,
     Spread,
@@ -43,6 +44,7 @@ impl Need {
             Self::Lost => "it is lost",
             Self::Stranded => "the volume that it is a clone of was rebuilt on another disk",
             Self::Retire => "its node retires",
+            Self::Remove => "its disk is being removed",
             Self::Drain => "its node is drained, and it is the only one",
             Self::Pool => "it belongs in another pool",
             Self::Spread => {
@@ -57,7 +59,7 @@ impl Need {
         match self {
             Self::Lost | Self::Stranded => true,
             Self::Home(home) => own.node.id == home,
-            Self::Retire | Self::Drain | Self::Pool | Self::Spread => !own.node.drain.is_requested(),
+            Self::Retire | Self::Remove | Self::Drain | Self::Pool | Self::Spread => !own.node.drain.is_requested(),
         }
     }
 }
@@ -74,6 +76,9 @@ pub(super) fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) 
     let drain = &catalogue.nodes.get(&member.node)?.drain;
     if drain.retires() {
         return Some(Need::Retire);
+    }
+    if catalogue.is_leaving(member.disk) {
+        return Some(Need::Remove);
     }
     (drain.is_requested() && group.members.len() == 1).then_some(Need::Drain)
 }
@@ -281,7 +286,7 @@ impl Planner {
                 .replaced_disk(own)
                 .map(|old| {
                     format!(
-                        "; `cairn disk replace {0} {0}` cancels the disk's replacement",
+                        "; `cairn disk replace {0} --cancel` cancels the disk's replacement",
                         old.whole()
                     )
                 })

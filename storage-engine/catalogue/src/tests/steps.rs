@@ -95,6 +95,7 @@ fn change(members: &mut Membership, change: MemberChange) -> String {
             format!("promote {replica}")
         }
         MemberChange::Remove(_) => format!("remove {replica}"),
+        MemberChange::Salvage(_) => unreachable!("no step of a move is a salvage"),
     }
 }
 

@@ -6,6 +6,10 @@ const FRESH: &str = "00000000-0000-0000-0000-0000000000ff";
 
 fn answer(name: &str, cluster_id: &str) -> Answer {
     let disk = control::Disk {
+        regions_in_state: 0,
+        crowded_volumes: Vec::new(),
+        grown_to_bytes: 0,
+        expected_disk_id: String::new(),
         regions: 0,
         disk_id: format!("disk-{name}"),
         node_id: format!("node-{name}"),

@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 2] = ["OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 56] = [
+pub(crate) const CALLS: [(&str, Nature); 57] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -62,6 +62,7 @@ pub(crate) const CALLS: [(&str, Nature); 56] = [
     ("OpenNbd", Changes(&[CsiController])),
     ("Ping", Internal),
     ("RegisterNode", Internal),
+    ("RemoveDisk", Changes(&[])),
     ("RemoveNode", Changes(&[Operator])),
     ("ReplaceDisk", Changes(&[Operator])),
     ("ReportReplica", Internal),

@@ -23,6 +23,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "LimitVolume" => told::<api::LimitVolumeRequest>(message),
         "LocateNode" => told::<api::LocateNodeRequest>(message),
         "MoveVolume" => told::<api::MoveVolumeRequest>(message),
+        "RemoveDisk" => told::<api::RemoveDiskRequest>(message),
         "RemoveNode" => told::<api::RemoveNodeRequest>(message),
         "ReplaceDisk" => told::<api::ReplaceDiskRequest>(message),
         "ResizeVolume" => told::<api::ResizeVolumeRequest>(message),

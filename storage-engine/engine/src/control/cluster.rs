@@ -46,6 +46,12 @@ pub(super) async fn status(engine: &Arc<Engine>, nodes_only: bool) -> Result<api
         meta_leader: leader.unwrap_or_default(),
         nodes,
         volumes,
+        former_nodes: convert::former_nodes(&catalogue),
+        leaving_disk_ids: cluster
+            .iter()
+            .flat_map(|cluster| &cluster.leaving_disks)
+            .map(|disk| disk.whole().to_string())
+            .collect(),
         replacements: regions::replacements(
             catalogue
                 .replacements

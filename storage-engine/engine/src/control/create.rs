@@ -22,7 +22,7 @@ use tonic::Status;
 use super::admission::{self, Turn};
 use super::encryption::{self, DataKey};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{clones, moves, restore};
+use super::{clones, hung, moves, restore};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{convert, observe, pools, rules, survey};
@@ -133,19 +133,15 @@ async fn plan(
         ..PlacementRequest::new(replicas, &request.pool)
     };
     let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
-    let seen: Observation = match turn {
-        Some(turn) => with_room_for(&catalogue, &turn.seen, data_bytes),
-        None => observe::disks(engine, &catalogue, &observe::ask_everyone(engine, &catalogue).await),
-    };
-    let places: Vec<(NodeId, DiskId)> = pools::place_new(&catalogue, seen.clone(), wish, request.near_only).map_err(|status| {
-        if data_bytes == 0 || status.code() != tonic::Code::FailedPrecondition {
-            return status;
+    let (seen, told): (Observation, Vec<observe::Answer>) = match turn {
+        Some(turn) => (with_room_for(&catalogue, &turn.seen, data_bytes), Vec::new()),
+        None => {
+            let told: Vec<observe::Answer> = observe::ask_everyone(engine, &catalogue).await;
+            (observe::disks(engine, &catalogue, &told), told)
         }
-        Status::failed_precondition(format!(
-            "the backup holds {}, for which each replica needs room with a tenth of its disk to spare, after other unfinished work; {}",
-            ByteSize(data_bytes), status.message()
-        ))
-    })?;
+    };
+    let places: Vec<(NodeId, DiskId)> = pools::place_new(&catalogue, seen.clone(), wish, request.near_only)
+        .map_err(|status| explained(status, data_bytes, &told))?;
     Ok(Creation::New(Box::new(NewVolume {
         name: request.name.clone(),
         size_bytes: request.size_bytes,
@@ -161,6 +157,22 @@ async fn plan(
         },
         source,
     })))
+}
+
+/// A refusal for want of disks, with what else bears on it: a backup's data, and disks that hang.
+fn explained(status: Status, data_bytes: u64, told: &[observe::Answer]) -> Status {
+    if status.code() != tonic::Code::FailedPrecondition {
+        return status;
+    }
+    let backup: Option<String> = (data_bytes > 0).then(|| format!(
+        "the backup holds {}, for which each replica needs room with a tenth of its disk to spare, after other unfinished work",
+        ByteSize(data_bytes)
+    ));
+    let parts = backup
+        .into_iter()
+        .chain([status.message().to_owned()])
+        .chain(hung::among(told).into_values());
+    Status::failed_precondition(Vec::from_iter(parts).join("; "))
 }
 
 /// Makes the volume's record. A key is wrapped for the number that the volume will get, so that it is of no use to any other.
@@ -211,7 +223,14 @@ async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Result<api::Vo
         if is_over || is_late || (volume.phase() == VolumePhase::Ready && is_there) {
             let survey = survey::survey(engine, &view, Some(volume)).await;
             let message = survey::describe(&view, volume, &survey);
-            let is_coming = |replica: &ReplicaRecord| !replica.created && survey.answered.contains(&replica.node);
+            let hung: Vec<DiskId> = if is_late {
+                hung::of_volume(engine, &view, volume).await?
+            } else {
+                Vec::new()
+            };
+            let is_coming = |replica: &ReplicaRecord| {
+                !replica.created && survey.answered.contains(&replica.node) && !hung.contains(&replica.disk)
+            };
             let is_made = !volume.replicas.iter().any(is_coming);
             let leads = !message.leader.is_empty() || !volume.has_majority();
             if is_over || (is_there && is_made && leads) {

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, REGIONS_MAX};
+use cairn_catalogue::Catalogue;
 use cairn_catalogue::names::{POOL_RULE, is_pool_name, pool_or_default};
+use cairn_catalogue::observation::Observation;
+use cairn_catalogue::planner::admission;
 use cairn_client::regions;
 use tokio::time::Instant;
 use tonic::Status;
@@ -17,11 +20,13 @@ use tonic::Status;
 use crate::config::usual_disk;
 use crate::devices::{Device, Own};
 use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, memory};
-use crate::peers::node;
+use crate::peers::{node, observe, route};
 use crate::state::Engine;
 
 /// How long the reply waits for an empty disk to serve. It is added whether it does by then or not.
 const START_PATIENCE: Duration = Duration::from_secs(10);
+/// How long the reply waits for the catalogue to hear of another pool.
+const REGISTER_PATIENCE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The devices of this machine.
@@ -80,10 +85,16 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
         })?;
     let _one_at_a_time = engine.adding.lock().await;
     let target = Target::find(engine, Path::new(&request.path), request.unnamed).await?;
+    if let Some(label) = &target.label {
+        check_in_service(engine, label.disk, &request.path)?;
+    }
+    if request.change_pool {
+        return change_pool(engine, target.own, &request.path, pool).await;
+    }
     if let Some(view) = &target.own {
         if view.config.pool != pool {
             return Err(Status::already_exists(format!(
-                "'{}' is a disk of engine '{}' already, in pool '{}'",
+                "'{0}' is a disk of engine '{1}' already, in pool '{2}': `cairn disk move {1}:{0} --pool {pool}` changes that",
                 request.path, engine.config.name, view.config.pool
             )));
         }
@@ -120,6 +131,77 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
     let disk = wait(engine, label.disk).await;
     engine.wake.notify_one();
     Ok(disk)
+}
+
+/// Refuses a disk that the cluster never uses again.
+fn check_in_service(engine: &Engine, disk: DiskId, path: &str) -> Result<(), Status> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let name: &str = &engine.config.name;
+    let (fate, first): (&str, String) = match view.replacements.get(&disk).filter(|_| view.is_out_for_good(disk)) {
+        None => return Ok(()),
+        Some(known) if known.is_taken_out() => ("removed", String::new()),
+        Some(_) => ("replaced", format!("`cairn disk remove {name}:{path}`, then ")),
+    };
+    Err(Status::failed_precondition(format!(
+        "'{path}' was {fate}. To use it again, run {first}`cairn disk format --force {path}` on node {name}, and add it"
+    )))
+}
+
+/// Puts a disk into another pool. The planner then moves its replicas back into their own.
+async fn change_pool(
+    engine: &Arc<Engine>,
+    own: Option<DiskView>,
+    path: &str,
+    pool: String,
+) -> Result<api::Disk, Status> {
+    let name: &str = &engine.config.name;
+    let Some((disk, view)) = own
+        .filter(|view| !view.is_gateway())
+        .and_then(|view| Some((view.id()?, view)))
+    else {
+        return Err(Status::not_found(format!(
+            "'{path}' is no disk of engine '{name}': `cairn disk add` makes it one"
+        )));
+    };
+    if view.config.pool == pool {
+        return Ok(wait(engine, disk).await);
+    }
+    if engine
+        .config
+        .disks
+        .iter()
+        .any(|configured| configured.path == view.config.path)
+    {
+        return Err(Status::failed_precondition(format!(
+            "'{path}' is named in the configuration of engine '{name}': write pool = \"{pool}\" in its [[disk]] section, and restart the engine"
+        )));
+    }
+    if engine.cluster().is_some() {
+        let catalogue: Arc<Catalogue> = route::current_catalogue(engine).await?;
+        let seen: Observation = observe::everything(engine, &catalogue).await;
+        admission::pool_change(&catalogue, &seen, disk, &pool).map_err(Status::failed_precondition)?;
+    }
+    let added = memory::Added {
+        id: disk,
+        path: view.config.path,
+        pool: pool.clone(),
+    };
+    tokio::task::block_in_place(|| memory::remember(&engine.config.data_dir, added))
+        .map_err(|error| Status::internal(format!("the pool cannot be remembered: {error}")))?;
+    engine.disks.update(disk, |region| region.config.pool.clone_from(&pool));
+    tracing::info!(%disk, pool, "a disk is in another pool");
+    engine.wake.notify_one();
+    until_registered(engine, disk, &pool).await;
+    Ok(wait(engine, disk).await)
+}
+
+/// Waits a little for the catalogue to have the disk in this pool, so that the next command can use it.
+async fn until_registered(engine: &Engine, disk: DiskId, pool: &str) {
+    let deadline: Instant = Instant::now() + REGISTER_PATIENCE;
+    let is_known = || engine.meta.view().disk(disk).is_some_and(|known| known.pool == pool);
+    while engine.cluster().is_some() && !is_known() && Instant::now() < deadline {
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// What a path leads to.

@@ -21,6 +21,22 @@ async fn node_id(engine: &Engine, asked: &str) -> Result<NodeId, Status> {
     Ok(lookup::node(&catalogue, asked)?.id)
 }
 
+/// A holder has one request, so its drain would end its retirement without a word.
+fn keep_retirement(engine: &Engine, id: NodeId, asked: &api::DrainNodeRequest) -> Result<(), Status> {
+    let view = engine.meta.view();
+    let known: Option<&DrainRequest> = view
+        .nodes
+        .get(&id)
+        .and_then(|node| node.drain.requests.get(&asked.holder));
+    if !asked.retire && known.is_some_and(|known| known.retires) {
+        return Err(Status::failed_precondition(format!(
+            "it is retiring, and a drain would end that: add --retire, or say `cairn node return {}` first",
+            asked.node
+        )));
+    }
+    Ok(())
+}
+
 /// Notes the request, and says whether the node may stop now.
 pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) -> Result<api::Drain, Status> {
     let id: NodeId = node_id(engine, &asked.node).await?;
@@ -44,6 +60,7 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
         .nodes
         .get(&id)
         .is_some_and(|node| node.drain.retires());
+    keep_retirement(engine, id, &asked)?;
     if asked.retire && asked.check_room && !is_retiring {
         let turn: Turn<'_> = turn(engine).await?;
         admission::retirement(&turn.catalogue, &turn.seen, id)

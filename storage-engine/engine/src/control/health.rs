@@ -1,5 +1,5 @@
 //! The planner's view, for users and the operator: which nodes are unreachable, why a volume is placed where it is, and which volumes an
-//! outage would stop. All of it runs on the meta leader.
+//! outage would stop. It runs on the meta leader, or without one on the engine that is asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use cairn_catalogue::planner::{self, Explanation, WhatIf};
 use cairn_catalogue::{Catalogue, NodeRecord};
 use tonic::Status;
 
-use crate::peers::{lookup, observe, rules};
+use crate::peers::{convert, lookup, observe, rules};
 use crate::state::Engine;
 
 /// Waiting volumes that are told at each look: when there are many, they wait for the same.
@@ -38,6 +38,21 @@ fn findings<'a>(
 /// The vote and the planner's findings; no other engine is asked.
 pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
     let catalogue = rules::catalogue_with_permits(engine).await?;
+    Ok(describe(engine, &catalogue).await)
+}
+
+/// Without a meta leader there is no vote, so the nodes are asked.
+pub(super) async fn get_here(engine: &Arc<Engine>, view: Arc<Catalogue>, why: String) -> Result<api::Health, Status> {
+    let told: Vec<observe::Answer> = observe::ask_everyone(engine, &view).await;
+    let mut health: api::Health = describe(engine, &view).await;
+    for (node, (_, answer)) in health.nodes.iter_mut().zip(told) {
+        (node.silent_ms, node.watchers) = (answer.is_err().into(), 1);
+    }
+    health.no_leader = why;
+    Ok(health)
+}
+
+async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
     let planner = engine.planning.planner.lock().await;
     let (found, verdicts) = (planner.findings(), engine.planning.verdicts());
     let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
@@ -64,35 +79,43 @@ pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
         }
     };
     let moves: u32 = count(catalogue.moves().count() + catalogue.departing().count());
-    Ok(api::Health {
+    api::Health {
+        former_nodes: convert::former_nodes(catalogue),
+        no_leader: String::new(),
         nodes: catalogue.nodes.values().map(node).collect(),
         outage: found.outage.clone().unwrap_or_default(),
-        waiting: findings(&catalogue, found.waiting.iter().take(WAITING_MAX)),
+        waiting: findings(catalogue, found.waiting.iter().take(WAITING_MAX)),
         moves,
         balance_moves: found.balance_moves,
         at_rest: found.is_at_rest && moves == 0,
         balance_resumes_in_s: found
             .balance_resumes_at
             .map_or(0, |at| at.saturating_sub(engine.planning.now()).as_secs()),
-    })
+    }
 }
 
-/// Why a volume is as it is.
+/// Why a volume is as it is. `no_leader` says why no planner runs.
 pub(super) async fn explain(
     engine: &Arc<Engine>,
+    catalogue: Arc<Catalogue>,
     asked: api::ExplainVolumeRequest,
+    no_leader: Option<String>,
 ) -> Result<api::Explanation, Status> {
-    let catalogue = rules::catalogue_with_permits(engine).await?;
     let group = lookup::group(&catalogue, &asked.name)?;
     let seen = observe::everything(engine, &catalogue).await;
-    let Explanation { replicas, plan, writes } =
-        engine.planning.planner.lock().await.explain(&catalogue, &seen, &group);
+    let mut planner = engine.planning.planner.lock().await;
+    planner.note_progress(&catalogue, &seen, engine.planning.now());
+    let Explanation { replicas, plan, writes } = planner.explain(&catalogue, &seen, &group);
+    let plan: String = no_leader.map_or(plan, |why| format!("nothing can be rebuilt or moved, since {why}"));
     Ok(api::Explanation { replicas, plan, writes })
 }
 
 /// What would be without some nodes.
-pub(super) async fn what_if(engine: &Arc<Engine>, asked: api::WhatIfRequest) -> Result<api::WhatIfReply, Status> {
-    let catalogue = rules::catalogue_with_permits(engine).await?;
+pub(super) async fn what_if(
+    engine: &Arc<Engine>,
+    catalogue: Arc<Catalogue>,
+    asked: api::WhatIfRequest,
+) -> Result<api::WhatIfReply, Status> {
     let mut without: BTreeSet<NodeId> = BTreeSet::new();
     for word in &asked.without {
         without.extend(select(&catalogue, word.trim())?);

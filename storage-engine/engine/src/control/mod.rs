@@ -9,9 +9,11 @@ mod cluster;
 mod create;
 mod devices;
 mod diff;
+mod disk_removal;
 mod drains;
 pub mod encryption;
 mod health;
+mod hung;
 mod moves;
 mod new_volume;
 mod removal;
@@ -35,7 +37,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
-use crate::peers::{node, on_leader, pools, remains, report, route, survey};
+use crate::peers::{node, on_leader, pools, remains, report, route, rules, survey};
 use crate::reconcile::{group_snapshots, hold, init, join, openings};
 use crate::state::Engine;
 
@@ -258,10 +260,23 @@ impl Control for ControlService {
         })
     }
 
-    async fn get_health(&self, request: Request<api::GetHealthRequest>) -> Reply<api::Health> {
-        on_leader!(&self.engine, request, get_health, |engine, _request| {
-            health::get(&engine)
+    async fn remove_disk(&self, request: Request<api::RemoveDiskRequest>) -> Reply<api::DiskRemoval> {
+        on_leader!(&self.engine, request, remove_disk, |engine, request| {
+            disk_removal::remove(&engine, &request)
         })
+    }
+
+    async fn get_health(&self, request: Request<api::GetHealthRequest>) -> Reply<api::Health> {
+        let is_allowed: bool = request.get_ref().without_leader && !route::was_passed_on(&request);
+        let leaders = async {
+            on_leader!(&self.engine, request, get_health, |engine, _request| health::get(
+                &engine
+            ))
+        };
+        route::or_here(&self.engine, is_allowed, leaders, |view, why| {
+            health::get_here(&self.engine, view, why)
+        })
+        .await
     }
 
     async fn drain_node(&self, request: Request<api::DrainNodeRequest>) -> Reply<api::Drain> {
@@ -295,15 +310,27 @@ impl Control for ControlService {
     }
 
     async fn explain_volume(&self, request: Request<api::ExplainVolumeRequest>) -> Reply<api::Explanation> {
-        on_leader!(&self.engine, request, explain_volume, |engine, request| {
-            health::explain(&engine, request)
-        })
+        let (is_allowed, asked) = (!route::was_passed_on(&request), request.get_ref().clone());
+        let leaders = async {
+            on_leader!(&self.engine, request, explain_volume, |engine, request| async move {
+                health::explain(&engine, rules::catalogue_with_permits(&engine).await?, request, None).await
+            })
+        };
+        let here = |view, why| health::explain(&self.engine, view, asked, Some(why));
+        route::or_here(&self.engine, is_allowed, leaders, here).await
     }
 
     async fn what_if(&self, request: Request<api::WhatIfRequest>) -> Reply<api::WhatIfReply> {
-        on_leader!(&self.engine, request, what_if, |engine, request| {
-            health::what_if(&engine, request)
+        let (is_allowed, asked) = (!route::was_passed_on(&request), request.get_ref().clone());
+        let leaders = async {
+            on_leader!(&self.engine, request, what_if, |engine, request| async move {
+                health::what_if(&engine, rules::catalogue_with_permits(&engine).await?, request).await
+            })
+        };
+        route::or_here(&self.engine, is_allowed, leaders, |view, _| {
+            health::what_if(&self.engine, view, asked)
         })
+        .await
     }
 
     async fn get_activity(&self, request: Request<api::GetActivityRequest>) -> Reply<api::Activity> {

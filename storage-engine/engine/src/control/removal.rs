@@ -1,15 +1,19 @@
 //! Removes a node that a user declares permanently lost. Its replicas are rebuilt elsewhere ([`cairn_catalogue::planner`]).
 //!
-//! The user may be wrong, so a node that responds is not removed, and one that returns after all carries on.
+//! The user may be wrong, so a node that responds is not removed, and one that returns after all carries on, unless it was
+//! retired. Removal is also the last step before a machine is wiped, so the volumes that have no quorum without it are named.
 
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_catalogue::Command;
+use cairn_api::ids::NodeId;
+use cairn_catalogue::names::some_of;
+use cairn_catalogue::{Catalogue, Command, Fate, FormerNode, Group, NodeRecord};
 use cairn_client::regions;
 use tonic::Status;
 
-use crate::peers::{convert, lookup, node, route, rules};
+use crate::peers::survey::{self, Survey};
+use crate::peers::{convert, fates, lookup, node, route, rules};
 use crate::state::Engine;
 
 /// On the meta leader: gives up all disks of the node.
@@ -18,7 +22,15 @@ pub(super) async fn remove(
     request: &api::RemoveNodeRequest,
 ) -> Result<api::RemoveNodeReply, Status> {
     let catalogue = engine.meta.barrier().await?;
-    let node = lookup::node(&catalogue, &request.node)?.clone();
+    let node: NodeRecord = match lookup::node(&catalogue, &request.node) {
+        Ok(node) => node.clone(),
+        Err(unknown) => {
+            let is_meant = |former: &&FormerNode| former.name == request.node || former.id.to_string() == request.node;
+            let former: &FormerNode = catalogue.former_nodes().rfind(is_meant).ok_or(unknown)?;
+            fates::note(engine, former.id, Fate::Removed).await?;
+            return Ok(api::RemoveNodeReply::default());
+        }
+    };
     let is_itself = |info: &api::NodeInfo| info.node_id == node.id.to_string();
     let answer = match node.id == engine.node() {
         true => Some(node::info(engine).await),
@@ -32,7 +44,17 @@ pub(super) async fn remove(
             node.name, node.control_address
         )));
     }
+    let lost_volumes: Vec<api::Finding> =
+        lost_volumes(&catalogue, &survey::survey(engine, &catalogue, None).await, node.id);
+    if request.check_volumes && !lost_volumes.is_empty() {
+        let texts: Vec<&str> = lost_volumes.iter().map(|finding| finding.text.as_str()).collect();
+        return Err(Status::failed_precondition(format!(
+            "data would be lost with it: {}. Start the missing nodes, or see `cairn volume salvage` and `cairn disk export`; --force removes the node all the same",
+            some_of(&texts)
+        )));
+    }
     rules::check_without(engine, rules::MOVES, node.id).await?;
+    fates::note(engine, node.id, Fate::Removed).await?;
     for disk in &node.disks {
         // One that another disk replaces already needs nothing more.
         if engine
@@ -51,5 +73,26 @@ pub(super) async fn remove(
     let disks = node.disks.iter().filter_map(|disk| view.replacements.get(&disk.id));
     Ok(api::RemoveNodeReply {
         disks: regions::replacements(disks.map(|replacement| convert::replacement(&view, replacement))),
+        lost_volumes,
     })
+}
+
+/// The volumes with a replica on the node that cannot be rebuilt from the replicas that respond.
+fn lost_volumes(catalogue: &Catalogue, survey: &Survey, node: NodeId) -> Vec<api::Finding> {
+    let finding = |group: Group<'_>| {
+        let name: &String = &group.volume?.name;
+        let others = group.members.iter().filter(|member| member.node != node);
+        let (all, elsewhere): (usize, usize) = (group.members.len(), others.clone().count());
+        let alive: usize = others.filter(|member| survey.is_alive(member.replica)).count();
+        let text: String = match elsewhere {
+            0 => format!("volume '{name}' has no other replica"),
+            _ if elsewhere == all || alive * 2 > all => return None,
+            _ => format!("volume '{name}' has only {alive} of {all} replicas without it"),
+        };
+        Some(api::Finding {
+            volume: name.clone(),
+            text,
+        })
+    };
+    catalogue.groups().filter_map(finding).collect()
 }

@@ -14,14 +14,14 @@ use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::planner::admission;
-use cairn_catalogue::{Catalogue, Command, PlacementCommand, ReplicaMove, VolumeRecord, decide};
+use cairn_catalogue::{Catalogue, Command, Fate, PlacementCommand, ReplicaMove, VolumeRecord, decide};
 use cairn_client::regions;
 use tonic::Status;
 
 use super::admission::{Turn, turn};
 use crate::meta::group::MetaError;
 use crate::peers::survey::{self, Survey};
-use crate::peers::{convert, node, route, rules};
+use crate::peers::{convert, fates, node, route, rules};
 use crate::state::Engine;
 
 /// Volumes that a refusal names.
@@ -59,6 +59,9 @@ pub(super) async fn replace(
         }
     }
     for command in departure.filter(|_| !commands.is_empty()).into_iter().chain(commands) {
+        if let Command::ReplaceDisk { old, .. } = &command {
+            fates::note_if_last(engine, *old, Fate::Removed).await?;
+        }
         engine.meta.execute(&command).await?;
         engine.wake.notify_one();
         tracing::info!(%old, %new, "a disk is to be replaced");
@@ -75,7 +78,7 @@ async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>
         regions
             .iter()
             .filter_map(|region| catalogue.replacements.get(region))
-            .filter(|known| !known.is_spread())
+            .filter(|known| !known.is_spread() && !known.is_taken_out())
     };
     // A region that is emptied already stays out of service, unless all are: then the refusal says so.
     let is_over: bool = replaced().all(cairn_catalogue::Replacement::is_done);

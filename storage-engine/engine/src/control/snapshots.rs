@@ -10,6 +10,7 @@ use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotCommand, SnapshotPhas
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::hung;
 use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::convert::{self, Space};
@@ -19,6 +20,8 @@ use crate::state::Engine;
 
 /// How long a creation or a deletion waits for the volume's leader before it returns the snapshot as it is then.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The pause between two questions whether a disk hangs.
+const HUNG_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two looks: making a snapshot takes two commits.
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -46,6 +49,7 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
         return Err(Status::internal("a snapshot was created without a number"));
     };
     let deadline = Instant::now() + PATIENCE;
+    let mut asked: Instant = Instant::now();
     loop {
         let view = engine.meta.view();
         let snapshot = view
@@ -54,6 +58,10 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
             .ok_or_else(|| Status::not_found("the snapshot was deleted meanwhile"))?;
         if snapshot.phase != SnapshotPhase::Creating || Instant::now() >= deadline {
             return Ok(convert::snapshot(&view, &volume, snapshot, &BTreeMap::new()));
+        }
+        if asked.elapsed() >= HUNG_PAUSE {
+            hung::of_volume(engine, &view, &volume).await?;
+            asked = Instant::now();
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -62,6 +62,20 @@ pub fn remember(data_dir: &Path, added: Added) -> std::io::Result<()> {
         return Err(Error::other(format!("an engine has at most {DISKS_MAX} disks")));
     }
     disk.push(added);
+    store(data_dir, disk)
+}
+
+/// Forgets a disk, durably, if it was remembered.
+pub fn forget(data_dir: &Path, id: DiskId) -> std::io::Result<()> {
+    let (forgotten, kept): (Vec<Added>, Vec<Added>) = load(data_dir)?.into_iter().partition(|known| known.id == id);
+    if forgotten.is_empty() {
+        Ok(())
+    } else {
+        store(data_dir, kept)
+    }
+}
+
+fn store(data_dir: &Path, disk: Vec<Added>) -> std::io::Result<()> {
     let text = toml::to_string(&DisksFile { version: VERSION, disk }).map_err(Error::other)?;
     files::replace_file(&data_dir.join(FILE), &text)
 }
@@ -83,7 +97,7 @@ pub fn open(data_dir: &Path, disks: &DiskSet) -> std::io::Result<()> {
             )),
         };
         if let Some(problem) = problem {
-            disks.miss(config, problem);
+            disks.miss(added.id, config, problem);
         }
     }
     Ok(())

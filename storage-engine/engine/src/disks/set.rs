@@ -51,6 +51,10 @@ pub struct DiskView {
     pub thread: Option<Arc<dyn DiskThread>>,
     /// Groups that recovery found.
     pub recovered: Vec<GroupId>,
+    /// Without a label: the disk that was added at this path.
+    pub expected: Option<DiskId>,
+    /// The size of its device, if that has grown since it was formatted.
+    pub grown_to_bytes: Option<u64>,
 }
 
 impl DiskView {
@@ -118,6 +122,8 @@ fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> Disk
         state,
         thread: None,
         recovered: Vec::new(),
+        expected: None,
+        grown_to_bytes: None,
     }
 }
 
@@ -181,14 +187,32 @@ impl DiskSet {
     }
 
     /// Notes a disk that should be here and is not.
-    pub fn miss(&self, config: DiskConfig, reason: String) {
+    pub fn miss(&self, expected: DiskId, config: DiskConfig, reason: String) {
         self.slots().push(DiskView {
             config,
             label: None,
             state: DiskState::Failed(reason),
             thread: None,
             recovered: Vec::new(),
+            expected: Some(expected),
+            grown_to_bytes: None,
         });
+    }
+
+    /// Changes what is known of all regions of a disk.
+    pub fn update(&self, disk: DiskId, change: impl Fn(&mut DiskView)) {
+        self.slots().iter_mut().filter(|slot| slot.is_of(disk)).for_each(change);
+    }
+
+    /// Forgets a disk, whether it is there or was missed. Its threads are asked to end, which closes it.
+    pub fn release(&self, disk: DiskId) -> Vec<DiskView> {
+        let is_it = |slot: &mut DiskView| slot.is_of(disk) || slot.expected == Some(disk);
+        let released: Vec<DiskView> = self.slots().extract_if(.., is_it).collect();
+        released
+            .iter()
+            .flat_map(|slot| &slot.thread)
+            .for_each(|thread| thread.stop());
+        released
     }
 
     fn slots(&self) -> MutexGuard<'_, Vec<DiskView>> {

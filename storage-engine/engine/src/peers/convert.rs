@@ -8,8 +8,8 @@ use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
 use cairn_catalogue::{
-    Catalogue, DiskRecord, Domain, MoveStep, NodeRecord, Replacement, SnapshotPhase, SnapshotRecord, VolumePhase,
-    VolumeRecord, WrappedKey, codec,
+    Catalogue, DiskRecord, Domain, FormerNode, MoveStep, NodeRecord, Replacement, SnapshotPhase, SnapshotRecord,
+    VolumePhase, VolumeRecord, WrappedKey, codec,
 };
 use cairn_core::event::{GroupStatus, Member, Role};
 use cairn_core::map::SnapshotSpace;
@@ -256,7 +256,13 @@ pub fn replacement(catalogue: &Catalogue, replacement: &Replacement) -> api::Rep
         true => u32::try_from(catalogue.groups_on(replacement.old).count()).unwrap_or(u32::MAX),
         false => replacement.left,
     };
-    let if_one = |text: String| if is_spread { String::new() } else { text };
+    let if_one = |text: String| {
+        if is_spread || replacement.is_taken_out() {
+            String::new()
+        } else {
+            text
+        }
+    };
     api::Replacement {
         old_disk_id: replacement.old.to_string(),
         new_disk_id: if_one(replacement.new.to_string()),
@@ -271,6 +277,21 @@ pub fn replacement(catalogue: &Catalogue, replacement: &Replacement) -> api::Rep
         groups_done: replacement.groups.saturating_sub(left),
         items: Vec::new(),
     }
+}
+
+/// The nodes that have left, the latest first.
+pub(crate) fn former_nodes(catalogue: &Catalogue) -> Vec<api::FormerNode> {
+    let message = |former: &FormerNode| api::FormerNode {
+        node_id: former.id.to_string(),
+        name: former.name.clone(),
+        fate: former.fate.name().to_owned(),
+        disks: former
+            .disks
+            .iter()
+            .map(|(id, path)| (id.to_string(), path.clone()))
+            .collect(),
+    };
+    catalogue.former_nodes().rev().map(message).collect()
 }
 
 /// What a replica is in its group, on its own word.
@@ -358,6 +379,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         allocated_bytes: status.allocated_bytes,
         snapshotted_bytes: status.shared_bytes + status.snapshot_bytes,
         lacks_room: status.lacking_bytes > 0,
+        progress: status.last + status.catch_up.map_or(0, |catch_up| catch_up.staged_blocks),
         is_attached: !status.holder.is_empty(),
         lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),
     }

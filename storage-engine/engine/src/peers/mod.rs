@@ -18,11 +18,13 @@ macro_rules! on_leader {
 pub(crate) use on_leader;
 
 pub mod convert;
+pub(crate) mod fates;
 pub(crate) mod gather;
 pub(crate) mod lookup;
 pub(crate) mod node;
 pub(crate) mod observe;
 pub(crate) mod pools;
+pub(crate) mod quorum;
 pub(crate) mod remains;
 pub(crate) mod report;
 pub mod route;

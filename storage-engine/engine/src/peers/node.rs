@@ -10,6 +10,9 @@ use crate::config::Listener;
 use crate::disks::{DiskState, DiskView, Fullness};
 use crate::state::{Engine, Phase};
 
+/// Volumes that are named of a disk that is filling up.
+const NAMED_MAX: usize = 3;
+
 /// This engine's identity, addresses, disks and place in the meta group.
 pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
     let groups = survey::local_groups(engine).await;
@@ -100,6 +103,20 @@ pub(crate) fn disk(engine: &Engine, view: &DiskView, replicas: u32) -> api::Disk
         },
         replicas,
         regions: 0,
+        regions_in_state: 0,
+        crowded_volumes: match (view.id(), &stats) {
+            (Some(disk), Some(stats)) if stats.fullness > Fullness::Roomy => {
+                let catalogue = engine.meta.view();
+                catalogue
+                    .replicas_on(disk)
+                    .take(NAMED_MAX)
+                    .map(|(volume, _)| volume.name.clone())
+                    .collect()
+            }
+            _ => Vec::new(),
+        },
+        grown_to_bytes: view.grown_to_bytes.unwrap_or(0),
+        expected_disk_id: view.expected.map(|disk| disk.to_string()).unwrap_or_default(),
         pool: view.config.pool.clone(),
     }
 }

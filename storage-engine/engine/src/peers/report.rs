@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_catalogue::vote::Silences;
-use cairn_catalogue::{Command, MoveStep, SnapshotCommand};
+use cairn_catalogue::{Command, Fate, MoveStep, NodeRecord, PlacementCommand, SnapshotCommand};
 use tonic::{Request, Response, Status};
 
 use super::convert;
@@ -113,10 +113,15 @@ pub(crate) async fn register_node(
             let spec = request
                 .spec
                 .ok_or_else(|| Status::invalid_argument("spec is missing"))?;
-            engine
-                .meta
-                .execute(&Command::RegisterNode(convert::node_record(&spec)?))
-                .await?;
+            let record: NodeRecord = convert::node_record(&spec)?;
+            if request.readmit && engine.meta.barrier().await?.is_retired(record.id) {
+                let command = PlacementCommand::SetFate {
+                    node: record.id,
+                    fate: Fate::Removed,
+                };
+                engine.meta.execute(&command.into()).await?;
+            }
+            engine.meta.execute(&Command::RegisterNode(record)).await?;
             Ok(api::RegisterNodeReply {})
         }
     )

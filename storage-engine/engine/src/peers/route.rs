@@ -12,6 +12,7 @@ use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
+use super::quorum;
 use crate::config::address;
 use crate::meta::group::MetaError;
 use crate::state::Engine;
@@ -26,6 +27,8 @@ const HOPS_MAX: u32 = 2;
 const NO_LEADER: &str = "cairn-no-leader";
 /// How long to look for a leader: an election takes 1 to 3 s.
 const PATIENCE: Duration = Duration::from_secs(8);
+/// How long a request that only looks waits for an election, and for the leader's own questions to silent engines.
+const LOOK_PATIENCE: Duration = Duration::from_secs(5);
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a read of the catalogue waits for the leader before the local copy answers.
@@ -120,6 +123,7 @@ where
     let message = request.into_inner();
     let deadline = Instant::now() + PATIENCE;
     let mut leader = engine.meta.watch_leader();
+    let mut lost = std::pin::pin!(quorum::lost(engine));
     loop {
         leader.mark_unchanged();
         if engine.meta.is_leader() {
@@ -142,6 +146,7 @@ where
                         }
                     },
                     _ = leader.changed() => break,
+                    status = &mut lost, if hops == 0 => return Err(status),
                 }
             }
         }
@@ -149,7 +154,42 @@ where
         if hops > 0 || Instant::now() >= deadline {
             return Err(nobody_leads(engine, hops).await);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::select! {
+            () = tokio::time::sleep(PAUSE) => {}
+            status = &mut lost => return Err(status),
+        }
+    }
+}
+
+/// For a request that only looks: the leader's answer if it comes in time. Otherwise `here` answers from this engine's copy of the
+/// catalogue, and is told why.
+pub(crate) async fn or_here<A, F: Future<Output = Result<A, Status>>>(
+    engine: &Arc<Engine>,
+    is_allowed: bool,
+    leaders: impl Future<Output = Result<Response<A>, Status>>,
+    here: impl FnOnce(Arc<Catalogue>, String) -> F,
+) -> Result<Response<A>, Status> {
+    if !is_allowed {
+        return leaders.await;
+    }
+    let status: Status = match tokio::time::timeout(LOOK_PATIENCE, leaders).await {
+        Ok(Err(status)) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => status,
+        Ok(result) => return result,
+        Err(_) => Status::unavailable("no leader of the meta group answers"),
+    };
+    match here(own_copy(engine)?, status.message().to_owned()).await {
+        // It may have been made since.
+        Err(unknown) if unknown.code() == Code::NotFound => Err(Status::with_metadata(
+            Code::Unavailable,
+            format!(
+                "{}, as far as engine '{}' knows, but {}",
+                unknown.message(),
+                engine.config.name,
+                status.message()
+            ),
+            status.metadata().clone(),
+        )),
+        result => result.map(Response::new),
     }
 }
 
@@ -337,6 +377,12 @@ pub(crate) async fn catalogue_with(
             return Ok(view);
         }
         if Instant::now() + PAUSE >= deadline {
+            if let Some(why) = quorum::missing(engine).await {
+                let name: &str = &engine.config.name;
+                return Err(quorum::refusal(format!(
+                    "engine '{name}' does not know of that, but may have missed it: {why}"
+                )));
+            }
             return Err(Status::unavailable(format!(
                 "engine '{}' does not know of that, but may have missed it: the meta group has no leader that it can reach",
                 engine.config.name

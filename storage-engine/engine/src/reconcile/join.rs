@@ -11,13 +11,13 @@ use cairn_api::control as api;
 use cairn_api::ids::ClusterId;
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Catalogue, Command, DiskRecord, NodeRecord, decide};
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::init;
 use crate::disks::{DiskState, DiskView};
 use crate::identity::Identity;
 use crate::meta::group::MetaError;
-use crate::peers::{convert, route};
+use crate::peers::{convert, report, route};
 use crate::state::Engine;
 
 /// How long one engine of the cluster may take to answer.
@@ -36,7 +36,7 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
                 engine.config.name
             )));
         }
-        Some(_) => {}
+        Some(_) => readmit(engine, request, id).await?,
         None => {
             let catalogue = first_answer(engine, request, id).await?;
             come_back(engine, &catalogue)?;
@@ -50,6 +50,26 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
     }
     init::wait_for_disks(engine).await?;
     engine.wake.notify_one();
+    Ok(())
+}
+
+/// Ends this node's retirement, if it was retired. A member that cannot ask the cluster now stays what it is.
+async fn readmit(engine: &Arc<Engine>, request: &api::JoinClusterRequest, id: ClusterId) -> Result<(), Status> {
+    let current: Option<Catalogue> = first_answer(engine, request, id).await.ok();
+    let Some(catalogue) = current.filter(|catalogue| catalogue.is_retired(engine.node())) else {
+        return Ok(());
+    };
+    // The members that it knew may all be gone.
+    if catalogue.applied > engine.meta.view().applied {
+        engine.meta.keep_copy(catalogue);
+        engine.meta.fence().await;
+    }
+    let message = api::RegisterNodeRequest {
+        spec: Some(convert::node_spec(&engine.own_record(), false)),
+        readmit: true,
+    };
+    report::register_node(engine, Request::new(message)).await?;
+    tracing::info!(cluster = %id, "this node was retired, and is a member again");
     Ok(())
 }
 

@@ -7,6 +7,7 @@
 mod addresses;
 mod catalogue_log;
 mod clones;
+mod disk_ends;
 mod expand;
 mod failure_detector;
 pub(crate) mod group_snapshots;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use cairn_api::ids::{GroupId, LogIndex, NodeId};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::{Findings, Planner, Proposal};
-use cairn_catalogue::{Catalogue, Command, Domain, NodeRecord};
+use cairn_catalogue::{Catalogue, Command, Domain, Fate, NodeRecord};
 use tonic::Status;
 
 use super::watch::Task;
 use crate::peers::observe::{self, Answer};
-use crate::peers::rules;
+use crate::peers::{fates, rules};
 use crate::state::Engine;
 
 /// The pause between two looks while the catalogue stays as it is, or nothing has to move: each asks every engine.
@@ -126,6 +126,7 @@ async fn execute(engine: &Arc<Engine>, command: &Command) -> Result<(), Status> 
         Command::GiveUpDisk(disk) => {
             let lost: NodeId = engine.meta.view().node_of(*disk).map_or(NodeId::NIL, |node| node.id);
             rules::check_without(engine, rules::MOVES, lost).await?;
+            fates::note_if_last(engine, *disk, Fate::Lost).await?;
         }
         Command::MoveReplica { .. } => rules::check(engine, rules::MOVES).await?,
         _ => {}

@@ -58,6 +58,7 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<snapshots::SnapshotDriver>(Arc::clone(&engine)),
         watch::run::<clones::CloneDriver>(Arc::clone(&engine)),
         watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine)),
+        watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine)),
         watch::run::<tell::Teller>(Arc::clone(&engine))
     );
 }
@@ -197,7 +198,10 @@ impl Task {
             false => Ok(()),
         };
         let spec = convert::node_spec(&own, false);
-        let message = api::RegisterNodeRequest { spec: Some(spec) };
+        let message = api::RegisterNodeRequest {
+            spec: Some(spec),
+            readmit: false,
+        };
         let result = match result {
             Ok(()) if is_leaderless => register_elsewhere(engine, &message).await,
             Ok(()) => report::register_node(engine, Request::new(message)).await.map(|_| ()),
@@ -244,6 +248,7 @@ impl Task {
         for disk in disks.iter().filter(|disk| view.is_removed(**disk)) {
             if let Some(replacement) = view.replacements.get(disk)
                 && !replacement.is_spread()
+                && !replacement.is_taken_out()
                 && self.removed.insert(*disk)
             {
                 tracing::warn!(

@@ -460,7 +460,7 @@ async fn a_disk_that_does_not_tell_of_its_replicas_has_not_lost_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_the_refusal_says_who_can_be_reached() {
+async fn without_a_majority_the_refusal_says_who_is_missing() {
     let mut bench = Bench::three().await;
     bench.stop(0).await;
     bench.stop(1).await;
@@ -468,7 +468,7 @@ async fn without_a_majority_the_refusal_says_who_can_be_reached() {
     assert_eq!(refusal.code(), Code::Unavailable);
     assert_eq!(
         refusal.message(),
-        "the meta group has no leader (reachable engines: n2)"
+        "the meta group has no quorum, with 1 of 3 members: n0 does not answer, n1 does not answer"
     );
 }
 

@@ -378,7 +378,7 @@ pub mod maintenance {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Placement {
-    #[prost(oneof = "placement::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "placement::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub kind: ::core::option::Option<placement::Kind>,
 }
 /// Nested message and enum types in `Placement`.
@@ -398,7 +398,35 @@ pub mod placement {
         CancelPoolMove(u64),
         #[prost(message, tag = "6")]
         CancelReplacement(super::NamedDisk),
+        #[prost(message, tag = "7")]
+        SetFate(super::SetFate),
+        #[prost(message, tag = "8")]
+        EmptyDisk(super::NamedDisk),
+        #[prost(message, tag = "9")]
+        CancelEmptying(super::NamedDisk),
+        #[prost(message, tag = "10")]
+        RemoveDisk(super::NamedDisk),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetFate {
+    #[prost(bytes = "vec", tag = "1")]
+    pub node: ::prost::alloc::vec::Vec<u8>,
+    /// 1 lost, 2 removed, 3 retired
+    #[prost(uint32, tag = "2")]
+    pub fate: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FormerNode {
+    #[prost(bytes = "vec", tag = "1")]
+    pub node: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub fate: u32,
+    /// ids and paths only
+    #[prost(message, repeated, tag = "4")]
+    pub disks: ::prost::alloc::vec::Vec<Disk>,
 }
 /// What is recorded already stays as it is.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -618,7 +646,7 @@ pub struct Replacement {
     pub old: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub old_node: ::prost::alloc::vec::Vec<u8>,
-    /// 16 zeros if what it had goes to several disks
+    /// 16 zeros if what it had goes to several disks; `old` if it was emptied and removed
     #[prost(bytes = "vec", tag = "3")]
     pub new: ::prost::alloc::vec::Vec<u8>,
     /// likewise
@@ -725,6 +753,10 @@ pub struct Cluster {
     pub salvages: u64,
     #[prost(uint64, repeated, tag = "42")]
     pub unaccounted: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "43")]
+    pub former_nodes: ::prost::alloc::vec::Vec<FormerNode>,
+    #[prost(bytes = "vec", repeated, tag = "44")]
+    pub leaving_disks: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// A whole catalogue: as engines outside the meta group are sent it, and keep it over a restart.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -2,6 +2,7 @@
 
 mod admission;
 mod balance;
+mod departures;
 mod losses;
 mod permits;
 mod promises;

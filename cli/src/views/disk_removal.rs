@@ -1,0 +1,74 @@
+//! The progress of a disk's removal.
+
+use cairn_api::control;
+use serde::Serialize;
+
+use super::{View, count, non_empty};
+
+/// A disk that is taken out of the cluster.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct DiskRemovalView {
+    /// The disk.
+    pub disk_id: String,
+    /// The removal was cancelled.
+    pub cancelled: bool,
+    /// It is empty, and never used again.
+    pub done: bool,
+    /// No engine that answers has it open.
+    pub closed: bool,
+    /// Replicas that it still holds.
+    pub replicas: u32,
+    /// Why one of them cannot move now.
+    pub waiting: Option<String>,
+}
+
+impl DiskRemovalView {
+    /// From the API's answer.
+    pub fn new(
+        asked: &control::RemoveDiskRequest,
+        control::DiskRemoval {
+            done,
+            replicas,
+            waiting,
+        }: control::DiskRemoval,
+    ) -> Self {
+        Self {
+            disk_id: asked.disk_id.clone(),
+            cancelled: asked.cancel,
+            done,
+            closed: false,
+            replicas,
+            waiting: non_empty(&waiting),
+        }
+    }
+
+    /// What happens now, in one line.
+    pub fn progress(&self) -> String {
+        self.waiting
+            .clone()
+            .unwrap_or_else(|| format!("{} left", count(self.replicas as usize, "replica")))
+    }
+}
+
+impl View for DiskRemovalView {
+    fn table(&self) -> String {
+        let disk: &str = &self.disk_id;
+        if self.cancelled {
+            return format!("Disk {disk} stays in service.");
+        }
+        if !self.done {
+            return format!(
+                "Disk {disk} is being emptied: {}. The same command tells how far it is.",
+                self.progress()
+            );
+        }
+        let open: &str = if self.closed {
+            ""
+        } else {
+            " Its engine keeps it open while that is its last disk, or serves clients through it: stop the engine before you unplug or format it."
+        };
+        format!(
+            "Disk {disk} is removed.{open}\nIf the engine's configuration names it, delete that [[disk]] section, unless you format the disk to use it again."
+        )
+    }
+}

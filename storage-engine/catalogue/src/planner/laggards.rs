@@ -1,0 +1,67 @@
+//! For how long replicas have been catching up, and whether they get anywhere.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_api::ids::ReplicaId;
+
+use crate::catalogue::Catalogue;
+use crate::observation::{CATCHING_UP, Observation};
+
+/// A shorter time is not worth telling.
+const TOLD_FROM: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+struct Laggard {
+    since: Duration,
+    /// The furthest that it has come: a transfer that starts over is no progress.
+    progress: u64,
+    progressed: Duration,
+}
+
+/// The replicas that were catching up at the last look.
+#[derive(Debug, Default)]
+pub(super) struct Laggards {
+    looked: Duration,
+    all: BTreeMap<ReplicaId, Laggard>,
+}
+
+impl Laggards {
+    pub(super) fn note(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) {
+        let before: BTreeMap<ReplicaId, Laggard> = std::mem::take(&mut self.all);
+        self.looked = now;
+        for group in catalogue.groups() {
+            for member in group
+                .all()
+                .filter(|member| seen.trouble(&group, member) == Some(CATCHING_UP))
+            {
+                let progress: u64 = seen.replicas.get(&member.replica).map_or(0, |report| report.progress);
+                let laggard: Laggard = match before.get(&member.replica) {
+                    Some(known) if known.progress >= progress => *known,
+                    known => Laggard {
+                        since: known.map_or(now, |known| known.since),
+                        progress,
+                        progressed: now,
+                    },
+                };
+                self.all.insert(member.replica, laggard);
+            }
+        }
+    }
+
+    /// How the replica fares, if it has been behind for a while.
+    pub(super) fn describe(&self, replica: ReplicaId) -> Option<String> {
+        let laggard: &Laggard = self.all.get(&replica)?;
+        let (behind, stuck) = (
+            self.looked.saturating_sub(laggard.since),
+            self.looked.saturating_sub(laggard.progressed),
+        );
+        if stuck >= TOLD_FROM {
+            return Some(format!(
+                "is behind, and has made no progress for at least {} s",
+                stuck.as_secs()
+            ));
+        }
+        (behind >= TOLD_FROM).then(|| format!("has been catching up for at least {} s", behind.as_secs()))
+    }
+}

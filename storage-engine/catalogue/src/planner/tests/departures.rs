@@ -1,0 +1,100 @@
+//! Nodes and disks that leave, and what is said of replicas that stay behind.
+
+use std::time::Duration;
+
+use super::Scene;
+use crate::codec::{decode_catalogue, decode_command, encode_catalogue, encode_command};
+use crate::observation::Observation;
+use crate::planner::admission;
+use crate::samples::{disk, node, record, run};
+use crate::{Command, Fate, Group, PlacementCommand};
+
+#[test]
+fn only_a_retired_node_is_kept_from_registering_again() {
+    for fate in [Fate::Lost, Fate::Removed, Fate::Retired] {
+        let mut scene = Scene::new(3, &[]);
+        scene.run(Command::RegisterNode(record(4)));
+        scene.run(PlacementCommand::SetFate { node: node(4), fate });
+        assert_eq!(scene.catalogue.former_nodes().count(), 0);
+        scene.run(Command::GiveUpDisk(disk(4)));
+        assert_eq!(scene.catalogue.node_name(node(4)), record(4).name);
+        assert_eq!(
+            decode_catalogue(&encode_catalogue(&scene.catalogue)).unwrap(),
+            scene.catalogue
+        );
+        let verdict = run(&mut scene.catalogue, &Command::RegisterNode(record(4)));
+        assert_eq!(verdict.is_err(), fate == Fate::Retired, "{fate:?}");
+    }
+}
+
+#[test]
+fn a_leaving_disk_is_emptied_before_it_is_taken_out_and_never_kept_again() {
+    let mut scene = Scene::new(4, &[&[1, 2, 3], &[3]]);
+    scene.made();
+    admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(3)]).unwrap();
+    scene.run(PlacementCommand::EmptyDisk(disk(3)));
+    assert_eq!(
+        decode_catalogue(&encode_catalogue(&scene.catalogue)).unwrap(),
+        scene.catalogue
+    );
+    run(&mut scene.catalogue, &PlacementCommand::RemoveDisk(disk(3)).into()).unwrap_err();
+    for _ in 0..4 {
+        scene.look(5);
+        scene.settle();
+    }
+    assert!(scene.catalogue.is_out_for_good(disk(3)) && !scene.catalogue.is_leaving(disk(3)));
+    assert_eq!(scene.catalogue.groups_on(disk(3)).count(), 0);
+    let refusal: String = admission::disk_removal(&scene.catalogue, &scene.seen(), &[disk(2)]).unwrap_err();
+    assert!(refusal.contains("its disk is being removed"), "{refusal}");
+}
+
+#[test]
+fn the_commands_of_departures_survive_the_log() {
+    for command in [
+        PlacementCommand::SetFate {
+            node: node(1),
+            fate: Fate::Retired,
+        },
+        PlacementCommand::EmptyDisk(disk(1)),
+        PlacementCommand::CancelEmptying(disk(1)),
+        PlacementCommand::RemoveDisk(disk(1)),
+    ] {
+        let command: Command = command.into();
+        assert_eq!(decode_command(&encode_command(1, &command)).unwrap(), (1, command));
+    }
+}
+
+#[test]
+fn an_outage_names_the_volumes_that_need_the_silent_nodes() {
+    let mut scene = Scene::new(5, &[&[1, 2, 4], &[1, 4, 5]]);
+    scene.silence(&[4, 5]);
+    scene.look(1);
+    let outage: String = scene.planner.findings().outage.clone().unwrap();
+    assert!(
+        outage.ends_with("without them: v1") && !outage.contains("cluster remove"),
+        "{outage}"
+    );
+}
+
+#[test]
+fn a_replica_that_gets_nowhere_is_explained_with_the_time() {
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
+    let mut seen: Observation = scene.seen();
+    let group: Group<'_> = scene.catalogue.groups().last().unwrap();
+    let behind = group.members[2].replica;
+    seen.replicas
+        .values_mut()
+        .for_each(|report| report.lagging = vec![behind]);
+    for (at_s, progress, expected) in [
+        (0, 7, "nothing has to move"),
+        (60, 9, "catching up for at least 60 s"),
+        (150, 8, "no progress for at least 90 s"),
+    ] {
+        seen.replicas.get_mut(&behind).unwrap().progress = progress;
+        scene
+            .planner
+            .note_progress(&scene.catalogue, &seen, Duration::from_secs(at_s));
+        let plan: String = scene.planner.explain(&scene.catalogue, &seen, &group).plan;
+        assert!(plan.contains(expected), "{plan}");
+    }
+}

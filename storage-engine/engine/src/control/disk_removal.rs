@@ -1,0 +1,59 @@
+//! On the meta leader: begins or cancels the removal of a disk, and says how far it is. The planner does the rest.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_catalogue::planner::admission;
+use cairn_catalogue::{Catalogue, PlacementCommand, Replacement};
+use tonic::Status;
+
+use super::admission::{Turn, turn};
+use crate::peers::{convert, rules};
+use crate::state::Engine;
+
+pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskRequest) -> Result<api::DiskRemoval, Status> {
+    let disk: DiskId = convert::parse_id("disk_id", &request.disk_id)?;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::PLACEMENT).await?;
+    let regions: Vec<DiskId> = convert::regions_of(&catalogue, disk);
+    if !catalogue.is_given_up(disk) && catalogue.disk(disk).is_none_or(|known| !known.takes_replicas()) {
+        return Err(Status::not_found(format!(
+            "the cluster has no disk {disk}: `cairn disk list` shows those it has"
+        )));
+    }
+    let is_out =
+        |view: &Catalogue, region: &DiskId| view.replacements.get(region).is_some_and(Replacement::is_taken_out);
+    let is_done: bool = regions.iter().all(|region| is_out(&catalogue, region));
+    if request.cancel {
+        // A region that is out already stays out, unless all are: then the refusal says so.
+        for region in regions.iter().filter(|region| is_done || !is_out(&catalogue, region)) {
+            engine
+                .meta
+                .execute(&PlacementCommand::CancelEmptying(*region).into())
+                .await?;
+        }
+    } else if !regions
+        .iter()
+        .all(|region| catalogue.is_leaving(*region) || is_out(&catalogue, region))
+    {
+        let turn: Turn<'_> = turn(engine).await?;
+        admission::disk_removal(&turn.catalogue, &turn.seen, &regions).map_err(Status::failed_precondition)?;
+        for region in &regions {
+            engine
+                .meta
+                .execute(&PlacementCommand::EmptyDisk(*region).into())
+                .await?;
+        }
+        tracing::info!(%disk, "a disk is to be removed");
+    }
+    let view: Arc<Catalogue> = engine.meta.view();
+    let groups: BTreeSet<GroupId> = regions.iter().flat_map(|region| view.groups_on(*region)).collect();
+    let planner = engine.planning.planner.lock().await;
+    let waiting: Option<&String> = groups.iter().find_map(|group| planner.findings().waiting.get(group));
+    Ok(api::DiskRemoval {
+        done: regions.iter().all(|region| is_out(&view, region)),
+        replicas: u32::try_from(groups.len()).unwrap_or(u32::MAX),
+        waiting: waiting.cloned().unwrap_or_default(),
+    })
+}

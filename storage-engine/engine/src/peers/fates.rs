@@ -1,0 +1,39 @@
+//! On the meta leader: notes how a node leaves, before the command that may end its record ([`Fate`]).
+
+use std::sync::Arc;
+
+use cairn_api::ids::{DiskId, NodeId};
+use cairn_catalogue::{Catalogue, Fate, NodeRecord, PlacementCommand};
+use tonic::Status;
+
+use super::rules;
+use crate::state::Engine;
+
+/// Notes `fate`, or that the node is retired if it was retiring. During an upgrade nothing is noted, and the node leaves as in the
+/// earlier release.
+pub(crate) async fn note(engine: &Engine, node: NodeId, fate: Fate) -> Result<(), Status> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let retires: bool = view.is_retired(node) || view.nodes.get(&node).is_some_and(|node| node.drain.retires());
+    if rules::older_than(engine, &view, rules::PLACEMENT).all(|older| older.id == node && !view.is_meta_member(node)) {
+        let fate: Fate = if retires { Fate::Retired } else { fate };
+        engine
+            .meta
+            .execute(&PlacementCommand::SetFate { node, fate }.into())
+            .await?;
+    }
+    Ok(())
+}
+
+/// The same for the node of a disk that is about to be given up, if that is its last one.
+pub(crate) async fn note_if_last(engine: &Engine, disk: DiskId, fate: Fate) -> Result<(), Status> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let is_last = |node: &&NodeRecord| {
+        node.disks
+            .iter()
+            .all(|own| (own.id == disk) != view.is_given_up(own.id))
+    };
+    match view.node_of(disk).filter(is_last) {
+        Some(node) => note(engine, node.id, fate).await,
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,57 @@
+//! Without a quorum of the meta group, commands that look still answer, and changes say who is missing.
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::{ClusterOptions, wait};
+
+use crate::scene::PATIENCE;
+
+#[test]
+fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        cluster.create_volume("v", 8 << 20)?;
+        cluster.json(&["snapshot", "create", "v", "--name", "s"])?;
+        wait::until("c knows the snapshot", PATIENCE, || {
+            cluster.cairn_to(&[2]).args(["snapshot", "show", "v", "s"]).ok()
+        })?;
+        cluster.engines[0].kill()?;
+        cluster.engines[1].kill()?;
+        wait::until("c knows of no leader", PATIENCE, || {
+            ensure!(cluster.json(&["cluster", "status"])?["meta_leader"].is_null());
+            Ok(())
+        })?;
+        let missing: &str = "1 of 3 members: a does not answer, b does not answer";
+        for (words, expected) in [
+            ("node list", missing),
+            ("node list -o json", "\"silent\""),
+            ("volume explain v", missing),
+            ("volume show v -o json", "\"node\": \"a\""),
+            ("volume list", "unavailable"),
+            ("what-if --without c", "volume 'v'"),
+            ("node drain c --dry-run", "volume 'v'"),
+            ("disk list", "unknown"),
+            ("disk pools", "default"),
+            ("snapshot list", "ready"),
+            ("snapshot show v s", "ready"),
+            ("key status", ""),
+            ("audit", ""),
+        ] {
+            let said: String = cluster.cairn().args(words.split(' ')).ok()?.stdout;
+            ensure!(said.contains(expected), "{words}: {said}");
+        }
+        // A command that waited for this time to run out would outlast the test's own limit.
+        for words in ["volume create w --size 8MiB", "node drain c", "volume explain unknown"] {
+            let said: String = cluster
+                .cairn()
+                .args(words.split(' '))
+                .args(["--timeout", "60m"])
+                .run()?
+                .text();
+            ensure!(
+                said.contains(missing) && said.contains("cairn cluster salvage"),
+                "{words}: {said}"
+            );
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,158 @@
+//! Nodes and disks that leave the cluster, and come back.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::{Cluster, ClusterOptions, wait};
+
+use crate::scene::{self, GATEWAY, PATIENCE};
+
+fn options(engines: usize, lost_after_s: Option<u64>) -> ClusterOptions {
+    ClusterOptions {
+        engines,
+        lost_after_s,
+        ..ClusterOptions::default()
+    }
+}
+
+fn cairn(cluster: &Cluster, words: &str) -> Result<String> {
+    Ok(cluster
+        .cairn()
+        .args(words.split(' '))
+        .args(["--timeout", "60s"])
+        .ok()?
+        .stdout)
+}
+
+fn refused(cluster: &Cluster, words: &str, expected: &str) -> Result<()> {
+    let ran = cluster.cairn().args(words.split(' ')).run()?;
+    ensure!(
+        ran.code != Some(0) && ran.text().contains(expected),
+        "{words}: {}",
+        ran.text()
+    );
+    Ok(())
+}
+
+fn until_said(cluster: &Cluster, words: &str, holds: impl Fn(&str) -> bool) -> Result<()> {
+    wait::until(words, PATIENCE, || {
+        let said: String = cluster.cairn().args(words.split(' ')).run()?.stdout;
+        ensure!(!said.is_empty() && holds(&said), "{said}");
+        Ok(())
+    })
+}
+
+/// Adds an empty file as a disk of node a, and gives its `NODE:PATH`.
+fn add(cluster: &Cluster, path: &Path, pool: &str) -> Result<String> {
+    File::create(path)?.set_len(256 << 20)?;
+    let place: String = format!("a:{}", path.display());
+    cairn(cluster, &format!("disk add {place} --pool {pool}"))?;
+    Ok(place)
+}
+
+#[test]
+fn a_retired_node_stays_out_until_it_is_added() -> Result<()> {
+    with_fresh(&options(4, Some(3)), |cluster| {
+        cluster.create_volume("v", 8 << 20)?;
+        cairn(cluster, "node drain d --retire")?;
+        refused(cluster, "node drain d", "it is retiring")?;
+        cluster.engines[3].kill()?;
+        until_said(cluster, "node list", |said| !said.contains("\nd "))?;
+        cluster.engines[3].start()?;
+        wait::until("it is refused", PATIENCE, || {
+            ensure!(cluster.engines[3].log().contains("was retired, and stays out"));
+            Ok(())
+        })?;
+        ensure!(cairn(cluster, "status")?.contains("3 nodes"));
+        cairn(
+            cluster,
+            &format!("cluster add {}", cluster.engines[3].control_address()),
+        )?;
+        until_said(cluster, "status", |said| said.contains("4 nodes"))?;
+        cairn(cluster, "volume create w --size 8MiB --replicas 1 --near d")?;
+        ensure!(cluster.volume("w")?["replicas"][0]["node"] == "d");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_dead_node_is_told_of_until_it_is_removed_and_its_last_replicas_need_force() -> Result<()> {
+    with_fresh(&options(4, Some(3)), |cluster| {
+        cairn(cluster, "volume create ledger --size 8MiB --replicas 1 --near d")?;
+        cluster.engines[3].kill()?;
+        refused(cluster, "cluster remove d", "volume 'ledger' has no other replica")?;
+        until_said(cluster, "status", |said| said.contains("NodeLost: Node d"))?;
+        cairn(cluster, "volume delete ledger --force")?;
+        until_said(cluster, "cluster status", |said| {
+            !said.contains("\nd ") && said.contains("NodeLost: Node d")
+        })?;
+        ensure!(cairn(cluster, "node list")?.contains("not removed yet: d"));
+        cairn(cluster, "cluster remove d")?;
+        until_said(cluster, "status", |said| said.contains("All is well"))?;
+        cairn(cluster, "volume create last --size 8MiB --replicas 1 --near c")?;
+        cluster.engines[2].kill()?;
+        let said: String = cairn(cluster, "cluster remove c --force")?;
+        ensure!(said.contains("volume 'last' has no other replica"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        let load = scene::load_through_gateway(cluster)?;
+        let (first, path): (String, PathBuf) = (cluster.disk_id(0)?, cluster.dir().join("second.disk"));
+        let second: String = add(cluster, &path, "fats")?;
+        refused(
+            cluster,
+            &format!("disk remove {first}"),
+            "its disk is being removed, but",
+        )?;
+        refused(cluster, &format!("disk add {second} --pool fast"), "cairn disk move")?;
+        cairn(cluster, &format!("disk move {second} --pool fast"))?;
+        cairn(cluster, "volume create f --size 8MiB --replicas 1 --pool fast")?;
+        refused(cluster, &format!("disk move {second} --pool default"), "volume 'f'")?;
+        cairn(cluster, "volume delete f")?;
+        File::options().write(true).open(&path)?.set_len(1 << 30)?;
+        until_said(cluster, "disk list", |said| said.contains("device grown to 1 GiB"))?;
+        cairn(cluster, &format!("disk remove {second}"))?;
+        until_said(cluster, "disk list", |said| !said.contains("second.disk"))?;
+        refused(cluster, &format!("disk add {second}"), "was removed")?;
+        wait::until("it is closed", PATIENCE, || {
+            cairn(cluster, &format!("disk format --force --no-zero {}", path.display()))
+        })?;
+        ensure!(cairn(cluster, &format!("disk add {second}"))?.contains("1 GiB"));
+        wait::until("the first disk is removed", PATIENCE, || {
+            cairn(cluster, &format!("disk remove {first}"))
+        })?;
+        scene::healthy(cluster)?;
+        ensure!(!cluster.volume(scene::VOLUME)?.to_string().contains(&first));
+        until_said(cluster, "status", |said| said.contains("All is well"))?;
+        let mut ledger = scene::stop_clean(load)?.ledger;
+        scene::read_back(cluster, GATEWAY, &mut ledger)
+    })
+}
+
+#[test]
+fn disks_that_were_replaced_or_removed_are_not_missed() -> Result<()> {
+    with_fresh(&options(3, None), |cluster| {
+        let [old, new]: [PathBuf; 2] = ["old.disk", "new.disk"].map(|name| cluster.dir().join(name));
+        let (from, to): (String, String) = (add(cluster, &old, "default")?, add(cluster, &new, "default")?);
+        wait::until("it is replaced", PATIENCE, || {
+            cairn(cluster, &format!("disk replace {from} {to} --wait"))
+        })?;
+        wait::until("its engine knows", PATIENCE, || {
+            refused(cluster, &format!("disk add {from}"), "was replaced")
+        })?;
+        cluster.engines[0].kill()?;
+        [old, new].iter().try_for_each(std::fs::remove_file)?;
+        cluster.engines[0].start()?;
+        until_said(cluster, "status", |said| {
+            said.contains("new.disk") && !said.contains("old.disk")
+        })?;
+        cairn(cluster, &format!("disk remove {to}"))?;
+        until_said(cluster, "status", |said| said.contains("All is well"))
+    })
+}
