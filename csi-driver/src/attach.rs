@@ -79,8 +79,11 @@ impl Claim {
         };
         let given = self
             .engines
-            .call(request, |mut client, request| async move {
-                client.attach_volume(request).await
+            .call(request, |client, request| {
+                cairn_client::attach_from(request, move |request| {
+                    let mut client = client.clone();
+                    async move { client.attach_volume(request).await }
+                })
             })
             .await?;
         Ok(Attachment {

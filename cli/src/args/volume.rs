@@ -323,7 +323,7 @@ pub struct AttachArgs {
     /// The client that will write, such as the machine's name: a-z, 0-9, '.' and '-'
     #[arg(long)]
     pub client: String,
-    /// The client's generation number, which must increase with each attachment [default: the time in milliseconds]
+    /// The client's generation number, which must increase with each attachment [default: the time in milliseconds, or the next number if the last one was higher]
     #[arg(long)]
     pub generation: Option<u64>,
     /// Reconnect: attach only if the client still has the volume attached with this generation

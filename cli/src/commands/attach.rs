@@ -17,14 +17,24 @@ pub(crate) async fn attach(context: &Context, args: &AttachArgs) -> Result<(), C
     let request = control::AttachVolumeRequest {
         name: args.name.clone(),
         client: args.client.clone(),
-        generation: args.generation.unwrap_or(now),
+        generation: args
+            .generation
+            .unwrap_or(now.max(args.instead_of.unwrap_or(0).saturating_add(1))),
         instead_of: args.instead_of.unwrap_or(0),
         force: args.force,
     };
     let attached = context
         .engines
         .call(&format!("cannot attach volume '{}'", args.name), async |client| {
-            client.attach_volume(request.clone()).await.map(Response::into_inner)
+            let send = |request: control::AttachVolumeRequest| {
+                let mut client = client.clone();
+                async move { client.attach_volume(request).await }
+            };
+            let attached = match args.generation {
+                Some(_) => send(request.clone()).await,
+                None => cairn_client::attach_from(request.clone(), send).await,
+            };
+            attached.map(Response::into_inner)
         })
         .await?;
     context.output.show(&AttachedView {

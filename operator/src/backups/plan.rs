@@ -24,6 +24,7 @@ pub(super) struct Plan {
     pub(super) claims: Vec<Claim>,
     /// The last time that it was time.
     pub(super) due: Timestamp,
+    now: Timestamp,
     prefix: String,
 }
 
@@ -41,8 +42,13 @@ impl Plan {
             .iter()
             .filter(|_| schedule.spec.together)
             .map(|claim| claim.since);
+        let times = joined.chain(calendar.due(made, now)).chain([made]);
         Self {
-            due: joined.chain(calendar.due(made, now)).fold(made, Timestamp::max),
+            due: times
+                .filter(|time| !Calendar::is_ahead(*time, now))
+                .max()
+                .unwrap_or(now),
+            now,
             prefix: format!(
                 "{}-{}-",
                 schedule.name_any(),
@@ -73,7 +79,12 @@ impl Plan {
 
     pub(super) fn newest<'a>(&self, all: &'a [Listed], volume: &str, must_be_verified: bool) -> Option<&'a BackupId> {
         let is_good = |backup: &&Listed| !backup.is_damaged && (!must_be_verified || backup.verified_unix_s.is_some());
-        self.of(all, volume).into_iter().rfind(is_good).map(|backup| &backup.id)
+        let is_past = |backup: &&Listed| !Calendar::is_ahead(time(backup.id.created_unix_s).0, self.now);
+        self.of(all, volume)
+            .into_iter()
+            .filter(is_past)
+            .rfind(is_good)
+            .map(|backup| &backup.id)
     }
 
     /// The claims without the backup that is due.
@@ -136,7 +147,7 @@ impl Plan {
             let dates: Vec<ScheduledSnapshot> = backups.iter().map(dated).collect();
             let names: BTreeSet<&String> = self
                 .calendar
-                .expired(dates.iter().collect(), &self.schedule.spec.keep)
+                .expired(dates.iter().collect(), &self.schedule.spec.keep, self.now)
                 .into_iter()
                 .map(|gone| &gone.name)
                 .collect();

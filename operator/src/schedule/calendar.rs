@@ -5,6 +5,8 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp, Zoned};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// How far the clocks of two machines may differ.
+const SKEW_MAX: SignedDuration = SignedDuration::from_mins(10);
 /// Names for schedules that many people have.
 const NAMES: [(&str, &str); 6] = [
     ("@hourly", "0 * * * *"),
@@ -23,6 +25,11 @@ pub(crate) struct Calendar {
 }
 
 impl Calendar {
+    /// Whether a recorded time is yet to come: the clock that recorded it was ahead. Nothing waits for such a time.
+    pub(crate) fn is_ahead(time: Timestamp, now: Timestamp) -> bool {
+        time.duration_since(now) > SKEW_MAX
+    }
+
     /// Reads what somebody has written.
     ///
     /// # Errors
@@ -46,6 +53,11 @@ impl Calendar {
 
     /// The last time after `since` that it was time, up to `now`.
     pub(crate) fn due(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        let since: Timestamp = if Self::is_ahead(since, now) {
+            Timestamp::UNIX_EPOCH
+        } else {
+            since
+        };
         // After a long pause only the last day is looked at, unless it was never time then.
         let yesterday = now.checked_sub(DAY).unwrap_or(since);
         [since.max(yesterday), since].into_iter().find_map(|begin| {
@@ -68,6 +80,16 @@ impl Calendar {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_schedule_goes_on_after_its_clock_was_ahead() {
+        let (calendar, now) = (Calendar::new("@daily", None).unwrap(), at("2026-11-02T08:00:00Z"));
+        assert_eq!(
+            calendar.due(at("2036-01-01T00:00:00Z"), now),
+            Some(at("2026-11-02T00:00:00Z"))
+        );
+        assert_eq!(calendar.due(at("2026-11-02T08:00:30Z"), now), None);
+    }
 
     fn at(text: &str) -> Timestamp {
         text.parse().unwrap()

@@ -156,7 +156,7 @@ async fn clear(
         by_claim.entry(&snapshot.claim).or_default().push(snapshot);
     }
     for snapshots in by_claim.into_values() {
-        for gone in calendar.expired(snapshots, keep) {
+        for gone in calendar.expired(snapshots, keep, Timestamp::now()) {
             claims::delete(context, namespace, &gone.name).await?;
         }
     }
@@ -172,7 +172,10 @@ fn last_good(claim: &Claim, taken: &[ScheduledSnapshot]) -> Option<Timestamp> {
     let good = taken
         .iter()
         .filter(|snapshot| snapshot.is_good && snapshot.claim == claim.name);
-    good.map(|snapshot| snapshot.at).max()
+    let now: Timestamp = Timestamp::now();
+    good.map(|snapshot| snapshot.at)
+        .filter(|at| !Calendar::is_ahead(*at, now))
+        .max()
 }
 
 /// Up to when each claim has the snapshots that it should have. None if nothing is to be made.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Zoned;
+use jiff::{Timestamp, Zoned};
 
 use super::calendar::Calendar;
 use super::snapshot::ScheduledSnapshot;
@@ -13,12 +13,14 @@ type Period = fn(&Zoned) -> [i16; 4];
 
 impl Calendar {
     /// The snapshots of one claim that nothing asks to be kept. Those that are not good yet, or never become so, count for nothing, and
-    /// go when there is a newer good one.
+    /// go when there is a newer good one. Those dated after `now` stay, and take nobody's place.
     pub(crate) fn expired<'a>(
         &self,
         mut snapshots: Vec<&'a ScheduledSnapshot>,
         keep: &Keep,
+        now: Timestamp,
     ) -> Vec<&'a ScheduledSnapshot> {
+        snapshots.retain(|snapshot| !Self::is_ahead(snapshot.at, now));
         snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.at));
         let good: Vec<&ScheduledSnapshot> = snapshots.iter().copied().filter(|snapshot| snapshot.is_good).collect();
         let Some(newest) = good.first() else { return Vec::new() };
@@ -69,8 +71,6 @@ fn size(count: u32) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
-
     use super::*;
 
     fn at(text: &str) -> Timestamp {
@@ -89,7 +89,7 @@ mod tests {
 
     fn left(snapshots: &[ScheduledSnapshot], keep: &Keep) -> Vec<String> {
         let calendar = Calendar::new("0 * * * *", None).unwrap();
-        let expired = calendar.expired(snapshots.iter().collect(), keep);
+        let expired = calendar.expired(snapshots.iter().collect(), keep, at("2027-01-01T00:00:00Z"));
         let is_left = |snapshot: &&ScheduledSnapshot| !expired.iter().any(|gone| gone.name == snapshot.name);
         let left = snapshots.iter().filter(is_left);
         left.map(|snapshot| snapshot.name[..13].to_owned()).collect()
@@ -115,6 +115,17 @@ mod tests {
         // The 30th is a Monday, so that the week before ended on the 29th.
         let wanted = ["2026-11-28T23", "2026-11-29T23", "2026-11-30T22", "2026-11-30T23"];
         assert_eq!(left(&snapshots, &keep), wanted);
+    }
+
+    #[test]
+    fn one_from_a_clock_that_was_ahead_takes_nobodys_place() {
+        let times = ["2026-11-01T00:00:00Z", "2026-11-01T01:00:00Z", "2036-11-01T02:00:00Z"];
+        let keep = Keep {
+            latest: 1,
+            ..Keep::default()
+        };
+        let snapshots: [ScheduledSnapshot; 3] = times.map(|time| taken(at(time), true));
+        assert_eq!(left(&snapshots, &keep), ["2026-11-01T01", "2036-11-01T02"]);
     }
 
     #[test]

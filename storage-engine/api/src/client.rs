@@ -10,6 +10,8 @@ use crate::ids::NodeId;
 
 /// The highest generation that fits.
 pub const GENERATION_MAX: u64 = (1 << 61) - 1;
+/// The metadata in which a refused attachment names the later generation under which the same client has the volume.
+pub const HELD_GENERATION: &str = "cairn-held-generation";
 /// The longest name, in bytes: that of a Kubernetes node.
 pub const CLIENT_NAME_BYTES_MAX: usize = 253;
 

@@ -2,6 +2,7 @@
 //! cluster bootstrap.
 #![forbid(unsafe_code)]
 
+mod attach;
 pub mod bootstrap;
 mod engines;
 mod failure;
@@ -13,6 +14,7 @@ pub mod tunnel;
 mod waiting;
 
 pub use engines::NO_QUORUM;
+pub use attach::attach_from;
 pub use engines::{Client, Engines};
 pub use failure::{Failure, Kind};
 pub use waiting::{Pauses, Silence, Waiting};

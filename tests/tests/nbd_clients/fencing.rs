@@ -92,6 +92,27 @@ fn attach(cluster: &Cluster, client: &str, more: &[&str]) -> Result<Option<Strin
 }
 
 #[test]
+fn a_client_whose_clock_was_ahead_attaches_again() -> Result<()> {
+    with_shared(|cluster| {
+        cluster.create_volume("ahead", 4 * MIB)?;
+        let attach = |more: &[&str]| {
+            let args = ["volume", "attach", "ahead", "--client", "db-1", "-o", "json"];
+            cluster.cairn().args(args).args(more).run()
+        };
+        let future: u64 = 1 << 60;
+        ensure!(attach(&["--generation", &future.to_string()])?.code == Some(0));
+        let outdated = attach(&["--generation", "7"])?;
+        let is_named: bool = format!("{}{}", outdated.stdout, outdated.stderr).contains(&future.to_string());
+        ensure!(outdated.code != Some(0) && is_named, "{}", outdated.stderr);
+        ensure!(attach(&[])?.json()?["generation"] == future + 1);
+        let resumed = attach(&["--instead-of", &(future + 1).to_string()])?.json()?;
+        let export: &str = resumed["export"].as_str().context("no export")?;
+        Client::connect(&cluster.engines[0].nbd_tcp(), export)?.write(0, &[1; 4096])?;
+        Ok(())
+    })
+}
+
+#[test]
 fn a_client_that_names_itself_is_followed_by_its_next_generation_only() -> Result<()> {
     with_shared(|cluster| {
         cluster.create_volume("named", 4 * MIB)?;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::client::ClientId;
+use cairn_api::client::{ClientId, HELD_GENERATION};
 use cairn_api::control as api;
 use cairn_api::ids::{Epoch, NodeId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
@@ -14,6 +14,7 @@ use cairn_core::event::{Command as CoreCommand, CommandError, CommandReply, Hand
 use tonic::Status;
 
 use crate::disks::{AskError, ask};
+use crate::peers::survey::{Survey, survey};
 use crate::peers::{lookup, route};
 use crate::state::Engine;
 
@@ -83,7 +84,13 @@ pub(super) async fn attach(
         || Handing::take(client, request.force),
         |before| Handing::resume(client, before),
     );
-    let epoch = hand(engine, volume, handing).await?;
+    let epoch: Epoch = match hand(engine, volume, handing).await {
+        Err(refusal) if before.is_none() && refusal.code() == tonic::Code::FailedPrecondition => {
+            let held: Option<ClientId> = successor(engine, &catalogue, volume, client).await;
+            return Err(held.map_or(refusal, |held| outdated(request, held.generation())));
+        }
+        handed => handed?,
+    };
     Ok(api::Attachment {
         export: format!(
             "{},client={},generation={}",
@@ -93,6 +100,32 @@ pub(super) async fn attach(
         epoch: epoch.get(),
         size_bytes: volume.size_bytes,
     })
+}
+
+/// The later generation of `client` that has the volume, if one does.
+async fn successor(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    client: ClientId,
+) -> Option<ClientId> {
+    let seen: Survey = survey(engine, catalogue, Some(volume)).await;
+    let own = volume
+        .replicas
+        .iter()
+        .filter_map(|replica| seen.replicas.get(&replica.id));
+    let newest: &api::ReplicaStatus = own.max_by_key(|status| status.epoch)?;
+    ClientId::of_holder(newest.holder.parse().ok()?).filter(|holder| client.precedes(*holder))
+}
+
+fn outdated(request: &api::AttachVolumeRequest, held: u64) -> Status {
+    let mut refusal: Status = Status::failed_precondition(format!(
+        "volume '{}' was not attached: client '{}' has it under generation {held}, which is later than {}; give a higher \
+         generation, or none",
+        request.name, request.client, request.generation
+    ));
+    refusal.metadata_mut().insert(HELD_GENERATION, held.into());
+    refusal
 }
 
 /// A client connects: it may if the volume is its own still.
