@@ -39,9 +39,12 @@ pub(crate) async fn volume(context: &Context, args: &VolumeSalvageArgs) -> Resul
 /// `cairn cluster salvage`.
 pub(crate) async fn cluster(context: &Context, args: &ClusterSalvageArgs) -> Result<(), CliError> {
     let ask = async |engines: &Engines, confirmed: bool| {
-        let request = control::SalvageClusterRequest { confirmed };
+        let request = control::SalvageClusterRequest {
+            confirmed,
+            engines: Vec::new(),
+        };
         let call = engines.call("cannot salvage the meta group", async |client| {
-            client.salvage_cluster(request).await.map(Response::into_inner)
+            client.salvage_cluster(request.clone()).await.map(Response::into_inner)
         });
         call.await
     };

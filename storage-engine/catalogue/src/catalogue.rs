@@ -276,6 +276,12 @@ impl Catalogue {
         there.map(|group| group.id)
     }
 
+    /// Whether it is of that generation, or was salvaged from it.
+    pub fn descends_from(&self, ancestor: u64) -> bool {
+        let mut earlier = self.cluster.iter().flat_map(|cluster| &cluster.unaccounted);
+        generation::of(self.applied.get()) == ancestor || earlier.any(|first| generation::of(first.get()) == ancestor)
+    }
+
     /// Whether the group was a volume that is deleted. Numbers are never given twice, so that what an old catalogue says of this stays true.
     pub fn is_forgotten(&self, group: GroupId) -> bool {
         let next = self.cluster.as_ref().map(|cluster| cluster.next_group);
@@ -283,6 +289,7 @@ impl Catalogue {
         let is_unknown =
             |first: &GroupId| *first <= group && generation::of(first.get()) == generation::of(group.get());
         !unaccounted.any(is_unknown)
+            && self.descends_from(generation::of(group.get()))
             && group != GroupId::META
             && !self.volumes.contains_key(&group)
             && next.is_some_and(|next| group < next)

@@ -3,12 +3,23 @@
 //! A generation has a Raft log of its own, whose indices start again. All numbers of the catalogue jump by [`STRIDE`] instead: its
 //! revision, and the ids of new volumes, replicas and snapshots. So every comparison of revisions prefers the later generation, and no id
 //! is given twice, whatever the lost members had given out. The stride is decimal so that people can still read the numbers.
+//!
+//! Two parts of a cluster may each be salvaged without knowing of the other. Their founders then differ, and so do their generations
+//! ([`next`]). Neither catalogue descends from the other, so neither replaces the other or knows anything of its volumes.
 
 use cairn_api::ids::LogIndex;
 use cairn_core::event::GroupSpec;
 
 /// More than a cluster uses of any number in its life.
 pub const STRIDE: u64 = 1_000_000_000_000;
+
+/// Generations among which one salvage chooses by its founder.
+const FOUNDERS: u64 = 100;
+
+/// A generation above `last`, for the founder that has this place among the cluster's nodes.
+pub const fn next(last: u64, founder: usize) -> u64 {
+    (last / FOUNDERS + 1) * FOUNDERS + founder as u64 % FOUNDERS
+}
 
 /// The generation in which a number was given out.
 pub const fn of(number: u64) -> u64 {

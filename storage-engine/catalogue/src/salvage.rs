@@ -46,7 +46,7 @@ pub fn choose<'a>(
     let answering = latest
         .voters
         .iter()
-        .filter(|voter| found.iter().any(|one| one.member == **voter));
+        .filter(|voter| left.iter().any(|one| one.member == **voter));
     let answering: Vec<Member> = answering.copied().collect();
     if answering.len() * 2 > latest.voters.len() && !volume.member_changes.is_salvaging() {
         return Err(format!(
@@ -150,7 +150,9 @@ pub fn refound(best: &Catalogue, found: &[Remains], founder: Member) -> Option<(
     let old: &Cluster = best.cluster.as_ref()?;
     let metas = found.iter().filter(|one| one.spec.group == GroupId::META);
     let known = metas.map(|one| generation::of_meta_group(&one.spec));
-    let first: LogIndex = generation::first_revision(known.chain([generation::of(best.applied.get())]).max()? + 1);
+    let last: u64 = known.chain([generation::of(best.applied.get())]).max()?;
+    let place: usize = best.nodes.keys().position(|node| *node == founder.node)?;
+    let first: LogIndex = generation::first_revision(generation::next(last, place));
     let mut next: Catalogue = best.clone();
     let mut told: Vec<String> = Vec::new();
     let mut latest: BTreeMap<GroupId, &Remains> = BTreeMap::new();

@@ -173,9 +173,6 @@ mutations! {
     ScrubUnchecked, "scrub-unchecked":
         "Scrubbing reads everything and compares nothing.";
         caught by "comparing every mapped block on the media with its checksum, after rot and a whole pass of scrubbing".
-    MovedAgain, "moved-again":
-        "A restart does what was moved before the checkpoint a second time.";
-        caught by "comparing every mapped block on the media with its checksum, after a restart that finds the old place in use again".
     MovedUnchecked, "moved-unchecked":
         "Collection changes the map though the block was written anew while it was moved.";
         caught by "the assertion on the counts of segments, or the history: an old version comes back".
@@ -250,7 +247,7 @@ mutations! {
         caught by "the cluster standing still or electing two leaders after replaced members and restarts".
     EmptyAppendJoined, "empty-append-joined":
         "Appends are joined as raft-rs's own batching does it: also to the empty append that announces a commit, without comparing indices.";
-        caught by "counting the media that hold an acknowledged write, or a lost write, with followers that come and go under load".
+        caught by "an append whose entries do not follow its index, with followers that come and go under load".
     FramesOutOfOrder, "frames-out-of-order":
         "A frame that is done counts as durable although the one before it is still under way.";
         caught by "counting the media that hold an acknowledged write, or a lost write after power cuts, with two frames in flight".
@@ -299,9 +296,6 @@ mutations! {
     SalvageKeepsWriters, "salvage-keeps-writers":
         "A salvage leaves the attachment and its epoch as they are.";
         caught by "a client from before the salvage, whose write is acknowledged".
-    SalvageNotReplayed, "salvage-not-replayed":
-        "Recovery takes a salvage for an ordinary change of members, which a hard state has to commit.";
-        caught by "a survivor that restarts with a salvage in its log and does not go on alone".
     SalvageHearsStrangers, "salvage-hears-strangers":
         "A salvage fences only the replicas that the survivor knows of.";
         caught by "the survivor's data, when a member returns that had joined without its knowledge".

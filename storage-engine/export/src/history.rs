@@ -118,6 +118,9 @@ impl History {
                     end.filled_blocks = blocks.end;
                     end.base.take_if(|base| base.blocks == blocks.end);
                     self.changes.push((index, blocks));
+                } else if is_behind_loss && end.base.is_some_and(|base| blocks.end <= base.blocks) {
+                    // The entry before it may be among the lost. It fills holes only, and with what the base has there.
+                    self.changes.push((index, blocks));
                 }
             }
             EntryHeader::SnapshotCreate { .. } | EntryHeader::Command { .. } => {}

@@ -105,6 +105,11 @@ impl DiskIo {
         }
     }
 
+    /// The oldest write that has found no space.
+    pub(crate) fn oldest_starved(&self) -> Option<IoId> {
+        self.starved.first().copied()
+    }
+
     /// When writes are to be tried again.
     pub(crate) const fn next_deadline(&self) -> Option<Timestamp> {
         self.retry_at

@@ -170,7 +170,7 @@ impl<'a, M: Machine> Turner<'a, M> {
         self.inbounds.flush(&mut self.context);
         self.tell_sent();
         self.disk.flush(&mut self.context);
-        self.watchdog.sample(&self.context, None);
+        self.watchdog.sample(&self.context, self.disk.oldest_starved());
         self.context.counters.turns.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

@@ -58,6 +58,15 @@ fn what_failed_once_holds() {
         include_str!("scenarios/rot-that-nobody-reads.json"),
         include_str!("scenarios/torn-payload.json"),
         include_str!("scenarios/client-leaves-its-writes.json"),
+        include_str!("scenarios/minority-keeps-writing.json"),
+        include_str!("scenarios/restart-within-lease.json"),
+        include_str!("scenarios/rotten-header-then-restart.json"),
+        include_str!("scenarios/reads-at-new-leader.json"),
+        include_str!("scenarios/trimmed-while-away.json"),
+        include_str!("scenarios/former-holder-writes-on.json"),
+        include_str!("scenarios/checkpoints-while-collecting.json"),
+        include_str!("scenarios/reads-at-slow-leader.json"),
+        include_str!("scenarios/link-breaks-while-paused.json"),
     ];
     for text in scenarios {
         let scenario: Scenario = serde_json::from_str(text).unwrap();

@@ -36,27 +36,24 @@ fn damage(disk: &Path, place: impl Fn(&[u8], &[u8]) -> Option<usize>) -> Result<
     Ok(count)
 }
 
-fn nodes_of(cluster: &Cluster, volume: &str) -> Result<Vec<String>> {
+fn replicas_of(cluster: &Cluster, volume: &str) -> Result<Vec<u64>> {
     let shown = cluster.volume(volume)?;
     let replicas = shown["replicas"].as_array().context("no replicas")?.iter();
-    Ok(replicas
-        .filter_map(|replica| Some(replica["node"].as_str()?.to_owned()))
-        .collect())
+    Ok(replicas.filter_map(|replica| replica["replica_id"].as_u64()).collect())
 }
 
 #[test]
 fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> {
     let options: ClusterOptions = ClusterOptions {
-        engines: 4,
+        engines: 3,
         disk_bytes: 64 << 20,
         ..ClusterOptions::default()
     };
     with_fresh(&options, |cluster| {
         cluster.create_volume("v", 4 << 20)?;
         cluster.create_volume("w", 4 << 20)?;
-        let (of_v, of_w): (Vec<String>, Vec<String>) = (nodes_of(cluster, "v")?, nodes_of(cluster, "w")?);
-        let has_both = |engine: &Engine| of_v.contains(&engine.config.name) && of_w.contains(&engine.config.name);
-        let harmed: usize = cluster.engines.iter().position(has_both).context("no node has both")?;
+        let harmed: usize = 1;
+        let before: [Vec<u64>; 2] = [replicas_of(cluster, "v")?, replicas_of(cluster, "w")?];
         // Enough for checkpoints, after which only the page of `v` locates its block.
         Client::connect(&cluster.engines[harmed].nbd_tcp(), "v")?.write(0, &[1; BLOCK])?;
         let mut client: Client = Client::connect(&cluster.engines[harmed].nbd_tcp(), "w")?;
@@ -73,15 +70,15 @@ fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> 
         );
         cluster.start_engines()?;
         await_log(&cluster.engines[harmed], "a part of the map")?;
-        let name: String = cluster.engines[harmed].config.name.clone();
         wait::until("the replica is rebuilt, and the other one serves", PATIENCE, || {
             let (v, w) = (cluster.volume("v")?, cluster.volume("w")?);
+            let rebuilt: Vec<u64> = replicas_of(cluster, "v")?;
             ensure!(
-                !nodes_of(cluster, "v")?.contains(&name) && v["health"] == "healthy",
+                rebuilt.len() == 3 && rebuilt != before[0] && v["health"] == "healthy",
                 "{v}"
             );
             ensure!(
-                nodes_of(cluster, "w")?.contains(&name) && w["health"] == "healthy",
+                replicas_of(cluster, "w")? == before[1] && w["health"] == "healthy",
                 "{w}"
             );
             Ok(())
@@ -167,6 +164,11 @@ fn a_disk_waits_while_the_filesystem_beneath_it_is_full() -> Result<()> {
         std::thread::spawn(move || (1..12).try_for_each(|at: u64| client.write(at << 20, &vec![2; MIB as usize])));
     await_log(&cluster.engines[0], "is out of space")?;
     ensure!(!writer.is_finished(), "the writes do not wait");
+    wait::until("the disk's state says why", PATIENCE, || {
+        let disks: String = cluster.json(&["disk", "list"])?.to_string();
+        ensure!(disks.contains("beneath the disk is out of space"), "{disks}");
+        Ok(())
+    })?;
     other.set_len(0)?;
     other.sync_all()?;
     writer.join().ok().context("the writer panicked")??;

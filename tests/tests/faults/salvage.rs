@@ -6,7 +6,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, verify, wait};
+use cairn_tests::{Cluster, ClusterOptions, Engine, verify, wait};
 use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
@@ -196,6 +196,66 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
         cluster.engines[outsider].start()?;
         cluster.engines[outsider].wait_ready(PATIENCE)?;
         ensure!(Client::connect(&cluster.engines[outsider].nbd_tcp(), "v@s")?.read(0, 4096)?[0] == 7);
+        Ok(())
+    })
+}
+
+fn create_on(cluster: &Cluster, engine: usize, name: &str, byte: u8) -> Result<()> {
+    let near: &str = &cluster.engines[engine].config.name;
+    let create = [
+        "volume",
+        "create",
+        name,
+        "--size",
+        "4MiB",
+        "--replicas",
+        "1",
+        "--near",
+        near,
+    ];
+    cluster.cairn_to(&[engine]).args(create).ok()?;
+    Client::connect(&cluster.engines[engine].nbd_tcp(), name)?.write(0, &[byte; 4096])
+}
+
+#[test]
+fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        cluster.engines[2].kill()?;
+        let late: usize = cluster.add_engine(&scene::options())?;
+        create_on(cluster, late, "late", 5)?;
+        (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
+        cluster.engines[2].start()?;
+        cluster.engines[2].wait_healthy(PATIENCE)?;
+        cluster.cairn_to(&[late]).args(["cluster", "salvage", "--yes"]).ok()?;
+        wait::until("the volume serves through the other node", PATIENCE, || {
+            ensure!(Client::connect(&cluster.engines[2].nbd_tcp(), "late")?.read(0, 4096)?[0] == 5);
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        (0..3).try_for_each(|engine| cluster.engines[engine].kill())?;
+        for (engine, byte) in [(0, 1), (2, 2)] {
+            cluster.engines[engine].start()?;
+            cluster.engines[engine].wait_healthy(PATIENCE)?;
+            cluster.cairn_to(&[engine]).args(["cluster", "salvage", "--yes"]).ok()?;
+            create_on(cluster, engine, "own", byte)?;
+            cluster.engines[engine].kill()?;
+        }
+        [0, 2]
+            .into_iter()
+            .try_for_each(|engine| cluster.engines[engine].start())?;
+        wait::until("they meet", PATIENCE, || {
+            let has_met = |engine: &Engine| engine.log().contains("two different salvages");
+            cluster.engines.iter().any(has_met).then_some(()).context("not yet")
+        })?;
+        for (engine, byte) in [(0, 1), (2, 2)] {
+            cluster.engines[engine].wait_ready(PATIENCE)?;
+            ensure!(Client::connect(&cluster.engines[engine].nbd_tcp(), "own")?.read(0, 4096)?[0] == byte);
+        }
         Ok(())
     })
 }

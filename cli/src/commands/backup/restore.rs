@@ -69,7 +69,6 @@ pub(super) fn create(
         replicas: args.replicas.unwrap_or(like.replicas),
         encrypted: args.encrypted.unwrap_or(like.encrypted),
         pool: args.pool.clone(),
-        restore_bytes: manifest.data_bytes(),
         ..like
     };
     let made = cluster.create_from(repository, &hold, format!("{target}/{id}"), wanted);

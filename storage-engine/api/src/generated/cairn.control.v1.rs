@@ -1611,11 +1611,14 @@ pub struct SalvageVolumeRequest {
     pub confirmed: bool,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SalvageClusterRequest {
     /// without, nothing is changed
     #[prost(bool, tag = "1")]
     pub confirmed: bool,
+    /// control addresses of further engines to ask, which the catalogue of this one may not know
+    #[prost(string, repeated, tag = "2")]
+    pub engines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -16,6 +16,16 @@ use crate::records::{VolumePhase, VolumeRecord};
 
 /// Decides on [`crate::Command::SetReplicas`].
 pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, DiskId)], going: &[ReplicaId]) -> Decision {
+    change(catalogue, group, (coming, going), None)
+}
+
+/// `between` is an even number of members that the volume may pass through.
+fn change(
+    catalogue: &Catalogue,
+    group: GroupId,
+    (coming, going): (&[(NodeId, DiskId)], &[ReplicaId]),
+    between: Option<usize>,
+) -> Decision {
     let volume = living(catalogue, group)?;
     let name = &volume.name;
     let Some(cluster) = &catalogue.cluster else {
@@ -37,7 +47,10 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, coming: &[(NodeId, Disk
     {
         return Err(Refusal::NotFound(format!("volume '{name}' has no replica {stranger}")));
     }
-    check_replicas((members.len() + coming.len()).saturating_sub(going.len()))?;
+    let count: usize = (members.len() + coming.len()).saturating_sub(going.len());
+    if Some(count) != between {
+        check_replicas(count)?;
+    }
     if let Some((node, _)) = coming
         .iter()
         .find(|(node, _)| members.iter().any(|member| member.node == *node))
@@ -79,7 +92,9 @@ pub(crate) fn set_count(
     let mut changes: Vec<Change> = if coming.is_empty() && going.is_empty() {
         vec![Change::Volume(volume.clone())]
     } else {
-        set(catalogue, group, coming, going)?.1
+        // A replica that is rebuilt on its own disk goes before its successor comes.
+        let between: Option<usize> = (to > 1 && going.len() == 1).then_some(to as usize - 1);
+        change(catalogue, group, (coming, going), between)?.1
     };
     for change in &mut changes {
         if let Change::Volume(volume) = change {

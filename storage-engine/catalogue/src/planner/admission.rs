@@ -19,7 +19,8 @@ use crate::policy::{DrainRequest, PolicyChange};
 use crate::records::VolumeRecord;
 
 /// Admits a clone if each disk of its source has room for what it inherits. Of a disk that does not answer nothing is known.
-pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source) -> Result<(), String> {
+/// What a snapshot holds is estimated from above, unless it was `measured`.
+pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measured: Option<u64>) -> Result<(), String> {
     let Some(volume) = catalogue.volumes.get(&source.group) else {
         return Ok(());
     };
@@ -27,7 +28,8 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source) -> Resu
         .snapshot
         .and_then(|id| catalogue.snapshots.get(&(source.group, id)));
     let size_bytes: u64 = snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes);
-    let bytes: u64 = room::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes);
+    let bytes: u64 =
+        measured.unwrap_or_else(|| room::inherited_bytes(catalogue, seen, volume, snapshot.is_some()).min(size_bytes));
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let disks: Vec<DiskId> = volume
         .replicas

@@ -89,6 +89,24 @@ pub(super) fn plan(targets: &mut Targets<'_>, group: &Group<'_>, count: u32) -> 
     Ok(Some(command))
 }
 
+/// Removes a member whose disk serves but has lost the replica, so that a new one can be made there: a disk holds one replica of a group.
+pub(super) fn vacate(targets: &Targets<'_>, group: &Group<'_>, member: &Member) -> Option<Command> {
+    let (catalogue, seen) = (targets.catalogue, targets.seen);
+    let count: u32 = group.volume?.policy.replicas?;
+    let is_usable: bool = seen.serves(member.disk) && !catalogue.is_given_up(member.disk);
+    let mut others = group.members.iter().filter(|other| *other != member);
+    let are_others_well: bool = others.all(|other| seen.trouble(group, other).is_none());
+    let command = Command::from(PlacementCommand::SetCount {
+        group: group.id,
+        from: Some(count),
+        to: count,
+        coming: Vec::new(),
+        going: vec![member.replica],
+    });
+    let is_due: bool = seen.is_void(member) && is_usable && are_others_well && seen.without_placement.is_empty();
+    (is_due && decide(catalogue, &command).is_ok()).then_some(command)
+}
+
 /// So many members that can go: first those that are in trouble or drained, then those that share a zone, last the leader.
 pub(super) fn surplus(targets: &Targets<'_>, group: &Group<'_>, count: usize) -> Result<Vec<ReplicaId>, String> {
     let (catalogue, seen) = (targets.catalogue, targets.seen);

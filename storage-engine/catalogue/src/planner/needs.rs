@@ -332,7 +332,7 @@ fn meet<'a>(targets: &mut Targets<'a>, group: &Group<'a>, need: Need, member: &M
             }
             .into(),
         ]),
-        Err(why) => Err(why),
+        Err(why) => Ok(vec![counts::vacate(targets, group, member).ok_or(why)?]),
     }
 }
 

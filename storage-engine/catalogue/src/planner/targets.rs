@@ -170,7 +170,11 @@ impl<'a> Targets<'a> {
                 )
             })?;
         }
-        keep(&|own| group.volume.is_some() || self.reads_log(own.node.id), &|| {
+        let opens_log = |node: NodeId| match group.volume {
+            Some(_) => group.changes.generation() == 0 || !self.seen.without_placement.contains(&node),
+            None => self.reads_log(node),
+        };
+        keep(&|own| opens_log(own.node.id), &|| {
             "the engines that could take it are of an earlier release: upgrade them".to_owned()
         })?;
         let is_strict = group.volume.is_some_and(|volume| volume.policy.is_strict);

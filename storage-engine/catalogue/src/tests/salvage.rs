@@ -151,6 +151,25 @@ fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew
             generation::of(next.applied.get()),
             generation::of_meta_group(&cluster.meta_spec())
         ),
-        (1, 1)
+        (102, 102)
     );
+}
+
+#[test]
+fn two_salvages_that_know_nothing_of_each_other_share_no_number_and_forget_nothing() {
+    let old: Catalogue = sample(3);
+    let [one, other] = [1, 3].map(|number: u8| {
+        let founder = Member {
+            replica: ReplicaId(0),
+            node: node(number),
+            disk: disk(number),
+        };
+        let mut next: Catalogue = salvage::refound(&old, &[], founder).unwrap().0;
+        let made: GroupId = add_volume(&mut next, "new", 8192, &[number]);
+        (next, made)
+    });
+    for ((own, made), (rival, _)) in [(&one, &other), (&other, &one)] {
+        assert!(own.descends_from(0) && !rival.descends_from(generation::of(own.applied.get())));
+        assert!(!rival.volumes.contains_key(made) && !rival.is_forgotten(*made));
+    }
 }

@@ -31,6 +31,8 @@ const READ_WEIGHT: u64 = 10;
 /// For so long a disk that gave up leadership for being slow keeps reporting that service time. As a follower it serves no reads,
 /// and would look fast at once.
 const SLOWNESS_REMEMBERED: Duration = Duration::from_secs(300);
+/// For so much longer if it has not become faster.
+const SLOWNESS_REMEMBERED_MAX: Duration = Duration::from_secs(3600);
 
 /// The outstanding operations of one direction, with the work of each.
 #[derive(Debug, Default)]
@@ -127,8 +129,9 @@ impl Latency {
             (self.busy, self.work, self.window_end) = (Duration::ZERO, 0, now.after(WINDOW));
         }
         let present: Duration = self.steady_service_time();
-        self.slowness
-            .take_if(|(then, until)| now >= *until && present < *then / 4);
+        self.slowness.take_if(|(then, until)| {
+            now >= *until && (present < *then / 4 || now.since(*until) >= SLOWNESS_REMEMBERED_MAX)
+        });
     }
 
     /// The wait, now.

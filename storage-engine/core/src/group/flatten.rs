@@ -81,11 +81,16 @@ struct FillUnderWay {
     lba: u64,
 }
 
+/// How long a leader waits for the base to appear on its disk. It can serve no read of the base meanwhile, and then lets another lead.
+const BASE_PATIENCE: Duration = Duration::from_secs(3);
+
 /// What a replica that leads a clone does to make it whole.
 #[derive(Default)]
 pub(super) struct Flattening {
     under_way: Option<FillUnderWay>,
     not_before: Timestamp,
+    /// The term in which this disk was found to lack the base, and since when.
+    baseless: Option<(u64, Timestamp)>,
 }
 
 impl Group {
@@ -125,6 +130,16 @@ impl Group {
 
     /// Does what is planned; without a plan, nothing for a while.
     pub(crate) fn begin_fill(&mut self, shared: &mut Shared, plan: Option<FillPlan>) {
+        let (term, was) = (self.term(), self.flattening.baseless.take());
+        if plan.is_none() {
+            let since: Timestamp = was
+                .filter(|(then, _)| *then == term)
+                .map_or(shared.now, |(_, since)| since);
+            self.flattening.baseless = Some((term, since));
+            if shared.now.since(since) >= BASE_PATIENCE {
+                self.hand_over_to_any(shared);
+            }
+        }
         let Some(plan) = plan.filter(|plan| self.may_fill(shared, plan)) else {
             return self.fill_later(shared);
         };

@@ -93,7 +93,8 @@ pub(super) fn tell(shared: &Shared, answer: &mut RaftMessage) {
         answer.reject = shared.avoids_leading || shared.draining || is_stalled;
         answer.log_term = Term(is_stalled.into());
         answer.index = micros(shared.latency.recent_wait(shared.now));
-        answer.reject_hint = micros(shared.latency.worst_service_time());
+        // Rounded up, since 0 stands for not measured.
+        answer.reject_hint = micros(shared.latency.worst_service_time() + Duration::from_nanos(999));
     }
 }
 
@@ -155,17 +156,25 @@ impl Group {
         is_begun
     }
 
+    /// Hands over to any voter that would take over.
+    pub(super) fn hand_over_to_any(&mut self, shared: &mut Shared) {
+        self.hand_over_to(shared, |other| !other.avoids);
+    }
+
     /// Time passes: a leader hands over if another disk should lead.
     pub(super) fn tick_succession(&mut self, shared: &mut Shared) {
         if !self.is_leader() || self.membership.voters.len() == 1 {
             return;
         }
         let service_time: Duration = shared.latency.steady_service_time();
-        let is_faster = |other: &Fitness| !other.avoids && other.service_time <= service_time / SERVICE_TIME_RATIO;
+        let is_faster = |other: &Fitness| {
+            let is_measured: bool = !other.service_time.is_zero();
+            !other.avoids && is_measured && other.service_time <= service_time / SERVICE_TIME_RATIO
+        };
         if shared.latency.is_stalled(shared.now) {
             self.leave_stalled_disk(shared);
         } else if shared.avoids_leading {
-            self.hand_over_to(shared, |other| !other.avoids);
+            self.hand_over_to_any(shared);
         } else if service_time >= SERVICE_TIME_MIN && self.hand_over_to(shared, is_faster) {
             tracing::warn!(group = %self.spec.group, ?service_time, "the disk is slow: transferring leadership");
             shared.latency.note_slow(shared.now);

@@ -277,6 +277,12 @@ impl Recovered {
     }
 }
 
+fn raft_node(config: &Config, mut log: GroupLog, members: &Membership) -> Result<RawNode<GroupLog>, CommandError> {
+    log.set_members(members);
+    RawNode::new(config, log, &slog::Logger::root(slog::Discard, slog::o!()))
+        .map_err(|error| CommandError::Refused(format!("replica {}: {error}", config.id)))
+}
+
 fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
     let timing = &shared.config.timing;
     let election = timing.election_ticks as usize;
@@ -301,20 +307,16 @@ fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
 impl Group {
     /// Starts a replica from what its log holds.
     pub(crate) fn start(mut found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
-        let (replica, counted_to) = (found.replica, found.kept_to());
-        found.log.set_members(&found.membership);
+        let (replica, counted_to, members) = (found.replica, found.kept_to(), found.membership.clone());
         found.map.set_seeded(shared.seeded);
-        let config = raft_config(replica, found.applied, shared);
-        let node = RawNode::new(&config, found.log, &slog::Logger::root(slog::Discard, slog::o!()))
-            .map_err(|error| CommandError::Refused(format!("group {}: {error}", found.spec.group)))?;
         let is_first = is_new && found.spec.members.iter().any(|member| member.replica == replica);
         Ok(Self {
             replica,
             is_new: is_first,
             fresh: is_first,
-            membership: found.membership.clone(),
+            membership: found.membership,
             members_changed: false,
-            durable_revision: found.membership.revision,
+            durable_revision: members.revision,
             pending_revision: None,
             strangers: BTreeMap::new(),
             swap: None,
@@ -323,7 +325,7 @@ impl Group {
             salvaging: None,
             durable_term: 0,
             early_acks: early_ack::EarlyAcks::default(),
-            node,
+            node: raft_node(&raft_config(replica, found.applied, shared), found.log, &members)?,
             map: found.map,
             mark: None,
             receiver: None,

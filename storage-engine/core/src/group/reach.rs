@@ -7,13 +7,14 @@
 //! - **The leader does not reach a voter.** Once a second it has its followers probe the silent one. A follower that gets an answer
 //!   asks for leadership, and gets it after several such answers. A voter that is down, paused or hung answers nobody, so nothing moves.
 //!
-//! Perhaps no replica reaches everybody. Each replica therefore waits twice as long before it hands over for a voter again, and one
+//! Perhaps no replica reaches everybody. Each replica therefore waits twice as long before it hands over again, and one
 //! that leads for a gateway's sake does not give way to the volume's user for a while.
 //!
 //! A leader whose quorum answers only after more than an election timeout has no lease and commits too slowly to serve. It steps down.
 //!
-//! Probes are messages of the kind `Unreachable`, which Raft never sends and earlier releases ignore. None of this affects safety: it
-//! only starts ordinary transfers and elections.
+//! Probes and requests are messages of the kind `Unreachable`, which Raft never sends and earlier releases ignore. Those would act on a
+//! `TransferLeader` without giving up their lease. None of this affects safety: it only
+//! starts ordinary transfers and elections.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::time::Timestamp;
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// Probes that must have been answered. A node that restarts is reached by one peer a little earlier than by another.
 const ANSWERS_MIN: u32 = 4;
-/// The pause after a transfer for a voter's sake: the first one, and how often it doubles.
+/// The pause after a transfer: the first one, and how often it doubles.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u32 = 6;
 /// For so long a replica that leads for somebody's sake does not give way to the volume's user.
@@ -37,13 +38,21 @@ const PINNED_FOR: Duration = Duration::from_secs(60);
 /// Election time-outs without a quorum of timely answers after which a leader steps down.
 const LATE_TIMEOUTS_MAX: u32 = 3;
 
+/// What a message of the kind `Unreachable` is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Note {
+    Probe,
+    /// For leadership.
+    Request,
+}
+
 /// See the module.
 #[derive(Default)]
 pub(super) struct Reach {
     next_probe: Timestamp,
     /// Requests for leadership on behalf of a voter, since all voters last answered.
     answers: u32,
-    /// Transfers for a voter's sake that this replica has made.
+    /// Transfers that this replica has made.
     transfers: u32,
     next_transfer: Timestamp,
     next_request: Timestamp,
@@ -56,6 +65,15 @@ impl Reach {
     /// Whether leadership stays here for the sake of somebody who does not reach the others.
     pub(super) fn is_pinned(&self, now: Timestamp) -> bool {
         now < self.pinned_until
+    }
+
+    /// A transfer has begun. The pauses start short again after a quiet time.
+    fn back_off(&mut self, now: Timestamp) {
+        if now >= self.next_transfer.after(TRANSFER_PAUSE * (1 << DOUBLINGS_MAX)) {
+            self.transfers = 0;
+        }
+        self.next_transfer = now.after(TRANSFER_PAUSE * (1 << self.transfers));
+        self.transfers = (self.transfers + 1).min(DOUBLINGS_MAX);
     }
 }
 
@@ -89,16 +107,16 @@ impl Group {
                 .iter()
                 .flat_map(|one| silent.iter().map(move |lost| (*one, *lost)))
             {
-                self.send_about(shared, RaftKind::Unreachable, follower, lost);
+                self.send_about(shared, Note::Probe, follower, lost);
             }
         }
     }
 
     /// Sends a message that Raft does not see; `index` names the replica that it is about.
-    fn send_about(&mut self, shared: &mut Shared, kind: RaftKind, to: ReplicaId, about: ReplicaId) {
+    fn send_about(&mut self, shared: &mut Shared, note: Note, to: ReplicaId, about: ReplicaId) {
         let message = RaftMessage {
             group: self.spec.group,
-            kind,
+            kind: RaftKind::Unreachable,
             from: self.replica,
             to,
             term: Term(self.term()),
@@ -106,7 +124,7 @@ impl Group {
             index: LogIndex(about.get()),
             commit: LogIndex(0),
             commit_term: Term(0),
-            reject: false,
+            reject: note == Note::Request,
             reject_hint: LogIndex(0),
             context: Bytes::new(),
             stamp_ns: shared.now.as_nanos(),
@@ -121,11 +139,13 @@ impl Group {
     pub(super) fn take_reach_message(&mut self, shared: &mut Shared, wire: &RaftMessage) -> bool {
         let about: ReplicaId = ReplicaId(wire.index.get());
         match wire.kind {
-            RaftKind::Unreachable if shared.latency.is_stalled(shared.now) => {}
+            RaftKind::Unreachable if wire.reject && wire.term.get() == self.term() => {
+                self.asked_to_yield(shared, wire.from, about);
+            }
+            RaftKind::Unreachable if wire.reject || shared.latency.is_stalled(shared.now) => {}
             RaftKind::Unreachable if about == wire.from => self.ask_to_lead(shared, about),
-            RaftKind::Unreachable if about == self.replica => self.send_about(shared, wire.kind, wire.from, about),
-            RaftKind::Unreachable => self.send_about(shared, wire.kind, about, about),
-            RaftKind::TransferLeader if wire.term.get() == self.term() => self.asked_to_yield(shared, wire.from, about),
+            RaftKind::Unreachable if about == self.replica => self.send_about(shared, Note::Probe, wire.from, about),
+            RaftKind::Unreachable => self.send_about(shared, Note::Probe, about, about),
             RaftKind::TransferLeader => {}
             _ => return false,
         }
@@ -141,7 +161,7 @@ impl Group {
         {
             self.reach.next_request = shared.now.after(PROBE_PAUSE / 2);
             self.reach.pinned_until = shared.now.after(PINNED_FOR);
-            self.send_about(shared, RaftKind::TransferLeader, leader, sake);
+            self.send_about(shared, Note::Request, leader, sake);
         }
     }
 
@@ -150,7 +170,8 @@ impl Group {
             return;
         }
         if sake.get() == 0 {
-            if self.transfer(shared, to) {
+            if shared.now >= self.reach.next_transfer && self.transfer(shared, to) {
+                self.reach.back_off(shared.now);
                 tracing::warn!(group = %self.spec.group, %to, "a gateway does not reach this leader: transferring leadership");
             }
             return;
@@ -160,8 +181,7 @@ impl Group {
         if is_due && !self.answers_in_time(shared, sake) && self.succession.is_willing(to) && self.transfer(shared, to)
         {
             tracing::warn!(group = %self.spec.group, %to, voter = %sake, "this leader does not reach a voter: transferring leadership");
-            self.reach.next_transfer = shared.now.after(TRANSFER_PAUSE * (1 << self.reach.transfers));
-            self.reach.transfers = (self.reach.transfers + 1).min(DOUBLINGS_MAX);
+            self.reach.back_off(shared.now);
         }
     }
 }

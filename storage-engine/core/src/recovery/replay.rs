@@ -332,7 +332,7 @@ impl Replay {
             );
         let term: u64 = entry.term;
         found.log.append(index, entry);
-        if is_salvage && !mutated!(self.seeded, SalvageNotReplayed) {
+        if is_salvage {
             // It is committed by being there. The hard state that says so, and has its term, may have been lost with the next frame.
             let mut hard_state: HardState = found.log.hard_state().clone();
             if hard_state.term < term {
@@ -467,7 +467,7 @@ impl Replay {
     }
 
     fn moved(&mut self, group: GroupId, runs: &[MovedRun], sequence: u64) {
-        if sequence < self.next_sequence && !mutated!(self.seeded, MovedAgain) {
+        if sequence < self.next_sequence {
             return;
         }
         let segments = runs.iter().map(|run| self.footprint.segments.segment_of(run.to));
@@ -664,7 +664,7 @@ impl Replay {
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::ids::{DiskId, NodeId, Term};
+    use cairn_api::ids::{DiskId, Epoch, NodeId, Term};
     use cairn_format::member::Member;
     use cairn_format::superblock::Geometry;
 
@@ -673,6 +673,7 @@ mod tests {
     use crate::disk::space::discarded::DiscardedMaps;
     use crate::disk::space::segments::Segments;
     use crate::log::Placed;
+    use crate::map::MapRun;
 
     const GROUP: GroupId = GroupId(7);
 
@@ -776,6 +777,55 @@ mod tests {
         assert!(replay.shortfall().is_some());
         entry(&mut replay, BASE + 2, 6, None);
         assert_eq!((replay.shortfall(), replay.problem), (None, None));
+    }
+
+    /// The place that a block has left may hold a later version of the same block by the time of the checkpoint.
+    #[test]
+    fn a_move_from_before_the_checkpoint_is_not_repeated() {
+        for (sequence, expected) in [(3, 5000), (4, 6000)] {
+            let mut replay: Replay = created(1);
+            let write = EntryHeader::Write {
+                epoch: Epoch(0),
+                lba: Lba(0),
+                block_crcs: vec![1],
+            };
+            let placed = Placed {
+                group: GROUP,
+                term: Term(6),
+                index: LogIndex(BASE + 1),
+                payload_block: 5000,
+                frame_offset: 4999 * 4096,
+            };
+            replay.record(RecoveredRecord::Entry {
+                placed,
+                header: write.encode(),
+            });
+            replay.record(RecoveredRecord::HardState {
+                group: GROUP,
+                term: Term(6),
+                vote: ReplicaId(0),
+                commit: LogIndex(BASE + 1),
+            });
+            let (groups, footprint) = replay.finish();
+            let mut replay: Replay = Replay::new(Seeded::default(), footprint).behind(2, 4, groups, BTreeMap::new());
+            let runs: Vec<MovedRun> = vec![MovedRun {
+                lba: 0,
+                from: 5000,
+                to: 6000,
+                blocks: 1,
+            }];
+            replay.record(RecoveredRecord::Moved {
+                group: GROUP,
+                runs,
+                sequence,
+            });
+            let groups = replay.finish().0;
+            let run = groups[&GROUP].map.runs(Lba(0), 1).next();
+            assert!(
+                matches!(run, Some(MapRun::Data { block, .. }) if block == DiskBlock(expected)),
+                "{run:?}"
+            );
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Plans the creation of a clone of a volume or snapshot.
 
+use std::sync::Arc;
+
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId};
 use cairn_api::limits::VolumeLimits;
@@ -13,10 +15,11 @@ use tonic::Status;
 use super::admission::Turn;
 use super::encryption::DataKey;
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::snapshots;
+use super::{diff, snapshots};
 use crate::clock::now_unix_s;
 use crate::peers::route::refuse;
 use crate::peers::{convert, lookup, pools};
+use crate::state::Engine;
 
 /// What is asked for, with what the source says where the request does not.
 struct AskedClone {
@@ -84,7 +87,11 @@ impl AskedClone {
 }
 
 /// What is to be made of the source that a request names, or the clone that is there already.
-pub(super) fn plan(turn: &Turn<'_>, request: &api::CreateVolumeRequest) -> Result<Creation, Status> {
+pub(super) async fn plan(
+    engine: &Arc<Engine>,
+    turn: &Turn<'_>,
+    request: &api::CreateVolumeRequest,
+) -> Result<Creation, Status> {
     let catalogue: &Catalogue = &turn.catalogue;
     let volume = match request.source_snapshot.as_str() {
         "" => lookup::whole_volume(catalogue, &request.source_volume)?,
@@ -112,7 +119,11 @@ pub(super) fn plan(turn: &Turn<'_>, request: &api::CreateVolumeRequest) -> Resul
     if let Some(group) = existing(catalogue, &request.name, shape, wanted, Some(&asked.source))? {
         return Ok(Creation::Exists(group));
     }
-    admission::clone(catalogue, &turn.seen, &asked.source).map_err(Status::failed_precondition)?;
+    let admit = |measured: Option<u64>| admission::clone(catalogue, &turn.seen, &asked.source, measured);
+    if admit(None).is_err() {
+        admit(diff::data_bytes(engine, &request.source_volume, &request.source_snapshot).await)
+            .map_err(Status::failed_precondition)?;
+    }
     // A clone reads its source's blocks from the same disks.
     let places: Vec<(NodeId, DiskId)> = volume.replicas.iter().map(|one| (one.node, one.disk)).collect();
     tracing::info!(clone = request.name, of = volume.name, "a clone is asked for");

@@ -54,7 +54,7 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
         )
         .await?
     } else if !request.source_volume.is_empty() {
-        clones::plan(turn.insert(admission::turn(engine).await?), &request)?
+        clones::plan(engine, turn.insert(admission::turn(engine).await?), &request).await?
     } else if request.source_snapshot.is_empty() {
         plan(engine, &request, None).await?
     } else {

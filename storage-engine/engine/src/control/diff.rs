@@ -16,8 +16,8 @@ use cairn_catalogue::{Catalogue, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use cairn_core::event::{ChangesPart, ChangesRequest, Command, CommandReply};
 use cairn_core::map::{Change, ChangeKind};
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use crate::disks::ask;
@@ -62,6 +62,28 @@ pub(super) async fn diff(
         )));
     }
     from_another(engine, &catalogue, volume, &request).await
+}
+
+/// The bytes of data in a snapshot, if a replica tells them soon.
+pub(super) async fn data_bytes(engine: &Arc<Engine>, volume: &str, snapshot: &str) -> Option<u64> {
+    let request = api::DiffSnapshotsRequest {
+        volume: volume.to_owned(),
+        to: snapshot.to_owned(),
+        ..Default::default()
+    };
+    let count = async {
+        let mut parts: DiffStream = diff(engine, Request::new(request)).await.ok()?.into_inner();
+        let mut bytes: u64 = 0;
+        while let Some(part) = parts.next().await {
+            let extents = part.ok()?.extents.into_iter();
+            bytes += extents
+                .filter(|extent| !extent.zero)
+                .map(|extent| extent.length)
+                .sum::<u64>();
+        }
+        Some(bytes)
+    };
+    tokio::time::timeout(PART_PATIENCE, count).await.ok()?
 }
 
 /// What is asked of the core, if it makes sense.

@@ -115,11 +115,14 @@ async fn cancel(engine: &Engine, catalogue: &Catalogue, group: &Group<'_>) -> Re
             .execute(&PlacementCommand::CancelPoolMove(group.id).into())
             .await?;
     }
-    if group.changes.moves.iter().any(|own| group.is_addition(own)) {
+    // The largest count that the present members fulfil.
+    let reached: usize = group.members.len().saturating_sub(1) | 1;
+    let is_raised: bool = group.changes.moves.is_empty() && volume.replicas_wanted() > group.members.len();
+    if is_raised || group.changes.moves.iter().any(|own| group.is_addition(own)) {
         return if is_pool_move {
             Ok(())
         } else {
-            replicas::cancel_additions(engine, group, group.members.len() | 1).await
+            replicas::cancel_additions(engine, group, reached).await
         };
     }
     for own in &group.changes.moves {

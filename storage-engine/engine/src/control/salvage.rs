@@ -158,7 +158,7 @@ pub(super) async fn cluster(
 ) -> Result<api::SalvageReply, Status> {
     route::require_cluster(engine)?;
     let one_at_a_time = engine.initialising.lock().await;
-    let (best, left): (Catalogue, Left) = what_is_left(engine).await?;
+    let (best, left): (Catalogue, Left) = what_is_left(engine, &request.get_ref().engines).await?;
     refuse_with_quorum(&best, &left)?;
     let founder = left.nodes.iter().find_map(|node| best.nodes.get(node));
     let founder: &NodeRecord =
@@ -166,10 +166,15 @@ pub(super) async fn cluster(
     if founder.id != engine.node() && !route::was_passed_on(&request) {
         drop(one_at_a_time);
         let mut client = engine.channels.client(&founder.control_address)?;
-        return Ok(client
-            .salvage_cluster(route::pass_on(request.into_inner()))
-            .await?
-            .into_inner());
+        let answering = left.nodes.iter().filter_map(|node| best.nodes.get(node));
+        let request = api::SalvageClusterRequest {
+            engines: answering
+                .map(|node| node.control_address.clone())
+                .chain([engine.addresses.control.clone()])
+                .collect(),
+            ..request.into_inner()
+        };
+        return Ok(client.salvage_cluster(route::pass_on(request)).await?.into_inner());
     }
     let disks = engine.disks.serving().into_iter().map(|(disk, _)| disk);
     let disk = disks.filter(|disk| best.disk(*disk).is_some() && !engine.disks.is_unresponsive(*disk));
@@ -204,9 +209,14 @@ pub(super) async fn cluster(
     Ok(reply)
 }
 
-/// Asks every node that any copy of the catalogue names.
-async fn what_is_left(engine: &Arc<Engine>) -> Result<(Catalogue, Left), Status> {
-    let mut nodes: Vec<NodeRecord> = engine.meta.view().nodes.values().cloned().collect();
+/// Asks every node that any copy of the catalogue names. The copies of `others` count, and of whoever has called this engine.
+async fn what_is_left(engine: &Arc<Engine>, others: &[String]) -> Result<(Catalogue, Left), Status> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let is_unknown = |address: &String| view.nodes.values().all(|node| node.control_address != *address);
+    let strangers = others.iter().cloned().chain(engine.hints()).filter(is_unknown);
+    let theirs: Option<Catalogue> = remains::best_catalogue(engine, strangers.collect()).await;
+    let newer: Option<&Catalogue> = theirs.as_ref().filter(|copy| copy.applied > view.applied);
+    let mut nodes: Vec<NodeRecord> = newer.unwrap_or(&view).nodes.values().cloned().collect();
     let question = api::GetRemainsRequest {
         with_catalogue: true,
         with_replicas: true,

@@ -163,6 +163,11 @@ pub trait DiskThread: Send + Sync {
         Duration::ZERO
     }
 
+    /// Whether writes wait because the filesystem or thin pool beneath the disk is full.
+    fn is_out_of_space(&self) -> bool {
+        false
+    }
+
     /// Whether the disk counts as hung. The thread may still serve its clients from other replicas.
     fn is_unresponsive(&self) -> bool {
         self.wait() >= UNRESPONSIVE_AFTER

@@ -204,6 +204,10 @@ impl DiskThread for ReactorThread {
         );
     }
 
+    fn is_out_of_space(&self) -> bool {
+        self.handle.is_out_of_space()
+    }
+
     fn command(&self, command: Command, callback: CommandCallback) {
         self.handle.command(command, callback);
     }

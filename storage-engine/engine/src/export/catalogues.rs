@@ -7,9 +7,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairn_api::ids::{ClusterId, GroupId, LogIndex};
+use cairn_api::ids::{ClusterId, GroupId, LogIndex, ReplicaId};
 use cairn_catalogue::cut::{Reader, Step};
-use cairn_catalogue::{Catalogue, VolumeRecord, carry_out, codec, decide};
+use cairn_catalogue::{Catalogue, VolumeRecord, carry_out, codec, decide, generation};
 use cairn_client::{Failure, Kind};
 use cairn_export::{Logged, Region};
 use tempfile::TempDir;
@@ -97,13 +97,17 @@ fn of_disk(path: &Path) -> Result<Vec<Catalogue>, Failure> {
 
 /// Applies the meta group's log. Behind a command that cannot be read nothing is applied until a complete state follows.
 fn of_log(region: &Region<'_>) -> Option<Catalogue> {
+    let member: ReplicaId = region.replicas.get(&GroupId::META)?.id;
+    let first: LogIndex = generation::first_revision(generation::of(member.get()));
+    let revision = |index: LogIndex| LogIndex(first.get() + index.get());
     // A log that does not found the cluster begins with a state, as after a cut.
     [LogIndex(0), LogIndex(1)].into_iter().find_map(|missed: LogIndex| {
         let (mut catalogue, mut reader): (Catalogue, Reader) = Default::default();
-        reader.skip(missed);
+        reader.skip(revision(missed));
         region.meta_log(&mut |logged: Logged| match logged {
-            Logged::Skipped(upto) => reader.skip(upto),
+            Logged::Skipped(upto) => reader.skip(revision(upto)),
             Logged::Command(index, data) => {
+                let index: LogIndex = revision(index);
                 if apply(&mut catalogue, reader.take(index, &data), index, &data).is_none() {
                     reader = Reader::default();
                     reader.skip(index);
@@ -155,6 +159,10 @@ fn of_data_dir(data_dir: &Path) -> Result<Vec<Catalogue>, Failure> {
         .map_err(|error| cannot(&error))?;
     let copy: PathBuf = scratch.path().join(DATABASE);
     copy_tree(&database, &copy).map_err(|error| cannot(&error))?;
+    // A second copy, since sled may keep its lock for a moment after it is closed.
+    let second: PathBuf = scratch.path().join("former");
+    copy_tree(&database, &second).map_err(|error| cannot(&error))?;
+    let former = std::panic::catch_unwind(|| Store::former(&second).unwrap_or_default());
     let store: Store = Store::open_or_renew(&copy).map_err(|error| cannot(&error))?;
     Ok(store
         .copy()
@@ -162,6 +170,7 @@ fn of_data_dir(data_dir: &Path) -> Result<Vec<Catalogue>, Failure> {
         .into_iter()
         .chain([store.catalogue()])
         .cloned()
+        .chain(former.unwrap_or_default())
         .collect())
 }
 

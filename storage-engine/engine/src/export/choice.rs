@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::SnapshotRecord;
 use cairn_client::{Failure, Kind};
@@ -177,6 +177,17 @@ impl<'a> Contents<'a> {
         let mut caveats: Vec<String> =
             Vec::from_iter(volume.encrypted.is_none().then(|| RISK_OF_CIPHERTEXT.to_owned()));
         caveats.extend(volume.deleted.then(|| "the volume was deleted".to_owned()));
+        let copies = self.catalogues.all.iter();
+        let newest = copies
+            .filter_map(|copy| Some((copy.applied, copy.volumes.get(&group)?)))
+            .max_by_key(|(applied, _)| *applied);
+        let own: Option<ReplicaId> = region.replicas.get(&group).map(|replica| replica.id);
+        if newest.is_some_and(|(_, record)| record.members_and_coming().all(|member| Some(member.replica) != own)) {
+            caveats.push(
+                "the catalogue does not list this replica. If it was replaced, it lacks all that was written since"
+                    .to_owned(),
+            );
+        }
         if let Some(bytes) = catalogued_bytes.filter(|bytes| *bytes > volume.size_bytes) {
             caveats.push(format!(
                 "the volume was expanded to {}, which this replica does not record",

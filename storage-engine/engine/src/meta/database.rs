@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use cairn_catalogue::{Catalogue, Change, codec};
 
-use super::store::{KEY_APPLIED, KEY_CLUSTER, StoreError, write};
+use super::store::{KEY_APPLIED, KEY_CLUSTER, KEY_FORMER, StoreError, write};
 
 /// The state machine's tree.
 const TREE_STATE: &str = "meta";
@@ -101,8 +101,8 @@ impl Files {
         })
     }
 
-    fn put_copy(&self, copy: &Catalogue) -> Result<(), StoreError> {
-        let put = self.copy.insert(KEY_CLUSTER, codec::encode_catalogue(copy));
+    fn put_copy(&self, key: &[u8], copy: &Catalogue) -> Result<(), StoreError> {
+        let put = self.copy.insert(key, codec::encode_catalogue(copy));
         put.map_err(|source| StoreError::database(&self.path, source))?;
         self.flush()
     }
@@ -119,7 +119,7 @@ impl Files {
         batch.insert(KEY_APPLIED, &catalogue.applied.get().to_be_bytes());
         self.put_batch(&batch)?;
         match &whole.copy {
-            Some(copy) => self.put_copy(copy),
+            Some(copy) => self.put_copy(KEY_CLUSTER, copy),
             None => self.flush(),
         }
     }
@@ -159,6 +159,7 @@ pub(super) struct Whole {
 enum Job {
     Batch(sled::Batch),
     Copy(Arc<Catalogue>),
+    Former(Arc<Catalogue>),
     Whole(Box<Whole>),
     Flush,
 }
@@ -257,6 +258,11 @@ impl Database {
         self.wait_for(Job::Copy(copy));
     }
 
+    /// As [`Self::put_copy`], for one that no later one replaces.
+    pub(super) fn put_former(&mut self, former: Arc<Catalogue>) {
+        self.wait_for(Job::Former(former));
+    }
+
     /// Waits until everything is on the media, if that can be.
     pub(super) fn flush(&mut self) {
         self.wait_for(Job::Flush);
@@ -336,7 +342,8 @@ impl Writer {
         let Some(files) = &self.files else { return Ok(()) };
         match job {
             Job::Batch(batch) => files.put_batch(&batch),
-            Job::Copy(copy) => files.put_copy(&copy),
+            Job::Copy(copy) => files.put_copy(KEY_CLUSTER, &copy),
+            Job::Former(former) => files.put_copy(&[KEY_FORMER, &former.applied.get().to_be_bytes()].concat(), &former),
             Job::Flush | Job::Whole(_) => files.flush(),
         }
     }

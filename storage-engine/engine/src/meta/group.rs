@@ -557,8 +557,12 @@ impl Applier {
             match item {
                 Item::Apply(index, data) => next = self.apply_batch(index, &data)?,
                 Item::Skip(upto) => self.store.skip(upto),
-                Item::Copy(late) if generation::of(late.applied.get()) < generation::of(self.copied.get()) => {}
+                Item::Copy(other) if !other.descends_from(self.generation()) => {}
                 Item::Copy(catalogue) => {
+                    if generation::of(catalogue.applied.get()) > self.generation() {
+                        let former: Arc<Catalogue> = self.publish.borrow().clone();
+                        self.store.keep_former(former);
+                    }
                     let catalogue = Arc::new(*catalogue);
                     self.store.keep_copy(Arc::clone(&catalogue));
                     self.copied = catalogue.applied;
@@ -579,6 +583,11 @@ impl Applier {
         }
         self.store.flush();
         Ok(())
+    }
+
+    /// The generation that this engine is in.
+    fn generation(&self) -> u64 {
+        generation::of(self.copied.max(self.publish.borrow().applied).get())
     }
 
     /// The next item. Meanwhile what could not be written to the database is tried again.

@@ -20,6 +20,8 @@ use cairn_catalogue::{Catalogue, Change, Outcome, Refusal, carry_out, decide};
 use super::database::{Database, Files, Whole};
 
 pub(super) const KEY_APPLIED: &[u8] = b"applied";
+/// Followed by a revision.
+pub(super) const KEY_FORMER: &[u8] = b"former";
 pub(super) const KEY_CLUSTER: &[u8] = b"cluster";
 const PREFIX_NODE: u8 = b'n';
 const PREFIX_VOLUME: u8 = b'v';
@@ -209,6 +211,22 @@ impl Store {
     pub fn keep_copy(&mut self, catalogue: Arc<Catalogue>) {
         self.copy = Some(Arc::clone(&catalogue));
         self.database.put_copy(catalogue);
+    }
+
+    /// Keeps for good a catalogue that a salvage replaces: it may have the only key of a volume that the salvage did not know.
+    pub(super) fn keep_former(&mut self, catalogue: Arc<Catalogue>) {
+        if catalogue.cluster.is_some() {
+            self.database.put_former(catalogue);
+        }
+    }
+
+    /// The catalogues that salvages have replaced in the database at `path`, which must not be open.
+    pub(crate) fn former(path: &Path) -> Result<Vec<Catalogue>, StoreError> {
+        let files: Files = Files::open(path)?;
+        let stored = files.copy.scan_prefix(KEY_FORMER).values().flatten();
+        Ok(stored
+            .filter_map(|bytes| codec::decode_catalogue(&bytes).ok())
+            .collect())
     }
 
     /// The copy that was kept last.

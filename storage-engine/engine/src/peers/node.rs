@@ -72,7 +72,16 @@ fn access(engine: &Engine) -> &'static str {
 /// What a disk does, and how full it is if somebody should know.
 fn describe(view: &DiskView) -> String {
     if let Some(wait) = view.unresponsive_for() {
-        return format!("unresponsive: an operation has been waiting for {} s", wait.as_secs());
+        let is_starved: bool = view.thread.as_ref().is_some_and(|thread| thread.is_out_of_space());
+        let cause: &str = if is_starved {
+            ", because the storage beneath the disk is out of space"
+        } else {
+            ""
+        };
+        return format!(
+            "unresponsive: an operation has been waiting for {} s{cause}",
+            wait.as_secs()
+        );
     }
     let state = view.state.describe();
     match view.thread.as_ref().map(|thread| thread.stats().fullness) {

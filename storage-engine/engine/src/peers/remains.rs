@@ -1,12 +1,12 @@
 //! What is left after a disaster, as engines tell each other without a meta leader: their own copies of the catalogue, and their replicas.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::{DiskId, NodeId};
-use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec};
+use cairn_api::ids::{DiskId, LogIndex, NodeId};
+use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -72,16 +72,22 @@ pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> 
         reply.is_starting |= matches!(view.state, DiskState::Claimed | DiskState::Recovering);
         reply.has_disk |= view.state == DiskState::Ok;
     }
-    for (disk, groups) in survey::groups_by_disk(engine).await {
+    let told = survey::groups_by_disk(engine).await;
+    let mut serving = engine.disks.serving().into_iter();
+    reply.is_starting |= serving.any(|(disk, thread)| !told.contains_key(&disk) && !thread.is_unresponsive());
+    for (disk, groups) in told {
         let is_asked = |status: &&GroupStatus| request.volume_id == 0 || status.spec.group.get() == request.volume_id;
         for status in groups
             .iter()
             .filter(is_asked)
             .filter(|_| !engine.disks.is_unresponsive(disk))
         {
-            reply
-                .replicas
-                .push(codec::encode_remains(&describe(engine, disk, status).await?));
+            match describe(engine, disk, status).await {
+                Ok(remains) => reply.replicas.push(codec::encode_remains(&remains)),
+                // It has stopped, since it has lost a part of its map.
+                Err(_) if status.membership.was_removed(status.replica) => {}
+                Err(_) => reply.is_starting = true,
+            }
         }
     }
     Ok(reply)
@@ -131,7 +137,9 @@ pub(crate) async fn gather(
         };
         let reply: api::GetRemainsReply = match reply {
             Ok(reply) if reply.node_id != node.id.to_string() => continue,
-            Ok(reply) if reply.is_starting => return refuse("is still reading its disks: wait for that"),
+            Ok(reply) if reply.is_starting => {
+                return refuse("is still reading its disks, or one of them is busy: ask again");
+            }
             Ok(reply) => reply,
             Err(status) if status.code() == Code::Unimplemented => {
                 return refuse("is too old to take part: upgrade it first");
@@ -147,6 +155,25 @@ pub(crate) async fn gather(
         left.catalogue = copies.into_iter().flatten().max_by_key(|copy| copy.applied);
     }
     Ok(left)
+}
+
+/// The most recent catalogue of the engines at these addresses, which the catalogue here may not know.
+pub(crate) async fn best_catalogue(engine: &Arc<Engine>, addresses: BTreeSet<String>) -> Option<Catalogue> {
+    let request = api::GetRemainsRequest {
+        with_catalogue: true,
+        ..Default::default()
+    };
+    let mut asked: JoinSet<Option<Catalogue>> = JoinSet::new();
+    for address in addresses {
+        let engine: Arc<Engine> = Arc::clone(engine);
+        asked.spawn(async move { own_cluster(&engine, &ask_engine(&engine, &address, request).await.ok()?) });
+    }
+    asked
+        .join_all()
+        .await
+        .into_iter()
+        .flatten()
+        .max_by_key(|copy| copy.applied)
 }
 
 fn own_cluster(engine: &Engine, reply: &api::GetRemainsReply) -> Option<Catalogue> {
@@ -176,7 +203,18 @@ pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
     };
     let reply = ask_engine(engine, address, request).await;
     let copy: Option<Catalogue> = reply.ok().and_then(|reply| own_cluster(engine, &reply));
-    if let Some(copy) = copy.filter(|copy| copy.applied > engine.meta.view().applied) {
+    let own: LogIndex = engine.meta.view().applied;
+    if let Some(copy) = copy.filter(|copy| copy.applied > own) {
+        if !copy.descends_from(generation::of(own.get())) {
+            static TOLD: Once = Once::new();
+            return TOLD.call_once(|| {
+                tracing::error!(
+                    other = address,
+                    "this engine and that one are from two different salvages of the cluster, and cannot work together: see 'Two salvages' \
+                     in the manual's page on disaster recovery"
+                );
+            });
+        }
         tracing::warn!(
             from = address,
             "something was salvaged without this engine: taking that engine's catalogue"

@@ -76,8 +76,15 @@ pub(crate) fn older_than<'a>(
     catalogue: &'a Catalogue,
     rules: u32,
 ) -> impl Iterator<Item = &'a NodeRecord> {
+    // A member of the meta group that was given up may return, and has to understand the log then.
+    let meta = catalogue.group(GroupId::META).filter(|_| rules >= PLACEMENT);
+    let absent = catalogue
+        .nodes
+        .values()
+        .filter(move |node| catalogue.is_gone(node) && meta.as_ref().is_some_and(|meta| meta.is_on(node.id)));
     catalogue
         .present_nodes()
+        .chain(absent)
         .filter(move |node| node.id != engine.node() && !engine.rules.has(node, rules))
 }
 

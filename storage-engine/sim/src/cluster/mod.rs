@@ -611,10 +611,19 @@ impl Cluster {
                 leader: number,
                 group: raft.group,
             }),
-            RaftKind::Append if !raft.entries.is_empty() => self.notice(Notice::Appended {
-                leader: number,
-                group: raft.group,
-            }),
+            RaftKind::Append if !raft.entries.is_empty() => {
+                let mut numbered = raft.entries.iter().zip(raft.index.get() + 1..);
+                let is_in_order: bool = numbered.all(|(entry, index)| entry.index.get() == index);
+                assert!(
+                    is_in_order,
+                    "node {number} sends entries that do not follow {}",
+                    raft.index
+                );
+                self.notice(Notice::Appended {
+                    leader: number,
+                    group: raft.group,
+                });
+            }
             _ => {}
         }
     }

@@ -478,3 +478,14 @@ fn a_clone_without_its_base_answers_nothing_until_the_base_is_there() {
     world.check(&clone);
     world.await_whole(CLONE);
 }
+
+#[test]
+fn a_replica_whose_disk_has_lost_the_source_lets_another_lead() {
+    let (mut world, source) = World::new(31, |_| ());
+    let clone: Volume = world.clone_of(&source, SNAPSHOT, CLONE, BLOCKS);
+    let stranded: usize = world.cluster.await_leader(CLONE, Duration::from_secs(20));
+    world.cluster.close(0, source.device);
+    assert!(world.cluster.command(stranded, Command::DropGroup(SOURCE)).is_ok());
+    world.await_whole(CLONE);
+    world.check(&clone);
+}

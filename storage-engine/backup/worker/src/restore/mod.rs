@@ -70,6 +70,7 @@ impl Cluster {
             size_bytes: id.size_bytes,
             replicas: manifest.subject.replicas,
             encrypted: manifest.subject.encrypted,
+            restore_bytes: manifest.data_bytes(),
             ..Default::default()
         }
     }

@@ -25,6 +25,7 @@ fn clones_and_restores_count_each_other() {
                 group: FIRST,
                 ..Source::default()
             },
+            None,
         )
     };
     let can_restore = |scene: &Scene, bytes: u64| {

@@ -25,6 +25,8 @@ struct Scene {
     planner: Planner,
     now: Duration,
     silent: BTreeSet<NodeId>,
+    /// Replicas that their disks have lost.
+    void: BTreeSet<ReplicaId>,
     /// What each volume holds.
     stored_bytes: u64,
 }
@@ -46,6 +48,7 @@ impl Scene {
             planner: Planner::new(settings),
             now: Duration::ZERO,
             silent: BTreeSet::new(),
+            void: BTreeSet::new(),
             stored_bytes: 0,
         }
     }
@@ -152,7 +155,9 @@ impl Scene {
             live.sort_by_key(|member| self.catalogue.is_permitted(member.node));
             for (place, member) in live.iter().enumerate() {
                 let leads = place == 0 && live.len() * 2 > group.members.len();
-                let role = if leads {
+                let role = if self.void.contains(&member.replica) {
+                    ReplicaRole::Void
+                } else if leads {
                     ReplicaRole::Leader(1)
                 } else {
                     ReplicaRole::Voter
