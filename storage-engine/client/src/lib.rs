@@ -13,8 +13,8 @@ pub mod regions;
 pub mod tunnel;
 mod waiting;
 
-pub use engines::NO_QUORUM;
 pub use attach::attach_from;
+pub use engines::NO_QUORUM;
 pub use engines::{Client, Engines};
 pub use failure::{Failure, Kind};
 pub use waiting::{Pauses, Silence, Waiting};
