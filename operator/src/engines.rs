@@ -170,7 +170,7 @@ pub(crate) fn takes_volumes(disk: &control::Disk) -> bool {
 fn age(pod: &Pod) -> Duration {
     let made = pod.metadata.creation_timestamp.as_ref().map(|made| made.0);
     let age = made.map(|made| Timestamp::now().duration_since(made));
-    age.and_then(|age| Duration::try_from(age).ok()).unwrap_or_default()
+    age.map(|age| age.unsigned_abs()).unwrap_or_default()
 }
 
 /// Why a container does not run: what its image or its last end says.

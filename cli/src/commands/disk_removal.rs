@@ -76,7 +76,10 @@ async fn is_cancelled(context: &Context, id: &str) -> bool {
     context.cluster().await.is_ok_and(|status| {
         !status.meta_leader.is_empty()
             && !status.leaving_disk_ids.iter().any(|leaving| leaving == id)
-            && !status.replacements.iter().any(|known| known.old_disk_id == id)
+            && !status
+                .replacements
+                .iter()
+                .any(|known| known.old_disk_id == id && known.done)
     })
 }
 

@@ -85,7 +85,7 @@ enum Verdict {
 fn verdict(trial: &Pod, node: &str) -> Verdict {
     let status = trial.status.clone().unwrap_or_default();
     let made = trial.metadata.creation_timestamp.as_ref().map(|made| made.0);
-    let age = made.and_then(|made| Duration::try_from(Timestamp::now().duration_since(made)).ok());
+    let age = made.map(|made| Timestamp::now().duration_since(made).unsigned_abs());
     let is_old = age.is_some_and(|age| age >= AGAIN_AFTER);
     match status.phase.as_deref() {
         Some("Succeeded") => Verdict::Passed,

@@ -7,12 +7,12 @@ use cairn_client::{Engines, Failure, joining};
 use super::observe::ObservedNodes;
 use super::permits::NodeView;
 use crate::context::Context;
-use crate::health::{self, Holder};
+use crate::health;
 
 fn is_wanted_back(node: &NodeView, health: &Health) -> bool {
     let mut former = health.former_nodes.iter();
     node.is_served
-        && node.leaves != Some(Holder::Retire)
+        && node.leaves.is_none()
         && health::node(health, &node.name).is_none()
         && former.any(|former| former.name == node.name && former.fate == "retired")
 }
@@ -45,6 +45,7 @@ mod tests {
     use cairn_api::control::FormerNode;
 
     use super::*;
+    use crate::health::Holder;
 
     #[test]
     fn a_retired_node_is_added_only_when_it_no_longer_leaves() {
@@ -70,6 +71,7 @@ mod tests {
         };
         assert!(wanted("retired", None));
         assert!(!wanted("retired", Some(Holder::Retire)));
+        assert!(!wanted("retired", Some(Holder::Drain)));
         assert!(!wanted("lost", None));
     }
 }

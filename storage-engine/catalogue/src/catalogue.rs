@@ -298,7 +298,9 @@ impl Catalogue {
     /// Whether the node is gone for good, as far as is known: all its disks are given up, and none of them for another one.
     pub fn is_gone(&self, node: &NodeRecord) -> bool {
         let is_spread = |disk: DiskId| self.replacements.get(&disk).is_some_and(Replacement::is_spread);
-        !node.disks.is_empty() && node.disks.iter().all(|disk| is_spread(disk.id))
+        let is_out = |disk: DiskId| self.replacements.get(&disk).is_some_and(Replacement::is_taken_out);
+        node.disks.iter().any(|disk| is_spread(disk.id))
+            && node.disks.iter().all(|disk| is_spread(disk.id) || is_out(disk.id))
     }
 
     /// The snapshots of a volume, oldest first.

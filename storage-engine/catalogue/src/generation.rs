@@ -7,18 +7,19 @@
 //! Two parts of a cluster may each be salvaged without knowing of the other. Their founders then differ, and so do their generations
 //! ([`next`]). Neither catalogue descends from the other, so neither replaces the other or knows anything of its volumes.
 
-use cairn_api::ids::LogIndex;
+use cairn_api::ids::{LogIndex, NodeId};
 use cairn_core::event::GroupSpec;
 
 /// More than a cluster uses of any number in its life.
-pub const STRIDE: u64 = 1_000_000_000_000;
+pub const STRIDE: u64 = 10_000_000_000;
 
 /// Generations among which one salvage chooses by its founder.
-const FOUNDERS: u64 = 100;
+const FOUNDERS: u64 = 10_000;
 
-/// A generation above `last`, for the founder that has this place among the cluster's nodes.
-pub const fn next(last: u64, founder: usize) -> u64 {
-    (last / FOUNDERS + 1) * FOUNDERS + founder as u64 % FOUNDERS
+/// A generation above `last`, for this founder. Node ids are random, so one pair of founders in 10,000 gets the same.
+pub fn next(last: u64, founder: NodeId) -> u64 {
+    let place = |sum: u64, byte: u8| (sum * 256 + u64::from(byte)) % FOUNDERS;
+    (last / FOUNDERS + 1) * FOUNDERS + founder.to_bytes().into_iter().fold(0, place)
 }
 
 /// The generation in which a number was given out.

@@ -52,6 +52,11 @@ impl Remains {
         (generation_of(self.revision.0), self.last.0, self.last.1)
     }
 
+    /// Whether it has stopped because it has lost a part of its map. The rest can still be exported.
+    pub fn is_stopped(&self) -> bool {
+        self.is_discarded && !self.is_voter() && !self.learners.contains(&self.member)
+    }
+
     /// Whether it votes, as far as it knows.
     pub fn is_voter(&self) -> bool {
         self.voters.contains(&self.member)

@@ -126,6 +126,15 @@ pub fn consequences(
             catalogue.node_name(one.member.node)
         )
     }));
+    let stopped = found
+        .iter()
+        .filter(|one| others.contains(&one.member) && one.is_stopped());
+    told.extend(stopped.map(|one| {
+        format!(
+            "The replica on {} is damaged, and may have later writes. Save it first with `cairn disk export`.",
+            catalogue.node_name(one.member.node)
+        )
+    }));
     let present: Vec<SnapshotId> = survivor.snapshots.iter().map(|(id, ..)| *id).collect();
     let lost = lost_snapshots(catalogue, volume.group, &present).filter(|snapshot| !snapshot.hidden);
     told.extend(lost.map(|snapshot| format!("Snapshot '{}' is not on {node}, and is lost.", snapshot.name)));
@@ -151,14 +160,13 @@ pub fn refound(best: &Catalogue, found: &[Remains], founder: Member) -> Option<(
     let metas = found.iter().filter(|one| one.spec.group == GroupId::META);
     let known = metas.map(|one| generation::of_meta_group(&one.spec));
     let last: u64 = known.chain([generation::of(best.applied.get())]).max()?;
-    let place: usize = best.nodes.keys().position(|node| *node == founder.node)?;
-    let first: LogIndex = generation::first_revision(generation::next(last, place));
+    let first: LogIndex = generation::first_revision(generation::next(last, founder.node));
     let mut next: Catalogue = best.clone();
     let mut told: Vec<String> = Vec::new();
     let mut latest: BTreeMap<GroupId, &Remains> = BTreeMap::new();
     for one in found
         .iter()
-        .filter(|one| one.spec.group != GroupId::META && !best.is_forgotten(one.spec.group))
+        .filter(|one| one.spec.group != GroupId::META && !one.is_stopped() && !best.is_forgotten(one.spec.group))
     {
         let known: &mut &Remains = latest.entry(one.spec.group).or_insert(one);
         *known = std::cmp::max_by_key(*known, one, |one| (one.revision, one.recency()));

@@ -17,6 +17,7 @@ use super::plan::{Episode, Kind, Plan, Victim};
 use super::stage::Stage;
 use super::storm;
 use crate::cluster::Cluster;
+use crate::freezer::Freezer;
 
 /// A holder that sleeps for less has its volume taken by force; after more it counts as gone anyhow.
 const WITHOUT_FORCE_MIN: Duration = Duration::from_millis(6_500);
@@ -76,6 +77,8 @@ pub(super) struct Director<'a> {
     agenda_last: u64,
     pub(super) windows: Vec<Window>,
     pub(super) filler: Option<Filler>,
+    /// The filesystem of the disk that is to hang.
+    pub(super) freezer: Option<Freezer>,
     errands: Vec<JoinHandle<()>>,
     rng: Rng,
     /// What happened, and when since the round's start.
@@ -95,6 +98,7 @@ impl<'a> Director<'a> {
             agenda_last: 0,
             windows: Vec::new(),
             filler: None,
+            freezer: None,
             errands: Vec::new(),
             rng: Rng::new(seed ^ 0x4449_5245),
             story: Vec::new(),
@@ -268,6 +272,10 @@ impl<'a> Director<'a> {
                 }
                 Ok(!up.is_empty())
             }
+            Kind::HangDisk => self
+                .freezer
+                .as_mut()
+                .map_or(Ok(false), |own| own.freeze().map(|()| true)),
             Kind::TakeOver => self.take_over(episode, active),
             kind if storm::is_weather(kind) => Ok(!up.is_empty()),
             Kind::Disconnect => {
@@ -440,6 +448,7 @@ impl<'a> Director<'a> {
             Kind::Stop | Kind::StopAll | Kind::TakeOver => {
                 active.engines.iter().try_for_each(|engine| self.resume(*engine))?;
             }
+            Kind::HangDisk => self.freezer.iter_mut().try_for_each(Freezer::thaw)?,
             _ => {}
         }
         self.blow()?;

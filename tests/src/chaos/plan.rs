@@ -57,11 +57,13 @@ pub enum Kind {
     BreakLog,
     /// One engine's disk is filled by a volume of its own.
     FillDisk,
+    /// The first engine's disk completes no write. It comes alone: a process that waits for such a disk cannot be killed.
+    HangDisk,
 }
 
 impl Kind {
     /// All kinds, in the order of a report.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Kill,
         Self::KillTwo,
         Self::KillAll,
@@ -84,6 +86,7 @@ impl Kind {
         Self::Rot,
         Self::BreakLog,
         Self::FillDisk,
+        Self::HangDisk,
     ];
 
     /// As a report names it.
@@ -111,6 +114,7 @@ impl Kind {
             Self::Rot => "payload blocks corrupted",
             Self::BreakLog => "log frame corrupted",
             Self::FillDisk => "disk filled",
+            Self::HangDisk => "disk hangs",
         }
     }
 
@@ -119,7 +123,7 @@ impl Kind {
         match self {
             Self::Kill | Self::Stop | Self::TakeOver => 3,
             Self::KillAll | Self::CutOff | Self::Move | Self::Rot => 2,
-            Self::BreakLog | Self::FillDisk => 0,
+            Self::BreakLog | Self::FillDisk | Self::HangDisk => 0,
             _ => 1,
         }
     }
@@ -132,6 +136,7 @@ impl Kind {
             Self::Stop | Self::CutOff | Self::Isolate | Self::Deaf | Self::Mute | Self::PairCut => (200, 8_000),
             Self::ClientsCut => (500, 8_000),
             Self::TakeOver => (600, 9_000),
+            Self::HangDisk => (2_000, 14_000),
             Self::StopAll => (200, 4_000),
             Self::Loss | Self::LossEverywhere | Self::Clog => (2_000, 8_000),
             _ => (0, 0),
@@ -193,6 +198,14 @@ pub(super) fn draw(seed: u64, length: Duration, engines: usize, volumes: usize) 
     let mut deck = shuffled(&mut rng);
     let mut episodes = Vec::new();
     let mut at = Duration::from_millis(rng.between(800, 2_000));
+    if seed % 3 == 2 {
+        let hang = Episode {
+            victim: Victim::Engine(0),
+            ..one(&mut rng, Kind::HangDisk, at, engines, volumes)
+        };
+        at += hang.length + Duration::from_secs(2);
+        episodes.push(hang);
+    }
     while at + Duration::from_secs(2) < length {
         let kind = match deck.pop() {
             Some(kind) => kind,
@@ -290,7 +303,11 @@ mod tests {
     fn lasting_damage_hits_one_engine_only() {
         for seed in 0..50 {
             let plan = draw(seed, ROUND, 3, 2);
-            for episode in plan.episodes.iter().filter(|episode| episode.kind.copies() == 0) {
+            for episode in plan
+                .episodes
+                .iter()
+                .filter(|episode| matches!(episode.kind, Kind::BreakLog | Kind::FillDisk))
+            {
                 assert_eq!(episode.victim, Victim::Engine(plan.damaged));
                 assert!(episode.at >= ROUND / 2);
             }

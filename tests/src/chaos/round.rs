@@ -1,5 +1,6 @@
 //! One round: a new cluster, its load, its faults, and the last check.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,11 +11,12 @@ use super::director::Director;
 use super::figures::Figures;
 use super::finale;
 use super::load::Load;
-use super::plan;
+use super::plan::{self, Kind, Plan};
 use super::stage::{Stage, Volume};
 use crate::binaries::Binaries;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::engine::Engine;
+use crate::freezer::Freezer;
 use crate::net::Fabric;
 
 /// Engines of a cluster.
@@ -50,10 +52,11 @@ pub(super) fn run(
         is_certified: plan.is_certified,
         ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start(binaries, &cluster_options)?;
+    let (mut cluster, freezer) = start(binaries, &cluster_options, &plan)?;
     let stage = Arc::new(set_up(fabric, &cluster)?);
     let load = Load::start(&stage, seed)?;
     let mut director = Director::new(&stage, &mut cluster, &plan, seed);
+    director.freezer = freezer;
     let mut told = Instant::now();
     let result = director
         .run(length, |director| {
@@ -93,6 +96,19 @@ pub(super) fn run(
             cluster.log_tails(LOG_LINES)
         )
     })
+}
+
+/// Starts a cluster. If a disk is to hang, it is on a filesystem of its own.
+fn start(binaries: &Binaries, options: &ClusterOptions, plan: &Plan) -> Result<(Cluster, Option<Freezer>)> {
+    let mut cluster: Cluster = Cluster::prepare(binaries, options)?;
+    let mut freezer: Option<Freezer> = None;
+    if plan.episodes.iter().any(|episode| episode.kind == Kind::HangDisk) {
+        let at: PathBuf = cluster.dir().join("frozen");
+        freezer = Some(Freezer::mount(&at, DISK_BYTES * 5 / 4)?);
+        cluster.engines[0].config.disks = vec![at.join("disk")];
+    }
+    cluster.found(DISK_BYTES)?;
+    Ok((cluster, freezer))
 }
 
 fn set_up(fabric: &Arc<Fabric>, cluster: &Cluster) -> Result<Stage> {

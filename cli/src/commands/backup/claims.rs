@@ -85,9 +85,7 @@ fn newest(repository: &Repository, namespace: &str, name: Option<&str>) -> Resul
             };
             let claim: String = objects[0]["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             if objects[0]["metadata"]["namespace"] == namespace
-                && claims
-                    .get(&claim)
-                    .is_none_or(|(other, _)| other.created_unix_s < id.created_unix_s)
+                && claims.get(&claim).is_none_or(|(other, _)| recency(other) < recency(id))
             {
                 claims.insert(claim, (id.clone(), objects));
             }
@@ -95,4 +93,9 @@ fn newest(repository: &Repository, namespace: &str, name: Option<&str>) -> Resul
         }
     }
     Ok(claims)
+}
+
+/// A backup that is dated more than an hour ahead was made by a wrong clock, and counts as the oldest.
+fn recency(id: &BackupId) -> Option<u64> {
+    Some(id.created_unix_s).filter(|created| *created <= cairn_backup::now_unix_s() + 3600)
 }

@@ -117,7 +117,7 @@ impl Cluster {
             } else {
                 // One of a group has no session before its turn.
                 let is_wanted: bool = unfinished.contains(&snapshot.name)
-                    || snapshot.created_unix_s + IDLE_MAX.as_secs() > newest.created_unix_s;
+                    || snapshot.created_unix_s.abs_diff(newest.created_unix_s) < IDLE_MAX.as_secs();
                 is_base |= is_wanted;
                 is_wanted
             };

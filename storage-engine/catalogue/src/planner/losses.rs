@@ -135,7 +135,14 @@ fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
             "a disk was emptied for its removal",
         )
     };
-    leaving.filter(is_empty).map(removal).collect()
+    // All regions at once, so that a cancellation finds the disk whole.
+    let is_due = |disk: &&DiskId| {
+        leaving
+            .clone()
+            .filter(|other| other.whole() == disk.whole())
+            .all(|other| is_empty(&other))
+    };
+    leaving.clone().filter(is_due).map(removal).collect()
 }
 
 /// For how long the node may be away. Renewals do not add up: a program that goes on asking for a dead node must not keep it from being replaced.

@@ -151,7 +151,7 @@ fn an_old_catalogue_learns_from_the_disks_and_forgets_nothing_that_it_never_knew
             generation::of(next.applied.get()),
             generation::of_meta_group(&cluster.meta_spec())
         ),
-        (102, 102)
+        (generation::next(0, node(3)), generation::next(0, node(3)))
     );
 }
 

@@ -24,7 +24,7 @@ use cairn_format::peer::{RaftKind, RaftMessage};
 
 use super::Running;
 use crate::capacity::needed_segments;
-use crate::event::{GroupStatus, Report, Role};
+use crate::event::{GroupStatus, Member, Report, Role};
 use crate::log::{Record, Ticket};
 use crate::time::Timestamp;
 
@@ -39,6 +39,8 @@ pub(super) struct LostReplica {
     /// What is wrong with the disk, as a sentence.
     pub(super) reason: String,
     since: Timestamp,
+    /// The voters that it knew. Any other leader may be from before a salvage, and have none of its data.
+    voters: Vec<Member>,
 }
 
 impl Running {
@@ -60,6 +62,7 @@ impl Running {
              other, stop the engine and save the rest with `cairn disk export`, then delete the volume"
         );
         let members = &mut status.membership;
+        let voters: Vec<Member> = members.voters.clone();
         members.voters.retain(|member| member.replica != replica);
         members.learners.retain(|member| member.replica != replica);
         members.replica_last = members.replica_last.max(replica);
@@ -74,6 +77,7 @@ impl Running {
                 status,
                 reason,
                 since: self.shared.now,
+                voters,
             },
         );
     }
@@ -83,6 +87,7 @@ impl Running {
         let silence: Duration = self.shared.config.timing.election_timeout() * SILENCE_TIMEOUTS;
         let is_led = |lost: &LostReplica| {
             matches!(wire.kind, RaftKind::Append | RaftKind::Heartbeat)
+                && lost.voters.iter().any(|voter| voter.replica == wire.from)
                 && wire.term >= lost.status.term
                 && self.shared.now.since(lost.since) >= silence
         };

@@ -8,10 +8,12 @@ use cairn_api::ids::{GroupId, ReplicaId, Term};
 use crate::disk::Shared;
 use crate::event::{GroupSpec, GroupStatus};
 use crate::group::{Group, Recovered};
+use crate::membership::Membership;
 
 struct Lost {
     spec: GroupSpec,
     replica: ReplicaId,
+    membership: Membership,
     term: Term,
     /// What is wrong with the disk.
     what: String,
@@ -34,6 +36,7 @@ impl LostReplicas {
             Lost {
                 spec: found.spec,
                 replica: found.replica,
+                membership: found.membership,
                 term,
                 what,
                 is_upcoming,
@@ -67,6 +70,7 @@ impl LostReplicas {
         let status = |Lost {
                           spec,
                           replica,
+                          membership,
                           term,
                           what,
                           ..
@@ -76,6 +80,7 @@ impl LostReplicas {
             Ok((
                 GroupStatus {
                     term,
+                    membership,
                     ..empty.status(shared)
                 },
                 what,

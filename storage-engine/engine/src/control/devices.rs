@@ -20,7 +20,7 @@ use tonic::Status;
 use crate::config::usual_disk;
 use crate::devices::{Device, Own};
 use crate::disks::{DiskError, DiskLabel, DiskState, DiskView, memory};
-use crate::peers::{node, observe, route};
+use crate::peers::{convert, node, observe, route};
 use crate::state::Engine;
 
 /// How long the reply waits for an empty disk to serve. It is added whether it does by then or not.
@@ -137,7 +137,11 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
 fn check_in_service(engine: &Engine, disk: DiskId, path: &str) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let name: &str = &engine.config.name;
-    let (fate, first): (&str, String) = match view.replacements.get(&disk).filter(|_| view.is_out_for_good(disk)) {
+    let is_out: bool = view.is_out_for_good(disk)
+        && convert::regions_of(&view, disk)
+            .into_iter()
+            .all(|region| view.is_out_for_good(region));
+    let (fate, first): (&str, String) = match view.replacements.get(&disk).filter(|_| is_out) {
         None => return Ok(()),
         Some(known) if known.is_taken_out() => ("removed", String::new()),
         Some(_) => ("replaced", format!("`cairn disk remove {name}:{path}`, then ")),

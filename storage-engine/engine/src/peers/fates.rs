@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_api::ids::{DiskId, NodeId};
+use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::{Catalogue, Fate, NodeRecord, PlacementCommand};
 use tonic::Status;
 
@@ -14,7 +14,8 @@ use crate::state::Engine;
 pub(crate) async fn note(engine: &Engine, node: NodeId, fate: Fate) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let retires: bool = view.is_retired(node) || view.nodes.get(&node).is_some_and(|node| node.drain.retires());
-    if rules::older_than(engine, &view, rules::PLACEMENT).all(|older| older.id == node && !view.is_meta_member(node)) {
+    let is_on_meta: bool = view.group(GroupId::META).is_some_and(|meta| meta.is_on(node));
+    if rules::older_than(engine, &view, rules::PLACEMENT).all(|older| older.id == node && !is_on_meta) {
         let fate: Fate = if retires { Fate::Retired } else { fate };
         engine
             .meta

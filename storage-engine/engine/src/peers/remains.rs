@@ -85,7 +85,18 @@ pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> 
             match describe(engine, disk, status).await {
                 Ok(remains) => reply.replicas.push(codec::encode_remains(&remains)),
                 // It has stopped, since it has lost a part of its map.
-                Err(_) if status.membership.was_removed(status.replica) => {}
+                Err(_) if status.membership.was_removed(status.replica) => {
+                    let member = Member {
+                        replica: status.replica,
+                        node: engine.node(),
+                        disk,
+                    };
+                    let stopped = Remains {
+                        is_discarded: true,
+                        ..Remains::of(member, status, &[])
+                    };
+                    reply.replicas.push(codec::encode_remains(&stopped));
+                }
                 Err(_) => reply.is_starting = true,
             }
         }
@@ -146,12 +157,16 @@ pub(crate) async fn gather(
             }
             Err(_) => continue,
         };
+        let theirs: Option<Catalogue> = own_cluster(engine, &reply);
+        if theirs.as_ref().is_some_and(|copy| is_rival(engine, copy)) {
+            continue;
+        }
         left.nodes.extend(reply.has_disk.then_some(node.id));
         for bytes in &reply.replicas {
             left.replicas
                 .push(codec::decode_remains(bytes).map_err(|error| Status::internal(error.to_string()))?);
         }
-        let copies = [left.catalogue.take(), own_cluster(engine, &reply)];
+        let copies = [left.catalogue.take(), theirs];
         left.catalogue = copies.into_iter().flatten().max_by_key(|copy| copy.applied);
     }
     Ok(left)
@@ -173,7 +188,15 @@ pub(crate) async fn best_catalogue(engine: &Arc<Engine>, addresses: BTreeSet<Str
         .await
         .into_iter()
         .flatten()
+        .filter(|copy| !is_rival(engine, copy))
         .max_by_key(|copy| copy.applied)
+}
+
+/// Whether a catalogue is from another salvage than the one here, neither of which knew of the other.
+pub(crate) fn is_rival(engine: &Engine, other: &Catalogue) -> bool {
+    let own: Arc<Catalogue> = engine.meta.view();
+    let descends = |one: &Catalogue, from: &Catalogue| one.descends_from(generation::of(from.applied.get()));
+    !descends(&own, other) && !descends(other, &own)
 }
 
 fn own_cluster(engine: &Engine, reply: &api::GetRemainsReply) -> Option<Catalogue> {
@@ -205,7 +228,7 @@ pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
     let copy: Option<Catalogue> = reply.ok().and_then(|reply| own_cluster(engine, &reply));
     let own: LogIndex = engine.meta.view().applied;
     if let Some(copy) = copy.filter(|copy| copy.applied > own) {
-        if !copy.descends_from(generation::of(own.get())) {
+        if is_rival(engine, &copy) {
             static TOLD: Once = Once::new();
             return TOLD.call_once(|| {
                 tracing::error!(

@@ -332,7 +332,11 @@ pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc
     if generation::of(reply.revision) < generation::of(view.applied.get()) {
         return Err(no_leader("that engine follows a meta group from before its salvage"));
     }
-    super::convert::catalogue_from(&reply).map(Arc::new)
+    let theirs: Catalogue = super::convert::catalogue_from(&reply)?;
+    if super::remains::is_rival(engine, &theirs) {
+        return Err(no_leader("that engine follows another salvage of the cluster"));
+    }
+    Ok(Arc::new(theirs))
 }
 
 /// Answers another engine's, or a person's, request for the catalogue.

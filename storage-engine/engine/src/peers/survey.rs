@@ -398,7 +398,7 @@ fn keeps_up(status: Option<&api::ReplicaStatus>, leader_committed: u64) -> bool 
 }
 
 fn is_alive(status: Option<&api::ReplicaStatus>) -> bool {
-    status.is_some_and(|status| status.role != ROLE_DAMAGED && !status.disk_unresponsive)
+    status.is_some_and(|status| ![ROLE_DAMAGED, "removed"].contains(&status.role.as_str()) && !status.disk_unresponsive)
 }
 
 #[cfg(test)]
