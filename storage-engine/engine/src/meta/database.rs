@@ -174,8 +174,8 @@ pub(super) struct Database {
     thread: Option<JoinHandle<()>>,
     has_failed: Arc<AtomicBool>,
     busy_since: BusySince,
-    /// When a flush last followed a batch.
-    flushed: Option<Instant>,
+    /// When the first batch was sent that no flush has followed.
+    unflushed_since: Option<Instant>,
     /// Whether everything was sent since the last whole catalogue.
     is_complete: bool,
     /// Whether something is not in the database and waits for the next whole catalogue, for whoever watches the engine.
@@ -209,7 +209,7 @@ impl Database {
             thread: Some(thread),
             has_failed,
             busy_since,
-            flushed: None,
+            unflushed_since: None,
             is_complete: true,
             is_behind,
         })
@@ -245,11 +245,19 @@ impl Database {
     pub(super) fn put(&mut self, batch: sled::Batch) {
         if self.is_complete() {
             self.send(Job::Batch(batch), None);
-            // sled takes batches without touching its files. Only a flush shows that they hang.
-            if self.flushed.is_none_or(|at| at.elapsed() >= FLUSH_PATIENCE) && self.is_complete {
-                self.flushed = Some(Instant::now());
-                self.send(Job::Flush, None);
-            }
+            self.unflushed_since.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Flushes batches that were sent a while ago. sled takes them without touching its files, so only a flush shows that those hang.
+    pub(super) fn flush_if_due(&mut self) {
+        if self
+            .unflushed_since
+            .take_if(|since| since.elapsed() >= FLUSH_PATIENCE)
+            .is_some()
+            && self.is_complete()
+        {
+            self.send(Job::Flush, None);
         }
     }
 
