@@ -15,7 +15,7 @@ use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::{
     NODES, alerts, backups, begin, claims, end, faults, image_for_nodes, installation, migration, mistakes, nodes,
-    plugin, snapshots, upkeep, watch,
+    plugin, salvage, snapshots, upkeep, watch,
 };
 use crate::soak;
 
@@ -46,6 +46,9 @@ pub(crate) struct Options {
     /// Only backups.
     #[arg(long, conflicts_with = "upkeep_only")]
     backups_only: bool,
+    /// Only a salvage, after two of three nodes are destroyed. No other run has it, since it ends the cluster.
+    #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only"])]
+    salvage_only: bool,
     /// Leaves the cluster up.
     #[arg(long)]
     keep: bool,
@@ -53,9 +56,14 @@ pub(crate) struct Options {
 
 /// Runs everything on a cluster of its own in `dir`.
 pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
-    let cluster = begin(dir, image_for_nodes(options.image.as_deref())?)?;
+    let nodes: u8 = if options.salvage_only { salvage::NODES } else { NODES };
+    let cluster = begin(dir, nodes, image_for_nodes(options.image.as_deref())?)?;
     let mut report = Report::default();
-    let result = prove(&cluster, options, &mut report);
+    let result = if options.salvage_only {
+        prove_salvage(&cluster)
+    } else {
+        prove(&cluster, options, &mut report)
+    };
     report.print();
     if let Some(path) = &options.json {
         report.write(path)?;
@@ -67,6 +75,16 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
         "records were lost, or pods saw errors: see the table"
     );
     Ok(())
+}
+
+fn prove_salvage(cluster: &Cluster) -> Result<()> {
+    plugin::install_built(cluster)?;
+    progress::during("helm install", |_| {
+        installation::install(cluster, &["preflight.enabled=false"])
+    })?;
+    progress::during("two of three nodes destroyed, and salvaged", |_| {
+        salvage::prove(cluster)
+    })
 }
 
 fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {

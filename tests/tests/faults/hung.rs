@@ -66,9 +66,13 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         cluster.create_volume(VOLUME, scene::BLOCKS * 4096)?;
         let ledger = cairn_tests::ledger::Ledger::new(1, 0, scene::BLOCKS);
         let load: Load = Load::start(&cluster.engines[0].nbd_tcp(), VOLUME, ledger, scene::plan())?;
-        wait::until("a leads", PATIENCE, || Ok(ensure!(cluster.leader(VOLUME)? == 0)))?;
+        wait::until("a leads", PATIENCE, || {
+            (cluster.leader(VOLUME)? == 0).then_some(()).context("it does not")
+        })?;
         freezer.freeze()?;
-        wait::until("another leads", PATIENCE, || Ok(ensure!(cluster.leader(VOLUME)? != 0)))?;
+        wait::until("another leads", PATIENCE, || {
+            (cluster.leader(VOLUME)? != 0).then_some(()).context("a does")
+        })?;
         scene::progresses(&load)?;
         status_says(cluster, &["DiskFailed", "unresponsive", "VolumesDegraded"])?;
         // Through the engine whose member of the meta group hangs.
@@ -87,7 +91,8 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         let config = &cluster.engines[0].config;
         wait::until("a has stopped", PATIENCE, || {
             ensure!(cluster.engines[0].log_tail(20).contains("stopped"));
-            Ok(drop(TcpListener::bind(config.at(config.control))?))
+            TcpListener::bind(config.at(config.control))?;
+            Ok(())
         })
     })
 }
@@ -118,7 +123,8 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
         ] {
             wait::until("the disk is named", PATIENCE, || {
                 let said: String = cluster.run(&Vec::from_iter(words.split(' ')))?.text();
-                Ok(ensure!(said.contains("of node a is unresponsive"), "{words}: {said}"))
+                ensure!(said.contains("of node a is unresponsive"), "{words}: {said}");
+                Ok(())
             })?;
         }
         freezer.thaw()?;

@@ -221,6 +221,8 @@ fn create_on(cluster: &Cluster, engine: usize, name: &str, byte: u8) -> Result<(
 fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         cluster.engines[2].kill()?;
+        // This waits for an election, if there is one.
+        create_on(cluster, 0, "early", 4)?;
         let late: usize = cluster.add_engine(&scene::options())?;
         create_on(cluster, late, "late", 5)?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;

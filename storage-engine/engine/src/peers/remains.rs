@@ -140,20 +140,16 @@ pub(crate) async fn gather(
     }
     let mut left: Left = Left::default();
     for (node, reply) in asked.join_all().await {
-        let refuse = |why: &str| {
-            Err(Status::failed_precondition(format!(
-                "the engine of node '{}' {why}",
-                node.name
-            )))
-        };
+        let refuse =
+            |code: Code, why: &str| Err(Status::new(code, format!("the engine of node '{}' {why}", node.name)));
         let reply: api::GetRemainsReply = match reply {
             Ok(reply) if reply.node_id != node.id.to_string() => continue,
             Ok(reply) if reply.is_starting => {
-                return refuse("is still reading its disks, or one of them is busy: ask again");
+                return refuse(Code::Unavailable, "is still reading its disks, or one of them is busy");
             }
             Ok(reply) => reply,
             Err(status) if status.code() == Code::Unimplemented => {
-                return refuse("is too old to take part: upgrade it first");
+                return refuse(Code::FailedPrecondition, "is too old to take part: upgrade it first");
             }
             Err(_) => continue,
         };

@@ -15,6 +15,7 @@ pub(crate) mod nodes;
 pub(crate) mod plugin;
 pub(crate) mod recorders;
 pub(crate) mod report;
+pub(crate) mod salvage;
 pub(crate) mod snapshots;
 pub(crate) mod typing;
 pub(crate) mod upkeep;
@@ -45,10 +46,10 @@ pub(crate) fn image_for_nodes(named: Option<&Path>) -> Result<PathBuf> {
 }
 
 /// Starts a cluster whose nodes have the image and spare disks.
-pub(crate) fn begin(dir: &Path, image: PathBuf) -> Result<Cluster> {
+pub(crate) fn begin(dir: &Path, nodes: u8, image: PathBuf) -> Result<Cluster> {
     crate::cluster::up(&Wishes {
         dir: dir.to_owned(),
-        nodes: NODES,
+        nodes,
         disks: DISKS,
         disk_bytes: DISK_BYTES,
         images: vec![image],

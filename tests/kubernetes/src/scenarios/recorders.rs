@@ -168,6 +168,11 @@ impl Recorders {
         self.told(pod).written
     }
 
+    /// How many of them it did not find again.
+    pub(crate) fn lost(&self, pod: &str) -> u64 {
+        self.told(pod).lost
+    }
+
     /// A volume is made larger, and its pod sees that without a restart.
     pub(crate) fn grow(&self, cluster: &Cluster, pod: &str) -> Result<()> {
         let size = || -> Result<u64> {

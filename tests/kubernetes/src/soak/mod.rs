@@ -68,7 +68,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let archive = crate::scenarios::image_for_nodes(options.image.as_deref())?;
     let since: Option<Release> = options.since.as_deref().map(Release::named).transpose()?;
     let first = since.as_ref().map_or(&archive, |since| &since.image);
-    let cluster = crate::scenarios::begin(dir, first.clone())?;
+    let cluster = crate::scenarios::begin(dir, crate::scenarios::NODES, first.clone())?;
     let mut report = Report::new(options.seed.unwrap_or_else(now), options.months);
     let result = (|| {
         if let Some(since) = &since {

@@ -239,6 +239,7 @@ fn an_addition_that_may_vote_stays_until_its_group_has_withdrawn_it() {
 #[test]
 fn a_replica_that_its_disk_has_lost_is_rebuilt_there_if_no_other_node_can_take_it() {
     let mut scene = Scene::new(3, &[&[1, 2, 3]]);
+    scene.made();
     scene.settle();
     let lost = scene.catalogue.volumes[&FIRST].replicas[2].id;
     scene.void.insert(lost);
