@@ -98,6 +98,8 @@ impl Outbox {
 /// A read-back of old headers.
 pub(super) struct Fetch {
     request: super::storage::FetchRequest,
+    /// The offset of the frame that has the entry which is asked for.
+    first: Option<u64>,
     missing: usize,
 }
 
@@ -311,6 +313,7 @@ impl Group {
                 fetch,
                 Fetch {
                     request,
+                    first: frames.first().copied(),
                     missing: frames.len(),
                 },
             );
@@ -353,10 +356,17 @@ impl Group {
                     self.node.mut_store().park(entry.index.get(), parked);
                 }
             }
-            Err(error) => {
+            Err(error)
+                if self
+                    .fetches
+                    .get(&fetch)
+                    .is_some_and(|own| own.first == Some(frame.offset)) =>
+            {
                 tracing::error!(%group, %error, "old entries cannot be read back");
                 shared.header_damaged(frame.offset);
             }
+            // It was read ahead, and may still be on its way to the disk.
+            Err(_) => {}
         }
         let Some(waiting) = self.fetches.get_mut(&fetch) else {
             return;
