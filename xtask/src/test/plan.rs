@@ -181,7 +181,7 @@ pub(super) const CHECKS: &[Check] = &[
     check(Rest, Part::Deny, "bans, licences, sources", Command(commands::deny)).needs(&[Need::Deny]),
     check(Rest, Part::Deny, "advisories", Command(commands::advisories)).needs(&[Need::Deny]),
     simulated(Rest, Part::Sim, "simulation, the other seeds", Simulator(OTHER_SEEDS)),
-    simulated(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 176)),
+    simulated(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 183)),
     simulated(Rest, Part::Unit, "seeds that found bugs", Suite("seeds", 3)),
     simulated(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),
     simulated(Rest, Part::Mutants, "seeded faults are caught", Simulator(&["--mutants", "--known"])),

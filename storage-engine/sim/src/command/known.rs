@@ -23,16 +23,17 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::SnapshotAtAnotherIndex => 5,
         Mutation::LeaseKeptOnTransfer => 6,
         Mutation::ChangesMissTrims | Mutation::UnreadableTakenForEnd => 7,
-        Mutation::FlattenOverwritesNewer | Mutation::LeaseFromArrival => 8,
+        Mutation::LeaseFromArrival => 8,
+        Mutation::ResendsUnderSameEpoch => 20,
+        Mutation::FlattenOverwritesNewer => 24,
         Mutation::HardStateForgotten => 9,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
         Mutation::CutByRequest => 12,
-        Mutation::ResendsUnderSameEpoch | Mutation::TrimShowsBase => 16,
+        Mutation::TrimShowsBase => 16,
         Mutation::RangeRefusalTrusted => 17,
         Mutation::HoldForgotten | Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
         Mutation::MembersForgotten => 26,
         Mutation::ReceivedPayloadUnchecked => 28,
-        Mutation::StageForgetsCommit => 79,
         Mutation::EdgesBeforeAttachment => 233,
         // Most are caught by the first.
         _ => 1,
@@ -56,6 +57,7 @@ pub(crate) fn written_scenarios(mutation: Mutation) -> impl Iterator<Item = Scen
         Mutation::FreedBeforeDurable => include_str!("../../tests/scenarios/checkpoints-while-collecting.json"),
         Mutation::ReadsPassAcknowledged => include_str!("../../tests/scenarios/reads-at-slow-leader.json"),
         Mutation::EmptyAppendJoined => include_str!("../../tests/scenarios/link-breaks-while-paused.json"),
+        Mutation::StageForgetsCommit => include_str!("../../tests/scenarios/restart-after-state.json"),
         _ => "",
     };
     (1..=20).map_while(move |seed| {
