@@ -32,7 +32,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, volume: v, claim: shop/data}
             exp_annotations:
-              summary: "Volumes are unavailable: they have lost their quorum of replicas."
+              summary: "Volumes are unavailable: they have lost their quorum of replicas, or leave requests unanswered."
               description: "Volume shop/data. `cairn runbook VolumesUnavailable` says what to do."
               runbook_url: "https://wiki.example/r#volumesunavailable"
 

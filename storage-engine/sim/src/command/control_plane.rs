@@ -14,15 +14,15 @@ use crate::args::Arguments;
 /// Each mistake, with a seed that caught it.
 #[cfg(feature = "mutations")]
 const MUTANTS: [(Mutation, u64); 10] = [
-    (Mutation::CancelledWhileSwitching, 8),
-    (Mutation::SwitchUnannounced, 5),
-    (Mutation::NumberLeftUnused, 27),
-    (Mutation::PermitsAddUp, 2),
+    (Mutation::CancelledWhileSwitching, 2),
+    (Mutation::SwitchUnannounced, 6),
+    (Mutation::NumberLeftUnused, 29),
+    (Mutation::PermitsAddUp, 3),
     (Mutation::PermitCountsLaggards, 1),
     (Mutation::RetiredWithReplicas, 2),
-    (Mutation::LostWithoutVote, 4),
-    (Mutation::OutageIsLoss, 1),
-    (Mutation::ReturnIgnored, 2),
+    (Mutation::LostWithoutVote, 2),
+    (Mutation::OutageIsLoss, 2),
+    (Mutation::ReturnIgnored, 1),
     (Mutation::BalanceOvershoots, 1),
 ];
 
