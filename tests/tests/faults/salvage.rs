@@ -221,6 +221,7 @@ fn create_on(cluster: &Cluster, engine: usize, name: &str, byte: u8) -> Result<(
 fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         cluster.engines[2].kill()?;
+        std::fs::remove_dir_all(cluster.engines[2].config.data_dir.join("catalogue"))?;
         // This waits for an election, if there is one.
         create_on(cluster, 0, "early", 4)?;
         let late: usize = cluster.add_engine(&scene::options())?;
@@ -239,13 +240,16 @@ fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
 #[test]
 fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
-        (0..3).try_for_each(|engine| cluster.engines[engine].kill())?;
+        // An orderly stop writes the catalogue, which is only moments old.
+        for engine in &mut cluster.engines {
+            engine.terminate(PATIENCE)?;
+        }
         for (engine, byte) in [(0, 1), (2, 2)] {
             cluster.engines[engine].start()?;
             cluster.engines[engine].wait_healthy(PATIENCE)?;
             cluster.cairn_to(&[engine]).args(["cluster", "salvage", "--yes"]).ok()?;
             create_on(cluster, engine, "own", byte)?;
-            cluster.engines[engine].kill()?;
+            cluster.engines[engine].terminate(PATIENCE)?;
         }
         [0, 2]
             .into_iter()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
-use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase};
+use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase, generation};
 use tonic::{Request, Status};
 
 use super::addresses::PeerBook;
@@ -159,7 +159,8 @@ impl Task {
     /// for some time, this engine asks the others for the catalogue, which says if that is so.
     async fn look_outside(&mut self, engine: &Arc<Engine>) {
         let view = engine.meta.view();
-        if !engine.meta.is_member() || view.applied == LogIndex(0) {
+        let may_be_founding: bool = view.applied == LogIndex(0) && self.leaderless < LEADERLESS_PASSES;
+        if !engine.meta.is_member() || may_be_founding {
             return;
         }
         let others = view.nodes.values().filter(|node| node.id != engine.node());
@@ -168,7 +169,9 @@ impl Task {
             let fetched = tokio::time::timeout(FETCH_PATIENCE, route::fetch(engine, &address, 1)).await;
             let Ok(Ok(catalogue)) = fetched else { continue };
             let is_ours = catalogue.cluster.as_ref().map(|cluster| cluster.id) == engine.cluster();
-            if is_ours && catalogue.applied > view.applied {
+            // A member without a catalogue gets it from its own log, unless that is from before a salvage.
+            let is_needed: bool = view.applied > LogIndex(0) || generation::of(catalogue.applied.get()) > 0;
+            if is_ours && is_needed && catalogue.applied > view.applied {
                 engine.meta.keep_copy((*catalogue).clone());
                 engine.meta.fence().await;
                 return;
