@@ -1,27 +1,6 @@
 //! What the command says and returns when something fails: one line for what happened, one for what to do.
 
-pub use cairn_client::{Failure as CliError, Kind};
-
-/// The process's exit code for each kind of failure: scripts can rely on it.
-pub const fn exit_code(kind: Kind) -> u8 {
-    match kind {
-        Kind::Failed | Kind::Precondition => 1,
-        Kind::Usage => 2,
-        Kind::NotFound => 3,
-        Kind::Conflict => 4,
-        Kind::Unavailable => 5,
-        Kind::Refused => 6,
-    }
-}
-
-/// The lines for stderr.
-pub fn report(error: &CliError) -> String {
-    if error.remedy.is_empty() {
-        format!("error: {}", error.what)
-    } else {
-        format!("error: {}\n  try: {}", error.what, error.remedy)
-    }
-}
+pub use cairn_client::{Failure as CliError, Kind, exit_code, report};
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn needs_linux() -> CliError {

@@ -50,6 +50,27 @@ pub struct Failure {
     pub code: Option<Code>,
 }
 
+/// The process's exit code for each kind of failure: scripts can rely on it.
+pub const fn exit_code(kind: Kind) -> u8 {
+    match kind {
+        Kind::Failed | Kind::Precondition => 1,
+        Kind::Usage => 2,
+        Kind::NotFound => 3,
+        Kind::Conflict => 4,
+        Kind::Unavailable => 5,
+        Kind::Refused => 6,
+    }
+}
+
+/// The lines for stderr.
+pub fn report(error: &Failure) -> String {
+    if error.remedy.is_empty() {
+        format!("error: {}", error.what)
+    } else {
+        format!("error: {}\n  try: {}", error.what, error.remedy)
+    }
+}
+
 impl Failure {
     /// A failure of `kind`.
     pub fn new(kind: Kind, what: impl Into<String>, remedy: impl Into<String>) -> Self {

@@ -16,5 +16,5 @@ mod waiting;
 pub use attach::attach_from;
 pub use engines::NO_QUORUM;
 pub use engines::{Client, Engines};
-pub use failure::{Failure, Kind};
+pub use failure::{Failure, Kind, exit_code, report};
 pub use waiting::{Pauses, Silence, Waiting};

@@ -29,6 +29,6 @@ pub use disk::base::BASES_MAX;
 pub use disk::latency::STALLED_AFTER;
 pub use disk::message_bytes;
 pub use disk::repair::WRITE_BACKS_MAX;
-pub use group::SNAPSHOTS_MAX;
+pub use group::{BASE as LOG_BASE, SNAPSHOTS_MAX};
 pub use in_flight::Load;
 pub use machine::{Core, LeaseStatus};

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
+use cairn_core::LOG_BASE;
 use cairn_format::anchor::Anchor;
 use cairn_format::checksum::crc32c;
 use cairn_format::entry::EntryHeader;
@@ -17,7 +18,7 @@ use cairn_format::superblock::Geometry;
 
 use crate::checkpoint::{self, Checkpoint};
 use crate::frames::{self, Found, payload_block};
-use crate::replica::{Entry, LOG_BASE, Replica};
+use crate::replica::{Entry, Replica};
 use crate::segments::Segments;
 use crate::source::{Device, NewerFormat, Source};
 

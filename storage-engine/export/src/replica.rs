@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_api::ids::{Epoch, GroupId, ReplicaId, SnapshotId};
+use cairn_core::LOG_BASE;
 use cairn_core::map::LEAF_SLOTS;
 use cairn_core::membership::Membership;
 use cairn_format::base::Base;
@@ -18,9 +19,6 @@ use cairn_format::table::{KeptEntry, TableGroup};
 use cairn_format::volume_state::VolumeState;
 
 use crate::history::Snapshot;
-
-/// The index and term that every group's log begins behind.
-pub(crate) const LOG_BASE: u64 = 5;
 
 /// Entries that the state contains are remembered so far back, to tell one that is written again from one that replaces another.
 const CONTAINED_MAX: u64 = 1 << 16;

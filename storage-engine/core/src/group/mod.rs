@@ -58,7 +58,8 @@ pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, Staging, membership_of};
 pub(crate) use moving::Moving;
 pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
-pub(crate) use storage::{BASE, BASE_ENTRY, GroupLog, Location, LogEntry};
+pub use storage::BASE;
+pub(crate) use storage::{BASE_ENTRY, GroupLog, Location, LogEntry};
 
 /// Headers and overhead of one append message, in bytes as raft-rs counts them: at four bytes a block this is at most
 /// about 3 MiB of payload, which fits a peer frame.

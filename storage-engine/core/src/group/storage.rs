@@ -21,7 +21,7 @@ use crate::membership::Membership;
 
 /// The index and term that every group starts from. Not zero: raft-rs treats an empty log at index 0 as a replica that
 /// was never initialised, and such a replica could vote.
-pub(crate) const BASE: u64 = 5;
+pub const BASE: u64 = 5;
 /// The entry that every group's log begins behind.
 pub(crate) const BASE_ENTRY: EntryId = EntryId {
     index: LogIndex(BASE),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
-use cairn_client::{Failure, Kind};
+use cairn_client::{Failure, exit_code, report};
 use cairn_export::Loss;
 use serde_json::{Value, json};
 
@@ -39,18 +39,8 @@ fn print(is_stderr: bool, line: &str) {
 
 /// Prints a failure as `cairn` does, and gives its exit code.
 pub(super) fn fail(failure: &Failure) -> ExitCode {
-    print(true, &format!("error: {}", failure.what));
-    if !failure.remedy.is_empty() {
-        print(true, &format!("  try: {}", failure.remedy));
-    }
-    ExitCode::from(match failure.kind {
-        Kind::Failed | Kind::Precondition => 1,
-        Kind::Usage => 2,
-        Kind::NotFound => 3,
-        Kind::Conflict => 4,
-        Kind::Unavailable => 5,
-        Kind::Refused => 6,
-    })
+    print(true, &report(failure));
+    ExitCode::from(exit_code(failure.kind))
 }
 
 impl Report {
