@@ -295,12 +295,29 @@ impl Catalogue {
             && next.is_some_and(|next| group < next)
     }
 
-    /// Whether the node is gone for good, as far as is known: all its disks are given up, and none of them for another one.
+    /// Whether the disk was emptied and removed.
+    pub fn is_taken_out(&self, disk: DiskId) -> bool {
+        self.replacements.get(&disk).is_some_and(Replacement::is_taken_out)
+    }
+
+    /// Whether new replicas may go to the disk.
+    pub(crate) fn is_usable(&self, disk: &DiskRecord) -> bool {
+        disk.takes_replicas() && !self.is_given_up(disk.id) && !self.is_leaving(disk.id)
+    }
+
+    /// Whether any volume has a stored replica count. The meta group's log then holds commands that earlier releases cannot read.
+    pub fn has_stored_counts(&self) -> bool {
+        self.volumes.values().any(|volume| volume.policy.replicas.is_some())
+    }
+
+    /// Whether the node is gone for good, as far as is known: its disks are declared lost without a successor, but for some that were removed.
     pub fn is_gone(&self, node: &NodeRecord) -> bool {
         let is_spread = |disk: DiskId| self.replacements.get(&disk).is_some_and(Replacement::is_spread);
-        let is_out = |disk: DiskId| self.replacements.get(&disk).is_some_and(Replacement::is_taken_out);
         node.disks.iter().any(|disk| is_spread(disk.id))
-            && node.disks.iter().all(|disk| is_spread(disk.id) || is_out(disk.id))
+            && node
+                .disks
+                .iter()
+                .all(|disk| is_spread(disk.id) || self.is_taken_out(disk.id))
     }
 
     /// The snapshots of a volume, oldest first.

@@ -84,23 +84,19 @@ fn owner(catalogue: &Catalogue, disk: DiskId) -> Result<NodeId, Refusal> {
     }
 }
 
-fn is_taken_out(catalogue: &Catalogue, disk: DiskId) -> bool {
-    catalogue.replacements.get(&disk).is_some_and(Replacement::is_taken_out)
-}
-
 /// Decides on [`crate::PlacementCommand::EmptyDisk`].
 pub(crate) fn empty_disk(catalogue: &Catalogue, disk: DiskId) -> Decision {
     owner(catalogue, disk)?;
     update(catalogue, |cluster| {
         cluster
             .leaving_disks
-            .extend((!is_taken_out(catalogue, disk)).then_some(disk));
+            .extend((!catalogue.is_taken_out(disk)).then_some(disk));
     })
 }
 
 /// Decides on [`crate::PlacementCommand::CancelEmptying`]. Moves that have begun end as ordinary ones.
 pub(crate) fn cancel_emptying(catalogue: &Catalogue, disk: DiskId) -> Decision {
-    if is_taken_out(catalogue, disk) {
+    if catalogue.is_taken_out(disk) {
         return Err(Refusal::Precondition(format!(
             "disk {} is removed already: format it and add it to use it again",
             disk.whole()

@@ -17,11 +17,7 @@ use crate::records::NodeRecord;
 
 /// The nodes that can hold a member for good.
 fn eligible(catalogue: &Catalogue) -> impl Iterator<Item = &NodeRecord> {
-    let stores = |node: &&NodeRecord| {
-        node.disks
-            .iter()
-            .any(|disk| disk.takes_replicas() && !catalogue.is_given_up(disk.id) && !catalogue.is_leaving(disk.id))
-    };
+    let stores = |node: &&NodeRecord| node.disks.iter().any(|disk| catalogue.is_usable(disk));
     catalogue
         .nodes
         .values()

@@ -224,9 +224,7 @@ impl<'a> Targets<'a> {
 
     /// Whether the node knows all commands that the meta group's log may hold.
     fn reads_log(&self, node: NodeId) -> bool {
-        let is_recorded = |volume: &VolumeRecord| volume.policy.replicas.is_some();
-        let is_behind: bool =
-            self.seen.without_placement.contains(&node) && self.catalogue.volumes.values().any(is_recorded);
+        let is_behind: bool = self.seen.without_placement.contains(&node) && self.catalogue.has_stored_counts();
         !is_behind && !self.seen.outdated.contains(&node)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_catalogue::planner::admission;
-use cairn_catalogue::{Catalogue, PlacementCommand, Replacement};
+use cairn_catalogue::{Catalogue, PlacementCommand};
 use tonic::Status;
 
 use super::admission::{Turn, turn};
@@ -22,12 +22,13 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
             "the cluster has no disk {disk}: `cairn disk list` shows those it has"
         )));
     }
-    let is_out =
-        |view: &Catalogue, region: &DiskId| view.replacements.get(region).is_some_and(Replacement::is_taken_out);
-    let is_done: bool = regions.iter().all(|region| is_out(&catalogue, region));
+    let is_done: bool = regions.iter().all(|region| catalogue.is_taken_out(*region));
     if request.cancel {
         // A region that is out already stays out, unless all are: then the refusal says so.
-        for region in regions.iter().filter(|region| is_done || !is_out(&catalogue, region)) {
+        for region in regions
+            .iter()
+            .filter(|region| is_done || !catalogue.is_taken_out(**region))
+        {
             engine
                 .meta
                 .execute(&PlacementCommand::CancelEmptying(*region).into())
@@ -35,7 +36,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
         }
     } else if !regions
         .iter()
-        .all(|region| catalogue.is_leaving(*region) || is_out(&catalogue, region))
+        .all(|region| catalogue.is_leaving(*region) || catalogue.is_taken_out(*region))
     {
         let turn: Turn<'_> = turn(engine).await?;
         admission::disk_removal(&turn.catalogue, &turn.seen, &regions).map_err(Status::failed_precondition)?;
@@ -52,7 +53,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, request: &api::RemoveDiskReques
     let planner = engine.planning.planner.lock().await;
     let waiting: Option<&String> = groups.iter().find_map(|group| planner.findings().waiting.get(group));
     Ok(api::DiskRemoval {
-        done: regions.iter().all(|region| is_out(&view, region)),
+        done: regions.iter().all(|region| view.is_taken_out(*region)),
         replicas: u32::try_from(groups.len()).unwrap_or(u32::MAX),
         waiting: waiting.cloned().unwrap_or_default(),
     })

@@ -238,11 +238,11 @@ async fn check(
 /// A member of the meta group must know every command in its log.
 fn check_release(engine: &Engine, catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(), Status> {
     let holds_meta: bool = catalogue.groups_on(old).next() == Some(GroupId::META);
-    let is_recorded: bool = catalogue
-        .volumes
-        .values()
-        .any(|volume| volume.policy.replicas.is_some());
-    let needed: u32 = if is_recorded { rules::PLACEMENT } else { rules::PERMITS };
+    let needed: u32 = if catalogue.has_stored_counts() {
+        rules::PLACEMENT
+    } else {
+        rules::PERMITS
+    };
     let has_new = |node: &&cairn_catalogue::NodeRecord| node.disks.iter().any(|disk| disk.id == new);
     match rules::older_than(engine, catalogue, needed)
         .find(has_new)

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_api::ids::DiskId;
-use cairn_catalogue::{Catalogue, Replacement};
+use cairn_catalogue::Catalogue;
 use tokio::task::JoinHandle;
 
 use super::watch::Task;
@@ -69,9 +69,7 @@ fn is_done_with(engine: &Engine, view: &Catalogue, slot: &DiskView, disk: DiskId
     }
     let (own, others): (Vec<DiskView>, Vec<DiskView>) =
         engine.disks.views().into_iter().partition(|slot| slot.is_of(disk));
-    regions
-        .iter()
-        .all(|region| view.replacements.get(region).is_some_and(Replacement::is_taken_out))
+    regions.iter().all(|region| view.is_taken_out(*region))
         && own
             .iter()
             .flat_map(|slot| &slot.thread)
