@@ -38,20 +38,14 @@ pub fn choose<'a>(
         .iter()
         .filter(|one| known.contains(&one.member) && !one.is_discarded)
         .collect();
-    let Some(latest) = left.iter().max_by_key(|one| one.recency()) else {
+    if left.is_empty() {
         return Err(format!(
             "no replica of volume '{name}' is on a disk that responds. Start a node that has one, read one of its disks with `cairn disk export`, or restore a backup"
         ));
-    };
-    let answering = latest
-        .voters
-        .iter()
-        .filter(|voter| left.iter().any(|one| one.member == **voter));
-    let answering: Vec<Member> = answering.copied().collect();
-    if answering.len() * 2 > latest.voters.len() && !volume.member_changes.is_salvaging() {
+    }
+    if let Some(nodes) = quorum(catalogue, &left).filter(|_| !volume.member_changes.is_salvaging()) {
         return Err(format!(
-            "volume '{name}' has a quorum, on {}, and needs no salvage: see `cairn volume explain {name}`",
-            nodes_of(catalogue, &answering)
+            "volume '{name}' has a quorum, on {nodes}, and needs no salvage: see `cairn volume explain {name}`"
         ));
     }
     let asked = left
@@ -74,6 +68,14 @@ pub fn choose<'a>(
                 nodes_of(catalogue, &members)
             )
         })
+}
+
+/// The names of the nodes on which these replicas of one group are a quorum, by the voters that the most recent of them knows.
+pub fn quorum(catalogue: &Catalogue, left: &[&Remains]) -> Option<String> {
+    let voters: &[Member] = &left.iter().max_by_key(|one| one.recency())?.voters;
+    let is_left = |voter: &Member| left.iter().any(|one| one.member == *voter);
+    let answering: Vec<Member> = voters.iter().copied().filter(is_left).collect();
+    (answering.len() * 2 > voters.len()).then(|| nodes_of(catalogue, &answering))
 }
 
 /// Whether the replica's disk has the source that it reads from, and the clones that read from it.

@@ -247,20 +247,11 @@ fn refuse_with_quorum(best: &Catalogue, left: &Left) -> Result<(), Status> {
     let present: u64 = generation::of(best.applied.get());
     let is_member = |one: &&Remains| one.spec.group == GroupId::META && generation::of_meta_group(&one.spec) >= present;
     let members: Vec<&Remains> = left.replicas.iter().filter(is_member).collect();
-    let Some(latest) = members.iter().max_by_key(|one| one.recency()) else {
+    let Some(nodes) = salvage::quorum(best, &members) else {
         return Ok(());
     };
-    let answering = latest
-        .voters
-        .iter()
-        .filter(|voter| members.iter().any(|one| one.member == **voter));
-    let names: Vec<String> = answering.map(|voter| best.node_name(voter.node)).collect();
-    if names.len() * 2 <= latest.voters.len() {
-        return Ok(());
-    }
     Err(Status::failed_precondition(format!(
-        "the meta group has a quorum, on {}, and needs no salvage. A volume without a quorum needs `cairn volume salvage`",
-        names.join(", ")
+        "the meta group has a quorum, on {nodes}, and needs no salvage. A volume without a quorum needs `cairn volume salvage`"
     )))
 }
 

@@ -170,14 +170,10 @@ pub(crate) async fn gather(
 
 /// The most recent catalogue of the engines at these addresses, which the catalogue here may not know.
 pub(crate) async fn best_catalogue(engine: &Arc<Engine>, addresses: BTreeSet<String>) -> Option<Catalogue> {
-    let request = api::GetRemainsRequest {
-        with_catalogue: true,
-        ..Default::default()
-    };
     let mut asked: JoinSet<Option<Catalogue>> = JoinSet::new();
     for address in addresses {
         let engine: Arc<Engine> = Arc::clone(engine);
-        asked.spawn(async move { own_cluster(&engine, &ask_engine(&engine, &address, request).await.ok()?) });
+        asked.spawn(async move { catalogue_at(&engine, &address).await });
     }
     asked
         .join_all()
@@ -193,6 +189,15 @@ pub(crate) fn is_rival(engine: &Engine, other: &Catalogue) -> bool {
     let own: Arc<Catalogue> = engine.meta.view();
     let descends = |one: &Catalogue, from: &Catalogue| one.descends_from(generation::of(from.applied.get()));
     !descends(&own, other) && !descends(other, &own)
+}
+
+/// Another engine's own copy of this cluster's catalogue.
+async fn catalogue_at(engine: &Engine, address: &str) -> Option<Catalogue> {
+    let request = api::GetRemainsRequest {
+        with_catalogue: true,
+        ..Default::default()
+    };
+    own_cluster(engine, &ask_engine(engine, address, request).await.ok()?)
 }
 
 fn own_cluster(engine: &Engine, reply: &api::GetRemainsReply) -> Option<Catalogue> {
@@ -216,12 +221,7 @@ pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
     if count <= salvages(engine) {
         return;
     }
-    let request = api::GetRemainsRequest {
-        with_catalogue: true,
-        ..Default::default()
-    };
-    let reply = ask_engine(engine, address, request).await;
-    let copy: Option<Catalogue> = reply.ok().and_then(|reply| own_cluster(engine, &reply));
+    let copy: Option<Catalogue> = catalogue_at(engine, address).await;
     let own: LogIndex = engine.meta.view().applied;
     if let Some(copy) = copy.filter(|copy| copy.applied > own) {
         if is_rival(engine, &copy) {

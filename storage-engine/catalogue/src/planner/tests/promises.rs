@@ -9,6 +9,18 @@ use crate::{Command, MaintenanceCommand, MoveStep, PlacementCommand, PolicyChang
 
 const FIRST: GroupId = GroupId::FIRST_VOLUME;
 
+/// Takes the first volume's first move to this step.
+fn advance(scene: &mut Scene, step: MoveStep) {
+    let joining = scene.catalogue.group(FIRST).unwrap().coming().next().unwrap().replica;
+    let revision = scene.catalogue.applied;
+    scene.run(Command::AdvanceMove {
+        group: FIRST,
+        joining,
+        step,
+        revision,
+    });
+}
+
 #[test]
 fn an_old_record_gets_the_pool_of_most_of_its_replicas_once_all_engines_know_how() {
     let mut scene = Scene::new(4, &[&[1, 2, 3]]);
@@ -111,14 +123,7 @@ fn a_clone_that_is_not_flattened_is_rebuilt_beside_its_source() {
         scene.waiting()
     );
     // The source's move ends, and then the disk is back with a replica of the clone that has nothing to read from.
-    let joining = scene.catalogue.group(FIRST).unwrap().coming().next().unwrap().replica;
-    let revision = scene.catalogue.applied;
-    scene.run(Command::AdvanceMove {
-        group: FIRST,
-        joining,
-        step: MoveStep::Settled,
-        revision,
-    });
+    advance(&mut scene, MoveStep::Settled);
     scene.silence(&[]);
     scene.settle();
     assert!(!scene.nodes_of(FIRST).contains(&6));
@@ -179,14 +184,7 @@ fn a_replacement_is_cancelled_but_for_moves_that_change_voters_already() {
         old: disk(3),
         new: disk(4),
     });
-    let joining = scene.catalogue.group(FIRST).unwrap().coming().next().unwrap().replica;
-    let revision = scene.catalogue.applied;
-    scene.run(Command::AdvanceMove {
-        group: FIRST,
-        joining,
-        step: MoveStep::Switch,
-        revision,
-    });
+    advance(&mut scene, MoveStep::Switch);
     scene.run(PlacementCommand::CancelReplacement(disk(3)));
     scene.settle();
     assert_eq!(
