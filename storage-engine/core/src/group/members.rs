@@ -41,6 +41,10 @@
 //! know that it is committed, needs a quorum of the old configuration to find out. With two voters, one of them dropped, there is none.
 //! So a hard state is written after every applied change.
 //!
+//! A voter that died a moment ago still counts as live. That matters when a live voter leaves an odd number of them: without it, the
+//! rest needs every second voter and one more. So that removal is refused at first, and made once a quorum of the rest has answered
+//! since. A voter that dies before the removal is asked for then never costs the group its quorum.
+//!
 //! A leader never proposes its own removal. If it applies one that its predecessor proposed, it steps down at once.
 //!
 //! # Encoding
@@ -60,6 +64,7 @@ use crate::disk::{Origin, Shared};
 use crate::event::{CommandError, CommandId, CommandReply};
 use crate::log::Ticket;
 use crate::membership::{Effect, Membership};
+use crate::time::Timestamp;
 
 /// Replicas that are not known as members yet and whose addresses are kept.
 const STRANGERS_MAX: usize = cairn_format::member::MEMBERS_MAX;
@@ -234,7 +239,7 @@ impl Group {
                 let silent: Vec<String> = silent.map(ToString::to_string).collect();
                 let live = left.len() - silent.len();
                 if live > left.len() / 2 {
-                    return Ok(());
+                    return self.check_answered_since_asked(shared, replica, &left);
                 }
                 Err(format!(
                     "without replica {replica} only {live} of {} voters would answer (silent: {}): bring those back first",
@@ -243,6 +248,30 @@ impl Group {
                 ))
             }
         }
+    }
+
+    /// Whether a quorum of the voters that are `left` without `replica` was alive after its removal was first asked for.
+    fn check_answered_since_asked(
+        &mut self,
+        shared: &Shared,
+        replica: ReplicaId,
+        left: &[ReplicaId],
+    ) -> Result<(), String> {
+        if !left.len().is_multiple_of(2) || !self.membership.is_voter(replica) || !self.is_live(shared, replica) {
+            return Ok(());
+        }
+        self.removal_asked.take_if(|(asked, _)| *asked != replica);
+        let (_, asked_at): (ReplicaId, Timestamp) = *self.removal_asked.get_or_insert((replica, shared.now));
+        let has_answered = |voter: &&ReplicaId| {
+            **voter == self.replica || self.lease.last_answer(self.term(), **voter) >= Some(asked_at)
+        };
+        if left.iter().filter(has_answered).count() > left.len() / 2 {
+            self.removal_asked = None;
+            return Ok(());
+        }
+        Err(format!(
+            "the voters that remain without replica {replica} are being probed: ask again"
+        ))
     }
 
     pub(super) fn check_caught_up(&self, shared: &Shared, replica: ReplicaId) -> Result<(), String> {

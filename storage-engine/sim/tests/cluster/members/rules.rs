@@ -66,6 +66,22 @@ fn what_would_endanger_the_group_is_refused_with_the_reason() {
     scene.verify();
 }
 
+#[test]
+fn a_voter_that_has_just_died_is_not_left_as_one_of_two() {
+    let mut scene: Scene = Scene::new(925, 3);
+    scene.load.run(&mut scene.cluster, SECOND);
+    let leader: usize = scene.cluster.leader(VOLUME).unwrap();
+    let (dead, alive): (usize, usize) = ((leader + 1) % 3, (leader + 2) % 3);
+    scene.cluster.crash(dead);
+    for _ in 0..30 {
+        refusal(scene.try_change(MemberChange::Remove(ReplicaId(alive as u64 + 1))));
+        scene.load.run(&mut scene.cluster, SECOND / 10);
+    }
+    scene.cluster.start(dead);
+    scene.load.run(&mut scene.cluster, 3 * SECOND);
+    scene.change(MemberChange::Remove(ReplicaId(alive as u64 + 1)));
+}
+
 /// Two voters of three are cut off: their leader and a learner are no majority, whatever the learner acknowledges.
 #[test]
 fn a_learners_acknowledgement_commits_nothing() {
