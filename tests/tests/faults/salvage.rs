@@ -129,7 +129,9 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         write(cluster, GATEWAY, 1)?;
         cluster.start_engines()?;
         scene::healthy(cluster)?;
-        cluster.engines[GATEWAY].kill()?;
+        // An orderly stop writes the catalogue, in which the snapshot is only moments old.
+        ensure!(read(cluster, GATEWAY, "v@s")? == 1);
+        cluster.engines[GATEWAY].terminate(PATIENCE)?;
         write(cluster, 0, 2)?;
         cluster
             .cairn()
@@ -240,7 +242,10 @@ fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
 #[test]
 fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
-        // An orderly stop writes the catalogue, which is only moments old.
+        // Each engine has the catalogue once it has made its replica. An orderly stop then writes it.
+        cluster.create_volume(VOLUME, 4 << 20)?;
+        scene::healthy(cluster)?;
+        cluster.cairn().args(["volume", "delete", VOLUME]).ok()?;
         for engine in &mut cluster.engines {
             engine.terminate(PATIENCE)?;
         }
