@@ -202,7 +202,7 @@ impl View for DiskListView {
             return table;
         }
         table
-            + "\n\nTo use all of a device that has grown: `cairn disk remove`, `cairn disk format --force` on its node, `cairn disk add`."
+            + "\n\nTo use all of a device that has grown, drain its node and restart the engine. A disk with regions must be removed, formatted and added instead."
     }
 }
 

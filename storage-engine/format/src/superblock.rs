@@ -4,6 +4,9 @@
 //! after the other, each durably. The newest valid copy is current.
 //!
 //! A disk's regions are consecutive. Each is laid out like a disk without regions, with its own anchors and segments.
+//!
+//! A disk without regions grows with its device, by more segments at its end. Nothing else on it changes: the last checkpoint does not
+//! list them as free, so recovery takes them for segments without live blocks, and the next checkpoint frees them.
 
 use bytes::{BufMut, Bytes};
 use cairn_api::ids::{ClusterId, DiskId, NodeId, REGIONS_MAX};
@@ -38,6 +41,14 @@ pub const SEGMENT_COUNT_MIN: u32 = 16;
 pub const DEVICE_BYTES_MIN: u64 = SEGMENTS_START_DEFAULT + SEGMENT_COUNT_MIN as u64 * SEGMENT_SIZE_MIN + BLOCK_BYTES;
 /// A disk has so many segments unless they would be shorter than may be: collection works in whole segments.
 const SEGMENT_COUNT_WANTED: u64 = 64;
+
+/// A disk does not grow beyond so many segments, each of which is read at a start.
+const SEGMENT_COUNT_GROWN_MAX: u32 = 1 << 20;
+
+/// Whether a device exceeds the disk on it by more than a hundredth. Less may be another layer's metadata at its end.
+pub const fn has_grown(disk_size: u64, device_size: u64) -> bool {
+    device_size > disk_size + disk_size / 100
+}
 
 /// The segment for a device of `device_size` bytes: 64 MiB from 4 GiB on, and down to 2 MiB below.
 pub const fn segment_size_for(device_size: u64) -> u64 {
@@ -156,7 +167,7 @@ pub struct Superblock {
     pub node: NodeId,
     /// The disk's own name, made when it was formatted.
     pub disk: DiskId,
-    /// Size of the device in bytes when it was formatted.
+    /// Size of the device in bytes when it was formatted, or when the disk last grew.
     pub device_size: u64,
     /// Where the segments of a region are, from its start.
     pub geometry: Geometry,
@@ -202,6 +213,22 @@ impl Superblock {
             ..self
         }
         .checked()
+    }
+
+    /// The same on all of a device that has grown; `None` if it has not, or if the disk cannot grow that far.
+    pub fn grown(self, device_size: u64) -> Option<Self> {
+        let space: u64 = second_copy_offset(device_size).checked_sub(self.geometry.segments_start)?;
+        let segment_count: u32 = u32::try_from(space / self.geometry.segment_size).ok()?;
+        let can_grow: bool = self.regions == 1 && segment_count <= SEGMENT_COUNT_GROWN_MAX;
+        (can_grow && has_grown(self.device_size, device_size)).then_some(Self {
+            device_size,
+            geometry: Geometry {
+                segment_count,
+                ..self.geometry
+            },
+            generation: self.generation + 1,
+            ..self
+        })
     }
 
     fn checked(self) -> Result<Self, FormatError> {

@@ -326,6 +326,18 @@ impl Disk {
         self.write_superblock(superblock)
     }
 
+    /// Takes in what its device has grown by, durably, if it can ([`Superblock::grown`]). No reactor may run on it.
+    pub fn grow(&mut self) -> Result<(), DiskError> {
+        let Some(grown) = self.superblock.grown(self.size_bytes) else {
+            return Ok(());
+        };
+        if !is_block_device(&self.path, &self.file)? {
+            reserve(&self.path, &self.file, self.superblock.device_size..grown.device_size)?;
+        }
+        // The second copy comes first. While the first is torn, it is looked for at the device's new end.
+        self.write_copies(grown, [superblock::second_copy_offset(grown.device_size), 0])
+    }
+
     /// Writes both anchors of a disk without a checkpoint, durably.
     fn write_anchors(&mut self) -> Result<(), DiskError> {
         for (region, offset) in
@@ -342,8 +354,12 @@ impl Disk {
 
     /// Writes both copies of the superblock, one after the other, each durably, so that one is whole at any time.
     pub fn write_superblock(&mut self, superblock: Superblock) -> Result<(), DiskError> {
+        self.write_copies(superblock, [0, superblock::second_copy_offset(superblock.device_size)])
+    }
+
+    fn write_copies(&mut self, superblock: Superblock, offsets: [u64; 2]) -> Result<(), DiskError> {
         let block = AlignedBuffer::copy_of(&superblock.encode());
-        for offset in [0, superblock::second_copy_offset(superblock.device_size)] {
+        for offset in offsets {
             self.file
                 .write_all_at(block.as_slice(), offset)
                 .and_then(|()| self.file.sync_data())
@@ -467,17 +483,21 @@ fn settle_size(path: &Path, file: &File, wanted: Option<ByteSize>, is_device: bo
     }
     if wanted > found {
         // Space is reserved at once, so that a full file system is an error now and not in the middle of the zeros.
-        let length = libc::off_t::try_from(wanted).unwrap_or(libc::off_t::MAX);
-        if let Err(errno) = nix::fcntl::posix_fallocate(file, 0, length) {
-            let source = io::Error::from(errno);
-            return Err(DiskError::Io {
-                path: path.to_owned(),
-                action: "reserving space for its size",
-                source,
-            });
-        }
+        reserve(path, file, 0..wanted)?;
     }
     Ok(wanted)
+}
+
+/// Allocates a part of a file.
+fn reserve(path: &Path, file: &File, bytes: std::ops::Range<u64>) -> Result<(), DiskError> {
+    let offset = |bytes: u64| libc::off_t::try_from(bytes).unwrap_or(libc::off_t::MAX);
+    nix::fcntl::posix_fallocate(file, offset(bytes.start), offset(bytes.end - bytes.start)).map_err(|errno| {
+        DiskError::Io {
+            path: path.to_owned(),
+            action: "reserving space for its size",
+            source: errno.into(),
+        }
+    })
 }
 
 fn write_zeros(

@@ -214,6 +214,26 @@ fn one_corrupt_superblock_is_survived_and_two_are_named() {
 }
 
 #[test]
+fn a_disk_grows_with_its_file_and_either_superblock_says_so() {
+    let bench: Bench = Bench::new();
+    let path = bench.format("disk", DISK_SIZE);
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    let grown_to = |size_bytes: u64| {
+        file.set_len(size_bytes).unwrap();
+        let mut disk: disk::Disk = disk::open(&path, None).unwrap();
+        disk.grow().unwrap();
+        *disk.superblock()
+    };
+    let before = grown_to(DISK_SIZE + 4096);
+    assert_eq!(before.device_size, DISK_SIZE, "a little is left alone");
+    let after = grown_to(2 * DISK_SIZE);
+    assert!(after.geometry.segment_count >= 2 * before.geometry.segment_count);
+    assert_eq!(disk::inspect(&path).unwrap(), after);
+    file.write_all_at(&[0xff; 512], 0).unwrap();
+    assert_eq!(disk::inspect(&path).unwrap(), after);
+}
+
+#[test]
 fn what_is_no_cairn_disk_is_named() {
     let bench = Bench::new();
     let path = bench.path("disk");

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, wait};
 
 use crate::scene::{self, GATEWAY, PATIENCE};
@@ -132,6 +133,41 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         until_said(cluster, "status", |said| said.contains("All is well"))?;
         let mut ledger = scene::stop_clean(load)?.ledger;
         scene::read_back(cluster, GATEWAY, &mut ledger)
+    })
+}
+
+#[test]
+fn full_disks_grow_in_place_when_their_engines_restart() -> Result<()> {
+    const MIB: usize = 1 << 20;
+    let small = ClusterOptions {
+        disk_bytes: 130 << 20,
+        ..options(1, None)
+    };
+    with_fresh(&small, |cluster| {
+        cairn(cluster, "volume create v --size 200MiB --replicas 1")?;
+        let connect = |cluster: &Cluster| Client::connect(&cluster.engines[0].nbd_tcp(), "v");
+        let fill = |client: &mut Client, piece: usize| client.write((piece * MIB) as u64, &vec![piece as u8; MIB]);
+        let mut client: Client = connect(cluster)?;
+        let fitted: usize = (0..200).take_while(|piece| fill(&mut client, *piece).is_ok()).count();
+        ensure!(fitted < 130, "{fitted} MiB fitted");
+        drop(client);
+        let (disk, path): (String, PathBuf) = (cluster.disk_id(0)?, cluster.dir().join("a.disk"));
+        File::options().write(true).open(path)?.set_len(512 << 20)?;
+        for _ in 0..2 {
+            cluster.engines[0].kill()?;
+            cluster.start_engines()?;
+            cluster.wait_ready()?;
+            until_said(cluster, "disk list", |said| {
+                said.contains("512 MiB") && said.contains(&disk) && !said.contains("grown")
+            })?;
+            let mut client: Client = connect(cluster)?;
+            (fitted..200).try_for_each(|piece| fill(&mut client, piece))?;
+            for piece in 0..200 {
+                let found = client.read((piece * MIB) as u64, MIB as u32)?;
+                ensure!(found == vec![piece as u8; MIB], "MiB {piece} has changed");
+            }
+        }
+        Ok(())
     })
 }
 

@@ -130,6 +130,10 @@ pub trait DiskBackend: Send + Sync {
     fn format(&self, path: &Path, regions: Option<u8>) -> Result<DiskLabel, DiskError>;
     /// Writes cluster and node into an unclaimed disk's superblock. Claimed by them already is done.
     fn claim(&self, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DiskLabel, DiskError>;
+    /// Extends a disk that is open, and not started, over what its device has grown by.
+    fn grow(&self, _path: &Path, label: &DiskLabel) -> Result<DiskLabel, DiskError> {
+        Ok(label.clone())
+    }
     /// Starts the disk's thread, which recovers and then serves.
     fn start(
         &self,

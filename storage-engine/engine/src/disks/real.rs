@@ -107,6 +107,15 @@ impl DiskBackend for Reactors {
         Ok(DiskLabel::of(disk.superblock()))
     }
 
+    fn grow(&self, path: &Path, _label: &DiskLabel) -> Result<DiskLabel, DiskError> {
+        // Not under the lock: if the disk hangs, the others start without it.
+        let mut disk: Disk = self.held().remove(path).ok_or_else(|| refuse("it is not open"))?;
+        let grown: Result<DiskLabel, DiskError> =
+            disk.grow().map(|()| DiskLabel::of(disk.superblock())).map_err(refuse);
+        self.held().insert(path.to_owned(), disk);
+        grown
+    }
+
     fn start(
         &self,
         config: &DiskConfig,

@@ -1,5 +1,6 @@
 //! The state of each configured disk, in the order of the configuration. Each region of a disk counts as one here; they are claimed and fail together.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -110,6 +111,18 @@ fn look(backend: &dyn DiskBackend, config: &DiskConfig) -> DiskView {
     view_of(config, backend.inspect(&config.path))
 }
 
+/// Works on a disk's superblock in a thread that is left behind if the disk hangs.
+fn unless_hung(work: impl FnOnce() -> Result<DiskLabel, DiskError> + Send + 'static) -> Result<DiskLabel, DiskError> {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || sender.send(work()));
+    receiver.recv_timeout(INSPECT_PATIENCE).unwrap_or_else(|_| {
+        Err(DiskError(format!(
+            "it does not answer within {} s",
+            INSPECT_PATIENCE.as_secs()
+        )))
+    })
+}
+
 fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> DiskView {
     let (label, state) = match inspected {
         Ok(label) if label.cluster.is_nil() => (Some(label), DiskState::Unclaimed),
@@ -136,22 +149,11 @@ pub struct DiskSet {
 impl DiskSet {
     /// Reads the superblock of each disk. One that cannot be read, or hangs, does not stop the others.
     pub fn inspect(backend: Arc<dyn DiskBackend>, configs: &[DiskConfig]) -> Self {
-        let begin = |config: &DiskConfig| {
-            let ((sender, receiver), backend, path) = (mpsc::channel(), Arc::clone(&backend), config.path.clone());
-            std::thread::spawn(move || sender.send(backend.inspect(&path)));
-            receiver
-        };
         let mut slots: Vec<DiskView> = Vec::new();
         for config in configs {
             // One after the other: of two paths to one disk, the first gets it.
-            let inspected = begin(config).recv_timeout(INSPECT_PATIENCE);
-            let silent = |_| {
-                Err(DiskError(format!(
-                    "it does not answer within {} s",
-                    INSPECT_PATIENCE.as_secs()
-                )))
-            };
-            slots.extend(view_of(config, inspected.unwrap_or_else(silent)).regions());
+            let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (Arc::clone(&backend), config.path.clone());
+            slots.extend(view_of(config, unless_hung(move || backend.inspect(&path))).regions());
         }
         Self {
             backend,
@@ -345,6 +347,9 @@ impl DiskSet {
             };
             // The state is set first: the thread may report its recovery before this call returns.
             self.set(label.disk, DiskState::Recovering, None);
+            if label.regions == 1 {
+                self.grow(&view.config, label);
+            }
             match self.backend.start(&view.config, label, observer_of(label.disk)) {
                 Ok(thread) => {
                     if let Some(slot) = self.slots().iter_mut().find(|slot| slot.id() == Some(label.disk)) {
@@ -365,6 +370,20 @@ impl DiskSet {
             {
                 self.fail(label.disk, &reason);
             }
+        }
+    }
+
+    /// A disk that cannot grow serves with the size that it has.
+    fn grow(&self, config: &DiskConfig, label: &DiskLabel) {
+        let (backend, path, before): (Arc<dyn DiskBackend>, PathBuf, DiskLabel) =
+            (self.backend(), config.path.clone(), label.clone());
+        match unless_hung(move || backend.grow(&path, &before)) {
+            Ok(grown) if grown == *label => {}
+            Ok(grown) => {
+                tracing::info!(disk = %label.disk, from = label.size_bytes, to = grown.size_bytes, "the disk has grown");
+                self.update(label.disk, |slot| slot.label = Some(grown.clone()));
+            }
+            Err(error) => tracing::warn!(disk = %label.disk, %error, "the disk cannot grow with its device"),
         }
     }
 

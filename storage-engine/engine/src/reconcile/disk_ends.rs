@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::ids::DiskId;
 use cairn_catalogue::Catalogue;
+use cairn_format::superblock::has_grown;
 use tokio::task::JoinHandle;
 
 use super::watch::Task;
@@ -21,8 +22,6 @@ use crate::state::Engine;
 
 /// The pause between two looks at the devices' sizes.
 const MEASURE_PAUSE: Duration = Duration::from_secs(5);
-/// A device has grown if it exceeds its disk by more than this part, as a divisor.
-const GROWTH_MIN: u64 = 100;
 
 /// The background task's memory.
 #[derive(Default)]
@@ -110,7 +109,7 @@ fn measure(engine: &Engine) {
         let size_bytes: Option<u64> = File::open(&slot.config.path)
             .and_then(|mut file| file.seek(SeekFrom::End(0)))
             .ok();
-        let grown: Option<u64> = size_bytes.filter(|bytes| *bytes > formatted + formatted / GROWTH_MIN);
+        let grown: Option<u64> = size_bytes.filter(|bytes| has_grown(formatted, *bytes));
         engine.disks.update(disk, |region| region.grown_to_bytes = grown);
     }
 }

@@ -300,6 +300,14 @@ impl Cluster {
         }
     }
 
+    /// The disk of a node that does not run grows with its device.
+    pub fn grow_disk(&mut self, number: usize, size_bytes: u64) {
+        let node: &mut Node = &mut self.nodes[number];
+        assert!(!node.is_running(), "node {number} runs");
+        node.disk.grow(size_bytes);
+        node.config.geometry = Geometry::for_device(size_bytes, self.setup.segment_bytes).unwrap();
+    }
+
     /// The power of a node fails.
     pub fn crash(&mut self, number: usize) {
         assert!(self.nodes[number].is_running(), "node {number} does not run");

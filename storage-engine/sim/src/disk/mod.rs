@@ -166,6 +166,13 @@ impl SimDisk {
         formatted
     }
 
+    /// The device gets larger.
+    pub fn grow(&mut self, size_bytes: u64) {
+        self.size_bytes = size_bytes;
+        self.pages
+            .resize(usize::try_from(size_bytes / PAGE as u64).unwrap(), None);
+    }
+
     /// Takes a write; it becomes durable in [`Self::complete`].
     pub fn submit(&mut self, io: IoId, offset: u64, buffers: Vec<Bytes>) {
         assert_eq!(offset % PAGE as u64, 0, "{io:?} is not aligned");

@@ -94,6 +94,48 @@ fn a_full_disk_refuses_writes_and_serves_reads() {
     }
 }
 
+/// A larger disk keeps a larger reserve, which at first it does not have.
+#[test]
+fn a_full_disk_that_has_grown_takes_writes_also_after_power_failures() {
+    for (seed, size_bytes) in [(520, 128 << 20), (521, 400 << 20), (522, 2 << 30)] {
+        let mut cluster: Cluster = Cluster::new(Setup {
+            disk_bytes: 50 << 20,
+            segment_bytes: 2 << 20,
+            ..Setup::new(seed)
+        });
+        let spec: GroupSpec = cluster.spec(VOLUME, 64 << 8, 3);
+        cluster.create(&spec);
+        let device: DeviceId = cluster.open(0, &spec);
+        let mut written: Vec<u64> = write_until_refused(&mut cluster, device);
+        for round in 0..8 {
+            for node in 0..3 {
+                cluster.crash(node);
+                cluster.grow_disk(node, size_bytes);
+                cluster.start(node);
+            }
+            // The first rounds end while the new segments are being taken into use.
+            cluster.run(Duration::from_millis(1 << round));
+        }
+        cluster.await_recovery();
+        cluster.run(Duration::from_secs(4));
+        let device: DeviceId = cluster.open(1, &spec);
+        for write in written.len() as u64..250 {
+            let (offset, data): (u64, Bytes) = (offset_of(write), vec![(write + 1) as u8; LENGTH as usize].into());
+            let reply = cluster.call(1, device, BlockOp::Write { offset, data });
+            assert_eq!(reply, Ok(BlockReply::Done), "write {write} of seed {seed}");
+            written.push(write);
+        }
+        for node in 0..3 {
+            cluster.crash(node);
+            cluster.start(node);
+        }
+        cluster.await_recovery();
+        cluster.run(Duration::from_secs(4));
+        let device: DeviceId = cluster.open(2, &spec);
+        check(&mut cluster, 2, device, &written);
+    }
+}
+
 #[test]
 fn failovers_on_a_full_disk_go_on_for_long() {
     // Elections, attachments and trims write records without payload: a reserve must last for them.
