@@ -6,11 +6,18 @@ use std::process::Command;
 
 use crate::args::DiskExportArgs;
 use crate::dev::binary;
-use crate::error::CliError;
+use crate::error::{CliError, Kind};
 use crate::output::Output;
 
 /// Returns only if the program cannot be run.
 pub(crate) fn run(args: &DiskExportArgs, output: Output) -> CliError {
+    if args.stop_engine {
+        return CliError::new(
+            Kind::Usage,
+            "--stop-engine is for `kubectl cairn`",
+            "stop the engine yourself",
+        );
+    }
     let program: PathBuf = match binary::find(args.engine_binary.as_deref()) {
         Ok(program) => program,
         Err(error) => return error,

@@ -124,7 +124,8 @@ pub enum DiskCommand {
   cairn disk export /dev/sdb                                     list its volumes and snapshots
   cairn disk export /dev/sdb data data.img
   cairn disk export /dev/sdb data@monday - | zstd > data.zst     a snapshot, to standard output
-  cairn disk export /dev/sdb secret secret.img --master-keys /etc/cairn/master-keys")]
+  cairn disk export /dev/sdb secret secret.img --master-keys /etc/cairn/master-keys
+  kubectl cairn disk export node-b:/dev/sdb shop/data data.img --stop-engine")]
     Export(DiskExportArgs),
 }
 
@@ -261,7 +262,7 @@ pub struct ListArgs {
 /// Arguments of `cairn disk export`.
 #[derive(Args, Debug, Clone, serde::Serialize)]
 pub struct DiskExportArgs {
-    /// The device, partition or file
+    /// The device, partition or file; NODE:PATH with `kubectl cairn`
     pub path: PathBuf,
     /// Names or numbers; write `id:7` or `name:7` if a word could be both
     #[arg(value_name = "VOLUME[@SNAPSHOT]", requires = "file")]
@@ -283,6 +284,13 @@ pub struct DiskExportArgs {
     /// Overwrite FILE if it exists; it may then also be a block device, but never a Cairn disk
     #[arg(long)]
     pub force: bool,
+    /// If an engine has the disk open, wait up to 5 minutes for it to stop
+    #[arg(long)]
+    pub wait: bool,
+    /// With `kubectl cairn`: take the disk from the node's engine, which is restarted before and after the export
+    #[arg(long)]
+    #[serde(skip)]
+    pub stop_engine: bool,
     /// The cairn-engine program, which does the reading [default: beside this program, or in PATH]
     #[arg(long, value_name = "PATH")]
     #[serde(skip)]

@@ -1,6 +1,8 @@
 //! `kubectl cairn`: this program under the name `kubectl-cairn`. Commands for engines run in a pod of Cairn, which has the certificate for them.
 
 mod dashboard;
+mod export;
+mod image;
 pub(crate) mod pod;
 mod words;
 
@@ -10,7 +12,7 @@ use std::process::{ExitCode, ExitStatus};
 
 use clap::Parser as _;
 
-use crate::args::{Cli, Command};
+use crate::args::{Cli, Command, DiskCommand};
 use crate::error::CliError;
 use crate::kubernetes::kubectl::{Kubectl, cannot_run};
 use pod::Pod;
@@ -60,16 +62,16 @@ pub fn forwards(command: &Command) -> bool {
 /// # Errors
 /// If no pod answers.
 pub fn forward(cli: &Cli) -> Result<ExitCode, CliError> {
+    let kubectl: Kubectl = Kubectl::new(&cli.global).pinned();
+    if let Command::Disk(DiskCommand::Export(args)) = &cli.command {
+        return export::run(&kubectl, &cli.global, args);
+    }
     let component: &str = if matches!(cli.command, Command::Backup(_)) {
         "backup"
     } else {
         "engine"
     };
-    let pod = Pod::find(
-        &Kubectl::new(&cli.global).pinned(),
-        component,
-        cli.global.on_behalf_of.is_none(),
-    )?;
+    let pod = Pod::find(&kubectl, component, cli.global.on_behalf_of.is_none())?;
     let status: ExitStatus = match &cli.command {
         Command::Dashboard(args) => dashboard::forward(&pod, &cli.global, args)?,
         _ => pod

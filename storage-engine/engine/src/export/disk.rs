@@ -2,12 +2,15 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::{Failure, Kind};
 use cairn_export::{Device, Region};
 use cairn_format::superblock::Superblock;
 use cairn_reactor::{DiskError, ReadOnlyDisk};
+
+const RELEASE_PATIENCE: Duration = Duration::from_secs(300);
 
 pub(super) struct OpenDisk {
     pub(super) path: PathBuf,
@@ -27,6 +30,17 @@ impl OpenDisk {
             path: path.to_owned(),
             disk,
         })
+    }
+
+    /// Opens a disk as soon as its engine has closed it.
+    pub(super) fn await_release(path: &Path) -> Result<Self, Failure> {
+        let begun: Instant = Instant::now();
+        loop {
+            match Self::open(path) {
+                Err(failure) if failure.kind == Kind::Conflict && begun.elapsed() < RELEASE_PATIENCE => {}
+                opened => return opened,
+            }
+        }
     }
 
     pub(super) const fn superblock(&self) -> &Superblock {
@@ -51,7 +65,7 @@ fn refusal(error: &DiskError) -> Failure {
             return Failure::new(
                 Kind::Conflict,
                 what,
-                "stop its engine first: a disk that changes cannot be exported",
+                "stop its engine first, with --stop-engine on Kubernetes: a disk that changes cannot be exported",
             );
         }
         // Its usual message suggests formatting.

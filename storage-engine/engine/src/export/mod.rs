@@ -50,6 +50,7 @@ struct Request {
     master_keys: Option<PathBuf>,
     region: Option<u8>,
     force: bool,
+    wait: bool,
     is_json: bool,
 }
 
@@ -66,7 +67,13 @@ pub fn run(request: &str) -> ExitCode {
 }
 
 fn export(request: &Request) -> Result<(), Failure> {
-    let disk: OpenDisk = OpenDisk::open(&request.path)?;
+    let disk: OpenDisk = match OpenDisk::open(&request.path) {
+        Err(failure) if request.wait && failure.kind == Kind::Conflict => {
+            report::waiting(&request.path);
+            OpenDisk::await_release(&request.path)?
+        }
+        opened => opened?,
+    };
     if let Some(file) = &request.file {
         target::check(file, &request.path, request.force)?;
     }

@@ -43,6 +43,11 @@ pub(super) fn fail(failure: &Failure) -> ExitCode {
     ExitCode::from(exit_code(failure.kind))
 }
 
+/// `kubectl cairn` stops the engine when it reads this line.
+pub(super) fn waiting(disk: &Path) {
+    print(true, &format!("Waiting for disk {} to be released.", disk.display()));
+}
+
 impl Report {
     pub(super) fn new(is_json: bool, is_stdout_taken: bool) -> Self {
         Self {

@@ -1,6 +1,13 @@
 //! Two of three machines are destroyed while a pod writes, and the manual's commands bring its volume back.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::scratch_dir;
+use cairn_tests::command::Ran;
+use cairn_tests::wait;
+use serde_json::Value;
 
 use super::faults::node_of;
 use super::plugin::shell;
@@ -13,6 +20,7 @@ use crate::cluster::faults::Fault;
 pub(crate) const NODES: u8 = 3;
 const POD: &str = "recorder-0";
 const PAGE: &str = include_str!("../../../../docs/operations/disaster-recovery.md");
+const EXPORT_PAGE: &str = include_str!("../../../../docs/operations/disk-export.md");
 
 /// The commands that the manual prints, for these claims and lost nodes.
 fn printed(claims: &[&str], lost: &[String]) -> Result<Vec<String>> {
@@ -37,6 +45,49 @@ fn printed(claims: &[&str], lost: &[String]) -> Result<Vec<String>> {
         .collect())
 }
 
+/// Without any quorum, the manual's command gives a filesystem that has the pod's records.
+fn export(cluster: &Cluster, node: &str) -> Result<()> {
+    let directory: PathBuf = scratch_dir("export")?;
+    let run = |line: &str| shell(cluster, &format!("cd {}; {line}", directory.display()));
+    let disks: Value = serde_json::from_str(&run("kubectl cairn disk list -o json").ok()?.stdout)?;
+    let mut disks = disks["disks"].as_array().into_iter().flatten();
+    let path: Option<&str> = disks
+        .find(|disk| disk["node"] == node)
+        .and_then(|disk| disk["path"].as_str());
+    let line: String = EXPORT_PAGE
+        .lines()
+        .find(|line| line.starts_with("kubectl cairn disk export"))
+        .context("no such command")?
+        .replace("node-b:/dev/sdb", &format!("{node}:{}", path.context("no such disk")?))
+        .replace("shop/data", &format!("default/data-{POD}"));
+    let refused: Ran = run(&line.replace("--stop-engine", "")).run()?;
+    ensure!(
+        refused.stderr.contains("is in use") && refused.code != Some(0),
+        "{}",
+        refused.text()
+    );
+    println!(
+        "    {}",
+        run(&format!("{line} 2>&1")).ok()?.stdout.trim().replace('\n', "\n    ")
+    );
+    let files: String = run("e2fsck -fy data.img >&2 || [ $? = 1 ]; debugfs -R 'ls -p /' data.img")
+        .ok()?
+        .stdout;
+    ensure!(files.contains("/100"), "the image has no file: {files}");
+    ensure!(
+        !run("kubectl get pods --all-namespaces")
+            .ok()?
+            .stdout
+            .contains("cairn-export")
+    );
+    wait::until("the disk serves again", Duration::from_secs(300), || {
+        let told: Ran = run("kubectl cairn cluster salvage").run()?;
+        ensure!(told.stderr.contains("are lost"), "{}", told.text());
+        Ok(())
+    })?;
+    Ok(std::fs::remove_dir_all(&directory)?)
+}
+
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let recorders: Recorders = Recorders::start(cluster)?;
     let survivor: String = node_of(cluster, POD)?;
@@ -45,6 +96,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     // From here on the survivor is part of each quorum. Records that are heard now may have been written before.
     (0..3).try_for_each(|_| recorders.await_progress([POD]))?;
     cluster.inflict(Fault::PowerOff, &lost[1])?;
+    export(cluster, &survivor)?;
     let claims: String = get(cluster, "pvc", "{.items[*].metadata.name}")?;
     for command in printed(&claims.split(' ').collect::<Vec<&str>>(), &lost)? {
         shell(cluster, &format!("kubectl {command}")).ok()?;

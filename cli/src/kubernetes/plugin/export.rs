@@ -1,0 +1,246 @@
+//! `kubectl cairn disk export`: reads a node's disk in a pod of its own, and stores the image on this machine.
+//!
+//! The pod is a copy of the engines' template, so it has the node's devices, its catalogue and the master keys, and needs no engine
+//! that works. If one has the disk open, the export waits for its lock while the engine's pod is deleted. The next engine finds the
+//! disk in use, and is restarted once more at the end.
+//!
+//! A broken `kubectl exec` looks like the end of the image. So an image counts only if the export has reported its size, and that
+//! many bytes have arrived.
+
+use std::io::{BufRead as _, BufReader, Read};
+use std::process::{Child, ExitCode, ExitStatus, Stdio};
+use std::thread;
+
+use serde_json::{Value, json};
+
+use super::image::Image;
+use crate::args::{DiskExportArgs, GlobalArgs};
+use crate::error::{CliError, Kind};
+use crate::kubernetes::kubectl::{Kubectl, cannot_run, name, obstacle, text};
+use crate::output::{Output, remark};
+
+/// How the export's line begins that says that the disk is in use.
+const WAITING: &str = "Waiting for disk ";
+
+/// The pod that reads. Dropping it cleans up.
+struct Reader {
+    kubectl: Kubectl,
+    node: String,
+    pod: String,
+    may_stop_engine: bool,
+    has_stopped_engine: bool,
+}
+
+pub(super) fn run(kubectl: &Kubectl, global: &GlobalArgs, args: &DiskExportArgs) -> Result<ExitCode, CliError> {
+    let place: String = args.path.to_string_lossy().into_owned();
+    let (node, path): (&str, &str) = place.split_once(":/").ok_or_else(|| {
+        CliError::new(
+            Kind::Usage,
+            format!("'{place}' does not name a node's disk"),
+            "write NODE:PATH, such as node-b:/dev/sdb; `kubectl cairn disk list` shows both",
+        )
+    })?;
+    let mut image: Option<Image> = args
+        .file
+        .as_deref()
+        .map(|file| Image::create(file, args.force))
+        .transpose()?;
+    let volume: Option<String> = match &args.volume {
+        Some(word) => Some(volume_of(kubectl, global.claims_in.as_deref(), word)?),
+        None => None,
+    };
+    let is_json: bool = Output(global.output).is_json();
+    let words: Vec<String> = words(args, &format!("/{path}"), volume, is_json);
+    outlive_interrupts();
+    let mut reader: Reader = Reader::start(kubectl, node, args.stop_engine)?;
+    let (status, result): (ExitStatus, Option<Value>) = reader.export(&words, image.as_mut())?;
+    let code: u8 = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
+    match (image, result) {
+        (Some(image), Some(result)) => image.finish(result, is_json)?,
+        (Some(_), None) if code == 0 => {
+            return Err(CliError::failed("the connection to the pod broke", "run it again"));
+        }
+        _ => {}
+    }
+    Ok(ExitCode::from(code))
+}
+
+/// The name of a PVC's volume, by Kubernetes: no engine may be there to ask. Any other word stays.
+fn volume_of(kubectl: &Kubectl, namespace: Option<&str>, word: &str) -> Result<String, CliError> {
+    let (claim, snapshot): (&str, &str) = word.split_at(word.find('@').unwrap_or(word.len()));
+    let Some((namespace, claim)) = claim.split_once('/').or(namespace.zip(Some(claim))) else {
+        return Ok(word.to_owned());
+    };
+    let found: Value = kubectl.get(&["pvc", "--namespace", namespace, claim])?;
+    let volume: Value = match found["spec"]["volumeName"].as_str() {
+        Some(volume) => kubectl.get(&["pv", volume])?,
+        None => Value::Null,
+    };
+    match volume["spec"]["csi"]["volumeHandle"].as_str() {
+        Some(handle) => Ok(format!("name:{handle}{snapshot}")),
+        None => Err(CliError::new(
+            Kind::NotFound,
+            format!("there is no bound PVC '{namespace}/{claim}'"),
+            "name the volume itself: without VOLUME and FILE, the command lists those of the disk",
+        )),
+    }
+}
+
+/// The command line in the pod.
+fn words(args: &DiskExportArgs, path: &str, volume: Option<String>, is_json: bool) -> Vec<String> {
+    let catalogues = args.catalogue.iter().map(|path| ("catalogue", path));
+    let files = catalogues
+        .chain(args.config.iter().map(|path| ("config", path)))
+        .chain(args.master_keys.iter().map(|path| ("master-keys", path)));
+    let mut words: Vec<String> = ["cairn", "disk", "export", path].map(str::to_owned).into();
+    words.extend(files.map(|(flag, path)| format!("--{flag}={}", path.display())));
+    words.extend(args.region.map(|region| format!("--region={region}")));
+    words.extend((args.stop_engine || args.wait).then(|| "--wait".to_owned()));
+    words.extend((is_json || volume.is_some()).then(|| "--output=json".to_owned()));
+    words.extend(
+        volume
+            .into_iter()
+            .flat_map(|volume| ["--".to_owned(), volume, "-".to_owned()]),
+    );
+    words
+}
+
+/// Ctrl-C then ends only `kubectl`, and this process cleans up.
+fn outlive_interrupts() {
+    thread::spawn(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(tokio::signal::ctrl_c())
+    });
+}
+
+/// An engine's pod that runs no engine, and that nothing takes for one. Its own process only waits for input.
+fn pod(engines: &Value, node: &str) -> Value {
+    let template: &Value = &engines["spec"]["template"];
+    let mut spec: Value = template["spec"].clone();
+    for (key, value) in [
+        ("nodeName", json!(node)),
+        ("affinity", Value::Null),
+        ("restartPolicy", json!("Never")),
+        ("terminationGracePeriodSeconds", json!(1)),
+    ] {
+        spec[key] = value;
+    }
+    for (key, value) in [
+        ("command", json!(["cairn", "copy", "/source", "/target"])),
+        ("stdin", json!(true)),
+        ("readinessProbe", Value::Null),
+        ("resources", json!({})),
+    ] {
+        spec["containers"][0][key] = value;
+    }
+    json!({"apiVersion": "v1", "kind": "Pod", "spec": spec, "metadata": {
+        "generateName": "cairn-export-",
+        "labels": {"app.kubernetes.io/name": "cairn", "app.kubernetes.io/component": "export"},
+        "annotations": template["metadata"]["annotations"],
+    }})
+}
+
+impl Reader {
+    fn start(kubectl: &Kubectl, node: &str, may_stop_engine: bool) -> Result<Self, CliError> {
+        let kubectl: Kubectl = kubectl.clone().in_namespace(&kubectl.own_namespace()?);
+        if kubectl.get(&["node", node])?.is_null() {
+            return Err(CliError::new(
+                Kind::NotFound,
+                format!("there is no node '{node}'"),
+                "kubectl get nodes",
+            ));
+        }
+        let engines: Value = kubectl.json(&["get", "daemonset", "cairn-engine"])?;
+        let created: String = kubectl.send(&["create", "--output=jsonpath={.metadata.name}"], &pod(&engines, node))?;
+        let reader: Self = Self {
+            kubectl,
+            node: node.to_owned(),
+            pod: created.trim().to_owned(),
+            may_stop_engine,
+            has_stopped_engine: false,
+        };
+        let wait: [&str; 5] = ["wait", "pod", &reader.pod, "--for=condition=Ready", "--timeout=5m"];
+        if reader.kubectl.run(&wait).is_err() {
+            let pod: Value = reader.kubectl.get(&["pod", &reader.pod])?;
+            return Err(CliError::new(
+                Kind::Unavailable,
+                format!("no pod starts on node {node}: {}", obstacle(&pod)),
+                "attach the disk to another machine, and run `cairn disk export` there",
+            ));
+        }
+        Ok(reader)
+    }
+
+    /// How the export ended, and its JSON result if it came to the end of an image.
+    fn export(&mut self, words: &[String], image: Option<&mut Image>) -> Result<(ExitStatus, Option<Value>), CliError> {
+        let mut exec: Child = self
+            .kubectl
+            .command(&["exec", "--quiet", &self.pod, "--"])
+            .args(words)
+            .stdin(Stdio::null())
+            .stdout(if image.is_some() {
+                Stdio::piped()
+            } else {
+                Stdio::inherit()
+            })
+            .stderr(Stdio::piped())
+            .spawn()
+            .map_err(|error| cannot_run(&error))?;
+        let (bytes, messages) = (exec.stdout.take(), exec.stderr.take());
+        let (stored, result): (Result<(), CliError>, Option<Value>) = thread::scope(|scope| {
+            let listening = scope.spawn(|| messages.and_then(|messages| self.listen(messages)));
+            let stored: Result<(), CliError> = image.zip(bytes).map_or(Ok(()), |(image, bytes)| image.receive(bytes));
+            if stored.is_err() {
+                // It may have ended already.
+                let _ = exec.kill();
+            }
+            (stored, listening.join().unwrap_or_default())
+        });
+        let status: ExitStatus = exec.wait().map_err(|error| cannot_run(&error))?;
+        stored.map(|()| (status, result))
+    }
+
+    /// Passes the export's messages on, but for its result, and stops the engine when it waits for the disk.
+    fn listen(&mut self, messages: impl Read) -> Option<Value> {
+        let mut result: Vec<String> = Vec::new();
+        for line in BufReader::new(messages).lines().map_while(Result::ok) {
+            if line == "{" || result.last().is_some_and(|last| last != "}") {
+                result.push(line);
+                continue;
+            }
+            remark(&line);
+            if self.may_stop_engine && line.starts_with(WAITING) {
+                self.has_stopped_engine = true;
+                self.restart_engine();
+            }
+        }
+        serde_json::from_str(&result.concat()).ok()
+    }
+
+    fn restart_engine(&self) {
+        let labels: &str = "--selector=app.kubernetes.io/name=cairn,app.kubernetes.io/component=engine";
+        let restarted: Result<(), CliError> = self.kubectl.list(&["pods", labels]).and_then(|pods| {
+            let mut own = pods.iter().filter(|pod| text(&pod["spec"]["nodeName"]) == self.node);
+            own.try_for_each(|pod| self.kubectl.delete("pod", name(pod)))
+        });
+        match restarted {
+            Ok(()) => remark(&format!("Restarting the engine on {}.", self.node)),
+            Err(error) => remark(&format!(
+                "warning: delete the engine's pod on {}: {}",
+                self.node, error.what
+            )),
+        }
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        // The disk is free only when the pod has ended.
+        if let Err(error) = self.kubectl.run(&["delete", "pod", &self.pod, "--timeout=1m"]) {
+            remark(&format!("warning: delete the pod {}: {}", self.pod, error.what));
+        }
+        if self.has_stopped_engine {
+            self.restart_engine();
+        }
+    }
+}
