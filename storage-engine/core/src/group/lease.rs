@@ -29,6 +29,8 @@ pub(crate) struct Lease {
     revoked: bool,
     /// The highest stamp each follower has answered in this term.
     answered: BTreeMap<ReplicaId, Timestamp>,
+    /// A voter whose removal waits for fresh answers of the others, and since when.
+    probe: Option<(ReplicaId, Timestamp)>,
 }
 
 impl Lease {
@@ -51,6 +53,12 @@ impl Lease {
     /// A transfer was asked for: no lease for the rest of the term.
     pub(crate) fn revoke(&mut self, seeded: Seeded) {
         self.revoked = !mutated!(seeded, LeaseKeptOnTransfer);
+    }
+
+    /// When the removal of a voter was first asked for in this term.
+    pub(crate) fn probe_for(&mut self, leaving: ReplicaId, now: Timestamp) -> Timestamp {
+        self.probe.take_if(|(other, _)| *other != leaving);
+        self.probe.get_or_insert((leaving, now)).1
     }
 
     /// The highest stamp that a member has answered in this term.

@@ -260,13 +260,11 @@ impl Group {
         if !left.len().is_multiple_of(2) || !self.membership.is_voter(replica) || !self.is_live(shared, replica) {
             return Ok(());
         }
-        self.removal_asked.take_if(|(asked, _)| *asked != replica);
-        let (_, asked_at): (ReplicaId, Timestamp) = *self.removal_asked.get_or_insert((replica, shared.now));
+        let asked_at: Timestamp = self.lease.probe_for(replica, shared.now);
         let has_answered = |voter: &&ReplicaId| {
             **voter == self.replica || self.lease.last_answer(self.term(), **voter) >= Some(asked_at)
         };
         if left.iter().filter(has_answered).count() > left.len() / 2 {
-            self.removal_asked = None;
             return Ok(());
         }
         Err(format!(

@@ -139,8 +139,6 @@ pub(crate) struct Group {
     durable_revision: LogIndex,
     /// A later one, on its way to the disk.
     pending_revision: Option<members::PendingRevision>,
-    /// A voter whose removal waits for the others to answer, and when it was first asked for.
-    removal_asked: Option<(ReplicaId, Timestamp)>,
     /// Where messages came from whose senders became members in a part of the log that is not applied here.
     strangers: BTreeMap<ReplicaId, DiskId>,
     /// The removal that follows a promotion which is under way.
@@ -321,7 +319,6 @@ impl Group {
             members_changed: false,
             durable_revision: members.revision,
             pending_revision: None,
-            removal_asked: None,
             strangers: BTreeMap::new(),
             swap: None,
             succession: leader_transfer::Succession::default(),
