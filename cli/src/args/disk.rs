@@ -291,6 +291,9 @@ pub struct DiskExportArgs {
     #[arg(long)]
     #[serde(skip)]
     pub stop_engine: bool,
+    /// After writing an image, exit only when standard input ends
+    #[arg(long, hide = true)]
+    pub linger: bool,
     /// The cairn-engine program, which does the reading [default: beside this program, or in PATH]
     #[arg(long, value_name = "PATH")]
     #[serde(skip)]

@@ -4,11 +4,12 @@
 //! that works. If one has the disk open, the export waits for its lock while the engine's pod is deleted. The next engine finds the
 //! disk in use, and is restarted once more at the end.
 //!
-//! A broken `kubectl exec` looks like the end of the image. So an image counts only if the export has reported its size, and that
-//! many bytes have arrived.
+//! `kubectl exec` exits with 0 when its connection breaks, and may drop the output that is under way when the command ends. So an image
+//! counts only if the export has reported its size and that many bytes have arrived, and the export lingers until then.
 
 use std::io::{BufRead as _, BufReader, Read};
-use std::process::{Child, ExitCode, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, ExitCode, ExitStatus, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use serde_json::{Value, json};
@@ -29,6 +30,26 @@ struct Reader {
     pod: String,
     may_stop_engine: bool,
     has_stopped_engine: bool,
+}
+
+/// Lets the export end, by closing its input, once all of the image has arrived.
+struct Arrival {
+    input: Option<ChildStdin>,
+    size_bytes: Option<u64>,
+    received_bytes: u64,
+}
+
+impl Arrival {
+    fn note(shared: &Mutex<Self>, change: impl FnOnce(&mut Self)) {
+        let own: &mut Self = &mut shared.lock().unwrap_or_else(PoisonError::into_inner);
+        change(own);
+        if own
+            .size_bytes
+            .is_some_and(|size_bytes| size_bytes <= own.received_bytes)
+        {
+            own.input = None;
+        }
+    }
 }
 
 pub(super) fn run(kubectl: &Kubectl, global: &GlobalArgs, args: &DiskExportArgs) -> Result<ExitCode, CliError> {
@@ -100,7 +121,7 @@ fn words(args: &DiskExportArgs, path: &str, volume: Option<String>, is_json: boo
     words.extend(
         volume
             .into_iter()
-            .flat_map(|volume| ["--".to_owned(), volume, "-".to_owned()]),
+            .flat_map(|volume| ["--linger".to_owned(), "--".to_owned(), volume, "-".to_owned()]),
     );
     words
 }
@@ -175,9 +196,9 @@ impl Reader {
     fn export(&mut self, words: &[String], image: Option<&mut Image>) -> Result<(ExitStatus, Option<Value>), CliError> {
         let mut exec: Child = self
             .kubectl
-            .command(&["exec", "--quiet", &self.pod, "--"])
+            .command(&["exec", "--quiet", "--stdin", &self.pod, "--"])
             .args(words)
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(if image.is_some() {
                 Stdio::piped()
             } else {
@@ -187,9 +208,17 @@ impl Reader {
             .spawn()
             .map_err(|error| cannot_run(&error))?;
         let (bytes, messages) = (exec.stdout.take(), exec.stderr.take());
+        let arrival: Mutex<Arrival> = Mutex::new(Arrival {
+            input: exec.stdin.take(),
+            size_bytes: None,
+            received_bytes: 0,
+        });
+        let count = |bytes: u64| Arrival::note(&arrival, |own| own.received_bytes = bytes);
         let (stored, result): (Result<(), CliError>, Option<Value>) = thread::scope(|scope| {
-            let listening = scope.spawn(|| messages.and_then(|messages| self.listen(messages)));
-            let stored: Result<(), CliError> = image.zip(bytes).map_or(Ok(()), |(image, bytes)| image.receive(bytes));
+            let listening = scope.spawn(|| messages.and_then(|messages| self.listen(messages, &arrival)));
+            let stored: Result<(), CliError> = image
+                .zip(bytes)
+                .map_or(Ok(()), |(image, bytes)| image.receive(bytes, count));
             if stored.is_err() {
                 // It may have ended already.
                 let _ = exec.kill();
@@ -201,11 +230,15 @@ impl Reader {
     }
 
     /// Passes the export's messages on, but for its result, and stops the engine when it waits for the disk.
-    fn listen(&mut self, messages: impl Read) -> Option<Value> {
-        let mut result: Vec<String> = Vec::new();
-        for line in BufReader::new(messages).lines().map_while(Result::ok) {
-            if line == "{" || result.last().is_some_and(|last| last != "}") {
-                result.push(line);
+    fn listen(&mut self, messages: impl Read, arrival: &Mutex<Arrival>) -> Option<Value> {
+        let mut result: Option<Value> = None;
+        let mut lines = BufReader::new(messages).lines().map_while(Result::ok);
+        while let Some(line) = lines.next() {
+            if line == "{" {
+                let fields: String = lines.by_ref().take_while(|line| line != "}").collect();
+                result = serde_json::from_str(&format!("{{{fields}}}")).ok();
+                let size_bytes: Option<u64> = result.as_ref().and_then(|result| result["size_bytes"].as_u64());
+                Arrival::note(arrival, |own| own.size_bytes = size_bytes.or(Some(0)));
                 continue;
             }
             remark(&line);
@@ -214,7 +247,7 @@ impl Reader {
                 self.restart_engine();
             }
         }
-        serde_json::from_str(&result.concat()).ok()
+        result
     }
 
     fn restart_engine(&self) {

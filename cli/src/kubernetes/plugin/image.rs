@@ -11,8 +11,8 @@ use tempfile::NamedTempFile;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 
-/// Zeros of this length become a hole.
-const PIECE_BYTES: u64 = 64 << 10;
+/// The longest read. One that has only zeros becomes a hole.
+const PIECE_BYTES: usize = 64 << 10;
 
 pub(super) struct Image {
     name: PathBuf,
@@ -87,21 +87,26 @@ impl Image {
         })
     }
 
-    pub(super) fn receive(&mut self, mut bytes: impl Read) -> Result<(), CliError> {
-        let mut piece: Vec<u8> = Vec::new();
+    /// `count` is told how many bytes have arrived.
+    pub(super) fn receive(&mut self, mut bytes: impl Read, count: impl Fn(u64)) -> Result<(), CliError> {
+        let mut buffer: Vec<u8> = vec![0; PIECE_BYTES];
         let mut copy = || -> io::Result<()> {
-            while bytes.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)? > 0 {
+            loop {
+                let piece: &[u8] = match bytes.read(&mut buffer) {
+                    Ok(0) => return io::stdout().flush(),
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                    length => &buffer[..length?],
+                };
                 self.received_bytes += piece.len() as u64;
                 match &mut self.partial {
                     Some(file) if piece.iter().all(|byte| *byte == 0) => {
                         file.seek(SeekFrom::Start(self.received_bytes))?;
                     }
-                    Some(file) => file.write_all(&piece)?,
-                    None => io::stdout().write_all(&piece)?,
+                    Some(file) => file.write_all(piece)?,
+                    None => io::stdout().write_all(piece)?,
                 }
-                piece.clear();
+                count(self.received_bytes);
             }
-            io::stdout().flush()
         };
         copy().map_err(|error| cannot_write(&self.name, &error))
     }
@@ -150,7 +155,7 @@ mod tests {
         let bytes: Vec<u8> = [vec![0; 200_000], vec![7; 5], vec![0; 200_000]].concat();
         let store = |arrived: usize, force: bool| {
             let mut image: Image = Image::create(&name, force)?;
-            image.receive(&bytes[..arrived])?;
+            image.receive(&bytes[..arrived], drop)?;
             image.finish(json!({"size_bytes": bytes.len()}), false)
         };
         assert!(store(300_000, false).unwrap_err().what.contains("300000 of"));

@@ -51,6 +51,7 @@ struct Request {
     region: Option<u8>,
     force: bool,
     wait: bool,
+    linger: bool,
     is_json: bool,
 }
 
@@ -126,7 +127,12 @@ fn export(request: &Request) -> Result<(), Failure> {
     copied
         .and_then(|()| target.finish())
         .map_err(|error| cannot_write(file, &error))?;
-    report.finish(file, size_bytes)
+    let finished: Result<(), Failure> = report.finish(file, size_bytes);
+    if request.linger {
+        // However the input ends, nobody waits any longer.
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+    }
+    finished
 }
 
 fn copy(

@@ -70,10 +70,8 @@ fn export(cluster: &Cluster, node: &str) -> Result<()> {
         "    {}",
         run(&format!("{line} 2>&1")).ok()?.stdout.trim().replace('\n', "\n    ")
     );
-    let files: String = run("e2fsck -fy data.img >&2 || [ $? = 1 ]; debugfs -R 'ls -p /' data.img")
-        .ok()?
-        .stdout;
-    ensure!(files.contains("/100"), "the image has no file: {files}");
+    let mount: &str = "mkdir m; unshare --mount sh -ec 'mount -o loop,nouuid data.img m; find m -type f -size +0'";
+    ensure!(!run(mount).ok()?.stdout.is_empty(), "the image has no records");
     ensure!(
         !run("kubectl get pods --all-namespaces")
             .ok()?
