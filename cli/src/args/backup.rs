@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_api::units::ByteSize;
-use cairn_backup::BackupPath;
+use cairn_backup::{BackupPath, Filter, parse_instant};
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::values::{parse_period, parse_size};
@@ -41,6 +41,9 @@ pub enum BackupCommand {
         /// A target, or a volume in a target [default: all targets]
         #[arg(value_name = "TARGET[/VOLUME[@NAME]]")]
         path: Option<BackupPath>,
+        /// Which of them.
+        #[command(flatten)]
+        choice: ChoiceArgs,
     },
     /// Show a backup and its storage cost; needs no cluster
     #[command(after_help = "Examples:
@@ -49,6 +52,9 @@ pub enum BackupCommand {
         /// The backup; without @NAME, the volume's newest
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
+        /// Which of them.
+        #[command(flatten)]
+        choice: ChoiceArgs,
     },
     /// Verify a backup: read all of it, and compare it with the digest of the original data
     ///
@@ -63,6 +69,12 @@ pub enum BackupCommand {
         /// Restore the backup into a scratch volume, and compare that; only this option needs a cluster
         #[arg(long)]
         restore: bool,
+        /// Whether the scratch volume is encrypted [default: like the original volume]
+        #[arg(long, value_name = "BOOL", requires = "restore")]
+        encrypted: Option<bool>,
+        /// Which of them.
+        #[command(flatten)]
+        choice: ChoiceArgs,
     },
     /// Delete a backup, and free the data that no other backup needs
     #[command(after_help = "Examples:
@@ -78,10 +90,14 @@ pub enum BackupCommand {
         /// Skip garbage collection; a later `cairn backup collect` frees the space
         #[arg(long)]
         no_collect: bool,
+        /// Which of them.
+        #[command(flatten)]
+        choice: ChoiceArgs,
     },
     /// Restore a backup into a new volume, in the same cluster or another one
     ///
-    /// The volume can be used while its data is fetched. Run the command again to resume an interrupted restore.
+    /// The volume can be used while its data is fetched. Run the command again to resume an interrupted restore. If
+    /// backups of several clusters or volumes match, the command lists them and restores nothing.
     #[command(after_help = "Examples:
   cairn backup restore vault/data@monday data-restored
   cairn backup restore --claims --from vault --namespace shop | kubectl apply -f -")]
@@ -97,7 +113,33 @@ pub enum BackupCommand {
         /// never finish
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_period)]
         give_up_after: Duration,
+        /// Treat every backup that the store does not show as deleted, and free its data; check `cairn backup list`
+        /// first
+        #[arg(long)]
+        forget_missing: bool,
     },
+}
+
+/// Narrows down backups of several volumes that have the same name.
+#[derive(Args, Debug, Clone)]
+pub struct ChoiceArgs {
+    /// Only backups of the cluster whose id begins like this
+    #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub cluster: Option<String>,
+    /// Only backups from before this time, such as 2026-03-01 or 2026-03-01T14:30:00Z; UTC by default
+    #[arg(long, value_name = "TIME", value_parser = parse_instant)]
+    pub before: Option<u64>,
+}
+
+impl ChoiceArgs {
+    /// For backups of any name.
+    pub fn filter(&self) -> Filter {
+        Filter {
+            cluster: self.cluster.as_deref().map(str::to_lowercase),
+            before_unix_s: self.before,
+            ..Filter::default()
+        }
+    }
 }
 
 /// What can be done with targets.
@@ -112,16 +154,33 @@ pub enum TargetCommand {
   cairn backup target add vault s3 https://s3.example.com/backups --recovery-key-file vault.key
   cairn backup target add nas dir /mnt/backups --recovery-key-file nas.key")]
     Add(TargetAddArgs),
+    /// Let another recovery key open a target's repository; earlier keys stay valid
+    ///
+    /// Use it if the recovery key is lost. It also restores the repository's header, cairn.json, if that is lost.
+    #[command(after_help = "Examples:
+  cairn backup target add-key vault --recovery-key-file new.key")]
+    AddKey {
+        /// The target
+        name: String,
+        /// The key to add; a new one is written if the file does not exist, or printed for -
+        #[arg(long, value_name = "FILE")]
+        recovery_key_file: PathBuf,
+    },
     /// List your backup targets
     #[command(after_help = "Examples:
   cairn backup target list")]
     List,
     /// Remove a target; its backups remain, and its recovery key opens them again
+    ///
+    /// The snapshots that volumes keep for it are deleted, so a later backup to it reads all data.
     #[command(after_help = "Examples:
   cairn backup target remove vault")]
     Remove {
         /// The target
         name: String,
+        /// Keep the snapshots, because someone else backs up this cluster to the same repository
+        #[arg(long)]
+        keep_snapshots: bool,
     },
 }
 
@@ -165,9 +224,12 @@ pub struct BackupCreateArgs {
     /// The target
     #[arg(long, value_name = "TARGET")]
     pub to: String,
-    /// Name of the backup; an existing one is left unchanged [default: date and time in UTC]
+    /// Name of the backup; an existing name is refused [default: date and time in UTC]
     #[arg(long)]
     pub name: Option<String>,
+    /// If a backup with this name exists, succeed without saving anything
+    #[arg(long, requires = "name")]
+    pub keep_existing: bool,
     /// Make the backup immutable for this long, irreversibly; needs a bucket with object lock
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub lock: Option<Duration>,
@@ -198,6 +260,12 @@ pub struct RestoreArgs {
     /// With --claims: restore the backups with this name instead of the newest
     #[arg(long, conflicts_with = "path")]
     pub name: Option<String>,
+    /// With --claims: where a PVC has had several volumes, restore this one; can be repeated
+    #[arg(long = "volume", value_name = "VOLUME", conflicts_with = "path")]
+    pub volumes: Vec<String>,
+    /// Which backups.
+    #[command(flatten)]
+    pub choice: ChoiceArgs,
     /// Replica count: 1, 3 or 5 [default: that of the original volume]
     #[arg(long, value_parser = parse_replicas)]
     pub replicas: Option<u32>,

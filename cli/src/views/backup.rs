@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::units::ByteSize;
-use cairn_backup::{BackupId, Figures, Listed, Manifest};
+use cairn_backup::{BackupId, Figures, Listed, Manifest, Origin};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -28,6 +28,10 @@ pub struct ListedBackupView {
     pub verified_unix_s: Option<u64>,
     /// Whether it needs something that was found damaged.
     pub damaged: bool,
+    /// The id of the volume's cluster; unknown if the manifest is damaged.
+    pub cluster: Option<String>,
+    /// The volume's id there.
+    pub volume_id: Option<u64>,
 }
 
 impl ListedBackupView {
@@ -39,6 +43,7 @@ impl ListedBackupView {
             verified_unix_s,
             is_damaged,
         }: &Listed,
+        origin: Option<Origin>,
     ) -> Self {
         Self {
             target: target.to_owned(),
@@ -48,6 +53,8 @@ impl ListedBackupView {
             size_bytes: id.size_bytes,
             verified_unix_s: *verified_unix_s,
             damaged: *is_damaged,
+            volume_id: origin.as_ref().map(|origin| origin.volume_id),
+            cluster: origin.map(|origin| origin.cluster),
         }
     }
 
@@ -79,6 +86,8 @@ impl View for BackupListView {
                 ByteSize(backup.size_bytes).to_string(),
                 utc(backup.created_unix_s),
                 backup.verified(),
+                format!("{:.8}", or_nothing(backup.cluster.as_deref())),
+                or_nothing(backup.volume_id.map(|id| id.to_string()).as_deref()),
             ]
         };
         layout(
@@ -87,6 +96,8 @@ impl View for BackupListView {
                 Column::Number("SIZE"),
                 Column::Words("CREATED"),
                 Column::Words("VERIFIED"),
+                Column::Words("CLUSTER"),
+                Column::Number("VOLUME ID"),
             ],
             self.backups.iter().map(row).collect(),
         )
@@ -125,6 +136,7 @@ impl BackupView {
                     verified_unix_s: None,
                     is_damaged: false,
                 },
+                Some(Origin::of(&manifest.subject)),
             ),
             data_bytes: manifest.data_bytes(),
             figures: manifest.figures,
@@ -152,6 +164,7 @@ impl View for BackupView {
         let [data, changed, read, stored] = self.sizes();
         properties(&[
             ("Backup", self.listed.path()),
+            ("Cluster", or_nothing(self.listed.cluster.as_deref())),
             ("Created", utc(self.listed.created_unix_s)),
             ("Verified", self.listed.verified()),
             (
@@ -200,6 +213,8 @@ pub struct RestoredView {
     pub size_bytes: u64,
     /// The backup's data.
     pub data_bytes: u64,
+    /// The id of the cluster that made the backup.
+    pub cluster: String,
     /// Whether all of that is there.
     pub whole: bool,
 }

@@ -92,6 +92,8 @@ impl View for CollectedView {
             freed_bytes,
             locked_bytes,
             waiting_bytes,
+            unaccounted_bytes,
+            missing,
             unfinished,
             given_up,
             holds,
@@ -108,6 +110,13 @@ impl View for CollectedView {
             format!(
                 "{} stay until unfinished backups have ended: `cairn backup collect` frees them then.",
                 ByteSize(*waiting_bytes)
+            )
+        }));
+        lines.extend(missing.iter().map(|backup| format!("Missing: {backup}")));
+        lines.extend((*unaccounted_bytes > 0 || !missing.is_empty()).then(|| {
+            format!(
+                "{} stay for backups that the store does not show: it has lost or hides them, or an earlier release has deleted them.\nIf `cairn backup list` shows all that you need, `cairn backup collect TARGET --forget-missing` frees the space.",
+                ByteSize(*unaccounted_bytes)
             )
         }));
         lines.extend(unfinished.iter().map(|backup| format!("Unfinished: {backup}")));

@@ -3,14 +3,14 @@
 //! Their id is `TARGET/VOLUME@NAME`, which is valid in every cluster that has the target. A backup is ready once it is committed, and a
 //! volume restored from it is usable immediately.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Order, Repository, Targets, restore};
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Manifest, Order, Repository, Targets, restore};
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
@@ -53,6 +53,19 @@ fn told(path: &BackupPath, size_bytes: u64, created_unix_s: u64, ready_to_use: b
         ready_to_use,
         ..csi::Snapshot::default()
     }
+}
+
+/// The backup that an earlier call has made, if it is this cluster's and can be restored.
+fn made_before(cluster: &Cluster, repository: &Repository, path: &BackupPath) -> Result<BackupId, Error> {
+    let id: BackupId = path.find(repository)?;
+    let manifest: Manifest = repository.manifest(&id)?;
+    if manifest.subject.cluster != cluster.id() {
+        return Err(Error::Invalid(format!(
+            "backup {path} is there already, of cluster {}: give the snapshot another name",
+            manifest.subject.cluster
+        )));
+    }
+    repository.check_objects(&id, &manifest).map(|()| id)
 }
 
 /// What is done with a backup.
@@ -112,18 +125,13 @@ impl Backups {
     pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool), Status> {
         self.ask(path, |_, repository, path| {
             let id: BackupId = path.find(repository)?;
-            if repository
-                .list(Some(&id.volume))?
-                .iter()
-                .any(|listed| listed.id == id && listed.is_damaged)
-            {
-                return Err(Error::Invalid(format!(
-                    "backup {path} is damaged: `cairn backup verify` says where; take another one"
-                )));
+            let manifest: Manifest = repository.manifest(&id)?;
+            match repository.check_notes(&manifest) {
+                Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
+                    "backup {path} is damaged: {error}; bring back a copy of that, or take another backup"
+                ))),
+                checked => checked.map(|()| (id, manifest.subject.encrypted)),
             }
-            repository
-                .manifest(&id)
-                .map(|manifest| (id, manifest.subject.encrypted))
         })
         .await
     }
@@ -137,9 +145,9 @@ impl Backups {
         let path: BackupPath = format!("{target}/{volume}@{name}")
             .parse()
             .map_err(|error| status(&error))?;
-        match self.describe(&path).await {
+        match self.ask(&path, made_before).await {
             Err(missing) if missing.code() == Code::NotFound => {}
-            known => return known,
+            known => return known.map(|id| told(&path, id.size_bytes, id.created_unix_s, true)),
         }
         let (volume, name): (String, String) = (volume.to_owned(), name.to_owned());
         let order = Order {
@@ -183,8 +191,12 @@ impl Backups {
                 .iter()
                 .filter(is_meant)
                 .try_for_each(|id| repository.give_up(id))?;
-            repository
-                .backups(Some(volume))?
+            // Backups of several volumes are not deleted for one snapshot.
+            if let Err(ambiguous @ Error::Conflict(_)) = path.find(repository) {
+                return Err(ambiguous);
+            }
+            let listed: BTreeSet<BackupId> = repository.backups(Some(volume))?;
+            listed
                 .iter()
                 .filter(is_meant)
                 .try_for_each(|id| repository.delete(id))?;

@@ -11,7 +11,7 @@ use super::pod::PATIENCE;
 pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Handle) -> Result<()> {
     let repository: Repository = target.open(runtime, PATIENCE)?;
     if plan.schedule.spec.lock_days > 0 {
-        target.location.require_locks(runtime)?;
+        target.location.require_locks(runtime, PATIENCE)?;
     }
     let mut listed: Vec<Listed> = repository.list(None)?;
     let lacking: Vec<&Claim> = plan.lacking(&listed);
@@ -57,6 +57,8 @@ fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Cl
         name: plan.name(),
         locked_until_unix_s: (spec.lock_days > 0).then(|| now_unix_s() + u64::from(spec.lock_days) * 86_400),
         bytes_per_s: spec.mib_per_second.map(|mib| u64::from(mib) << 20),
+        // Another pod may have made them.
+        keeps_existing: true,
     };
     let names: Vec<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
     for Made { backup, .. } in cluster
@@ -69,6 +71,6 @@ fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Cl
 }
 
 fn prove(cluster: &Cluster, repository: &Repository, id: &BackupId) -> Result<(), Error> {
-    cluster.rehearse(repository, id, &|_, _, _| {})?;
+    cluster.rehearse(repository, id, None, &|_, _, _| {})?;
     repository.note_verified(id, &repository.manifest(id)?, now_unix_s())
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use cairn_backup::{Bucket, Credentials, Error, KeyKeeper, Location, Target};
+use cairn_backup::{Added, Bucket, Credentials, Error, KeyKeeper, Location, RecoveryKey, Target};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
@@ -21,7 +21,7 @@ const TARGETS: &str = "cairn-backup-targets";
 const DEFAULT: &str = "cairn-backup";
 const RECOVERY_KEY: &str = "recoveryKey";
 /// How long a look waits for a store that stops answering.
-pub(super) const LOOK_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const LOOK_PATIENCE: Duration = Duration::from_secs(15);
 
 struct Given(Api<Secret>, Secret);
 
@@ -88,6 +88,7 @@ impl Kept {
             .keys()
             .filter(|file| file.strip_suffix(".json").is_some_and(is_gone))
         {
+            kept.drop_snapshots(pod, file).await;
             kept.set(file, Value::Null).await?;
         }
         pod.files
@@ -96,6 +97,30 @@ impl Kept {
             .filter(|name| is_gone(name))
             .try_for_each(|name| pod.files.remove(name))?;
         Ok(kept)
+    }
+
+    fn known(&self, file: &str) -> Option<Target> {
+        serde_json::from_slice(&self.1.get(file)?.0).ok()
+    }
+
+    /// Deletes the snapshots that volumes keep for a target, unless another one has the same repository.
+    async fn drop_snapshots(&self, pod: &Pod, file: &str) {
+        let same = |target: &Target| {
+            self.1
+                .keys()
+                .filter(|other| self.known(other).is_some_and(|other| other.id() == target.id()))
+                .count()
+        };
+        let Some(target) = self.known(file).filter(|target| same(target) == 1) else {
+            return;
+        };
+        let dropped: Result<usize> = match pod.cluster().await {
+            Ok(cluster) => blocking(move |_| cluster.forget_target(&target)).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = dropped {
+            tracing::warn!(%error, "the snapshots for a deleted target stay");
+        }
     }
 
     async fn set(&self, file: &str, content: Value) -> Result<()> {
@@ -109,8 +134,9 @@ impl Kept {
         Ok(())
     }
 
-    /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository.
-    pub(super) async fn open(&self, pod: &Pod, wished: &BackupTarget) -> Result<Target> {
+    /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository. With it comes
+    /// the recovery key that its Secret has now.
+    pub(super) async fn open(&self, pod: &Pod, wished: &BackupTarget) -> Result<(Target, Option<RecoveryKey>)> {
         let (name, secret): (String, &str) = (wished.name_any(), name_of(wished));
         let given: Given = match self.0.get(secret).await {
             Err(kube::Error::Api(status)) if status.code == 404 => bail!(
@@ -123,10 +149,8 @@ impl Kept {
             read => Given(self.0.clone(), read?),
         };
         let (location, file): (Location, String) = (given.location(wished)?, format!("{name}.json"));
-        let known: Option<Target> = self
-            .1
-            .get(&file)
-            .and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
+        let mut recovery: Option<Vec<u8>> = given.value(RECOVERY_KEY);
+        let known: Option<Target> = self.known(&file);
         let target: Target = match known.filter(|known| known.location.to_string() == location.to_string()) {
             Some(mut known) => {
                 known.location = location;
@@ -136,9 +160,12 @@ impl Kept {
                 if let Location::Dir(path) = &location {
                     std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
                 }
-                blocking(move |runtime| Target::add(location, &given, runtime, LOOK_PATIENCE))
-                    .await?
-                    .0
+                let added: Added =
+                    blocking(move |runtime| Target::add(location, &given, None, runtime, LOOK_PATIENCE)).await?;
+                tracing::info!(target = name, warnings = ?added.warnings, "added");
+                // It may have been written just now.
+                recovery = Given(self.0.clone(), self.0.get(secret).await?).value(RECOVERY_KEY);
+                added.target
             }
         };
         let bytes = ByteString(serde_json::to_vec(&target)?);
@@ -146,6 +173,6 @@ impl Kept {
             self.set(&file, json!(bytes)).await?;
         }
         pod.files.save(&name, &target)?;
-        Ok(target)
+        Ok((target, recovery.and_then(|file| RecoveryKey::parse(&file))))
     }
 }

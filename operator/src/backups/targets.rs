@@ -1,10 +1,12 @@
 //! Reconciles `BackupTarget`s: opens each repository, lists it periodically, and runs garbage collection and scrubbing once a day.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use cairn_backup::{IDLE_MAX, Listed, Repository, Target};
+use cairn_api::units::ByteSize;
+use cairn_backup::{Collected, Error, IDLE_MAX, Listed, RecoveryKey, Repository, Target};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
@@ -30,10 +32,16 @@ pub(super) struct Open {
     /// Whether they were listed in this look.
     pub(super) is_fresh: bool,
     listed: Instant,
+    /// The recovery key that was in its Secret then, and whether that opens it.
+    recovery: Option<String>,
+    is_recoverable: bool,
 }
 
+/// What jobs have collected, by their owners, until it is in a status.
+type Reports = Arc<Mutex<BTreeMap<String, Collected>>>;
+
 #[derive(Default)]
-pub(super) struct Targets(BTreeMap<String, Open>);
+pub(super) struct Targets(BTreeMap<String, Open>, Reports);
 
 impl Targets {
     pub(super) fn get(&self, name: &str) -> Option<&Open> {
@@ -51,12 +59,14 @@ impl Targets {
             let finding: Finding = match open(pod, &kept, wished, before.remove(&wished.name_any())).await {
                 Ok(open) => {
                     status.backups = open.backups.len().try_into()?;
-                    maintain(wished, &open.target, &mut status, worker);
+                    maintain(wished, &open.target, &mut status, worker, &self.1);
                     judge(wished, self.0.entry(wished.name_any()).or_insert(open), worker)
                 }
                 Err(error) => Finding::new("Ready", State::Bad, "Unusable", format!("{error:#}")),
             };
-            status.conditions = pod.judge(wished, &status.conditions, &[finding]).await;
+            status.conditions = pod
+                .judge(wished, &status.conditions, &[finding, accounted(wished, &status)])
+                .await;
             write_status(
                 &Api::all(pod.client.clone()),
                 MANAGER,
@@ -71,18 +81,24 @@ impl Targets {
 }
 
 async fn open(pod: &Pod, kept: &Kept, wished: &BackupTarget, before: Option<Open>) -> Result<Open> {
-    let target: Target = kept.open(pod, wished).await?;
-    if let Some(before) =
-        before.filter(|before| before.target.location == target.location && before.listed.elapsed() < LISTING_AGE_MAX)
-    {
+    let (target, key): (Target, Option<RecoveryKey>) = kept.open(pod, wished).await?;
+    let recovery: Option<String> = key.as_ref().map(RecoveryKey::to_text);
+    if let Some(before) = before.filter(|before| {
+        before.target.location == target.location
+            && before.recovery == recovery
+            && before.listed.elapsed() < LISTING_AGE_MAX
+    }) {
         return Ok(Open {
             is_fresh: false,
             ..before
         });
     }
     blocking(|runtime| {
+        let repository: Repository = target.open(runtime, LOOK_PATIENCE)?;
         Ok(Open {
-            backups: target.open(runtime, LOOK_PATIENCE)?.list(None)?,
+            backups: repository.list(None)?,
+            is_recoverable: key.map_or(Ok(false), |key| repository.is_opened_by(&key))?,
+            recovery,
             target,
             is_fresh: true,
             listed: Instant::now(),
@@ -96,6 +112,15 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
         open.backups.iter().find(|backup| backup.is_damaged),
         worker.failure(&wished.uid().unwrap_or_default()),
     ) {
+        _ if !open.is_recoverable => (
+            State::Bad,
+            "RecoveryKeyLost",
+            format!(
+                "recoveryKey in the Secret {} is missing, or does not open the repository; backups go on: put your copy back, or make a key with `kubectl cairn backup target add-key {} --recovery-key-file -`",
+                secrets::name_of(wished),
+                wished.name_any()
+            ),
+        ),
         (Some(backup), _) => (
             State::Bad,
             "Damaged",
@@ -117,13 +142,41 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
     Finding::new("Ready", state, reason, message)
 }
 
-fn maintain(wished: &BackupTarget, target: &Target, status: &mut BackupTargetStatus, worker: &mut Worker) {
+/// `Accounted`, by the last collection.
+fn accounted(wished: &BackupTarget, status: &BackupTargetStatus) -> Finding {
+    if (status.missing_backups, status.unaccounted_bytes) == (0, 0) {
+        return Finding::new(
+            "Accounted",
+            State::Good,
+            "Accounted",
+            "no backup is known to be missing",
+        );
+    }
+    let message: String = format!(
+        "{} are kept for backups that the store does not show, and that nothing says were deleted: `kubectl cairn backup collect {}` says more",
+        ByteSize(status.unaccounted_bytes.cast_unsigned()),
+        wished.name_any()
+    );
+    Finding::new("Accounted", State::Bad, "BackupsMissing", message)
+}
+
+fn maintain(
+    wished: &BackupTarget,
+    target: &Target,
+    status: &mut BackupTargetStatus,
+    worker: &mut Worker,
+    reports: &Reports,
+) {
     let (owner, occasion): (String, String) = (
         wished.uid().unwrap_or_default(),
         format!("{:?}", status.last_maintenance),
     );
     let shares: u8 = wished.spec.scrub_days.unwrap_or(SCRUB_DAYS);
     let share: Option<u8> = status.next_share.checked_rem(shares);
+    if let Some(collected) = reports.lock().unwrap_or_else(PoisonError::into_inner).remove(&owner) {
+        status.missing_backups = (collected.missing.len() as u64).cast_signed();
+        status.unaccounted_bytes = collected.unaccounted_bytes.cast_signed();
+    }
     if worker.has_done(&owner, &occasion) {
         (status.last_maintenance, status.next_share) =
             (Some(Time(Timestamp::now())), share.map_or(0, |share| share + 1));
@@ -135,14 +188,22 @@ fn maintain(wished: &BackupTarget, target: &Target, status: &mut BackupTargetSta
     {
         return;
     }
-    let target: Target = target.clone();
+    let (target, reports, reporter): (Target, Reports, String) = (target.clone(), Arc::clone(reports), owner.clone());
     let work = move |runtime: &_| {
         let repository: Repository = target.open(runtime, PATIENCE)?;
-        let collected = cairn_backup::collect(&repository, IDLE_MAX);
+        let collected = cairn_backup::collect(&repository, IDLE_MAX, false);
         let damage = share.map(|share| repository.scrub(share, shares)).transpose()?;
         tracing::info!(target = %target.location, ?collected, ?damage, "maintained");
         match collected {
-            Ok(_) => Ok(()),
+            Ok(collected) => {
+                reports
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(reporter, collected);
+                Ok(())
+            }
+            // A store that is only fit for restores.
+            Err(Error::Invalid(_)) => Ok(()),
             Err(error) => bail!("no space is freed: {error}"),
         }
     };
@@ -152,4 +213,37 @@ fn maintain(wished: &BackupTarget, target: &Target, status: &mut BackupTargetSta
         target: wished.name_any(),
         work: Box::new(work),
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_lost_recovery_key_and_missing_backups_are_told() {
+        let target = json!({"location": {"dir": "/backups"}, "key": "1".repeat(64)});
+        let wished = BackupTarget::new("vault", Default::default());
+        let reason = |is_recoverable: bool| {
+            let open = Open {
+                target: serde_json::from_value(target.clone()).unwrap(),
+                backups: Vec::new(),
+                is_fresh: true,
+                listed: Instant::now(),
+                recovery: None,
+                is_recoverable,
+            };
+            judge(&wished, &open, &Worker::default()).reason
+        };
+        assert_eq!([true, false].map(reason), ["Open", "RecoveryKeyLost"]);
+        let status = |unaccounted_bytes: i64| BackupTargetStatus {
+            unaccounted_bytes,
+            ..Default::default()
+        };
+        assert_eq!(
+            [0, 1].map(|bytes| accounted(&wished, &status(bytes)).reason),
+            ["Accounted", "BackupsMissing"]
+        );
+    }
 }

@@ -61,7 +61,14 @@ pub(crate) struct BackupTargetStatus {
     /// The part of the data that is scrubbed next.
     #[serde(default)]
     pub(crate) next_share: u8,
-    /// Ready: the target is reachable, and none of its backups is known to be corrupt.
+    /// The number of backups that the store did not show at the last garbage collection, and that were not deleted.
+    #[serde(default)]
+    pub(crate) missing_backups: i64,
+    /// The bytes that the last garbage collection kept because such backups may need them.
+    #[serde(default)]
+    pub(crate) unaccounted_bytes: i64,
+    /// Ready: the target is reachable, the Secret's recovery key opens it, and none of its backups is known to be
+    /// corrupt. Accounted: no data is kept for missing backups.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,

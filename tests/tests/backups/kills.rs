@@ -110,7 +110,7 @@ impl<'a> Scene<'a> {
             let load = Load::start(&self.cluster.engines[0].nbd_unix(), "data", ledger, plan)?;
             load.goes_on(20, PATIENCE)?;
             let name: String = format!("{victim:?}-{step}").to_lowercase();
-            let create: String = format!("create {volumes} --to s3 --name {name}");
+            let create: String = format!("create {volumes} --to s3 --name {name} --keep-existing");
             let has_step: bool = self.kill_at(&create, victim, changes, step)?;
             json(self.cluster, "collect s3")?;
             json(self.cluster, &create)?;

@@ -5,9 +5,13 @@ mod at_once;
 mod csi;
 mod gate;
 mod kills;
+#[path = "../watch/label.rs"]
+mod label;
 mod locks;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;
 mod refusals;
+mod sharing;
 mod stored;
+mod upkeep;
 mod user;

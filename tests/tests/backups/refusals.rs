@@ -8,17 +8,10 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::s3::{self, Server};
-use cairn_tests::{Cluster, ClusterOptions, Tool};
+use cairn_tests::{Cluster, Tool};
 
 use crate::gate::Gate;
-use crate::user::{MIB, backup, files, json, noisy, read, refused, restores};
-
-fn alone() -> ClusterOptions {
-    ClusterOptions {
-        engines: 1,
-        ..ClusterOptions::default()
-    }
-}
+use crate::user::{MIB, alone, backup, files, json, noisy, read, refused, restores};
 
 fn wrong_names(cluster: &Cluster) -> Result<()> {
     cluster.create_volume("empty", MIB)?;

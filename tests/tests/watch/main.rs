@@ -7,5 +7,6 @@ mod alerts;
 mod commands;
 mod dashboard;
 mod grafana;
+mod label;
 mod scene;
 mod vault;

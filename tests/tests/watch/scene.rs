@@ -1,6 +1,6 @@
 //! What the tests have in common.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,32 +19,10 @@ pub(crate) fn named_file(variable: &str) -> Result<PathBuf> {
     Ok(path.into())
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct UpdateVolumeRequest {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(map = "string, string", tag = "2")]
-    labels: HashMap<String, String>,
-}
-
 /// Creates a volume, and labels it as the operator does.
 pub(crate) fn create_claimed(cluster: &Cluster, name: &str, claim: &str, bytes: u64) -> Result<()> {
     cluster.create_volume(name, bytes)?;
-    let request = UpdateVolumeRequest {
-        name: name.to_owned(),
-        labels: [("cairn.storage/claim".to_owned(), claim.to_owned())].into(),
-    };
-    tokio::runtime::Runtime::new()?.block_on(async {
-        let address: String = format!("http://{}", cluster.engines[0].control_address());
-        let mut grpc = tonic::client::Grpc::new(tonic::transport::Endpoint::from_shared(address)?.connect().await?);
-        grpc.ready().await?;
-        let (path, codec) = (
-            "/cairn.control.v1.Control/UpdateVolume".parse()?,
-            tonic_prost::ProstCodec::<_, ()>::default(),
-        );
-        grpc.unary(tonic::Request::new(request), path, codec).await?;
-        Ok(())
-    })
+    crate::label::set(cluster, name, "cairn.storage/claim", claim)
 }
 
 /// Reads and writes through one engine, with a pause behind each request.

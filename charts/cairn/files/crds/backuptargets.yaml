@@ -73,7 +73,7 @@ spec:
                   type: integer
                 conditions:
                   default: []
-                  description: "Ready: the target is reachable, and none of its backups is known to be corrupt."
+                  description: "Ready: the target is reachable, the Secret's recovery key opens it, and none of its backups is known to be\ncorrupt. Accounted: no data is kept for missing backups."
                   items:
                     properties:
                       lastTransitionTime:
@@ -106,11 +106,21 @@ spec:
                   format: date-time
                   nullable: true
                   type: string
+                missingBackups:
+                  default: 0
+                  description: The number of backups that the store did not show at the last garbage collection, and that were not deleted.
+                  format: int64
+                  type: integer
                 nextShare:
                   default: 0
                   description: The part of the data that is scrubbed next.
                   maximum: 255.0
                   minimum: 0.0
+                  type: integer
+                unaccountedBytes:
+                  default: 0
+                  description: The bytes that the last garbage collection kept because such backups may need them.
+                  format: int64
                   type: integer
               type: object
           required:

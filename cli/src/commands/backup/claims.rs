@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control::Volume;
+use cairn_api::units::ByteSize;
 use cairn_backup::restore::origin_of;
-use cairn_backup::{BackupId, Cluster, Error, KUBERNETES_LABEL, Manifest, Repository};
+use cairn_backup::{
+    BackupId, Candidate, Cluster, Error, Filter, KUBERNETES_LABEL, Manifest, Origin, Repository, time_text,
+};
 use serde_json::{Value, json};
 
 use super::job::{Job, told};
@@ -14,13 +17,40 @@ use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::views::ObjectListView;
 
-/// A backup with its claim and its PersistentVolume.
-type Found = (BackupId, [Value; 2]);
+/// The newest backup of a volume that a claim has had.
+struct Found {
+    id: BackupId,
+    origin: Origin,
+    data_bytes: u64,
+    /// The claim and its PersistentVolume.
+    objects: [Value; 2],
+}
+
+impl Found {
+    fn claim(&self) -> &str {
+        self.objects[0]["metadata"]["name"].as_str().unwrap_or_default()
+    }
+
+    fn describe(&self) -> String {
+        format!(
+            "claim {}: {} of cluster {}, {} of data at {}",
+            self.claim(),
+            self.id,
+            self.origin.cluster,
+            ByteSize(self.data_bytes),
+            time_text(self.id.created_unix_s)
+        )
+    }
+}
 
 pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError> {
     let [target, namespace] = [&args.from, &args.namespace].map(|name| name.as_deref().unwrap_or_default());
     let (repository, cluster): (Repository, Cluster) = (job.open(target)?, job.cluster()?);
-    let claims: BTreeMap<String, Found> = newest(&repository, namespace, args.name.as_deref()).map_err(told)?;
+    let filter = Filter {
+        name: args.name.clone(),
+        ..args.choice.filter()
+    };
+    let claims: Vec<Found> = one_for_each(newest(&repository, namespace, &filter).map_err(told)?, &args.volumes)?;
     if claims.is_empty() {
         return Err(CliError::new(
             Kind::NotFound,
@@ -29,7 +59,13 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         ));
     }
     let mut items: Vec<Value> = Vec::new();
-    for (name, (id, [mut claim, mut volume])) in claims {
+    for found in claims {
+        let (name, description): (String, String) = (found.claim().to_owned(), found.describe());
+        let Found {
+            id,
+            objects: [mut claim, mut volume],
+            ..
+        } = found;
         let new: String = format!("restored-{}", id.session);
         let made: Volume = match cluster.volume(&new) {
             Err(Error::NotFound(_)) => create(&cluster, &repository, (target, &id), &new, args)?,
@@ -45,7 +81,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         if !args.no_wait {
             fill(&cluster, &repository, &made, args)?;
         }
-        remark(&format!("claim {name}: from {id}"));
+        remark(&description);
         claim["spec"]["volumeName"] = json!(new);
         volume["metadata"]["name"] = json!(new);
         volume["spec"]["csi"]["volumeHandle"] = json!(new);
@@ -54,48 +90,97 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     job.output.show(&ObjectListView::new(items))
 }
 
-/// For each claim, by its name. A backup of one instant counts only if all of its volumes have it.
-fn newest(repository: &Repository, namespace: &str, name: Option<&str>) -> Result<BTreeMap<String, Found>, Error> {
-    let all: Vec<BackupId> = repository
-        .backups(None)?
-        .into_iter()
-        .filter(|id| name.is_none_or(|name| id.name == name))
+/// Refuses to choose between volumes of one claim, or between clusters. `preferred` are the volumes that somebody has chosen.
+fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>, CliError> {
+    if let Some(unknown) = preferred
+        .iter()
+        .find(|name| all.iter().all(|found| found.id.volume != **name))
+    {
+        return Err(CliError::new(
+            Kind::NotFound,
+            format!("volume '{unknown}' has no such backup of a claim in this namespace"),
+            "leave --volume out to see which volumes match",
+        ));
+    }
+    let is_preferred = |found: &Found| preferred.contains(&found.id.volume);
+    let decided: BTreeSet<String> = all
+        .iter()
+        .filter(|found| is_preferred(found))
+        .map(|found| found.claim().to_owned())
         .collect();
-    let names: BTreeSet<(&str, &str)> = all.iter().map(|id| (id.volume.as_str(), id.name.as_str())).collect();
-    let mut claims: BTreeMap<String, Found> = BTreeMap::new();
-    for of_volume in all.chunk_by(|one, next| one.volume == next.volume) {
-        for id in of_volume.iter().rev() {
-            let Manifest { subject, .. } = match repository.manifest(id) {
+    all.retain(|found| is_preferred(found) || !decided.contains(found.claim()));
+    all.sort_by(|one, other| (one.claim(), one.id.created_unix_s).cmp(&(other.claim(), other.id.created_unix_s)));
+    let has_rival = |found: &&Found| {
+        all.iter().any(|other| {
+            other.origin.cluster != found.origin.cluster || other.claim() == found.claim() && other.id != found.id
+        })
+    };
+    let rivals: Vec<String> = all.iter().filter(has_rival).map(Found::describe).collect();
+    if rivals.is_empty() {
+        return Ok(all);
+    }
+    rivals.iter().for_each(|rival| remark(rival));
+    Err(CliError::new(
+        Kind::Conflict,
+        "backups of several clusters or volumes match these claims, so nothing is restored",
+        "choose with --cluster ID, --before TIME or --volume VOLUME",
+    ))
+}
+
+/// For each volume of the namespace. A backup of one instant counts only if all of its volumes have it.
+fn newest(repository: &Repository, namespace: &str, filter: &Filter) -> Result<Vec<Found>, Error> {
+    for (id, origin) in repository.missing(None)? {
+        if filter.admits(&id, Some(&origin)) {
+            remark(&format!("warning: {id} is left out: its manifest is missing"));
+        }
+    }
+    let all: Vec<Candidate> = repository.candidates(None, filter)?;
+    let mut volumes: BTreeMap<(&str, (&str, u64)), Vec<&BackupId>> = BTreeMap::new();
+    let mut names: BTreeSet<[&str; 3]> = BTreeSet::new();
+    for Candidate { id, origin } in &all {
+        let Some(origin) = origin else {
+            remark(&format!("warning: {id} is left out: its manifest is damaged"));
+            continue;
+        };
+        volumes.entry((&id.volume, origin.volume())).or_default().push(id);
+        names.insert([&origin.cluster, &id.volume, &id.name]);
+    }
+    let mut found: Vec<Found> = Vec::new();
+    for ((_, (cluster, _)), backups) in volumes {
+        for id in backups.into_iter().rev() {
+            let manifest: Manifest = match repository.manifest(id) {
                 Err(error @ Error::Damaged { .. }) => {
                     remark(&format!("warning: {id} is left out: {error}"));
                     continue;
                 }
                 read => read?,
             };
-            let objects: Option<[Value; 2]> = subject
-                .labels
-                .get(KUBERNETES_LABEL)
-                .and_then(|text| serde_json::from_str(text).ok());
-            let is_whole: bool = subject
-                .together
-                .iter()
-                .all(|volume| names.contains(&(volume.as_str(), id.name.as_str())));
-            let Some(objects) = objects.filter(|_| is_whole) else {
+            let subject = &manifest.subject;
+            let label: Option<&String> = subject.labels.get(KUBERNETES_LABEL);
+            let Some(objects) = label.and_then(|text| serde_json::from_str::<[Value; 2]>(text).ok()) else {
                 continue;
             };
-            let claim: String = objects[0]["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            if objects[0]["metadata"]["namespace"] == namespace
-                && claims.get(&claim).is_none_or(|(other, _)| recency(other) < recency(id))
+            let is_meant: bool = objects[0]["metadata"]["namespace"] == namespace;
+            if !subject
+                .together
+                .iter()
+                .all(|volume| names.contains(&[cluster, volume, &id.name]))
             {
-                claims.insert(claim, (id.clone(), objects));
+                if is_meant {
+                    remark(&format!(
+                        "warning: {id} is left out: not all volumes of its group have it"
+                    ));
+                }
+                continue;
             }
+            found.extend(is_meant.then(|| Found {
+                id: id.clone(),
+                origin: Origin::of(subject),
+                data_bytes: manifest.data_bytes(),
+                objects,
+            }));
             break;
         }
     }
-    Ok(claims)
-}
-
-/// A backup that is dated more than an hour ahead was made by a wrong clock, and counts as the oldest.
-fn recency(id: &BackupId) -> Option<u64> {
-    Some(id.created_unix_s).filter(|created| *created <= cairn_backup::now_unix_s() + 3600)
+    Ok(found)
 }

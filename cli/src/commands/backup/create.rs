@@ -16,7 +16,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
     if args.lock.is_some() {
         job.target(&args.to)?
             .location
-            .require_locks(job.runtime)
+            .require_locks(job.runtime, job.global.timeout)
             .map_err(told)?;
     }
     let order = Order {
@@ -32,6 +32,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
             .map_err(told)?,
         locked_until_unix_s: args.lock.map(|time| now_unix_s() + time.as_secs()),
         bytes_per_s: args.rate.map(|rate| rate.0),
+        keeps_existing: args.keep_existing,
     };
     let bar = ByteBar::start(0, "making a snapshot");
     let made: Vec<Made> = job

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_backup::{BackupId, BackupPath, Cluster, IDLE_MAX, Repository};
+use cairn_backup::{BackupId, BackupPath, Candidate, Cluster, Error, Filter, IDLE_MAX, Origin, Repository};
 
 use super::job::{Job, told};
 use crate::error::{CliError, Kind};
@@ -11,11 +11,44 @@ use crate::output::remark;
 use crate::progress::Waiting;
 use crate::views::CollectedView;
 
-pub(super) fn delete(job: &Job<'_>, path: &BackupPath, is_forced: bool, collects: bool) -> Result<(), CliError> {
+/// The backups that a path means, missing ones included. They must be of one cluster, and with a name of one volume.
+fn meant(repository: &Repository, path: &BackupPath, filter: &Filter) -> Result<Vec<BackupId>, Error> {
+    let (volume, filter): (&str, Filter) = (path.named_volume()?, path.narrow(filter));
+    let mut all: Vec<Candidate> = repository.candidates(Some(volume), &filter)?;
+    for (id, origin) in repository.missing(Some(volume))? {
+        if filter.admits(&id, Some(&origin)) {
+            all.push(Candidate {
+                id,
+                origin: Some(origin),
+            });
+        }
+    }
+    if all.is_empty() {
+        return repository.choose(volume, &filter).map(|id| vec![id]);
+    }
+    let describe = |origin: &Origin| match path.name {
+        Some(_) => format!("volume id {} of cluster {}", origin.volume_id, origin.cluster),
+        None => format!("cluster {}", origin.cluster),
+    };
+    let owners: BTreeSet<String> = all.iter().filter_map(|one| one.origin.as_ref().map(describe)).collect();
+    if owners.len() > 1 {
+        return Err(Error::Conflict(format!(
+            "{path} matches backups of {}, so nothing is deleted: choose with --cluster or --before",
+            Vec::from_iter(owners).join(" and ")
+        )));
+    }
+    Ok(all.into_iter().map(|one| one.id).collect())
+}
+
+pub(super) fn delete(
+    job: &Job<'_>,
+    path: &BackupPath,
+    filter: &Filter,
+    is_forced: bool,
+    collects: bool,
+) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
-    path.find(&repository).map_err(told)?;
-    let mut meant: BTreeSet<BackupId> = repository.backups(path.volume.as_deref()).map_err(told)?;
-    meant.retain(|id| path.name.as_ref().is_none_or(|name| id.name == *name));
+    let meant: Vec<BackupId> = meant(&repository, path, filter).map_err(told)?;
     if path.name.is_none() && !is_forced {
         return Err(CliError::new(
             Kind::Refused,
@@ -39,7 +72,7 @@ pub(super) fn delete(job: &Job<'_>, path: &BackupPath, is_forced: bool, collects
             .try_for_each(|id| cluster.forget(&repository, &id.volume, &id.name))
     });
     if collects {
-        match cairn_backup::collect(&repository, IDLE_MAX) {
+        match cairn_backup::collect(&repository, IDLE_MAX, false) {
             Ok(collected) => view.collected = collected,
             Err(error) => remark(&format!("warning: the space is not free yet: {error}")),
         }
@@ -47,10 +80,10 @@ pub(super) fn delete(job: &Job<'_>, path: &BackupPath, is_forced: bool, collects
     job.output.show(&view)
 }
 
-pub(super) fn collect(job: &Job<'_>, target: &str, idle_max: Duration) -> Result<(), CliError> {
+pub(super) fn collect(job: &Job<'_>, target: &str, idle_max: Duration, forgets_missing: bool) -> Result<(), CliError> {
     let waiting = Waiting::start();
     waiting.say("looking for what no backup needs");
-    let collected = cairn_backup::collect(&job.open(target)?, idle_max).map_err(told)?;
+    let collected = cairn_backup::collect(&job.open(target)?, idle_max, forgets_missing).map_err(told)?;
     drop(waiting);
     job.output.show(&CollectedView {
         deleted: Vec::new(),

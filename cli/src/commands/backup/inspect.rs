@@ -1,6 +1,8 @@
 //! `cairn backup list`, `show` and `verify`.
 
-use cairn_backup::{BackupId, BackupPath, Error, Listed, Manifest, Repository, now_unix_s};
+use std::collections::BTreeMap;
+
+use cairn_backup::{BackupId, BackupPath, Candidate, Error, Filter, Listed, Manifest, Origin, Repository, now_unix_s};
 
 use super::job::{Job, told};
 use crate::error::CliError;
@@ -8,7 +10,7 @@ use crate::output::remark;
 use crate::progress::ByteBar;
 use crate::views::{BackupListView, BackupView, ListedBackupView};
 
-pub(super) fn list(job: &Job<'_>, path: Option<&BackupPath>) -> Result<(), CliError> {
+pub(super) fn list(job: &Job<'_>, path: Option<&BackupPath>, filter: &Filter) -> Result<(), CliError> {
     let all = || {
         job.targets
             .names()
@@ -22,23 +24,62 @@ pub(super) fn list(job: &Job<'_>, path: Option<&BackupPath>) -> Result<(), CliEr
     };
     let mut backups: Vec<ListedBackupView> = Vec::new();
     for path in path.map_or_else(all, |path| vec![path.clone()]) {
-        let found: Vec<Listed> = job.open(&path.target)?.list(path.volume.as_deref()).map_err(told)?;
-        let named = found
-            .iter()
-            .filter(|listed| path.name.as_ref().is_none_or(|name| listed.id.name == *name));
-        backups.extend(named.map(|listed| ListedBackupView::new(&path.target, listed)));
+        backups.append(&mut rows(&job.open(&path.target)?, &path, &path.narrow(filter)).map_err(told)?);
     }
     job.output.show(&BackupListView { backups })
 }
 
-fn find(repository: &Repository, path: &BackupPath) -> Result<(BackupId, Manifest), Error> {
-    let id: BackupId = path.find(repository)?;
+fn rows(repository: &Repository, path: &BackupPath, filter: &Filter) -> Result<Vec<ListedBackupView>, Error> {
+    let volume: Option<&str> = path.volume.as_deref();
+    for (id, origin) in repository.missing(volume)? {
+        if filter.admits(&id, Some(&origin)) {
+            remark(&format!(
+                "warning: {}/{id} is missing: bring its manifest back, or delete it",
+                path.target
+            ));
+        }
+    }
+    let listed: Vec<Listed> = repository.list(volume)?;
+    let health: BTreeMap<&BackupId, &Listed> = listed.iter().map(|listed| (&listed.id, listed)).collect();
+    let row = |Candidate { id, origin }| Some(ListedBackupView::new(&path.target, health.get(&id)?, origin));
+    Ok(repository
+        .candidates(volume, filter)?
+        .into_iter()
+        .filter_map(row)
+        .collect())
+}
+
+/// Where backups of several volumes match, this takes that of the volume that has the name now, and says so.
+fn find(
+    job: &Job<'_>,
+    repository: &Repository,
+    path: &BackupPath,
+    filter: &Filter,
+) -> Result<(BackupId, Manifest), Error> {
+    let of_own_volume = || {
+        let cluster = job.cluster().ok().filter(|_| filter.cluster.is_none())?;
+        let own = Filter {
+            cluster: Some(cluster.id().to_owned()),
+            volume_id: Some(cluster.volume(path.volume.as_deref()?).ok()?.volume_id),
+            ..filter.clone()
+        };
+        let id: BackupId = path.choose(repository, &own).ok()?;
+        remark(&format!(
+            "warning: {path} matches backups of several volumes; this is {id}, of the one that has this name in cluster {}",
+            cluster.id()
+        ));
+        Some(id)
+    };
+    let id: BackupId = match path.choose(repository, filter) {
+        Err(ambiguous @ Error::Conflict(_)) => of_own_volume().ok_or(ambiguous)?,
+        chosen => chosen?,
+    };
     repository.manifest(&id).map(|manifest| (id, manifest))
 }
 
-pub(super) fn show(job: &Job<'_>, path: &BackupPath) -> Result<(), CliError> {
+pub(super) fn show(job: &Job<'_>, path: &BackupPath, filter: &Filter) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
-    let (id, manifest) = find(&repository, path).map_err(told)?;
+    let (id, manifest) = find(job, &repository, path, filter).map_err(told)?;
     let mut view = BackupView::made(&path.target, &id, &manifest);
     if let Some(listed) = repository
         .list(Some(&id.volume))
@@ -46,25 +87,35 @@ pub(super) fn show(job: &Job<'_>, path: &BackupPath) -> Result<(), CliError> {
         .iter()
         .find(|listed| listed.id == id)
     {
-        view.listed = ListedBackupView::new(&path.target, listed);
+        view.listed = ListedBackupView::new(&path.target, listed, Some(Origin::of(&manifest.subject)));
     }
     job.output.show(&view)
 }
 
-pub(super) fn verify(job: &Job<'_>, path: &BackupPath, restores: bool) -> Result<(), CliError> {
+pub(super) fn verify(
+    job: &Job<'_>,
+    path: &BackupPath,
+    filter: &Filter,
+    restores: bool,
+    encrypted: Option<bool>,
+) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
-    let (id, manifest) = find(&repository, path).map_err(told)?;
+    let (id, manifest) = find(job, &repository, path, filter).map_err(told)?;
     let bar = ByteBar::start(manifest.data_bytes(), format!("verifying {id}"));
-    if restores {
+    let verified: Result<(), Error> = if restores {
         job.cluster()?
-            .rehearse(&repository, &id, &|what, done, all| bar.say(what, done, all))
-            .map_err(told)?;
+            .rehearse(&repository, &id, encrypted, &|what, done, all| bar.say(what, done, all))
     } else {
-        repository
-            .verify(&id, &manifest, &|bytes| bar.advance(bytes))
-            .map_err(told)?;
-    }
+        repository.verify(&id, &manifest, &|bytes| bar.advance(bytes))
+    };
     drop(bar);
+    if let Err(Error::Damaged { key: first, .. }) = &verified {
+        let noted: Vec<String> = repository.noted(&manifest).unwrap_or_default();
+        for key in noted.iter().filter(|key| *key != first) {
+            remark(&format!("warning: object {key} is missing or damaged, too"));
+        }
+    }
+    verified.map_err(told)?;
     if let Err(error) = repository.note_verified(&id, &manifest, now_unix_s()) {
         remark(&format!("warning: it is whole, but that cannot be noted: {error}"));
     }

@@ -33,17 +33,33 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
     match command {
         BackupCommand::Target(TargetCommand::Add(args)) => targets::add(job, args),
         BackupCommand::Target(TargetCommand::List) => targets::list(job),
-        BackupCommand::Target(TargetCommand::Remove { name }) => targets::remove(job, name),
+        BackupCommand::Target(TargetCommand::AddKey {
+            name,
+            recovery_key_file,
+        }) => targets::add_key(job, name, recovery_key_file),
+        BackupCommand::Target(TargetCommand::Remove { name, keep_snapshots }) => {
+            targets::remove(job, name, *keep_snapshots)
+        }
         BackupCommand::Create(args) => create::create(job, args),
-        BackupCommand::List { path } => inspect::list(job, path.as_ref()),
-        BackupCommand::Show { path } => inspect::show(job, path),
-        BackupCommand::Verify { path, restore } => inspect::verify(job, path, *restore),
+        BackupCommand::List { path, choice } => inspect::list(job, path.as_ref(), &choice.filter()),
+        BackupCommand::Show { path, choice } => inspect::show(job, path, &choice.filter()),
+        BackupCommand::Verify {
+            path,
+            restore,
+            encrypted,
+            choice,
+        } => inspect::verify(job, path, &choice.filter(), *restore, *encrypted),
         BackupCommand::Delete {
             path,
             force,
             no_collect,
-        } => delete::delete(job, path, *force, !no_collect),
-        BackupCommand::Collect { target, give_up_after } => delete::collect(job, target, *give_up_after),
+            choice,
+        } => delete::delete(job, path, &choice.filter(), *force, !no_collect),
+        BackupCommand::Collect {
+            target,
+            give_up_after,
+            forget_missing,
+        } => delete::collect(job, target, *give_up_after, *forget_missing),
         BackupCommand::Restore(args) => match args.path.as_ref().zip(args.new.as_ref()) {
             Some((path, new)) => restore::restore(job, path, new, args),
             None => claims::restore(job, args),

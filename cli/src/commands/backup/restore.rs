@@ -2,7 +2,7 @@
 
 use cairn_api::control::{CreateVolumeRequest, Volume};
 use cairn_backup::restore::{hold, is_whole, origin_of};
-use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Repository, check_name};
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Manifest, Origin, Repository, check_name};
 
 use super::job::{Job, told};
 use crate::args::RestoreArgs;
@@ -18,7 +18,10 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         Err(Error::NotFound(_)) => create(
             &cluster,
             &repository,
-            (&path.target, &path.find(&repository).map_err(told)?),
+            (
+                &path.target,
+                &path.choose(&repository, &args.choice.filter()).map_err(told)?,
+            ),
             new,
             args,
         )?,
@@ -30,7 +33,20 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         path.volume.as_ref() == Some(&backup.volume) && path.name.as_ref().is_none_or(|name| *name == backup.name)
     };
     let origin: Hold = origin_of(&volume).filter(is_meant).ok_or_else(|| taken(new))?;
-    let data_bytes: u64 = repository.held(&origin).map_err(told)?.data_bytes();
+    let manifest: Manifest = repository.held(&origin).map_err(told)?;
+    if !args
+        .choice
+        .filter()
+        .admits(&origin.backup, Some(&Origin::of(&manifest.subject)))
+    {
+        return Err(taken(new));
+    }
+    if manifest.subject.cluster != cluster.id() {
+        remark(&format!(
+            "{} is a backup of another cluster, {}.",
+            origin.backup, manifest.subject.cluster
+        ));
+    }
     if !args.no_wait {
         remark(&format!(
             "Volume '{new}' can be used now. Let this run until it is whole."
@@ -41,7 +57,8 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
         backup: format!("{}/{}", path.target, origin.backup),
         volume: new.to_owned(),
         size_bytes: origin.backup.size_bytes,
-        data_bytes,
+        data_bytes: manifest.data_bytes(),
+        cluster: manifest.subject.cluster,
         whole: !args.no_wait,
     })
 }
@@ -62,6 +79,13 @@ pub(super) fn create(
     args: &RestoreArgs,
 ) -> Result<Volume, CliError> {
     let manifest = repository.manifest(id).map_err(told)?;
+    // Nobody would see the restore fail.
+    if args.no_wait {
+        repository
+            .check_objects(id, &manifest)
+            .and_then(|()| repository.check_notes(&manifest))
+            .map_err(told)?;
+    }
     let like: CreateVolumeRequest = Cluster::volume_for(id, &manifest, new);
     let (hold, warning): (Hold, Option<String>) = hold(repository, id).map_err(told)?;
     warning.inspect(|warning| remark(&format!("warning: {warning}")));

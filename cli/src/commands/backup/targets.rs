@@ -5,13 +5,14 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
 
-use cairn_backup::{Bucket, Error, KeyKeeper, Location, Target, check_name};
+use cairn_backup::{Added, Bucket, Error, KeyKeeper, Location, Target, check_name};
 use cairn_tls::pem;
 
 use super::job::{Job, credentials, told};
 use crate::args::{StoreKind, TargetAddArgs};
 use crate::contexts;
 use crate::error::{CliError, Kind};
+use crate::output::remark;
 use crate::views::{TargetAddedView, TargetListView, TargetView};
 
 /// A key with comments, in UTF-16.
@@ -50,9 +51,31 @@ impl KeyKeeper for KeyFile<'_> {
         };
         write().map_err(|error| {
             Error::Failed(format!(
-                "no repository was made: cannot write the recovery key to {self}: {error}"
+                "nothing was changed: cannot write the recovery key to {self}: {error}"
             ))
         })
+    }
+}
+
+/// For a command that runs in a pod, whose files nobody can fetch.
+struct StandardOutput;
+
+impl fmt::Display for StandardOutput {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("the standard output")
+    }
+}
+
+impl KeyKeeper for StandardOutput {
+    fn read(&self) -> Result<Option<Vec<u8>>, Error> {
+        Ok(None)
+    }
+
+    fn write(&self, text: &str) -> Result<(), Error> {
+        let written: io::Result<()> = io::stdout()
+            .write_all(text.as_bytes())
+            .and_then(|()| io::stdout().flush());
+        written.map_err(|error| Error::Failed(format!("cannot write the recovery key to {self}: {error}")))
     }
 }
 
@@ -75,24 +98,31 @@ fn location(args: &TargetAddArgs) -> Result<Location, CliError> {
             "mount it and name the path, or write s3 for a bucket",
         )
     })?;
-    if absolute(&args.recovery_key_file).is_ok_and(|file| file.starts_with(&path)) {
-        return Err(refuse(
+    keep_apart(&args.recovery_key_file, &path)?;
+    Ok(Location::Dir(path))
+}
+
+fn keep_apart(key_file: &Path, directory: &Path) -> Result<(), CliError> {
+    if absolute(key_file).is_ok_and(|file| file.starts_with(directory)) {
+        return Err(CliError::new(
+            Kind::Usage,
             format!(
                 "the recovery key would be in {}, beside what it protects",
-                path.display()
+                directory.display()
             ),
             "name a file elsewhere",
         ));
     }
-    Ok(Location::Dir(path))
+    Ok(())
 }
 
 pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
     let name: &str = &args.name;
     check_name("target", name).map_err(told)?;
     let location: Location = location(args)?;
-    match (job.targets.own.load(name), &location) {
-        (Ok(known), _) if known.location != location && known.location.to_string() != location.to_string() => {
+    let known: Option<Target> = job.targets.own.load(name).ok();
+    match (&known, &location) {
+        (Some(known), _) if known.location != location && known.location.to_string() != location.to_string() => {
             let remedy: String = format!("choose another name, or `cairn backup target remove {name}` first");
             return Err(CliError::new(
                 Kind::Conflict,
@@ -100,7 +130,13 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
                 remedy,
             ));
         }
-        (Ok(known), Location::Dir(_)) => {
+        // With data in it, it has only lost its header.
+        (Some(_), Location::Dir(path))
+            if path
+                .join("backups")
+                .read_dir()
+                .is_ok_and(|mut all| all.next().is_some()) => {}
+        (Some(known), Location::Dir(_)) => {
             if let Err(absent @ Error::Unavailable(_)) = known.open(job.runtime, job.global.timeout) {
                 return Err(told(absent).with_remedy(format!(
                     "for a new repository there, `cairn backup target remove {name}` first"
@@ -110,18 +146,47 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         (_, Location::Dir(path)) => contexts::make_folder(path)?,
         _ => {}
     }
-    let (target, created) = Target::add(
+    let Added {
+        target,
+        is_new: created,
+        warnings,
+    } = Target::add(
         location,
         &KeyFile(&args.recovery_key_file),
+        known.as_ref(),
         job.runtime,
         job.global.timeout,
     )
     .map_err(told)?;
+    warnings
+        .iter()
+        .for_each(|warning| remark(&format!("warning: {warning}")));
     job.targets.own.save(name, &target).map_err(told)?;
     job.output.show(&TargetAddedView {
         target: TargetView::new(name, &target),
         created,
         recovery_key_file: args.recovery_key_file.display().to_string(),
+    })
+}
+
+pub(super) fn add_key(job: &Job<'_>, name: &str, file: &Path) -> Result<(), CliError> {
+    let target: Target = job.target(name)?;
+    let add = |keeper: &dyn KeyKeeper| target.add_key(keeper, job.runtime, job.global.timeout).map_err(told);
+    if file == Path::new("-") {
+        return add(&StandardOutput);
+    }
+    if let Location::Dir(path) = &target.location {
+        keep_apart(file, path)?;
+    }
+    add(&KeyFile(file))?;
+    remark(&format!(
+        "Keep {} away from this cluster and this machine.",
+        file.display()
+    ));
+    job.output.show(&TargetAddedView {
+        target: TargetView::new(name, &target),
+        created: false,
+        recovery_key_file: file.display().to_string(),
     })
 }
 
@@ -137,10 +202,27 @@ pub(super) fn list(job: &Job<'_>) -> Result<(), CliError> {
     })
 }
 
-pub(super) fn remove(job: &Job<'_>, name: &str) -> Result<(), CliError> {
+pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result<(), CliError> {
+    let target: Option<Target> = job.target(name).ok();
     job.targets
         .holder(name)
         .and_then(|holder| holder.remove(name))
         .map_err(told)?;
+    let is_in_use = |target: &Target| {
+        let names = job.targets.names();
+        names
+            .iter()
+            .any(|other| job.target(other).is_ok_and(|other| other.id() == target.id()))
+    };
+    if let Some(target) = target.filter(|target| !keeps_snapshots && !is_in_use(target))
+        && let Err(error) = job
+            .cluster()
+            .and_then(|cluster| cluster.forget_target(&target).map_err(told))
+    {
+        remark(&format!(
+            "warning: its snapshots, backup-{:.8}-…, stay: {error}",
+            target.id()
+        ));
+    }
     list(job)
 }

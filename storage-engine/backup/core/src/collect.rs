@@ -7,27 +7,42 @@
 //!    and cannot commit.
 //! 3. From then on, while the generation exists, no new manifest references a condemned object. The collector reads all manifests and
 //!    holds, spares what they reference, checks that the generation still exists, and deletes the remaining objects and then the
-//!    generation.
+//!    generation. One that is locked stays, and is finished again by each collection.
 //!
 //! An object that no manifest references after step 2 is never referenced again: a session reuses objects only from manifests and open
 //! sessions, which it reads after it has begun. So a deletion may be delayed arbitrarily, and any collector can finish any generation.
 //!
+//! A listing may lack objects that are there. So whatever keeps data is written twice, in different folders (`receipts`, `holds`), and
+//! nothing is deleted without a record that releases it (`evidence`).
+//!
 //! The store must not replay a creation after the object was created *and deleted* by someone else.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use crate::error::{Error, Result};
-use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, TOMBSTONE};
+use crate::evidence::Evidence;
+use crate::format::{BackupId, Generation, Id, ObjectId, Origin};
 use crate::mutation::Mutation;
+use crate::receipts::{deletion, receipt};
 use crate::repository::Repository;
+use crate::sightings::Look;
 use crate::store::{AHEAD, Object, pipelined};
 
 /// Objects of each kind in one generation, which every session holds in memory: 6 TiB of packs.
 const CONDEMNED_MAX: usize = 200_000;
-/// Manifests that are read ahead; those of large volumes have megabytes.
-const MANIFESTS_AHEAD: usize = 8;
+/// A restore that has not ended after so long is taken for abandoned.
+const HOLD_MAX_S: u64 = 30 * 86_400;
+
+/// What a collection is to do.
+#[derive(Clone, Copy, Debug)]
+pub struct Collection {
+    /// Its id, and after how long an idle session is given up.
+    pub look: Look,
+    /// Whether a person has said that all backups that the store does not show are deleted.
+    pub forgets_missing: bool,
+}
 
 /// What a collection did.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
@@ -38,7 +53,11 @@ pub struct Collected {
     pub locked_bytes: u64,
     /// Not needed, unless by an unfinished backup.
     pub waiting_bytes: u64,
-    /// Unfinished backups, as `VOLUME@NAME`.
+    /// Not needed, unless by a backup that the store does not show, and that nothing says was deleted.
+    pub unaccounted_bytes: u64,
+    /// Such backups as far as their names are known, as `VOLUME@NAME`.
+    pub missing: Vec<String>,
+    /// Unfinished backups.
     pub unfinished: Vec<String>,
     /// Those that were idle for too long, and can never finish now.
     pub given_up: Vec<String>,
@@ -47,101 +66,84 @@ pub struct Collected {
 }
 
 impl Repository {
-    /// Collects once. Sessions that have written nothing after `idle_since_unix_s` are given up. `id` is new.
-    pub fn collect(&self, id: Id, idle_since_unix_s: u64) -> Result<Collected> {
+    /// Collects once.
+    pub fn collect(&self, collection: Collection) -> Result<Collected> {
         let mut report = Collected::default();
-        self.end_sessions(idle_since_unix_s, &mut report)?;
-        self.condemn(id)?;
-        for generation in self.generations()? {
-            self.finish(generation, &mut report)?;
+        self.keep_header()?;
+        self.write_receipts()?;
+        self.end_abandoned(collection, &mut report)?;
+        for id in self.missing(None)?.into_keys() {
+            match collection.forgets_missing {
+                true => self.forget(&id)?,
+                false => report.missing.push(id.to_string()),
+            }
         }
+        // Before the objects, all of which the sessions of these had written by then.
+        let mut deleted: BTreeSet<Id> = self.deletions()?;
+        let mut unused = Generation {
+            packs: self.scan("packs/", |object| ObjectId::parse(&object.key))?,
+            layers: self.scan("layers/", |object| ObjectId::parse(&object.key))?,
+        };
+        // After the objects, whose session is then open or has ended. A session never looks whether its own objects are condemned.
+        let open: BTreeSet<Id> = self.sessions(None)?.0.iter().map(|open| open.id.session).collect();
+        let mut left: Generation = unused.clone();
+        unused.retain(|object| !open.contains(&object.0));
+        let all: Option<Generation> = collection.forgets_missing.then(|| unused.clone());
+        let listed: BTreeSet<Id> = self.spare_listed(&mut unused)?;
+        deleted.retain(|session| !listed.contains(session));
+        all.map_or(Ok(()), |all| self.forget_strays(&all, &listed))?;
+        self.spare_held(&mut unused)?;
+        let evidence: Evidence = self.sift(&mut unused, listed, &mut report)?;
+        self.condemn(collection.look.id, unused)?;
+        for generation in self.generations()? {
+            self.finish(generation, &evidence, &mut left, &mut report)?;
+        }
+        self.drop_deletions(&deleted, &left)?;
         self.drop_notes()?;
-        report.holds = self.holds(u64::MAX)?.iter().map(ToString::to_string).collect();
+        self.drop_sightings()?;
+        report.holds = self.holds()?.keys().map(ToString::to_string).collect();
         Ok(report)
     }
 
-    fn end_sessions(&self, idle_since_unix_s: u64, report: &mut Collected) -> Result<()> {
-        report.given_up = self
-            .give_up_idle(None, idle_since_unix_s)?
-            .iter()
-            .map(BackupId::to_string)
-            .collect();
+    fn end_abandoned(&self, collection: Collection, report: &mut Collected) -> Result<()> {
+        for session in self.idle_sessions(None, collection.look)? {
+            if collection.forgets_missing || !self.may_have_committed(&session)? {
+                self.give_up(&session.id)?;
+                report.given_up.push(session.id.to_string());
+            } else {
+                report.missing.push(session.id.to_string());
+            }
+        }
         let (open, ended) = self.sessions(None)?;
         report.unfinished = open.iter().map(|session| session.id.to_string()).collect();
-        self.delete_all(ended.iter().map(|id| id.key("sessions")))
+        self.delete_all(ended.iter().map(|id| id.key("sessions")))?;
+        let look = Look {
+            limit_s: HOLD_MAX_S,
+            ..collection.look
+        };
+        for (hold, since_unix_s) in self.holds()? {
+            if self.is_abandoned(hold.id, 0, since_unix_s, look)? {
+                self.delete_all(hold.keys().into_iter())?;
+            }
+        }
+        Ok(())
     }
 
-    fn condemn(&self, id: Id) -> Result<()> {
-        let all = |folder: &str| self.scan(folder, |object| ObjectId::parse(&object.key));
-        let mut unused = Generation {
-            packs: all("packs/")?,
-            layers: all("layers/")?,
-        };
-        // After the objects, whose session is then open or has ended. A session never looks whether its own objects are condemned.
-        let open: BTreeSet<Id> = self
-            .sessions(None)?
-            .0
-            .iter()
-            .map(|session| session.id.session)
-            .collect();
-        self.pardon(&mut unused)?;
+    fn condemn(&self, id: Id, mut unused: Generation) -> Result<()> {
         for earlier in self.generations()? {
-            let earlier: Generation = self.generation(earlier)?.unwrap_or_default();
-            unused.packs.retain(|pack| !earlier.packs.contains(pack));
-            unused.layers.retain(|part| !earlier.layers.contains(part));
+            unused.remove(&self.generation(earlier)?.unwrap_or_default());
         }
         for objects in [&mut unused.packs, &mut unused.layers] {
-            *objects = objects
-                .iter()
-                .filter(|object| !open.contains(&object.0))
-                .take(CONDEMNED_MAX)
-                .copied()
-                .collect();
+            *objects = objects.iter().take(CONDEMNED_MAX).copied().collect();
         }
-        if !unused.packs.is_empty() || !unused.layers.is_empty() {
+        if !unused.is_empty() {
             self.create_record(&format!("generations/{id}"), &unused, None)?;
         }
         Ok(())
     }
 
-    /// Takes out what a backup or a restore needs. A manifest that cannot be read may need anything.
-    fn pardon(&self, condemned: &mut Generation) -> Result<()> {
-        let unreadable = |id: &BackupId, error: Error| match error {
-            Error::Damaged { .. } => Error::Failed(format!(
-                "nothing is collected: {error}; bring back a copy of it, or delete backup {id}"
-            )),
-            error => error,
-        };
-        let short = |object: Object| BackupId::parse(&object.key).filter(|_| object.bytes == TOMBSTONE.len() as u64);
-        for id in self.scan("backups/", short)? {
-            if !self.is_given_up(&id)? {
-                self.record::<Manifest>(&id.manifest())
-                    .wait()
-                    .map_err(|error| unreadable(&id, error))?;
-            }
-        }
-        let backups: BTreeSet<BackupId> = self.backups(None)?;
-        for (id, read) in pipelined(
-            backups.iter().map(|id| (id, self.record::<Manifest>(&id.manifest()))),
-            MANIFESTS_AHEAD,
-        ) {
-            match read.map_err(|error| unreadable(id, error))? {
-                Some(manifest) => spare(condemned, &manifest),
-                None if self.backups(Some(&id.volume))?.contains(id) => {
-                    return Err(unreadable(id, Error::missing(&id.manifest())));
-                }
-                None => {}
-            }
-        }
-        for hold in self.holds(u64::MAX)?.iter().filter(|_| !Mutation::HoldIgnored.is_on()) {
-            if let Some(manifest) = self.record(&hold.to_string()).wait()? {
-                spare(condemned, &manifest);
-            }
-        }
-        Ok(())
-    }
-
-    fn finish(&self, id: Id, report: &mut Collected) -> Result<()> {
+    /// Takes out of `left` what it deletes.
+    fn finish(&self, id: Id, evidence: &Evidence, left: &mut Generation, report: &mut Collected) -> Result<()> {
         let Some(mut condemned) = self.generation(id)? else {
             return Ok(());
         };
@@ -151,7 +153,7 @@ impl Repository {
             .iter()
             .any(|session| !session.generations.contains(&id));
         if must_wait && !Mutation::SessionNotAwaited.is_on() {
-            report.waiting_bytes += self.objects_of(&condemned)?.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            report.waiting_bytes += self.bytes_of(&condemned)?;
             return Ok(());
         }
         if !Mutation::NothingPardoned.is_on() {
@@ -161,39 +163,42 @@ impl Repository {
         if !self.generations()?.contains(&id) {
             return Ok(());
         }
-        let deletions = self
-            .objects_of(&condemned)?
-            .into_iter()
-            .map(|(key, bytes)| (bytes, self.store.delete(&key)));
-        for (bytes, deleted) in pipelined(deletions, AHEAD) {
+        // An earlier release condemns without evidence.
+        let objects = self.objects_of(&condemned)?.into_iter();
+        let deletions = objects.filter(|object| evidence.releases(object)).map(|object| {
+            let deletion = self.store.delete(&object.key);
+            (object, deletion)
+        });
+        for (Object { key, bytes, .. }, deleted) in pipelined(deletions, AHEAD) {
             match deleted {
-                Ok(()) => report.freed_bytes += bytes,
+                Ok(()) => {
+                    report.freed_bytes += bytes;
+                    left.remove_key(&key);
+                }
                 Err(Error::Locked(_)) => report.locked_bytes += bytes,
                 Err(error) => return Err(error),
             }
         }
-        self.store.delete(&format!("generations/{id}")).wait()
+        self.delete_unless_locked(&format!("generations/{id}")).map(drop)
     }
 
-    /// Key and length of those that are there.
-    fn objects_of(&self, generation: &Generation) -> Result<BTreeSet<(String, u64)>> {
-        let mut found: BTreeSet<(String, u64)> = BTreeSet::new();
-        for (folder, meant) in [("packs/", &generation.packs), ("layers/", &generation.layers)] {
-            if !meant.is_empty() {
-                found.append(&mut self.scan(folder, |object| {
-                    meant
-                        .contains(&ObjectId::parse(&object.key)?)
-                        .then_some((object.key, object.bytes))
-                })?);
+    /// Deletes the receipts of deleted backups, and then their deletion records, unless one of their objects is `left`.
+    fn drop_deletions(&self, deleted: &BTreeSet<Id>, left: &Generation) -> Result<()> {
+        let mut kept: BTreeSet<Id> = left.sessions();
+        let receipts: BTreeMap<BackupId, Origin> = self.receipts(None)?;
+        for (id, origin) in receipts.iter().filter(|(id, _)| deleted.contains(&id.session)) {
+            if !self.delete_unless_locked(&receipt(id, origin))? {
+                kept.insert(id.session);
             }
         }
-        Ok(found)
+        self.delete_all(deleted.difference(&kept).copied().map(deletion))
     }
 
     /// Deletes notes of verification and damage that are about nothing any more.
     fn drop_notes(&self) -> Result<()> {
         let notes: BTreeSet<(Id, u64, String)> = self.verifications(None)?;
-        let mut kept: BTreeSet<Id> = self.backups(None)?.into_iter().map(|id| id.session).collect();
+        let backups = self.backups(None)?.into_iter().chain(self.receipts(None)?.into_keys());
+        let mut kept: BTreeSet<Id> = backups.map(|id| id.session).collect();
         self.delete_all(
             notes
                 .into_iter()
@@ -202,28 +207,10 @@ impl Repository {
                 .map(|(.., key)| key),
         )?;
         let mut damaged: Generation = self.damaged()?;
-        if damaged.packs.is_empty() && damaged.layers.is_empty() || !self.sessions(None)?.0.is_empty() {
+        if damaged.is_empty() || !self.sessions(None)?.0.is_empty() {
             return Ok(());
         }
         self.pardon(&mut damaged)?;
-        let keys = damaged
-            .packs
-            .into_iter()
-            .map(ObjectId::pack)
-            .chain(damaged.layers.into_iter().map(ObjectId::layer));
-        self.delete_all(keys.map(|key| format!("damaged/{key}")))
-    }
-
-    fn delete_all(&self, keys: impl Iterator<Item = String>) -> Result<()> {
-        pipelined(keys.map(|key| ((), self.store.delete(&key))), AHEAD).try_for_each(|((), deleted)| deleted)
-    }
-}
-
-fn spare(condemned: &mut Generation, manifest: &Manifest) {
-    for pack in manifest.pack_ids() {
-        condemned.packs.remove(&pack);
-    }
-    for part in manifest.layer_ids() {
-        condemned.layers.remove(&part);
+        self.delete_all(damaged.keys().map(|key| format!("damaged/{key}")))
     }
 }

@@ -61,3 +61,8 @@ pub(crate) fn if_intact<T>(result: Result<T>) -> Result<Option<T>> {
         result => result.map(Some),
     }
 }
+
+/// One bad answer does not make an object damaged.
+pub(crate) fn twice<T>(read: impl Fn() -> Result<T>) -> Result<T> {
+    if_intact(read())?.map_or_else(read, Ok)
+}

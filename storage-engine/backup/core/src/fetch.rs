@@ -41,19 +41,27 @@ pub(crate) fn fetch(
     for (group, read) in pipelined(requests, REQUESTS_AHEAD) {
         let first: Frame = group[0].0.frame;
         let key: String = first.pack.pack();
-        let bytes: Bytes = read?.ok_or_else(|| Error::missing(&key))?;
+        let bytes: Bytes = read?.unwrap_or_default();
         let cipher: Cipher = repository.key.pack_cipher(&key)?;
         for users in group.chunk_by(|before, after| before.0.frame == after.0.frame) {
             let frame: Frame = users[0].0.frame;
-            let mut decode = || {
-                let sealed: &[u8] = bytes
-                    .get((frame.offset - first.offset) as usize..)?
-                    .get(..frame.bytes as usize)?;
+            let mut decode = |bytes: &[u8], offset: u32| {
+                let sealed: &[u8] = bytes.get(offset as usize..)?.get(..frame.bytes as usize)?;
                 decompressor
                     .decompress(&cipher.open(frame.offset, sealed)?, 64 * BLOCK)
                     .ok()
             };
-            let plain: Bytes = decode().ok_or_else(|| Error::altered(&key))?.into();
+            let plain: Bytes = match decode(&bytes, frame.offset - first.offset) {
+                Some(plain) => plain.into(),
+                // One bad answer does not make a pack damaged.
+                None => {
+                    let span = Span::At(frame.offset.into(), frame.bytes.into());
+                    let again: Option<Bytes> = repository.store.read(&key, span).wait()?;
+                    decode(&again.ok_or_else(|| Error::missing(&key))?, 0)
+                        .ok_or_else(|| Error::altered(&key))?
+                        .into()
+                }
+            };
             for (place, run) in users {
                 let start: usize = usize::from(place.skip) * BLOCK;
                 let data: &[u8] = plain

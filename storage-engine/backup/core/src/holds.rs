@@ -1,14 +1,15 @@
 //! Holds: they pin a backup's data during a restore, even if the backup is deleted, because the new volume may already be in use.
 //!
 //! A *hold* is a copy of the manifest. It is valid if the backup still exists after the hold was written. A collector reads the holds after
-//! the manifests, so it sees at least one of the two.
+//! the manifests, so it sees at least one of the two. Its *pin* is a second copy in another folder, for when a listing lacks the hold.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::error::{Error, Result};
 use crate::format::{BackupId, Id, Manifest};
 use crate::repository::Repository;
+use crate::store::Object;
 
 /// A backup, and one restore's hold on it. As text it is the key of that object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -28,6 +29,11 @@ impl Hold {
             id: Id::parse(id)?,
         })
     }
+
+    /// Those of its pin and of itself.
+    pub(crate) fn keys(&self) -> [String; 2] {
+        [format!("{}-{}", self.backup.key("pins"), self.id), self.to_string()]
+    }
 }
 
 impl fmt::Display for Hold {
@@ -39,7 +45,9 @@ impl fmt::Display for Hold {
 impl Repository {
     /// Takes a hold.
     pub fn hold(&self, hold: &Hold, manifest: &Manifest) -> Result<()> {
-        self.create_record(&hold.to_string(), manifest, None)?;
+        for key in hold.keys().iter().rev() {
+            self.create_record(key, manifest, None)?;
+        }
         if self.backups(Some(&hold.backup.volume))?.contains(&hold.backup) {
             return Ok(());
         }
@@ -50,18 +58,30 @@ impl Repository {
     /// The manifest of a backup that is held, or that is there still.
     pub fn held(&self, hold: &Hold) -> Result<Manifest> {
         self.manifest(&hold.backup)
-            .or_else(|error| self.record(&hold.to_string()).wait()?.ok_or(error))
+            .or_else(|error| self.manifest_of_hold(hold)?.ok_or(error))
+    }
+
+    pub(crate) fn manifest_of_hold(&self, hold: &Hold) -> Result<Option<Manifest>> {
+        let [pin, own]: [String; 2] = hold.keys();
+        match self.record(&own).wait()? {
+            None => self.record(&pin).wait(),
+            found => Ok(found),
+        }
     }
 
     /// Gives a hold up, if it is there.
     pub fn release(&self, hold: &Hold) -> Result<()> {
-        self.store.delete(&hold.to_string()).wait()
+        hold.keys().iter().try_for_each(|key| self.store.delete(key).wait())
     }
 
-    /// Those that were taken before a time.
-    pub fn holds(&self, before_unix_s: u64) -> Result<BTreeSet<Hold>> {
-        self.scan("holds/", |object| {
-            Hold::parse(&object.key).filter(|_| object.written_unix_s < before_unix_s)
-        })
+    /// All, with the store's times of them.
+    pub(crate) fn holds(&self) -> Result<BTreeMap<Hold, u64>> {
+        let mut holds: BTreeMap<Hold, u64> = BTreeMap::new();
+        for folder in ["holds/", "pins/"] {
+            holds.extend(self.scan(folder, |object: Object| {
+                Some((Hold::parse(&object.key)?, object.written_unix_s))
+            })?);
+        }
+        Ok(holds)
     }
 }

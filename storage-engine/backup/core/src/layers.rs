@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, twice};
 use crate::format::{Extent, Layer, ObjectId};
 use crate::repository::Repository;
 use crate::store::Span;
@@ -14,12 +14,14 @@ const LAYERS_MAX: usize = if cfg!(test) { 3 } else { 12 };
 
 pub(crate) fn read_part(repository: &Repository, part: ObjectId) -> Result<Vec<Extent>> {
     let key: String = part.layer();
-    let sealed = repository
-        .store
-        .read(&key, Span::Whole)
-        .wait()?
-        .ok_or_else(|| Error::missing(&key))?;
-    Extent::decode_all(&repository.key.open(&key, &sealed)?).ok_or_else(|| Error::altered(&key))
+    twice(|| {
+        let sealed = repository
+            .store
+            .read(&key, Span::Whole)
+            .wait()?
+            .ok_or_else(|| Error::missing(&key))?;
+        Extent::decode_all(&repository.key.open(&key, &sealed)?).ok_or_else(|| Error::altered(&key))
+    })
 }
 
 struct Cursor {

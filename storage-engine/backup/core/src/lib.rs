@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`mod@format`] | the names and encodings of objects |
 //! | [`Repository`], `sessions`, `holds` | the existing backups, and the backups and restores in progress |
+//! | `headers`, `receipts`, `notes`, `sightings` | what is on record about the repository and about them |
+//! | `choice`, `presence`, `evidence` | which backup is meant, whether its objects are there, and which objects may go |
 //! | `layers`, `index`, `fetch` | locating and reading a backup's blocks |
 //! | [`backup`], [`restore`], [`collect`], `scrub` | the jobs |
 //!
@@ -11,24 +13,33 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+mod choice;
 pub mod collect;
 mod error;
+mod evidence;
 mod fetch;
 pub mod format;
+mod headers;
 mod holds;
 mod index;
 mod layers;
 mod mutation;
+mod notes;
+mod presence;
+mod receipts;
 mod repository;
 pub mod restore;
 mod scrub;
 mod sessions;
+mod sightings;
 pub mod store;
 #[cfg(test)]
 mod tests;
 
+pub use choice::{Candidate, Filter};
 pub use error::{Error, Result};
 pub use holds::Hold;
 pub use index::Index;
 pub use repository::{Listed, Repository};
+pub use sightings::Look;
 pub use store::{Pending, Store};

@@ -11,6 +11,8 @@ pub(crate) enum Mutation {
     CommitBeforeUploads,
     NoSample,
     HoldIgnored,
+    ReceiptIgnored,
+    StraysDeleted,
 }
 
 #[cfg(test)]

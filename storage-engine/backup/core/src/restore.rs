@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use crate::fetch::fetch;
 use crate::format::{BLOCK, BackupId, CHUNK_BLOCKS, Digest, Extent, Manifest, Run};
 use crate::layers::View;
+use crate::notes::WRONG_DIGEST;
 use crate::repository::Repository;
 
 /// What is fetched between two checkpoints: 1 GiB, whose extents take at most 35 MiB.
@@ -43,13 +44,24 @@ impl Repository {
             .map_err(|error| self.explain(id, error))
     }
 
-    /// Reads all that a backup needs, and tells `progress` of the bytes.
+    /// Reads all that a backup needs, and tells `progress` of the bytes. It fails with the first damage, and notes all.
     pub fn verify(&self, id: &BackupId, manifest: &Manifest, progress: &dyn Fn(u64)) -> Result<()> {
-        self.restore(id, manifest, Checkpoint::default(), &mut Counter(progress))?;
-        manifest
-            .pack_ids()
-            .try_for_each(|pack| self.footer(pack).map(|_| ()))
+        let footers = |()| manifest.pack_ids().try_for_each(|pack| self.footer(pack).map(drop));
+        self.copy(id, manifest, Checkpoint::default(), &mut Counter(progress))
+            .and_then(footers)
             .map_err(|error| self.explain(id, error))
+            .inspect_err(|error| self.note_all_damage(id, manifest, error))
+    }
+
+    /// After an error that is damage, reads each object of a backup, so that the next backup does without all that are bad.
+    pub fn note_all_damage(&self, id: &BackupId, manifest: &Manifest, first: &Error) {
+        if matches!(first, Error::Damaged { .. }) {
+            // The caller reports the first, also if no more can be read or noted.
+            let _ = manifest.keys().try_for_each(|key| match self.read_all(&key) {
+                Err(error @ Error::Damaged { .. }) => self.note_damage(&error, id.session),
+                read => read,
+            });
+        }
     }
 
     /// Adds blocks of a volume to its digest.
@@ -89,10 +101,7 @@ impl Repository {
             .layers
             .first()
             .map_or_else(|| id.manifest(), |layer| layer.first.layer());
-        Err(Error::Damaged {
-            key,
-            how: "describes other content than was backed up",
-        })
+        Err(Error::Damaged { key, how: WRONG_DIGEST })
     }
 
     fn explain(&self, id: &BackupId, error: Error) -> Error {
@@ -103,8 +112,8 @@ impl Repository {
             Ok(backups)
                 if backups.contains(id)
                     || self
-                        .holds(u64::MAX)
-                        .is_ok_and(|holds| holds.iter().any(|hold| hold.backup == *id)) =>
+                        .holds()
+                        .is_ok_and(|holds| holds.keys().any(|hold| hold.backup == *id)) =>
             {
                 // Who may only read learns of the damage all the same.
                 let _ = self.note_damage(&error, id.session);

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 
 use crate::error::{Error, Result, if_intact};
-use crate::fetch::fetch;
-use crate::format::{Extent, Id, Layer, ObjectId};
-use crate::layers::View;
+use crate::format::{Generation, Id, ObjectId};
 use crate::repository::Repository;
 
 impl Repository {
-    /// Reads one of so many shares, and returns the damage that it has found and noted.
+    /// Reads one of so many shares and all that is noted as damaged, and returns the damage that it has found and noted.
     pub fn scrub(&self, share: u8, shares: u8) -> Result<Vec<Error>> {
         let is_meant =
             |object: &ObjectId| (u32::from(object.0.0[0]) + object.1) % u32::from(shares.max(1)) == u32::from(share);
+        let damaged: Generation = self.damaged()?;
+        let is_noted = |&(is_pack, object): &(bool, ObjectId)| {
+            if is_pack { &damaged.packs } else { &damaged.layers }.contains(&object)
+        };
         // Whether it is a pack, and one backup that needs it.
         let mut objects: BTreeMap<(bool, ObjectId), Id> = BTreeMap::new();
         let mut found: Vec<Error> = Vec::new();
@@ -31,24 +33,16 @@ impl Repository {
                 .chain(manifest.layer_ids().map(|part| (false, part)));
             objects.extend(
                 needed
-                    .filter(|(_, object)| is_meant(object))
+                    .filter(|object| is_meant(&object.1) || is_noted(object))
                     .map(|object| (object, id.session)),
             );
         }
-        for ((is_pack, first), user) in objects {
-            let read: Result<()> = if is_pack {
-                self.read_pack(first)
+        for (object @ (is_pack, id), user) in objects {
+            let key: String = if is_pack { id.pack() } else { id.layer() };
+            let read: Result<()> = if is_noted(&object) {
+                self.recheck(&key)
             } else {
-                View::new(
-                    self,
-                    &[Layer {
-                        first,
-                        parts: 1,
-                        extents: 0,
-                    }],
-                )
-                .peek()
-                .map(|_| ())
+                self.read_all(&key)
             };
             match read {
                 Err(error @ Error::Damaged { .. }) => self.note_damage(&error, user).map(|()| found.push(error))?,
@@ -56,15 +50,5 @@ impl Repository {
             }
         }
         Ok(found)
-    }
-
-    fn read_pack(&self, pack: ObjectId) -> Result<()> {
-        let own: Vec<Extent> = self
-            .footer(pack)?
-            .extents
-            .into_iter()
-            .filter(|extent| extent.pack() == Some(pack))
-            .collect();
-        fetch(self, &own, |_, _| Ok(()))
     }
 }

@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::error::{Error, Result, if_intact};
-use crate::format::{BackupId, Generation, Id, SessionRecord, TOMBSTONE};
+use crate::format::{BackupId, Generation, Id, ObjectId, SessionRecord, TOMBSTONE};
 use crate::mutation::Mutation;
 use crate::repository::{Repository, folder};
+use crate::sightings::Look;
 use crate::store::{Object, Span};
 
 /// A session that had not ended a moment ago.
 pub(crate) struct Session {
     pub(crate) id: BackupId,
     begun_unix_s: u64,
+    leaves_receipt: bool,
     /// It uses nothing that these condemn.
     pub(crate) generations: BTreeSet<Id>,
 }
@@ -24,6 +26,7 @@ impl Repository {
         let mut avoided: Generation = self.damaged()?;
         let mut record = SessionRecord {
             generations: BTreeSet::new(),
+            leaves_receipt: true,
         };
         self.heed(&mut record.generations, &mut avoided)?;
         self.create_record(&id.key("sessions"), &record, None)?;
@@ -66,8 +69,12 @@ impl Repository {
         let all = self.scan(&folder("sessions", volume), |object: Object| {
             Some((BackupId::parse(&object.key)?, object.written_unix_s))
         })?;
-        let closed: BTreeSet<BackupId> =
+        let mut closed: BTreeSet<BackupId> =
             self.scan(&folder("backups", volume), |object| BackupId::parse(&object.key))?;
+        // A manifest that the store fails to show must not get a tombstone.
+        if all.iter().any(|(id, _)| !closed.contains(id)) {
+            closed.extend(self.receipts(volume)?.into_keys());
+        }
         let (mut open, mut ended): (Vec<Session>, Vec<BackupId>) = (Vec::new(), Vec::new());
         for (id, begun_unix_s) in all {
             if closed.contains(&id) {
@@ -75,15 +82,16 @@ impl Repository {
                 continue;
             }
             // Read after the manifests: a backup that was deleted meanwhile has lost this first.
-            let generations: BTreeSet<Id> = match if_intact(self.record::<SessionRecord>(&id.key("sessions")).wait())? {
-                Some(Some(record)) => record.generations,
+            let record: SessionRecord = match if_intact(self.record(&id.key("sessions")).wait())? {
+                Some(Some(record)) => record,
                 Some(None) => continue,
-                None => BTreeSet::new(),
+                None => SessionRecord::default(),
             };
             open.push(Session {
                 id,
                 begun_unix_s,
-                generations,
+                leaves_receipt: record.leaves_receipt,
+                generations: record.generations,
             });
         }
         Ok((open, ended))
@@ -110,18 +118,38 @@ impl Repository {
             .map(|_| ())
     }
 
-    /// Gives up those of a volume, or of all, that have written nothing after a time, and returns them.
-    pub fn give_up_idle(&self, volume: Option<&str>, since_unix_s: u64) -> Result<Vec<BackupId>> {
-        let mut idle: Vec<BackupId> = Vec::new();
-        for Session { id, begun_unix_s, .. } in self.sessions(volume)?.0 {
-            let times: BTreeSet<u64> =
-                self.scan(&format!("packs/{}/", id.session), |object| Some(object.written_unix_s))?;
-            if *times.last().unwrap_or(&begun_unix_s) <= since_unix_s {
-                self.give_up(&id)?;
-                idle.push(id);
+    /// Gives up those of a volume that are idle.
+    pub fn give_up_idle(&self, volume: &str, look: Look) -> Result<()> {
+        for session in self.idle_sessions(Some(volume), look)? {
+            if !self.may_have_committed(&session)? {
+                self.give_up(&session.id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Those of a volume, or of all, that have stored no pack for the look's limit.
+    pub(crate) fn idle_sessions(&self, volume: Option<&str>, look: Look) -> Result<Vec<Session>> {
+        let mut idle: Vec<Session> = Vec::new();
+        for session in self.sessions(volume)?.0 {
+            let packs: BTreeSet<(u64, String)> = self.scan(&format!("packs/{}/", session.id.session), |object| {
+                Some((object.written_unix_s, object.key))
+            })?;
+            let since_unix_s: u64 = packs.last().map_or(session.begun_unix_s, |(time, _)| *time);
+            if self.is_abandoned(session.id.session, packs.len(), since_unix_s, look)? {
+                idle.push(session);
             }
         }
         Ok(idle)
+    }
+
+    /// Whether only the lack of a manifest says that a session is open, since it would have left no receipt. It has either got as far as a
+    /// layer, or has stored nothing, like a backup without changes, of a volume that shows no backup at all.
+    pub(crate) fn may_have_committed(&self, session: &Session) -> Result<bool> {
+        let first = ObjectId(session.id.session, 0);
+        let has = |key: String| Ok::<bool, Error>(self.store.read(&key, Span::At(0, 1)).wait()?.is_some());
+        Ok(!session.leaves_receipt
+            && (has(first.layer())? || !has(first.pack())? && self.backups(Some(&session.id.volume))?.is_empty()))
     }
 
     pub(crate) fn is_given_up(&self, id: &BackupId) -> Result<bool> {

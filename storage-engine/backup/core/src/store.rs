@@ -54,6 +54,8 @@ pub struct Object {
     pub bytes: u64,
     /// When it was written, by the store's clock.
     pub written_unix_s: u64,
+    /// Whether it was moved to where it may not be readable.
+    pub is_archived: bool,
 }
 
 /// Objects that are written once. What has ended is durable, and seen by every later request.
@@ -70,6 +72,14 @@ pub trait Store: Send + Sync {
     fn delete(&self, key: &str) -> Pending<()>;
     /// Lets nobody delete an object before a time.
     fn lock(&self, key: &str, until_unix_s: u64) -> Pending<()>;
+    /// Fails if all writes are going to be refused.
+    fn check_writable(&self) -> Result<()> {
+        Ok(())
+    }
+    /// Whether an object that changes on its way is refused, so that none has to be read back.
+    fn compares_checksums(&self) -> Result<bool> {
+        Ok(true)
+    }
 }
 
 /// The results in their order, with `ahead` more begun while one is waited for.
@@ -86,3 +96,5 @@ pub(crate) fn pipelined<K, T>(
 
 /// Small requests at a time.
 pub(crate) const AHEAD: usize = 16;
+/// Manifests that are read ahead; those of large volumes have megabytes.
+pub(crate) const MANIFESTS_AHEAD: usize = 8;

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cairn_backup_core::format::Id;
+use cairn_backup_core::format::{HEADER, Id};
 use cairn_backup_core::store::{OBJECT_BYTES_MAX, Object, Span};
 use cairn_backup_core::{Error, Pending, Result, Store};
 use tokio::runtime::Handle;
@@ -14,8 +14,26 @@ use crate::task::{now_unix_s, random, spawn, unix_s};
 
 /// The folder of objects that are being written.
 pub(crate) const INCOMING: &str = ".incoming";
-/// What is there for longer was left by a crash.
+/// What is there for longer was left by a crash. If a wrong clock says so of a file that is being written, that is written again.
 const INCOMING_AGE_MAX_S: u64 = 3600;
+/// How often an object is written whose temporary file or folder is taken away meanwhile.
+const WRITES_MAX: usize = 4;
+/// Made with the repository: a client of NFS may remember that a folder was not there, and not see what others put into it.
+const FOLDERS: [&str; 13] = [
+    "backups",
+    "damaged",
+    "deleted",
+    "generations",
+    "holds",
+    "keys",
+    "layers",
+    "packs",
+    "pins",
+    "receipts",
+    "sessions",
+    "sightings",
+    "verified",
+];
 
 /// Collection has to write before it can delete. This file holds room for that, and goes when the directory is full.
 const RESERVE: &str = ".reserve";
@@ -80,11 +98,12 @@ impl Store for Directory {
         if locked_until_unix_s.is_some() {
             return self.cannot_lock();
         }
-        let (is_pack, may_free): (bool, bool) = (
-            key.starts_with("packs/"),
-            key.starts_with("generations/") || key.starts_with("backups/"),
-        );
+        let (is_pack, is_header): (bool, bool) = (key.starts_with("packs/"), key == HEADER);
+        let may_free: bool = is_below(key, &["generations/", "backups/", "deleted/"]);
         self.run(key, move |root, path| {
+            for folder in FOLDERS.iter().filter(|_| is_header) {
+                made(fs::create_dir(root.join(folder)))?;
+            }
             let reserve: PathBuf = root.join(RESERVE);
             if is_pack && !reserve.exists() {
                 create(root, &reserve, &vec![u8::MAX; RESERVE_BYTES])?;
@@ -127,6 +146,7 @@ impl Store for Directory {
                     key,
                     bytes: known.len(),
                     written_unix_s: unix_s(known.modified().map_err(failed)?),
+                    is_archived: false,
                 })?,
                 None => {}
             }
@@ -136,7 +156,7 @@ impl Store for Directory {
 
     fn delete(&self, key: &str) -> Pending<()> {
         // Only a session's own folders go when they are empty: somebody may be about to write to the others.
-        let is_of_session: bool = key.starts_with("packs/") || key.starts_with("layers/");
+        let is_of_session: bool = is_below(key, &["packs/", "layers/", "sightings/"]);
         self.run(key, move |root, path| {
             let folder: &Path = path.parent().unwrap_or(root);
             found(fs::remove_file(path))?;
@@ -154,12 +174,25 @@ impl Store for Directory {
     }
 }
 
+fn is_below(key: &str, folders: &[&str]) -> bool {
+    folders.iter().any(|folder| key.starts_with(folder))
+}
+
 fn create(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
     if cfg!(windows) {
         return Err(io::Error::other(
             "Windows cannot flush a directory: back up to a bucket, or from another system",
         ));
     }
+    for _ in 1..WRITES_MAX {
+        if let Some(is_new) = found(create_once(root, path, content))? {
+            return Ok(is_new);
+        }
+    }
+    create_once(root, path, content)
+}
+
+fn create_once(root: &Path, path: &Path, content: &[u8]) -> io::Result<bool> {
     let temporary: PathBuf = root
         .join(INCOMING)
         .join(Id(random().map_err(io::Error::other)?).to_string());

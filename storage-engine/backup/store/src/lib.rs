@@ -7,8 +7,10 @@ mod directory;
 mod probe;
 mod s3;
 mod task;
+mod unproven;
 
 pub use directory::Directory;
 pub use probe::{Contents, contents, probe};
 pub use s3::{Bucket, Credentials, S3};
 pub use task::{now_unix_s, random, spawn};
+pub use unproven::Unproven;

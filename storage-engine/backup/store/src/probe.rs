@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use cairn_backup_core::format::{HEADER, Id};
 use cairn_backup_core::store::{Object, Span};
-use cairn_backup_core::{Error, Pending, Result, Store};
+use cairn_backup_core::{Error, Pending, Repository, Result, Store};
 
 use crate::directory::INCOMING;
 use crate::task::random;
 
-const FOLDER: &str = ".probes/";
+pub(crate) const FOLDER: &str = ".probes/";
 /// Some stores keep a condition for one request after the other only.
 const RIVALS: u8 = 32;
 
@@ -23,7 +23,7 @@ pub enum Contents {
 
 /// Refuses a store that holds anything else.
 pub fn contents(store: &dyn Store) -> Result<Contents> {
-    if store.read(HEADER, Span::Whole).wait()?.is_some() {
+    if store.read(HEADER, Span::Whole).wait()?.is_some() || Repository::is_at(store)? {
         return Ok(Contents::Repository);
     }
     store.list("", &mut |Object { key, .. }: Object| {
@@ -41,38 +41,66 @@ pub fn contents(store: &dyn Store) -> Result<Contents> {
 
 /// Refuses a store that does something wrong with [`Error::Invalid`], which says what.
 pub fn probe(store: &dyn Store) -> Result<()> {
-    let key: String = format!("{FOLDER}{}", Id(random()?));
-    let tried: Result<()> = try_all(store, &key);
-    // Those who only back up need no right to delete.
-    let _ = store.delete(&key).wait();
-    tried
+    for test in [one_after_the_other, all_at_once] {
+        let key: String = format!("{FOLDER}{}", Id(random()?));
+        let tried: Result<()> = test(store, &key);
+        // Those who only back up need no right to delete.
+        let _ = store.delete(&key).wait();
+        tried?;
+    }
+    Ok(())
 }
 
-fn try_all(store: &dyn Store, key: &str) -> Result<()> {
-    let require = |holds: bool, reason: &str| match holds {
+fn require(store: &dyn Store, holds: bool, reason: &str) -> Result<()> {
+    match holds {
         true => Ok(()),
         false => Err(Error::Invalid(format!(
             "{} cannot hold backups: {reason}; use a newer version of the store, or another one",
             store.location()
         ))),
-    };
-    let content = |rival: u8| (0..=u8::MAX).map(|byte| byte ^ rival).collect::<Bytes>();
+    }
+}
+
+fn content(rival: u8) -> Bytes {
+    (0..=u8::MAX).map(|byte| byte ^ rival).collect()
+}
+
+/// The winner is found by reading: its answer may have been lost, and a store that throttles may keep others waiting for good.
+fn all_at_once(store: &dyn Store, key: &str) -> Result<()> {
     let begun: Vec<Pending<bool>> = (0..RIVALS)
         .map(|rival| store.create(key, content(rival), None))
         .collect();
     let ended: Vec<Result<bool>> = begun.into_iter().map(Pending::wait).collect();
-    let mut winners: Vec<u8> = Vec::new();
+    let (mut winners, mut unanswered): (Vec<u8>, Vec<Error>) = (Vec::new(), Vec::new());
     for (rival, is_new) in (0..RIVALS).zip(ended) {
-        winners.extend(is_new?.then_some(rival));
+        match is_new {
+            Err(error @ Error::Unavailable(_)) => unanswered.push(error),
+            is_new => winners.extend(is_new?.then_some(rival)),
+        }
     }
+    if unanswered.len() + 2 > RIVALS.into() {
+        return Err(unanswered.swap_remove(0));
+    }
+    let stored: Option<Bytes> = store.read(key, Span::Whole).wait()?;
+    let winner: Option<u8> = (0..RIVALS).find(|rival| stored == Some(content(*rival)));
     require(
-        winners.len() == 1,
+        store,
+        winner.is_some() && winners.iter().all(|told| Some(*told) == winner),
         &format!(
-            "of {RIVALS} conditional creations of one object (If-None-Match) at once {} succeeded, and exactly one must",
+            "of {RIVALS} conditional creations of one object (If-None-Match) at once {} succeeded, and exactly one must take effect",
             winners.len()
         ),
+    )
+}
+
+fn one_after_the_other(store: &dyn Store, key: &str) -> Result<()> {
+    let require = |holds: bool, reason: &str| require(store, holds, reason);
+    let written: Bytes = content(0);
+    store.create(key, written.clone(), None).wait()?;
+    require(
+        !store.create(key, content(1), None).wait()?,
+        "a conditional creation (If-None-Match) succeeds although the object exists",
     )?;
-    let written: Bytes = content(winners[0]);
     require(
         store.read(key, Span::Whole).wait()?.as_ref() == Some(&written),
         "an object does not read as it was written",
@@ -126,11 +154,18 @@ mod tests {
         let (folder, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
         let store = Directory::new(folder.path().to_owned(), runtime.handle().clone());
         assert_eq!((probe(&store), contents(&store)), (Ok(()), Ok(Contents::Empty)));
+        let careless = Careless(store);
         assert!(
-            probe(&Careless(store))
+            all_at_once(&careless, ".probes/race")
                 .unwrap_err()
                 .to_string()
                 .contains("at once 32 succeeded")
+        );
+        assert!(
+            probe(&careless)
+                .unwrap_err()
+                .to_string()
+                .contains("although the object exists")
         );
     }
 }

@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control as api;
-use cairn_api::units::ByteSize;
 use cairn_backup_core::backup::{Committed, Request};
-use cairn_backup_core::format::{BackupId, Id, Subject, check_name};
+use cairn_backup_core::format::{BackupId, Id, Manifest, Subject, check_name};
 use cairn_backup_core::{Error, Repository, Result};
-use cairn_backup_store::{now_unix_s, random};
-use jiff::Timestamp;
+use cairn_backup_store::random;
 
 use crate::cluster::{Cluster, Progress, if_found};
+use crate::failures::{self, Stage};
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
-use crate::target::IDLE_MAX;
+use crate::target::{IDLE_MAX, look};
+use crate::times::time_text;
 
 /// The label of a backup that holds its PersistentVolumeClaim and PersistentVolume, as a JSON array.
 pub const KUBERNETES_LABEL: &str = "cairn.storage/objects";
 
-/// A manifest names every pack, and a worker holds two in memory.
-const DATA_MAX: ByteSize = ByteSize(8 << 40);
+/// Beyond so much data, a worker may need more memory than the chart gives it: it holds the names of all packs.
+const LARGE_BYTES: u64 = 12 << 40;
 
 /// What is to be backed up.
 #[derive(Clone, Default, Debug)]
@@ -32,6 +32,8 @@ pub struct Order {
     pub locked_until_unix_s: Option<u64>,
     /// The most that is read.
     pub bytes_per_s: Option<u64>,
+    /// Whether it is a success that all of them are there already.
+    pub keeps_existing: bool,
 }
 
 /// A volume's backup.
@@ -43,55 +45,83 @@ pub struct Made {
     pub is_new: bool,
 }
 
-/// A name that says when, in UTC.
-pub fn name_at(unix_s: u64) -> String {
-    Timestamp::from_second(unix_s.cast_signed())
-        .unwrap_or_default()
-        .strftime("%Y%m%d-%H%M%S")
-        .to_string()
+fn memory_warning(manifest: &Manifest) -> Option<String> {
+    let tib: u64 = manifest.data_bytes() >> 40;
+    (manifest.data_bytes() > LARGE_BYTES).then(|| {
+        format!(
+            "{tib} TiB of data take about {} MiB of memory to back up: see that the worker has that",
+            256 + 15 * tib
+        )
+    })
+}
+
+fn unpruned(error: &Error) -> String {
+    format!("earlier snapshots stay until the next backup: {error}")
 }
 
 impl Cluster {
     /// Refuses a volume that cannot be backed up, before it gets a snapshot.
     fn source(&self, name: &str) -> Result<api::Volume> {
         check_name("volume", name)?;
-        let volume: api::Volume = self.volume(name)?;
-        let mut held = volume
-            .replicas
-            .iter()
-            .filter_map(|replica| Some(ByteSize(replica.status.as_ref()?.allocated_bytes)));
-        match held.find(|data| *data > DATA_MAX) {
-            Some(data) => Err(Error::Invalid(format!(
-                "volume '{name}' holds {data}, and a backup at most {DATA_MAX}: trim it, or copy a snapshot with another tool"
-            ))),
-            None => Ok(volume),
-        }
+        self.volume(name)
     }
 
     /// See the module.
     pub fn back_up(&self, repository: &Repository, order: &Order, progress: Progress<'_>) -> Result<Vec<Made>> {
-        let snapshots: Vec<api::Snapshot> = self.prepare(repository, order)?;
-        let one = |volume: &String| match snapshots.iter().find(|snapshot| snapshot.volume == *volume) {
-            Some(snapshot) => self
+        let (snapshots, is_resumed): (Vec<api::Snapshot>, bool) = self.prepare(repository, order)?;
+        let track = |snapshots: &[api::Snapshot], stage: Stage| {
+            snapshots
+                .iter()
+                .for_each(|snapshot| self.track(repository, snapshot, stage));
+        };
+        track(&snapshots, Stage::Begun);
+        let mut new: BTreeMap<&String, Committed> = BTreeMap::new();
+        for (place, snapshot) in snapshots.iter().enumerate() {
+            let mut backup: Committed = self
                 .copy(repository, order, snapshot, progress)
-                .map(|backup| Made { backup, is_new: true }),
-            None => {
-                let id: BackupId = repository.find(volume, Some(&order.name))?;
-                Ok(Made {
-                    backup: Committed {
-                        manifest: repository.manifest(&id)?,
-                        id,
-                        warnings: Vec::new(),
-                    },
-                    is_new: false,
-                })
-            }
+                .inspect_err(|_| track(&snapshots[place..], Stage::Failed))?;
+            backup.warnings.extend(is_resumed.then(|| {
+                format!(
+                    "it was resumed, and holds the volume as of {}",
+                    time_text(snapshot.created_unix_s)
+                )
+            }));
+            new.insert(&snapshot.volume, backup);
+        }
+        let one = |volume: &String| match new.remove(volume) {
+            Some(backup) => Ok(Made { backup, is_new: true }),
+            None => self.existing(repository, volume, &order.name),
         };
         order.volumes.keys().map(one).collect()
     }
 
-    /// The snapshots that are still to be backed up.
-    fn prepare(&self, repository: &Repository, order: &Order) -> Result<Vec<api::Snapshot>> {
+    /// A backup from an earlier run counts only if it can be restored.
+    fn existing(&self, repository: &Repository, volume: &str, name: &str) -> Result<Made> {
+        let id: BackupId = repository.find(volume, Some(name))?;
+        let manifest: Manifest = repository.manifest(&id)?;
+        repository.check_objects(&id, &manifest)?;
+        repository.check_notes(&manifest)?;
+        // That run may have been killed right after its commit.
+        let snapshots: Vec<api::Snapshot> = self.snapshots(repository, volume)?;
+        let own = snapshots
+            .iter()
+            .find(|snapshot| snapshot.name == name_for(repository, name));
+        let warning: Option<String> = own
+            .and_then(|own| self.prune(repository, own).err())
+            .map(|error| unpruned(&error));
+        Ok(Made {
+            backup: Committed {
+                id,
+                manifest,
+                warnings: warning.into_iter().collect(),
+            },
+            is_new: false,
+        })
+    }
+
+    /// The snapshots that are still to be backed up, and whether they are those of an earlier run.
+    fn prepare(&self, repository: &Repository, order: &Order) -> Result<(Vec<api::Snapshot>, bool)> {
+        repository.check_writable()?;
         check_name("backup", &order.name)?;
         let name: String = name_for(repository, &order.name);
         let (mut lacking, mut there, mut is_begun): (Vec<String>, Vec<api::Snapshot>, bool) =
@@ -109,12 +139,19 @@ impl Cluster {
                     .find(|snapshot| snapshot.name == name),
             );
         }
+        if lacking.is_empty() && !order.keeps_existing {
+            return Err(Error::Conflict(format!(
+                "backup '{}' of {} is there already, so nothing was saved: choose another name, leave --name out, or add --keep-existing if that is what you want",
+                order.name,
+                order.volumes.keys().cloned().collect::<Vec<String>>().join(", ")
+            )));
+        }
         let is_one_instant: bool = order.volumes.len() == 1
             || there
                 .iter()
                 .all(|one| one.together_id != 0 && one.together_id == there[0].together_id);
         if is_begun && there.len() == lacking.len() && is_one_instant {
-            return Ok(there);
+            return Ok((there, true));
         }
         if lacking.len() < order.volumes.len() {
             return Err(Error::Conflict(format!(
@@ -127,7 +164,7 @@ impl Cluster {
         there
             .iter()
             .try_for_each(|stale| self.delete_snapshot(&stale.volume, &name))?;
-        self.cut(&lacking, &name)
+        Ok((self.cut(&lacking, &name)?, false))
     }
 
     /// Whether this very backup is there. Another one of its name is refused.
@@ -161,6 +198,7 @@ impl Cluster {
 
     /// Makes the snapshot for one volume's backup, unless it is there. For who never uses a name twice, and has to answer before the copy.
     pub fn cut_for(&self, repository: &Repository, volume: &str, backup: &str) -> Result<api::Snapshot> {
+        repository.check_writable()?;
         Ok(self
             .cut(&[self.source(volume)?.name], &name_for(repository, backup))?
             .remove(0))
@@ -176,6 +214,7 @@ impl Cluster {
     ) -> Result<Committed> {
         let volume: api::Volume = self.volume(&snapshot.volume)?;
         let mut labels: BTreeMap<String, String> = volume.labels.into_iter().collect();
+        labels.retain(|key, _| !key.starts_with(failures::LABELS));
         labels.extend(order.volumes.get(&volume.name).cloned().unwrap_or_default());
         let mut request = Request {
             name: order.name.clone(),
@@ -216,12 +255,14 @@ impl Cluster {
                 Err(error) => return Err(error),
             }
         };
-        let ended = repository.give_up_idle(Some(&snapshot.volume), now_unix_s().saturating_sub(IDLE_MAX.as_secs()));
+        self.track(repository, snapshot, Stage::Committed);
+        made.warnings.extend(memory_warning(&made.manifest));
+        let ended = look(IDLE_MAX).and_then(|look| repository.give_up_idle(&snapshot.volume, look));
         made.warnings.extend(
             ended
-                .and_then(|_| self.prune(repository, snapshot))
+                .and_then(|()| self.prune(repository, snapshot))
                 .err()
-                .map(|error| format!("earlier snapshots stay until the next backup: {error}")),
+                .map(|error| unpruned(&error)),
         );
         Ok(made)
     }

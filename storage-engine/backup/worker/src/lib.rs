@@ -5,21 +5,26 @@
 //! and must not be made on a thread of the runtime that they are given.
 #![forbid(unsafe_code)]
 
+mod adding;
 mod cluster;
 mod create;
 mod export;
+mod failures;
 mod path;
 pub mod restore;
 mod snapshots;
 mod source;
 mod target;
+mod times;
 
+pub use adding::{Added, KeyKeeper};
 pub use cairn_backup_core::collect::Collected;
-pub use cairn_backup_core::format::{BackupId, Figures, Manifest, RecoveryKey, check_name};
-pub use cairn_backup_core::{Error, Hold, Listed, Repository, Result};
+pub use cairn_backup_core::format::{BackupId, Figures, Manifest, Origin, RecoveryKey, check_name};
+pub use cairn_backup_core::{Candidate, Error, Filter, Hold, Listed, Repository, Result};
 pub use cairn_backup_store::{Bucket, Credentials, now_unix_s};
 pub use cluster::{Cluster, Progress};
-pub use create::{KUBERNETES_LABEL, Made, Order, name_at};
+pub use create::{KUBERNETES_LABEL, Made, Order};
 pub use path::BackupPath;
 pub use snapshots::is_for_backup;
-pub use target::{IDLE_MAX, KeyKeeper, Location, Target, Targets, collect};
+pub use target::{IDLE_MAX, Location, Target, Targets, collect};
+pub use times::{name_at, parse_instant, time_text};

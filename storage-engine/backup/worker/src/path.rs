@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use cairn_backup_core::format::{BackupId, check_name};
-use cairn_backup_core::{Error, Repository, Result};
+use cairn_backup_core::{Error, Filter, Repository, Result};
 
 /// `TARGET[/VOLUME[@NAME]]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,11 +20,27 @@ pub struct BackupPath {
 impl BackupPath {
     /// The backup that it names; without a name the volume's newest.
     pub fn find(&self, repository: &Repository) -> Result<BackupId> {
-        let volume: &str = self
-            .volume
+        self.choose(repository, &Filter::default())
+    }
+
+    /// The same among those that a filter admits.
+    pub fn choose(&self, repository: &Repository, filter: &Filter) -> Result<BackupId> {
+        repository.choose(self.named_volume()?, &self.narrow(filter))
+    }
+
+    /// Refuses a path without one.
+    pub fn named_volume(&self) -> Result<&str> {
+        self.volume
             .as_deref()
-            .ok_or_else(|| Error::Invalid(format!("'{self}' names no volume: write TARGET/VOLUME[@NAME]")))?;
-        repository.find(volume, self.name.as_deref())
+            .ok_or_else(|| Error::Invalid(format!("'{self}' names no volume: write TARGET/VOLUME[@NAME]")))
+    }
+
+    /// A filter that also asks for its name.
+    pub fn narrow(&self, filter: &Filter) -> Filter {
+        Filter {
+            name: self.name.clone(),
+            ..filter.clone()
+        }
     }
 }
 

@@ -4,20 +4,20 @@
 use std::collections::BTreeSet;
 
 use cairn_api::control as api;
-use cairn_backup_core::format::{BackupId, Id};
+use cairn_backup_core::format::{BackupId, Id, RepositoryKey};
 use cairn_backup_core::{Repository, Result};
 
 use crate::cluster::{Cluster, if_found};
-use crate::target::IDLE_MAX;
+use crate::target::{IDLE_MAX, Target};
 
-fn prefix(repository: &Repository) -> String {
-    format!("backup-{:.8}-", repository.key().id().to_string())
+fn prefix(key: &RepositoryKey) -> String {
+    format!("backup-{:.8}-", key.id().to_string())
 }
 
 pub(crate) fn name_for(repository: &Repository, backup: &str) -> String {
     format!(
         "{}{:.16}",
-        prefix(repository),
+        prefix(repository.key()),
         Id(repository.key().hash(backup.as_bytes())).to_string()
     )
 }
@@ -43,6 +43,11 @@ impl Cluster {
 
     /// Those of a volume for this repository that can be read, the newest first.
     pub(crate) fn snapshots(&self, repository: &Repository, volume: &str) -> Result<Vec<api::Snapshot>> {
+        self.snapshots_under(repository.key(), volume)
+    }
+
+    /// Of all volumes, if none is named.
+    fn snapshots_under(&self, key: &RepositoryKey, volume: &str) -> Result<Vec<api::Snapshot>> {
         let request = api::ListSnapshotsRequest {
             volume: volume.to_owned(),
             name: String::new(),
@@ -53,9 +58,7 @@ impl Cluster {
                 client.list_snapshots(request.clone()).await
             })?
             .snapshots;
-        all.retain(|snapshot| {
-            snapshot.state() == api::SnapshotState::Ready && snapshot.name.starts_with(&prefix(repository))
-        });
+        all.retain(|snapshot| snapshot.state() == api::SnapshotState::Ready && snapshot.name.starts_with(&prefix(key)));
         all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.index));
         Ok(all)
     }
@@ -101,30 +104,88 @@ impl Cluster {
         self.delete_snapshot(volume, &name_for(repository, backup))
     }
 
+    /// Deletes those that all volumes keep for a target, and says how many there were. It does not need the store.
+    pub fn forget_target(&self, target: &Target) -> Result<usize> {
+        let mut all: Vec<api::Snapshot> = self.snapshots_under(&target.key, "")?;
+        all.retain(|snapshot| is_for_backup(&snapshot.name));
+        all.iter()
+            .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))?;
+        Ok(all.len())
+    }
+
     /// Deletes those before `newest` that no backup is at work on, or may build on.
     pub(crate) fn prune(&self, repository: &Repository, newest: &api::Snapshot) -> Result<()> {
         let name = |id: &BackupId| name_for(repository, &id.name);
         let unfinished: BTreeSet<String> = repository.unfinished(&newest.volume)?.iter().map(name).collect();
-        let committed: BTreeSet<String> = repository.backups(Some(&newest.volume))?.iter().map(name).collect();
-        let mut is_base: bool = !committed.contains(&newest.name);
-        for snapshot in self
-            .snapshots(repository, &newest.volume)?
-            .iter()
-            .filter(|snapshot| snapshot.index < newest.index)
-        {
-            let stays: bool = if committed.contains(&snapshot.name) {
-                std::mem::take(&mut is_base)
-            } else {
-                // One of a group has no session before its turn.
-                let is_wanted: bool = unfinished.contains(&snapshot.name)
-                    || snapshot.created_unix_s.abs_diff(newest.created_unix_s) < IDLE_MAX.as_secs();
-                is_base |= is_wanted;
-                is_wanted
-            };
-            if !stays {
-                self.delete_snapshot(&snapshot.volume, &snapshot.name)?;
-            }
+        let mut committed: BTreeSet<String> = repository.backups(Some(&newest.volume))?.iter().map(name).collect();
+        committed.extend(repository.missing(Some(&newest.volume))?.keys().map(name));
+        let mut earlier: Vec<api::Snapshot> = self.snapshots(repository, &newest.volume)?;
+        earlier.retain(|snapshot| snapshot.index < newest.index);
+        surplus(newest, &earlier, &committed, &unfinished)
+            .into_iter()
+            .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))
+    }
+}
+
+/// Of `earlier`, which has the newest first. Workers that were killed look like those that run, so two of them stay: the last one, and the
+/// first, which may be a long backup that later ones must not keep from ending.
+fn surplus<'a>(
+    newest: &api::Snapshot,
+    earlier: &'a [api::Snapshot],
+    committed: &BTreeSet<String>,
+    unfinished: &BTreeSet<String>,
+) -> Vec<&'a api::Snapshot> {
+    let (mut wanted, mut is_overtaken): (Vec<&String>, bool) = (Vec::new(), false);
+    for snapshot in earlier {
+        // One of a group has no session before its turn. Its age alone does not end the wait, since the clock may be wrong.
+        let may_wait: bool =
+            !is_overtaken || snapshot.created_unix_s.abs_diff(newest.created_unix_s) < IDLE_MAX.as_secs();
+        if committed.contains(&snapshot.name) {
+            is_overtaken = true;
+        } else if may_wait || unfinished.contains(&snapshot.name) {
+            wanted.push(&snapshot.name);
         }
-        Ok(())
+    }
+    let mut is_base: bool = !committed.contains(&newest.name);
+    let mut stays = |snapshot: &api::Snapshot| {
+        if committed.contains(&snapshot.name) {
+            return std::mem::take(&mut is_base);
+        }
+        let is_wanted: bool = [wanted.first(), wanted.last()].contains(&Some(&&snapshot.name));
+        is_base |= is_wanted;
+        is_wanted
+    };
+    earlier.iter().filter(|snapshot| !stays(snapshot)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A letter for each snapshot, the newest first and two days apart: committed, unfinished, or without a session. A dot goes.
+    fn pruned(states: &str) -> String {
+        let snapshot = |place: usize| api::Snapshot {
+            name: place.to_string(),
+            created_unix_s: (100 - place as u64) * 2 * IDLE_MAX.as_secs(),
+            ..Default::default()
+        };
+        let all: Vec<api::Snapshot> = (0..states.len()).map(snapshot).collect();
+        let [committed, unfinished]: [BTreeSet<String>; 2] = ['c', 'u'].map(|state| {
+            states
+                .match_indices(state)
+                .map(|(place, _)| place.to_string())
+                .collect()
+        });
+        let gone: Vec<&api::Snapshot> = surplus(&all[0], &all[1..], &committed, &unfinished);
+        let show = |(state, snapshot)| if gone.contains(&snapshot) { '.' } else { state };
+        states.chars().zip(&all).map(show).collect()
+    }
+
+    #[test]
+    fn killed_workers_leave_few_snapshots_and_a_wrong_clock_takes_none() {
+        assert_eq!(
+            ["ncc", "ccc", "nuuuuuc", "cnc", "ccnc"].map(pruned),
+            ["nc.", "c..", "nu...uc", "cnc", "c..."]
+        );
     }
 }

@@ -7,17 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs};
 
-use cairn_backup_core::collect::Collected;
-use cairn_backup_core::format::{Id, RecoveryKey, RepositoryKey, check_name};
-use cairn_backup_core::{Error, Repository, Result, Store};
-use cairn_backup_store::{Bucket, Contents, Credentials, Directory, S3, contents, now_unix_s, probe, random};
+use cairn_backup_core::collect::{Collected, Collection};
+use cairn_backup_core::format::{Id, RepositoryKey, check_name};
+use cairn_backup_core::{Error, Look, Repository, Result, Store};
+use cairn_backup_store::{Bucket, Credentials, Directory, S3, Unproven, random};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 /// An unfinished backup that has stored nothing for so long is given up.
 pub const IDLE_MAX: Duration = Duration::from_secs(86_400);
-/// A restore that has not ended after so long is taken for abandoned.
-const HOLD_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// Where a repository is.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +28,7 @@ pub enum Location {
 }
 
 impl Location {
-    fn open(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
+    pub(crate) fn open(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
         Ok(match self {
             Self::S3(bucket, credentials) => Arc::new(S3::open(
                 bucket.clone(),
@@ -43,10 +41,10 @@ impl Location {
     }
 
     /// Refuses one that cannot lock backups.
-    pub fn require_locks(&self, runtime: &Handle) -> Result<()> {
+    pub fn require_locks(&self, runtime: &Handle, patience: Duration) -> Result<()> {
         match self {
             Self::S3(bucket, credentials)
-                if S3::open(bucket.clone(), credentials.clone(), Duration::ZERO, runtime.clone())?.can_lock()? =>
+                if S3::open(bucket.clone(), credentials.clone(), patience, runtime.clone())?.can_lock()? =>
             {
                 Ok(())
             }
@@ -66,68 +64,18 @@ impl fmt::Display for Location {
     }
 }
 
-/// Where a recovery key is kept.
-pub trait KeyKeeper: fmt::Display {
-    /// What is there.
-    fn read(&self) -> Result<Option<Vec<u8>>>;
-    /// Keeps a new one durably, never in the place of another.
-    fn write(&self, text: &str) -> Result<()>;
-}
-
 /// See the module.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Target {
     /// Where.
     pub location: Location,
-    key: RepositoryKey,
+    pub(crate) key: RepositoryKey,
+    /// Whether its store did not pass the test when it was added.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unproven: bool,
 }
 
 impl Target {
-    /// Tries the store, and opens its repository or makes one: then true. A new one takes the recovery key that is there, if there is one.
-    pub fn add(
-        location: Location,
-        keeper: &dyn KeyKeeper,
-        runtime: &Handle,
-        patience: Duration,
-    ) -> Result<(Self, bool)> {
-        let parse = |file: Vec<u8>| {
-            RecoveryKey::parse(&file).ok_or_else(|| Error::Invalid(format!("{keeper} holds no recovery key, which is 'cairn-recovery-1-' and 64 hexadecimal digits: name the right one, or for a new repository one that is not there")))
-        };
-        let kept: Option<RecoveryKey> = keeper.read()?.map(parse).transpose()?;
-        let store: Arc<dyn Store> = location.open(runtime, patience)?;
-        let is_new: bool = contents(&*store)? == Contents::Empty;
-        let repository: Repository = if is_new {
-            probe(&*store)?;
-            let recovery: RecoveryKey = match kept {
-                Some(kept) => kept,
-                // Before the repository: none may ever be without its key.
-                None => random()
-                    .map(RecoveryKey::new)
-                    .and_then(|new| keeper.write(&new.to_text()).map(|()| new))?,
-            };
-            Repository::create(store, RepositoryKey::new(random()?), &recovery)?
-        } else {
-            let missing = || {
-                Error::NotFound(format!(
-                    "{location} holds a repository, and its recovery key is needed: {keeper} is not there, or empty"
-                ))
-            };
-            let repository = Repository::recover(Arc::clone(&store), &kept.ok_or_else(missing)?)?;
-            // A store that takes no writes cannot do harm, and is good for restores.
-            if let Err(unfit @ Error::Invalid(_)) = probe(&*store) {
-                return Err(unfit);
-            }
-            repository
-        };
-        Ok((
-            Self {
-                location,
-                key: repository.key().clone(),
-            },
-            is_new,
-        ))
-    }
-
     /// That of its repository.
     pub fn id(&self) -> String {
         self.key.id().to_string()
@@ -135,23 +83,33 @@ impl Target {
 
     /// Opens it. A store that stops answering is waited for as long as `patience` says.
     pub fn open(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
-        Repository::open(self.location.open(runtime, patience)?, self.key.clone())
+        Repository::open(self.store(runtime, patience)?, self.key.clone())
+    }
+
+    pub(crate) fn store(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
+        let store: Arc<dyn Store> = self.location.open(runtime, patience)?;
+        Ok(if self.is_unproven {
+            Arc::new(Unproven::new(store))
+        } else {
+            store
+        })
     }
 }
 
-/// Deletes what no backup needs, and gives up unfinished ones that were idle for so long.
-pub fn collect(repository: &Repository, idle_max: Duration) -> Result<Collected> {
-    // The store's clock may be ahead.
-    let since: u64 = if idle_max.is_zero() {
-        u64::MAX
-    } else {
-        now_unix_s().saturating_sub(idle_max.as_secs())
-    };
-    repository
-        .holds(now_unix_s().saturating_sub(HOLD_MAX.as_secs()))?
-        .iter()
-        .try_for_each(|hold| repository.release(hold))?;
-    repository.collect(Id(random()?), since)
+pub(crate) fn look(idle_max: Duration) -> Result<Look> {
+    Ok(Look {
+        id: Id(random()?),
+        limit_s: idle_max.as_secs().max(u64::from(!idle_max.is_zero())),
+    })
+}
+
+/// Deletes what no backup needs, and gives up unfinished ones that were idle for so long. Only a person may have it forget missing backups.
+pub fn collect(repository: &Repository, idle_max: Duration, forgets_missing: bool) -> Result<Collected> {
+    repository.check_writable()?;
+    repository.collect(Collection {
+        look: look(idle_max)?,
+        forgets_missing,
+    })
 }
 
 /// A folder with a file `NAME.json` for each target.

@@ -11,7 +11,9 @@ use super::source::{Side, Source};
 use super::survey::Survey;
 use super::{Request, Reuse};
 use crate::error::{Error, Result, if_intact};
-use crate::format::{BLOCK, BackupId, CHUNK_BLOCKS, Footer, Generation, Layer, Manifest, ObjectId, PackUse, Run, runs};
+use crate::format::{
+    BLOCK, BackupId, CHUNK_BLOCKS, Figures, Footer, Generation, Layer, Manifest, ObjectId, PackUse, Run, runs,
+};
 use crate::layers::View;
 use crate::mutation::Mutation;
 use crate::repository::Repository;
@@ -108,31 +110,40 @@ impl<'a> Attempt<'a> {
         copy(plan, source, &mut packer)?;
         let layers: Vec<Layer> = packer.layer.finish(if is_incremental { &earlier } else { &[] })?;
         let survey = Survey::of(self.repository, self.id, &layers)?;
-        if !Mutation::NoSample.is_on() && !survey.agrees_with(self.repository, source)? {
-            return Ok(None);
-        }
-        let Footer {
-            digest, mut figures, ..
-        } = packer.footer;
+        let mut manifest: Manifest = self.describe(&packer, layers, &survey);
+        manifest.pack_bytes = self.repository.measure(self.id, &manifest)?;
+        let agrees: bool = Mutation::NoSample.is_on() || survey.agrees_with(self.repository, source)?;
+        Ok(agrees.then_some(manifest))
+    }
+
+    /// The manifest, with the least length that each pack must have.
+    fn describe(&self, packer: &Packer<'_>, layers: Vec<Layer>, survey: &Survey) -> Manifest {
+        let mut figures: Figures = packer.footer.figures;
         figures.stored_bytes += packer.layer.stored_bytes;
         figures.sampled_bytes = survey.sampled_bytes();
-        let most = |pack: ObjectId| {
-            used.binary_search_by_key(&pack, |used| used.0)
-                .map_or(0, |index| used[index].2)
+        let before = |pack: ObjectId| {
+            let base: &Manifest = self.base.as_ref()?;
+            let index: usize = base.packs.binary_search_by_key(&pack, |used| used.0).ok()?;
+            Some((base.packs[index].2, base.pack_bytes.get(index).copied().unwrap_or(0)))
         };
-        Ok(Some(Manifest {
+        let (packs, pack_bytes): (Vec<PackUse>, Vec<u64>) = survey
+            .packs
+            .iter()
+            .map(|(&pack, &(blocks, end))| {
+                let (most, bytes): (u64, u64) = before(pack).unwrap_or_default();
+                (PackUse(pack, blocks, most.max(blocks)), bytes.max(u64::from(end) + 1))
+            })
+            .unzip();
+        Manifest {
             subject: self.request.subject.clone(),
-            digest,
+            digest: packer.footer.digest,
             figures,
             locked_until_unix_s: 0,
             data_locked_until_unix_s: 0,
             layers,
-            packs: survey
-                .packs
-                .into_iter()
-                .map(|(pack, blocks)| PackUse(pack, blocks, most(pack).max(blocks)))
-                .collect(),
-        }))
+            packs,
+            pack_bytes,
+        }
     }
 
     /// Takes over the packs of the volume's unfinished backups.

@@ -1,4 +1,5 @@
-//! Creates a backup: writes packs and layers, verifies a sample, sets object locks, and commits by creating the manifest.
+//! Creates a backup: writes packs and layers, sees that all it needs is there, verifies a sample, sets object locks, and commits by
+//! creating the manifest.
 //!
 //! If the snapshot of an earlier backup still exists, the backup is incremental. Changed blocks are read from both snapshots, equal ones
 //! are not stored, and the digest is updated from the difference. An attempt that finds a fault in the data that it reuses is abandoned,
@@ -11,10 +12,9 @@ mod plan;
 mod source;
 mod survey;
 
-use std::collections::BTreeSet;
-
 use crate::error::{Error, Result};
-use crate::format::{BackupId, HEADER, Id, Manifest, Subject, check_name};
+use crate::format::{BackupId, Generation, HEADER, Id, Manifest, Subject, check_name};
+use crate::headers::copies;
 use crate::mutation::Mutation;
 use crate::repository::Repository;
 use crate::store::{AHEAD, pipelined};
@@ -75,10 +75,13 @@ impl Repository {
         new_id: &mut dyn FnMut() -> Result<Id>,
     ) -> Result<Committed> {
         check_name("volume", &request.volume).and(check_name("backup", &request.name))?;
-        let sequence: u64 = self
-            .backups(Some(&request.volume))?
-            .last()
-            .map_or(1, |newest| newest.sequence.saturating_add(1));
+        self.keep_header()?;
+        let volume: Option<&str> = Some(&request.volume);
+        let before = self
+            .backups(volume)?
+            .into_iter()
+            .chain(self.receipts(volume)?.into_keys());
+        let sequence: u64 = before.map(|id| id.sequence).max().unwrap_or(0).saturating_add(1);
         let mut warnings: Vec<String> = Vec::new();
         let mut ways = [Reuse::Base, Reuse::Base, Reuse::Content, Reuse::Nothing]
             .into_iter()
@@ -131,11 +134,11 @@ impl Repository {
         manifest.data_locked_until_unix_s = lasting
             .map_or(u64::MAX, |base| base.data_locked_until_unix_s)
             .min(until + step);
-        let done: BTreeSet<String> = lasting.into_iter().flat_map(Manifest::keys).collect();
-        let keys = manifest
-            .keys()
-            .filter(|key| !done.contains(key))
-            .chain([HEADER.to_owned()]);
+        let mut unlocked = Generation::needed_by(manifest);
+        if let Some(lasting) = lasting {
+            unlocked.spare(lasting);
+        }
+        let keys = unlocked.keys().chain([HEADER.to_owned()]).chain(copies(&*self.store)?);
         pipelined(keys.map(|key| ((), self.store.lock(&key, until + step))), AHEAD).try_for_each(|((), locked)| locked)
     }
 
@@ -148,6 +151,7 @@ impl Repository {
         )? {
             return Err(given_up(id));
         }
+        self.write_receipt(id, manifest)?;
         for earlier in self
             .unfinished(&id.volume)
             .into_iter()

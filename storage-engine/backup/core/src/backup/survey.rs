@@ -17,8 +17,8 @@ const EXTENTS: usize = 32;
 const CHUNKS: usize = 16;
 
 pub(super) struct Survey {
-    /// How many blocks of each pack are needed.
-    pub(super) packs: BTreeMap<ObjectId, u64>,
+    /// How many blocks of each pack are needed, and where the last frame with any ends.
+    pub(super) packs: BTreeMap<ObjectId, (u64, u32)>,
     extents: Vec<Extent>,
     holes: Vec<Run>,
 }
@@ -37,15 +37,20 @@ impl Survey {
             .collect();
         // Those with the lowest lots.
         let mut sample: BTreeMap<u64, Extent> = BTreeMap::new();
-        let mut packs: BTreeMap<ObjectId, u64> = BTreeMap::new();
+        let mut packs: BTreeMap<ObjectId, (u64, u32)> = BTreeMap::new();
         let mut view = View::new(repository, layers);
         while let Some(extents) = view.next()? {
-            for (pack, extent) in extents.into_iter().filter_map(|extent| Some((extent.pack()?, extent))) {
-                *packs.entry(pack).or_default() += u64::from(extent.run.blocks);
+            for (frame, extent) in extents
+                .into_iter()
+                .filter_map(|extent| Some((extent.place?.frame, extent)))
+            {
+                let (blocks, end) = packs.entry(frame.pack).or_default();
+                *blocks += u64::from(extent.run.blocks);
+                *end = (frame.offset + frame.bytes).max(*end);
                 if let Some(mask) = holes.get_mut(&extent.run.chunk()) {
                     *mask &= !extent.run.mask();
                 }
-                if pack.0 != id.session && sample.insert(draw(), extent).is_none() && sample.len() > EXTENTS {
+                if frame.pack.0 != id.session && sample.insert(draw(), extent).is_none() && sample.len() > EXTENTS {
                     sample.pop_last();
                 }
             }

@@ -4,6 +4,7 @@
 //! offset. Every other object's key is derived from its name and a keyed hash of its content. So an object decrypts only under its own
 //! name.
 
+use bytes::Bytes;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -17,6 +18,8 @@ use crate::store::OBJECT_BYTES_MAX;
 const MAGIC: &[u8; 7] = b"cairnbk";
 const FORMAT: &str = "cairn-backup";
 const RECOVERY_PREFIX: &str = "cairn-recovery-1-";
+/// In a comment of a recovery file, before the repository's id and its wrapped key.
+const WRAPPED_PREFIX: &str = "cairn-repository-1-";
 
 /// AES-256-GCM under one key.
 pub(crate) struct Cipher(LessSafeKey);
@@ -76,6 +79,25 @@ impl RecoveryKey {
             .map(|byte| char::from(byte.to_ascii_lowercase()))
             .collect();
         from_hex(text.strip_prefix(RECOVERY_PREFIX)?).map(Self::new)
+    }
+
+    /// The key, and in a comment what the header has: with this file, the repository opens without any header.
+    pub fn to_file(&self, key: &RepositoryKey) -> Result<String> {
+        let Header { id, wrapped_key, .. } = Header::new(key, self)?;
+        Ok(format!("{}# {WRAPPED_PREFIX}{id}{wrapped_key}\n", self.to_text()))
+    }
+
+    /// The repository's key from such a file.
+    pub fn key_in(&self, file: &[u8]) -> Option<RepositoryKey> {
+        let graphic = file.iter().filter(|byte| byte.is_ascii_graphic());
+        let text: String = graphic.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
+        let digits: &str = text.split_once(WRAPPED_PREFIX)?.1;
+        self.unwrap_key(Id::parse(digits.get(..32)?)?, digits.get(32..128)?)
+    }
+
+    fn unwrap_key(&self, repository: Id, wrapped: &str) -> Option<RepositoryKey> {
+        let secret: Vec<u8> = self.cipher(repository).ok()?.open(0, &from_hex::<48>(wrapped)?)?;
+        secret.try_into().ok().map(RepositoryKey::new)
     }
 
     fn cipher(&self, repository: Id) -> Result<Cipher> {
@@ -141,16 +163,17 @@ impl RepositoryKey {
 
     /// Compresses and encrypts what is to be stored under `key`.
     pub(crate) fn seal(&self, key: &str, plain: &[u8]) -> Result<Vec<u8>> {
-        if plain.len() > OBJECT_BYTES_MAX {
-            return Err(Error::Failed(format!(
-                "object {key} would have {} bytes, and {OBJECT_BYTES_MAX} is the most",
-                plain.len()
-            )));
-        }
         let mut body: Vec<u8> = zstd::bulk::compress(plain, 1).map_err(Error::internal)?;
         let salt: Hash = self.hash(&body);
         self.envelope_cipher(key, &salt)?.seal(0, &mut body)?;
-        Ok([&MAGIC[..], &[VERSION], &salt, &body].concat())
+        let envelope: Vec<u8> = [&MAGIC[..], &[VERSION], &salt, &body].concat();
+        if envelope.len() > OBJECT_BYTES_MAX {
+            return Err(Error::Failed(format!(
+                "object {key} would have {} bytes, and {OBJECT_BYTES_MAX} is the most",
+                envelope.len()
+            )));
+        }
+        Ok(envelope)
     }
 
     pub(crate) fn open(&self, key: &str, envelope: &[u8]) -> Result<Vec<u8>> {
@@ -229,10 +252,12 @@ impl Header {
     }
 
     pub(crate) fn key(&self, recovery: &RecoveryKey) -> Option<RepositoryKey> {
-        let secret: Vec<u8> = recovery
-            .cipher(self.id)
-            .ok()?
-            .open(0, &from_hex::<48>(&self.wrapped_key)?)?;
-        secret.try_into().ok().map(RepositoryKey::new)
+        recovery.unwrap_key(self.id, &self.wrapped_key)
+    }
+
+    pub(crate) fn encode(&self) -> Result<Bytes> {
+        serde_json::to_vec_pretty(self)
+            .map(Bytes::from)
+            .map_err(Error::internal)
     }
 }

@@ -3,6 +3,7 @@
 mod extent;
 mod keys;
 mod names;
+mod origin;
 mod records;
 
 pub(crate) use extent::{BLOCK, CHUNK_BLOCKS, Extent, Frame, Hash, Place, is_zero, runs};
@@ -11,6 +12,7 @@ pub(crate) use keys::{Cipher, Header};
 pub use keys::{Digest, RecoveryKey, RepositoryKey};
 pub(crate) use names::ObjectId;
 pub use names::{BackupId, HEADER, Id, check_name};
+pub use origin::Origin;
 pub use records::{Figures, Manifest, Subject};
 pub(crate) use records::{Footer, Generation, Layer, PackUse, SessionRecord, TOMBSTONE};
 

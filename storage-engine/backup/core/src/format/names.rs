@@ -109,15 +109,19 @@ pub struct BackupId {
 
 impl BackupId {
     pub(crate) fn key(&self, folder: &str) -> String {
+        format!("{folder}/{}/{}", self.volume, self.stem())
+    }
+
+    pub(crate) fn stem(&self) -> String {
         let Self {
-            volume,
             sequence,
             created_unix_s,
             name,
             size_bytes,
             session,
+            ..
         } = self;
-        format!("{folder}/{volume}/{name}-{sequence}-{created_unix_s}-{size_bytes}-{session}")
+        format!("{name}-{sequence}-{created_unix_s}-{size_bytes}-{session}")
     }
 
     pub(crate) fn manifest(&self) -> String {

@@ -78,6 +78,9 @@ pub struct Manifest {
     pub(crate) layers: Vec<Layer>,
     /// In their order.
     pub(crate) packs: Vec<PackUse>,
+    /// How long each was at the commit. Earlier releases do not say.
+    #[serde(default)]
+    pub(crate) pack_bytes: Vec<u64>,
 }
 
 impl Manifest {
@@ -105,20 +108,84 @@ impl Manifest {
 }
 
 /// A backup that has begun.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct SessionRecord {
     /// It uses nothing that these condemn.
     pub(crate) generations: BTreeSet<Id>,
+    /// False for those of earlier releases.
+    #[serde(default)]
+    pub(crate) leaves_receipt: bool,
 }
 
-/// Objects that no backup needed when a collector looked.
-#[derive(Default, Serialize, Deserialize)]
+/// Packs and layers: those that no backup needed when a collector looked, or in a receipt those of one backup.
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Generation {
     pub(crate) packs: BTreeSet<ObjectId>,
     pub(crate) layers: BTreeSet<ObjectId>,
 }
 
 impl Generation {
+    pub(crate) fn needed_by(manifest: &Manifest) -> Self {
+        Self {
+            packs: manifest.pack_ids().collect(),
+            layers: manifest.layer_ids().collect(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.packs.is_empty() && self.layers.is_empty()
+    }
+
+    /// Those that have written them.
+    pub(crate) fn sessions(&self) -> BTreeSet<Id> {
+        self.packs.iter().chain(&self.layers).map(|object| object.0).collect()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = String> {
+        let packs = self.packs.iter().copied().map(ObjectId::pack);
+        packs.chain(self.layers.iter().copied().map(ObjectId::layer))
+    }
+
+    pub(crate) fn contains_key(&self, key: &str) -> bool {
+        let kind: &BTreeSet<ObjectId> = if key.starts_with("packs/") {
+            &self.packs
+        } else {
+            &self.layers
+        };
+        ObjectId::parse(key).is_some_and(|object| kind.contains(&object))
+    }
+
+    pub(crate) fn remove_key(&mut self, key: &str) {
+        let kind: &mut BTreeSet<ObjectId> = if key.starts_with("packs/") {
+            &mut self.packs
+        } else {
+            &mut self.layers
+        };
+        if let Some(object) = ObjectId::parse(key) {
+            kind.remove(&object);
+        }
+    }
+
+    pub(crate) fn retain(&mut self, stays: impl Fn(&ObjectId) -> bool) {
+        self.packs.retain(&stays);
+        self.layers.retain(&stays);
+    }
+
+    pub(crate) fn remove(&mut self, other: &Self) {
+        self.packs.retain(|pack| !other.packs.contains(pack));
+        self.layers.retain(|part| !other.layers.contains(part));
+    }
+
+    /// Takes out what a backup needs.
+    pub(crate) fn spare(&mut self, manifest: &Manifest) {
+        for pack in manifest.pack_ids() {
+            self.packs.remove(&pack);
+        }
+        for part in manifest.layer_ids() {
+            self.layers.remove(&part);
+        }
+    }
+
     pub(crate) fn touches(&self, manifest: &Manifest) -> bool {
         manifest.pack_ids().any(|pack| self.packs.contains(&pack))
             || manifest.layer_ids().any(|part| self.layers.contains(&part))

@@ -1,50 +1,14 @@
 //! One worker, and one thing that is special.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+use cairn_history::rng::Rng;
 
-use super::volume::{Pair, Volume, restore};
-use super::world::World;
+use super::scene::{Objects, Scene};
 use crate::backup::Committed;
-use crate::format::{BLOCK_BYTES, BackupId, RecoveryKey};
+use crate::format::{BLOCK_BYTES, BackupId, HEADER, Id, Manifest, ObjectId, PackUse, RecoveryKey, RepositoryKey};
 use crate::mutation::{Mutation, SEEDED};
+use crate::store::OBJECT_BYTES_MAX;
 use crate::{Error, Repository, Result};
-
-struct Scene {
-    world: Arc<World>,
-    repository: Repository,
-    volume: Volume,
-    base: Option<(BackupId, Volume)>,
-}
-
-impl Scene {
-    /// A volume of eight chunks, no two blocks of which are the same.
-    fn new() -> Self {
-        let (world, mut volume) = (World::new(1), Volume::new("data"));
-        (0..512_u16).for_each(|block| volume.write(block.into()..usize::from(block) + 1, block + 1));
-        Self {
-            repository: world.repository(0),
-            world,
-            volume,
-            base: None,
-        }
-    }
-
-    fn back_up(&mut self) -> Result<Committed> {
-        let source = Pair(&self.volume, self.base.as_ref());
-        let made: Committed = self
-            .repository
-            .back_up(&source.request(), &source, &mut || Ok(self.world.new_id()))?;
-        self.base = Some((made.id.clone(), self.volume.clone()));
-        self.volume.write(0..0, 0);
-        Ok(made)
-    }
-
-    fn holds_volume(&self, made: &Committed) -> bool {
-        restore(&self.repository, &made.id).as_ref() == Ok(&self.volume.values)
-    }
-}
 
 #[test]
 fn what_is_there_is_not_stored_again() {
@@ -147,7 +111,11 @@ fn any_damage_is_named_and_the_next_backup_is_whole() {
         let scrubbed: Vec<Error> = (0..3)
             .flat_map(|share| scene.repository.scrub(share, 3).unwrap())
             .collect();
-        assert_eq!(scrubbed, [found.unwrap_err()]);
+        assert_eq!(
+            scrubbed,
+            vec![found.unwrap_err(); 3],
+            "what is noted is read with each share"
+        );
         let next: Committed = scene.back_up().unwrap();
         assert!(scene.holds_volume(&next));
         let damaged = |scene: &Scene| {
@@ -179,7 +147,7 @@ fn nothing_is_collected_beside_a_manifest_that_was_cut_short() {
             .unwrap()
             .0
             .truncate(length);
-        let refusal: Error = scene.repository.collect(scene.world.new_id(), 1).unwrap_err();
+        let refusal: Error = scene.repository.collect(scene.world.collection(0, false)).unwrap_err();
         assert!(refusal.to_string().contains(&id.manifest()) && scene.world.state().violations.is_empty());
     }
 }
@@ -200,4 +168,59 @@ fn a_recovery_key_is_read_as_editors_save_it() {
             .iter()
             .all(|file| RecoveryKey::parse(file.as_bytes()).is_none())
     );
+}
+
+#[test]
+fn a_repository_opens_without_its_header() {
+    let mut scene = Scene::new();
+    let made: Committed = scene.back_up().unwrap();
+    let ([first, second], store) = ([2, 3].map(|byte| RecoveryKey::new([byte; 32])), &scene.repository.store);
+    let opens = |recovery: &RecoveryKey| {
+        Repository::recover(store.clone(), recovery).is_ok_and(|found| found.manifest(&made.id).is_ok())
+    };
+    let header: Objects = scene.take(HEADER);
+    assert!(opens(&first) && !opens(&second));
+    scene.put_back([(HEADER.to_owned(), (Bytes::from("{"), 0))].into());
+    scene.collect();
+    assert_eq!(scene.take(HEADER), header);
+
+    scene.take("keys/");
+    assert!(!opens(&first) && Repository::identify(store.clone(), RepositoryKey::new([9; 32])).is_err());
+    let file: String = first.to_file(scene.repository.key()).unwrap();
+    let key: RepositoryKey = RecoveryKey::parse(file.as_bytes())
+        .unwrap()
+        .key_in(file.as_bytes())
+        .unwrap();
+    let found = Repository::identify(store.clone(), key).unwrap();
+    found.add_recovery_key(&first).unwrap();
+    assert_eq!(found.is_opened_by(&second), Ok(false));
+    found.add_recovery_key(&second).unwrap();
+    assert!(opens(&first) && opens(&second) && scene.count(HEADER) == 1);
+}
+
+/// Three eighths of it, which is more than an object holds before it is compressed.
+#[test]
+fn the_manifest_of_the_largest_volume_fits_an_object() {
+    let mut scene = Scene::new();
+    let mut manifest: Manifest = scene.back_up().unwrap().manifest;
+    let (mut rng, packs): (Rng, u32) = (Rng::new(1), (24 << 20) / 30);
+    let sessions: Vec<Id> = (0..1000).map(|_| scene.world.new_id()).collect();
+    manifest.packs = (0..packs)
+        .map(|number| {
+            PackUse(
+                ObjectId(sessions[number as usize / 1000], number),
+                7000 + rng.below(700),
+                7700,
+            )
+        })
+        .collect();
+    manifest.pack_bytes = (0..packs).map(|_| (30 << 20) + rng.below(256 << 10)).collect();
+    let plain: Vec<u8> = serde_json::to_vec(&manifest).unwrap();
+    let sealed: Vec<u8> = scene.repository.key.seal("large", &plain).unwrap();
+    assert!(
+        plain.len() > OBJECT_BYTES_MAX && sealed.len() * 8 / 3 < OBJECT_BYTES_MAX * 2 / 3,
+        "{}",
+        sealed.len()
+    );
+    assert!(scene.repository.key.open("large", &sealed) == Ok(plain));
 }

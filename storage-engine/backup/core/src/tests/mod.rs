@@ -1,6 +1,10 @@
 //! Workers and collectors over a simulated store. Packs, layers and windows are tiny here, so that little data crosses all their borders.
 
 mod cases;
+mod choices;
+mod collections;
+mod losses;
+mod scene;
 mod simulation;
 mod volume;
 mod world;

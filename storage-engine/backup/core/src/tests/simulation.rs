@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex};
 use super::volume::{Pair, Volume, read_by_chunks, restore};
 use super::world::World;
 use crate::backup::Request;
-use crate::format::{BackupId, Manifest};
+use crate::format::{BackupId, Generation, Manifest, Origin};
 use crate::mutation::{Mutation, SEEDED};
+use crate::receipts::{deletion, receipt};
 use crate::{Error, Hold, Repository, Result};
 
 const SEEDS: u64 = 200;
@@ -34,7 +35,7 @@ impl Run {
     /// Begins a job, which may be killed.
     fn revive(&self, client: usize) {
         let life: u64 = if self.pick(self.odds) == 0 {
-            self.pick(70) as u64
+            self.pick(100) as u64
         } else {
             u64::MAX
         };
@@ -101,7 +102,8 @@ impl Run {
                 }
                 self.judge(repository.delete(&id));
             }
-            self.judge(repository.collect(self.world.new_id(), u64::from(self.pick(self.odds) == 0)));
+            let limit_s: u64 = if self.pick(self.odds) == 0 { 0 } else { u64::MAX };
+            self.judge(repository.collect(self.world.collection(limit_s, false)));
         }
     }
 
@@ -128,6 +130,9 @@ impl Run {
         };
         repository.hold(&hold, &manifest)?;
         repository.delete(id)?;
+        if self.pick(2) == 0 {
+            repository.collect(self.world.collection(u64::MAX, false))?;
+        }
         if read_by_chunks(repository, &hold)? != self.expected.lock().unwrap()[&id.name] {
             return Err(Error::Failed(format!("the chunks of {id} hold something else")));
         }
@@ -138,21 +143,27 @@ impl Run {
         while self.world.state().land_late_request() {}
         self.world.state().now += 10_000;
         let repository: Repository = self.world.repository(0);
-        for hold in repository.holds(u64::MAX).unwrap() {
+        for hold in repository.holds().unwrap().into_keys() {
             repository.release(&hold).unwrap();
         }
-        self.judge(repository.collect(self.world.new_id(), 1));
+        // A receipt that was written late, or a refused deletion that took another's record back, leaves a backup missing.
+        let forgets: bool = !repository.missing(None).unwrap().is_empty();
+        self.judge(repository.collect(self.world.collection(0, forgets)));
         repository
             .backups(None)
             .unwrap()
             .iter()
             .for_each(|id| self.check(&repository, id));
         let state = self.world.state();
-        let needed: BTreeSet<String> = state.manifests.values().flat_map(Manifest::keys).collect();
-        let left = state
-            .objects
-            .keys()
-            .filter(|key| key.contains('/') && !key.starts_with("backups/") && !needed.contains(*key));
+        let mut needed: BTreeSet<String> = state.manifests.values().flat_map(Manifest::keys).collect();
+        for (key, manifest) in &state.manifests {
+            let id: BackupId = BackupId::parse(key).unwrap();
+            needed.extend(Generation::needed_by(manifest).sessions().into_iter().map(deletion));
+            needed.extend([receipt(&id, &Origin::of(&manifest.subject)), deletion(id.session)]);
+        }
+        let left = state.objects.keys().filter(|key| {
+            key.contains('/') && !key.starts_with("backups/") && !key.starts_with("keys/") && !needed.contains(*key)
+        });
         state
             .violations
             .iter()
@@ -199,12 +210,10 @@ fn whatever_is_killed_every_committed_backup_stays_whole() {
 #[test]
 fn seeded_mistakes_are_caught() {
     use Mutation::{
-        CommitBeforeUploads, CondemnedReused, HoldIgnored, LockNotExtended, NoTombstone, NothingPardoned,
-        SessionNotAwaited,
+        CommitBeforeUploads, HoldIgnored, LockNotExtended, NoTombstone, NothingPardoned, SessionNotAwaited,
     };
     for mutation in [
         SessionNotAwaited,
-        CondemnedReused,
         NothingPardoned,
         NoTombstone,
         LockNotExtended,

@@ -7,9 +7,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use cairn_history::rng::Rng;
 
+use crate::collect::Collection;
 use crate::format::{Id, Manifest, RecoveryKey, RepositoryKey, TOMBSTONE};
 use crate::store::{Object, Span};
-use crate::{Error, Pending, Repository, Result, Store};
+use crate::{Error, Look, Pending, Repository, Result, Store};
 
 fn key() -> RepositoryKey {
     RepositoryKey::new([1; 32])
@@ -29,6 +30,15 @@ pub(super) struct State {
     pub(super) manifests: BTreeMap<String, Manifest>,
     /// Counts requests.
     pub(super) now: u64,
+    /// The store's time, and that of each object.
+    pub(super) clock_unix_s: u64,
+    written: BTreeMap<String, u64>,
+    /// New objects are locked until then.
+    pub(super) default_lock: u64,
+    /// Writes of keys that begin so are acknowledged and lost, so many times.
+    pub(super) losing: (&'static str, usize),
+    /// Reads of keys that begin so find nothing, so many times.
+    pub(super) spoiling: (&'static str, usize),
     pub(super) running: Vec<usize>,
     /// Of each client, how many more requests it makes before it dies.
     pub(super) lives: BTreeMap<usize, u64>,
@@ -38,10 +48,17 @@ pub(super) struct State {
     late: Vec<Write>,
 }
 
+fn strikes((prefix, times): &mut (&str, usize), key: &str) -> bool {
+    let strikes: bool = *times > 0 && key.starts_with(*prefix);
+    *times -= usize::from(strikes);
+    strikes
+}
+
 impl State {
     fn apply(&mut self, write: Write) -> Result<bool> {
         match write {
             Write::Create(name, ..) if self.objects.contains_key(&name) => return Ok(false),
+            Write::Create(name, ..) if strikes(&mut self.losing, &name) => {}
             Write::Create(name, content, lock) => {
                 if name.starts_with("backups/") && content != TOMBSTONE {
                     let manifest: Manifest = serde_json::from_slice(&key().open(&name, &content)?).unwrap();
@@ -53,7 +70,8 @@ impl State {
                     );
                     self.manifests.insert(name.clone(), manifest);
                 }
-                self.objects.insert(name, (content, lock));
+                self.written.insert(name.clone(), self.clock_unix_s);
+                self.objects.insert(name, (content, lock.max(self.default_lock)));
             }
             Write::Delete(name) if self.objects.get(&name).is_some_and(|(_, until)| *until > self.now) => {
                 return Err(Error::Locked(name));
@@ -102,6 +120,11 @@ impl World {
             objects: BTreeMap::new(),
             manifests: BTreeMap::new(),
             now: 1,
+            clock_unix_s: 1,
+            written: BTreeMap::new(),
+            default_lock: 0,
+            losing: ("", 0),
+            spoiling: ("", 0),
             running: Vec::new(),
             lives: BTreeMap::new(),
             violations: Vec::new(),
@@ -129,6 +152,16 @@ impl World {
 
     pub(super) fn new_id(&self) -> Id {
         Id(u128::from(self.state().rng.draw()).to_le_bytes())
+    }
+
+    pub(super) fn collection(&self, limit_s: u64, forgets_missing: bool) -> Collection {
+        Collection {
+            look: Look {
+                id: self.new_id(),
+                limit_s,
+            },
+            forgets_missing,
+        }
     }
 
     pub(super) fn await_turn(&self, client: usize) -> MutexGuard<'_, State> {
@@ -210,7 +243,10 @@ impl Store for Client {
             let range = span.within(content.len() as u64);
             content.slice(usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap())
         };
-        let result: Result<Option<Bytes>> = self.step(None).map(|state| state.objects.get(key).map(part));
+        let result: Result<Option<Bytes>> = self.step(None).map(|mut state| {
+            let is_spoilt: bool = strikes(&mut state.spoiling, key);
+            state.objects.get(key).map(part).filter(|_| !is_spoilt)
+        });
         Pending::new(|| result)
     }
 
@@ -228,7 +264,8 @@ impl Store for Client {
                 .map(|(key, (content, _))| Object {
                     key: key.clone(),
                     bytes: content.len() as u64,
-                    written_unix_s: 1,
+                    written_unix_s: state.written.get(key).copied().unwrap_or(1),
+                    is_archived: false,
                 })
                 .collect();
             drop(state);

@@ -1,14 +1,12 @@
 //! Signed S3 requests, retried while the store is unavailable.
+//!
+//! Patience counts from when the first failed try last moved. A try that is silent for a third of it is repeated, and later ones get the rest.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use cairn_backup_core::store::OBJECT_BYTES_MAX;
 use cairn_backup_core::{Error, Result};
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client as Pool;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -16,20 +14,28 @@ use hyper_util::rt::TokioExecutor;
 use rustls::client::WantsClientCert;
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use rusty_s3::Method;
+use tokio::time::Instant;
 use url::Url;
 
+use super::checksum;
 use super::reply::Reply;
 use super::settings::{Bucket, Credentials};
+use super::transfer::{AnyError, Pulse, Upload};
+use crate::task::random;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// A request may take so long, and a second for each [`BYTES_PER_S_MIN`] that it sends.
+/// A request that keeps moving may take so long, and a second for each [`BYTES_PER_S_MIN`] that it sends.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
 const BYTES_PER_S_MIN: u64 = 64 << 10;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 const SIGNATURE_VALID_S: u64 = 900;
-
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
+/// For how long a try may be silent: any at least, and the first at most.
+const SILENCE_MIN: Duration = Duration::from_secs(1);
+const FIRST_SILENCE_MAX: Duration = Duration::from_secs(30);
+const REDIRECTS_MAX: usize = 3;
+/// A body up to so long is sent at once, so that the store's refusal of it arrives.
+const SHORT_BYTES_MAX: usize = 4096;
 
 pub(super) struct Call {
     method: Method,
@@ -37,7 +43,9 @@ pub(super) struct Call {
     key: Option<String>,
     pub(super) query: BTreeMap<&'static str, String>,
     pub(super) headers: BTreeMap<&'static str, String>,
-    body: Bytes,
+    pub(super) body: Bytes,
+    /// Its checksums are wrong on purpose, so it is not sent again.
+    pub(super) expects_mismatch: bool,
 }
 
 impl Call {
@@ -48,14 +56,14 @@ impl Call {
             query: BTreeMap::new(),
             headers: BTreeMap::new(),
             body: Bytes::new(),
+            expects_mismatch: false,
         }
     }
 
-    /// With a checksum, which the store compares before it takes the body.
+    /// With checksums, which the store should compare before it takes the body.
     pub(super) fn put(key: &str, body: Bytes) -> Self {
-        let checksum: String = STANDARD.encode(crc32c::crc32c(&body).to_be_bytes());
         Self {
-            headers: [("x-amz-checksum-crc32c", checksum)].into(),
+            headers: checksum::headers(&body).into(),
             body,
             ..Self::new(Method::Put, Some(key))
         }
@@ -68,15 +76,14 @@ impl Call {
 }
 
 pub(super) struct Client {
-    pool: Pool<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    pool: Pool<HttpsConnector<HttpConnector>, Upload>,
     pub(super) bucket: Bucket,
     credentials: Credentials,
-    pub(super) patience: Duration,
+    patience: Duration,
 }
 
 impl Client {
-    /// Repeats nothing until it is given patience.
-    pub(super) fn new(bucket: Bucket, credentials: Credentials) -> Result<Self> {
+    pub(super) fn new(bucket: Bucket, credentials: Credentials, patience: Duration) -> Result<Self> {
         let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions();
         let tls = tls.map_err(|error| Error::Failed(error.to_string()))?;
@@ -98,23 +105,33 @@ impl Client {
             pool: Pool::builder(TokioExecutor::new()).build(connector),
             bucket,
             credentials,
-            patience: Duration::ZERO,
+            patience,
         })
     }
 
     /// The store's last word, which may be a refusal.
     pub(super) async fn ask(&self, call: &Call) -> Result<Reply> {
         let (mut pause, mut failing): (Duration, Option<Instant>) = (PAUSE_MIN, None);
+        let mut silence: Duration = (self.patience / 3).clamp(SILENCE_MIN, FIRST_SILENCE_MAX);
+        let mut may_exist: bool = false;
         loop {
-            let reason: String = match self.once(call).await {
-                Ok(reply) if !reply.may_pass() => return Ok(reply),
-                Ok(reply) => reply.words(),
-                Err(error) => std::iter::successors(Some(&*error as &dyn std::error::Error), |error| error.source())
-                    .last()
-                    .map(ToString::to_string)
-                    .unwrap_or_default(),
+            let pulse = Pulse::new();
+            let reason: String = match pulse.watch(silence, self.attempt(call, may_exist, &pulse)).await {
+                Ok(reply) if reply.may_pass() || reply.is_mismatch() && !call.expects_mismatch => reply.words(),
+                Ok(reply) => return Ok(reply),
+                Err(error) => {
+                    // A store that refuses a long body before it has read it may be seen to break the connection instead.
+                    may_exist = call.headers.contains_key("if-none-match") && call.body.len() > SHORT_BYTES_MAX;
+                    std::iter::successors(Some(&*error as &dyn std::error::Error), |error| error.source())
+                        .last()
+                        .map(ToString::to_string)
+                        .unwrap_or_default()
+                }
             };
-            if failing.get_or_insert_with(Instant::now).elapsed() >= self.patience {
+            let left: Duration = self
+                .patience
+                .saturating_sub(failing.get_or_insert(pulse.last()).elapsed());
+            if left.is_zero() || reason.contains("certificate") {
                 let remedy: &str = match reason.contains("certificate") {
                     true => "name its authority by SSL_CERT_FILE, or by the chart's value backups.authorities",
                     false => "see that it runs and can be reached, and ask again",
@@ -124,24 +141,50 @@ impl Client {
                     self.bucket
                 )));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
-            // A store that refuses a long body before it has read it may be seen to break the connection instead.
-            if call.headers.contains_key("if-none-match")
-                && let Ok(there @ Reply { status: 200, .. }) =
-                    self.once(&Call::new(Method::Head, call.key.as_deref())).await
-            {
-                return Ok(Reply { status: 412, ..there });
-            }
+            // Requests that were refused together do not come back together.
+            let [lot]: [u8; 1] = random()?;
+            let rest: Duration = (pause / 2 + pause * u32::from(lot) / 512).min(left);
+            tokio::time::sleep(rest).await;
+            (pause, silence) = ((pause * 2).min(PAUSE_MAX), (left - rest).max(SILENCE_MIN));
         }
     }
 
-    async fn once(&self, call: &Call) -> std::result::Result<Reply, AnyError> {
-        let (Bucket { url, prefix, region }, Credentials { key_id, secret, token }) = (&self.bucket, &self.credentials);
-        let url = Url::parse(&call.key.as_ref().map_or_else(
+    /// One try. If an earlier one may have met the object that it creates, it asks for that first.
+    async fn attempt(&self, call: &Call, may_exist: bool, pulse: &Pulse) -> std::result::Result<Reply, AnyError> {
+        if may_exist {
+            let there: Reply = self
+                .follow(&Call::new(Method::Head, call.key.as_deref()), pulse)
+                .await?;
+            if there.status == 200 {
+                return Ok(Reply { status: 412, ..there });
+            }
+        }
+        self.follow(call, pulse).await
+    }
+
+    /// Follows redirects that keep the method, but never away from TLS.
+    async fn follow(&self, call: &Call, pulse: &Pulse) -> std::result::Result<Reply, AnyError> {
+        let Bucket { url, prefix, .. } = &self.bucket;
+        let mut url = Url::parse(&call.key.as_ref().map_or_else(
             || url.trim_end_matches('/').to_owned(),
             |key| format!("{url}{prefix}{key}"),
         ))?;
+        for _ in 0..REDIRECTS_MAX {
+            let reply: Reply = self.once(call, url.clone(), pulse).await?;
+            let next: Option<Url> = reply
+                .header("location")
+                .filter(|_| matches!(reply.status, 307 | 308))
+                .and_then(|place| url.join(place).ok())
+                .filter(|next| [url.scheme(), "https"].contains(&next.scheme()));
+            let Some(next) = next else { return Ok(reply) };
+            url = next;
+            url.set_query(None);
+        }
+        self.once(call, url, pulse).await
+    }
+
+    async fn once(&self, call: &Call, url: Url, pulse: &Pulse) -> std::result::Result<Reply, AnyError> {
+        let (Bucket { region, .. }, Credentials { key_id, secret, token }) = (&self.bucket, &self.credentials);
         let [query, headers] =
             [&call.query, &call.headers].map(|pairs| pairs.iter().map(|(name, value)| (*name, value.as_str())));
         let now = SystemTime::now().try_into()?;
@@ -167,10 +210,10 @@ impl Client {
         let exchange = async {
             let (head, body) = self
                 .pool
-                .request(request.body(Full::new(call.body.clone()))?)
+                .request(request.body(Upload(call.body.clone(), pulse.clone()))?)
                 .await?
                 .into_parts();
-            let body: Bytes = Limited::new(body, OBJECT_BYTES_MAX).collect().await?.to_bytes();
+            let body: Bytes = pulse.download(body).await?;
             Ok(Reply {
                 status: head.status.as_u16(),
                 headers: head.headers,

@@ -76,6 +76,7 @@ impl<'a> Listing<'a> {
                     text(node, "Size")?.parse().ok()?
                 },
                 written_unix_s: unix_s(text(node, "LastModified")?)?,
+                is_archived: matches!(text(node, "StorageClass"), Some("GLACIER" | "DEEP_ARCHIVE")),
             };
             Some(Entry {
                 object,

@@ -4,10 +4,14 @@
 //! version or a delete marker on top, and that must not hide the data. Deleting an object deletes all its versions, so that the space is
 //! freed.
 
+mod checksum;
 mod client;
 mod listing;
 mod reply;
 mod settings;
+#[cfg(test)]
+mod tests;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,6 +23,7 @@ use cairn_backup_core::{Error, Pending, Result, Store};
 use jiff::Timestamp;
 use rusty_s3::Method;
 use tokio::runtime::Handle;
+use tokio::sync::OnceCell;
 
 use crate::task::{now_unix_s, spawn};
 use client::{Call, Client};
@@ -39,12 +44,14 @@ struct Objects {
     client: Client,
     is_versioned: bool,
     first_versions: Mutex<BTreeMap<String, String>>,
+    /// Whether it compares checksums.
+    compares: OnceCell<bool>,
 }
 
 impl S3 {
-    /// Asks the store once. From then on one that does not answer is waited for as long as `patience` says.
+    /// A store that does not answer is waited for as long as `patience` says.
     pub fn open(bucket: Bucket, credentials: Credentials, patience: Duration, runtime: Handle) -> Result<Self> {
-        let mut client = Client::new(bucket, credentials)?;
+        let client = Client::new(bucket, credentials, patience)?;
         let reply: Reply = runtime.block_on(client.ask(&Call::new(Method::Get, None).with("versioning", "")))?;
         reply.check_clock(&client.bucket)?;
         let knows_versions: bool =
@@ -54,12 +61,12 @@ impl S3 {
                 .accepted(&client.bucket, "say whether the bucket keeps versions")?
                 .field("Status")
                 .is_empty();
-        client.patience = patience;
         Ok(Self {
             objects: Arc::new(Objects {
                 client,
                 is_versioned,
                 first_versions: Mutex::default(),
+                compares: OnceCell::new(),
             }),
             runtime,
         })
@@ -129,6 +136,10 @@ impl Store for S3 {
             |objects, key| async move { objects.lock(&key, until_unix_s).await },
         )
     }
+
+    fn compares_checksums(&self) -> Result<bool> {
+        self.runtime.block_on(self.objects.compares_checksums())
+    }
 }
 
 impl Objects {
@@ -181,15 +192,17 @@ impl Objects {
                 ("x-amz-object-lock-retain-until-date", date(until)?),
             ]);
         }
-        match self.client.ask(&call).await? {
-            Reply { status: 412, .. } => Ok(false),
-            reply => reply
-                .accepted(
-                    &self.client.bucket,
-                    &format!("create {key} if it is not there (If-None-Match)"),
-                )
-                .map(|_| true),
+        let reply: Reply = self.client.ask(&call).await?;
+        if reply.status == 412 {
+            // Packs and layers have one writer: it is this one's, from a request that was repeated.
+            if key.starts_with("packs/") || key.starts_with("layers/") {
+                self.confirm(key, &call, &reply).await?;
+            }
+            return Ok(false);
         }
+        let doing: String = format!("create {key} if it is not there (If-None-Match)");
+        let reply: Reply = reply.accepted(&self.client.bucket, &doing)?;
+        self.confirm(key, &call, &reply).await.map(|()| true)
     }
 
     async fn read(&self, key: &str, span: Span) -> Result<Option<Bytes>> {
@@ -202,6 +215,10 @@ impl Objects {
         match self.ask(key, call).await? {
             None => Ok(None),
             Some(Reply { status: 416, .. }) => Ok(Some(Bytes::new())),
+            Some(reply) if !reply.is_ok() && reply.field("Code") == "InvalidObjectState" => Err(Error::Damaged {
+                key: key.to_owned(),
+                how: "is archived, and cannot be read until the store has brought it back",
+            }),
             Some(reply) => Ok(Some(reply.accepted(&self.client.bucket, &format!("read {key}"))?.body)),
         }
     }
@@ -223,11 +240,18 @@ impl Objects {
             if reply.is_ok() || reply.is_absent() {
                 continue;
             }
-            if let Some(until) = self.locked_until(key).await?.filter(|until| *until + 1 >= now_unix_s()) {
+            if let Some(until) = self
+                .locked_until(key, &["COMPLIANCE", "GOVERNANCE"])
+                .await?
+                .filter(|until| *until + 1 >= now_unix_s())
+            {
                 return Err(Error::Locked(format!(
                     "it is locked until {}, and nobody can delete it before",
                     date(until)?
                 )));
+            }
+            if reply.blames_lock() {
+                return Err(Error::Locked(format!("it is locked ({})", reply.words())));
             }
             reply.accepted(&self.client.bucket, &format!("delete {key}"))?;
         }
@@ -235,12 +259,12 @@ impl Objects {
         Ok(())
     }
 
-    async fn locked_until(&self, key: &str) -> Result<Option<u64>> {
+    async fn locked_until(&self, key: &str, modes: &[&str]) -> Result<Option<u64>> {
         let reply: Option<Reply> = self
             .ask(key, Call::new(Method::Get, Some(key)).with("retention", ""))
             .await?;
         Ok(reply
-            .filter(|reply| reply.field("Mode") == "COMPLIANCE")
+            .filter(|reply| modes.contains(&reply.field("Mode").as_str()))
             .and_then(|reply| reply::unix_s(&reply.field("RetainUntilDate"))))
     }
 
@@ -255,7 +279,7 @@ impl Objects {
             how: "is missing",
         })?;
         // To shorten a lock is refused.
-        if !reply.is_ok() && self.locked_until(key).await? >= Some(until) {
+        if !reply.is_ok() && self.locked_until(key, &["COMPLIANCE"]).await? >= Some(until) {
             return Ok(());
         }
         reply.accepted(&self.client.bucket, &format!("lock {key}")).map(|_| ())

@@ -38,7 +38,7 @@ impl Reply {
             .unwrap_or_default()
     }
 
-    fn header(&self, name: &str) -> Option<&str> {
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 
@@ -51,11 +51,35 @@ impl Reply {
         self.status == 404 && ["NoSuchKey", "NoSuchVersion"].contains(&self.field("Code").as_str())
     }
 
+    /// Whether a body has arrived otherwise than its checksums say.
+    pub(super) fn is_mismatch(&self) -> bool {
+        let codes: [&str; 4] = [
+            "BadDigest",
+            "InvalidDigest",
+            "XAmzContentChecksumMismatch",
+            "XAmzContentSHA256Mismatch",
+        ];
+        self.status == 400 && codes.contains(&self.field("Code").as_str())
+    }
+
+    /// Whether a refusal says that it is for a retention or a legal hold.
+    pub(super) fn blames_lock(&self) -> bool {
+        let words: String = self.words().to_lowercase();
+        ["object lock", "objectlocked", "worm protected"]
+            .iter()
+            .any(|sign| words.contains(sign))
+    }
+
     /// Whether the same request may succeed later.
     pub(super) fn may_pass(&self) -> bool {
         match self.status {
-            400 | 409 => ["RequestTimeout", "ConditionalRequestConflict", "OperationAborted"]
-                .contains(&self.field("Code").as_str()),
+            400 | 409 => [
+                "RequestTimeout",
+                "IncompleteBody",
+                "ConditionalRequestConflict",
+                "OperationAborted",
+            ]
+            .contains(&self.field("Code").as_str()),
             status => matches!(status, 408 | 429 | 500 | 502..=504),
         }
     }
@@ -94,9 +118,10 @@ impl Reply {
             ("NoSuchBucket", _) => "make the bucket first".to_owned(),
             ("RequestTimeTooSkewed", _) => "set the clock that is wrong (NTP)".to_owned(),
             (_, Some(region)) if region != bucket.region => format!("give the target the region {region}"),
-            ("PermanentRedirect" | "AuthorizationQueryParametersError", _) => format!("give the target the bucket's region instead of {}", bucket.region),
+            ("PermanentRedirect" | "AuthorizationQueryParametersError" | "AuthorizationHeaderMalformed", _) => format!("give the target the bucket's region instead of {}", bucket.region),
             ("AccessDenied", _) => "give the credentials that right".to_owned(),
             _ if self.status == 507 => "the store is full: make room, or delete backups".to_owned(),
+            _ if self.status / 100 == 3 => format!("it redirects to {}: give the target that address", self.header("location").and_then(|place| place.split('?').next()).unwrap_or("another place")),
             ("", _) => "see that the URL is that of an S3 API".to_owned(),
             _ => "see the store's log".to_owned(),
         };

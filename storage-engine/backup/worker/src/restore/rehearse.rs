@@ -10,7 +10,14 @@ use crate::source::Snapshots;
 
 impl Cluster {
     /// Restores a backup into a scratch volume with one replica, compares what that then holds with the digest, and deletes it.
-    pub fn rehearse(&self, repository: &Repository, id: &BackupId, progress: Progress<'_>) -> Result<()> {
+    /// It is encrypted as the backup's volume was, unless `encrypted` says otherwise.
+    pub fn rehearse(
+        &self,
+        repository: &Repository,
+        id: &BackupId,
+        encrypted: Option<bool>,
+        progress: Progress<'_>,
+    ) -> Result<()> {
         let manifest: Manifest = repository.manifest(id)?;
         // One name for each volume, so that what a crash leaves goes with the next rehearsal.
         let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
@@ -21,6 +28,7 @@ impl Cluster {
         let like = api::CreateVolumeRequest {
             replicas: 1,
             pool,
+            encrypted: encrypted.unwrap_or(manifest.subject.encrypted),
             ..Self::volume_for(id, &manifest, &name)
         };
         // It is not held, since nobody uses the volume; and its origin names no target, so that no other worker takes it over.
@@ -37,7 +45,7 @@ impl Cluster {
             .fill(repository, &volume, progress)
             .and_then(|()| self.digest(repository, &name));
         let deleted = self.discard(&name);
-        if found? != manifest.digest {
+        if found.inspect_err(|error| repository.note_all_damage(id, &manifest, error))? != manifest.digest {
             return Err(Error::Failed(format!(
                 "backup {id} was read whole, but the volume that it was restored to holds something else"
             )));

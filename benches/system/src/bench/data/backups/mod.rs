@@ -137,7 +137,7 @@ impl Bench {
         Ok(())
     }
 
-    /// A list reads keys only, so copies of one manifest stand for as many backups.
+    /// A list reads keys only, so copies of one manifest stand for as many backups and their receipts.
     fn list(&self) -> Result<f64> {
         self.add_target("many")?;
         let manifest: PathBuf = fs::read_dir(self.server.file("main/backups/data"))?
@@ -145,12 +145,18 @@ impl Bench {
             .context("no manifest")??
             .path();
         for number in 0..LISTED {
-            let folder: PathBuf = self.server.file(&format!("many/backups/v{}", number % 100));
-            fs::create_dir_all(&folder)?;
-            fs::copy(
-                &manifest,
-                folder.join(format!("b{number}-{number}-0-4096-{number:032x}")),
-            )?;
+            let (volume, stem) = (number % 100, format!("b{number}-{number}-0-4096-{number:032x}"));
+            for (folder, name) in [
+                (format!("backups/v{volume}"), stem.clone()),
+                (
+                    format!("receipts/v{volume}/cluster"),
+                    format!("{volume}-{number}-{stem}"),
+                ),
+            ] {
+                let folder: PathBuf = self.server.file(&format!("many/{folder}"));
+                fs::create_dir_all(&folder)?;
+                fs::copy(&manifest, folder.join(name))?;
+            }
         }
         let ran = self.command("list many").ok()?;
         ensure!(

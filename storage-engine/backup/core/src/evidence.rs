@@ -1,0 +1,176 @@
+//! Decides which objects a collector may delete: those that nothing needs, and that something *releases*.
+//!
+//! An object is released if the end of its session is on record: by a tombstone, a manifest or a deletion record. Any other object that
+//! nothing needs is a *stray*. Its backup was deleted by an earlier release, or the store fails to show it. Such a backup may need any older
+//! object, so these stay as well, until a person says that it is gone.
+
+use std::collections::BTreeSet;
+
+use crate::collect::Collected;
+use crate::error::{Error, Result, if_intact};
+use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, TOMBSTONE};
+use crate::mutation::Mutation;
+use crate::receipts::{deletion, receipt};
+use crate::repository::Repository;
+use crate::store::{AHEAD, MANIFESTS_AHEAD, Object, pipelined};
+
+/// What was written up to so long after a stray counts as older: a copy of a repository has its objects in any order.
+const STRAY_MARGIN_S: u64 = 86_400;
+
+/// What releases objects.
+pub(crate) struct Evidence {
+    ended: BTreeSet<Id>,
+    /// When the last stray was written, by the store's clock. It only ever keeps objects.
+    stray_unix_s: Option<u64>,
+}
+
+impl Evidence {
+    fn accounts_for(&self, key: &str) -> bool {
+        Mutation::StraysDeleted.is_on() || ObjectId::parse(key).is_some_and(|object| self.ended.contains(&object.0))
+    }
+
+    pub(crate) fn releases(&self, object: &Object) -> bool {
+        let is_later = |stray: u64| object.written_unix_s > stray.saturating_add(STRAY_MARGIN_S);
+        self.accounts_for(&object.key) && self.stray_unix_s.is_none_or(is_later)
+    }
+}
+
+fn unreadable(id: &BackupId, error: Error) -> Error {
+    match error {
+        Error::Damaged { .. } => Error::Failed(format!(
+            "nothing is collected: {error}; bring back a copy of it, or delete backup {id}"
+        )),
+        error => error,
+    }
+}
+
+impl Repository {
+    /// Takes out what a backup or a restore needs.
+    pub(crate) fn pardon(&self, condemned: &mut Generation) -> Result<()> {
+        let listed: BTreeSet<Id> = self.spare_listed(condemned)?;
+        self.spare_held(condemned)?;
+        self.spare_missing(condemned, &listed)
+    }
+
+    /// Takes out what manifests name, and returns the sessions of these. One that cannot be read may need anything.
+    pub(crate) fn spare_listed(&self, condemned: &mut Generation) -> Result<BTreeSet<Id>> {
+        for id in self.tombstones()? {
+            if !self.is_given_up(&id)? {
+                self.record::<Manifest>(&id.manifest())
+                    .wait()
+                    .map_err(|error| unreadable(&id, error))?;
+            }
+        }
+        let (backups, mut listed): (BTreeSet<BackupId>, BTreeSet<Id>) = (self.backups(None)?, BTreeSet::new());
+        let reads = backups.iter().map(|id| (id, self.record::<Manifest>(&id.manifest())));
+        for (id, read) in pipelined(reads, MANIFESTS_AHEAD) {
+            match read.map_err(|error| unreadable(id, error))? {
+                Some(manifest) => {
+                    condemned.spare(&manifest);
+                    listed.insert(id.session);
+                }
+                None if self.backups(Some(&id.volume))?.contains(id) => {
+                    return Err(unreadable(id, Error::missing(&id.manifest())));
+                }
+                None => {}
+            }
+        }
+        Ok(listed)
+    }
+
+    pub(crate) fn spare_held(&self, condemned: &mut Generation) -> Result<()> {
+        for hold in self.holds()?.keys().filter(|_| !Mutation::HoldIgnored.is_on()) {
+            if let Some(manifest) = self.manifest_of_hold(hold)? {
+                condemned.spare(&manifest);
+            }
+        }
+        Ok(())
+    }
+
+    fn spare_missing(&self, condemned: &mut Generation, listed: &BTreeSet<Id>) -> Result<()> {
+        let mut receipts = self.receipts(None)?;
+        receipts.retain(|id, _| !listed.contains(&id.session) && !Mutation::ReceiptIgnored.is_on());
+        if receipts.is_empty() {
+            return Ok(());
+        }
+        let deleted: BTreeSet<Id> = self.deletions()?;
+        for (id, origin) in receipts.iter().filter(|(id, _)| !deleted.contains(&id.session)) {
+            let read: Result<Option<Generation>> = self.record(&receipt(id, origin)).wait();
+            condemned.remove(&read.map_err(|error| unreadable(id, error))?.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Leaves in `unused`, which no listed backup needs, what may be deleted.
+    pub(crate) fn sift(
+        &self,
+        unused: &mut Generation,
+        listed: BTreeSet<Id>,
+        report: &mut Collected,
+    ) -> Result<Evidence> {
+        let mut kept: Generation = unused.clone();
+        self.spare_missing(unused, &listed)?;
+        let mut evidence: Evidence = self.evidence(listed, unused)?;
+        // After the records: another collector deletes the objects first.
+        let objects: Vec<Object> = self.objects_of(unused)?;
+        let strays = objects.iter().filter(|object| !evidence.accounts_for(&object.key));
+        evidence.stray_unix_s = strays.map(|stray| stray.written_unix_s).max();
+        for object in objects.iter().filter(|object| !evidence.releases(object)) {
+            unused.remove_key(&object.key);
+        }
+        kept.remove(unused);
+        report.unaccounted_bytes = self.bytes_of(&kept)?;
+        Ok(evidence)
+    }
+
+    /// As far as it is about `objects`.
+    fn evidence(&self, mut ended: BTreeSet<Id>, objects: &Generation) -> Result<Evidence> {
+        ended.extend(self.tombstones()?.iter().map(|id| id.session));
+        let others: BTreeSet<Id> = &objects.sessions() - &ended;
+        let reads = others
+            .into_iter()
+            .map(|session| (session, self.record::<Id>(&deletion(session))));
+        for (session, read) in pipelined(reads, AHEAD) {
+            ended.extend(if_intact(read)?.flatten().map(|_| session));
+        }
+        Ok(Evidence {
+            ended,
+            stray_unix_s: None,
+        })
+    }
+
+    /// Records the deletion of those sessions whose end is not on record, also if other backups need all that is left of them.
+    pub(crate) fn forget_strays(&self, objects: &Generation, listed: &BTreeSet<Id>) -> Result<()> {
+        let Evidence { ended, .. } = self.evidence(listed.clone(), objects)?;
+        objects.sessions().difference(&ended).try_for_each(|session| {
+            // It may be there, and damaged.
+            self.delete_unless_locked(&deletion(*session))?;
+            self.record_deletion(*session)
+        })
+    }
+
+    /// Those that have the length of one.
+    fn tombstones(&self) -> Result<BTreeSet<BackupId>> {
+        self.scan("backups/", |object: Object| {
+            BackupId::parse(&object.key).filter(|_| object.bytes == TOMBSTONE.len() as u64)
+        })
+    }
+
+    /// Those that are there.
+    pub(crate) fn objects_of(&self, generation: &Generation) -> Result<Vec<Object>> {
+        let mut found: Vec<Object> = Vec::new();
+        for (folder, meant) in [("packs/", &generation.packs), ("layers/", &generation.layers)] {
+            if !meant.is_empty() {
+                self.store.list(folder, &mut |object: Object| {
+                    found.extend(generation.contains_key(&object.key).then_some(object));
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn bytes_of(&self, generation: &Generation) -> Result<u64> {
+        Ok(self.objects_of(generation)?.iter().map(|object| object.bytes).sum())
+    }
+}

@@ -1,0 +1,33 @@
+//! Which volume a backup is of. A name does not tell: other clusters use it too, and so does the successor of a deleted volume.
+
+use super::names::check_name;
+use super::records::Subject;
+
+/// A cluster, one of its volumes, and a snapshot of that.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Origin {
+    /// The cluster's id.
+    pub cluster: String,
+    /// The volume's id in that cluster.
+    pub volume_id: u64,
+    /// Higher for a later snapshot, whatever clocks say.
+    pub snapshot_id: u64,
+}
+
+impl Origin {
+    /// From [`Subject::snapshot`], which is `CLUSTER/VOLUME/SNAPSHOT/INDEX`.
+    pub fn of(subject: &Subject) -> Self {
+        let number = |place: usize| subject.snapshot.split('/').nth(place)?.parse().ok();
+        Self {
+            cluster: check_name("cluster", &subject.cluster)
+                .map_or_else(|_| "unknown".to_owned(), |()| subject.cluster.clone()),
+            volume_id: number(1).unwrap_or(0),
+            snapshot_id: number(2).unwrap_or(0),
+        }
+    }
+
+    /// The same for all backups of one volume.
+    pub fn volume(&self) -> (&str, u64) {
+        (&self.cluster, self.volume_id)
+    }
+}

@@ -1,0 +1,190 @@
+//! The header, which holds the repository's key under a recovery key, and its copies in `keys/`: one for each recovery key.
+//!
+//! Any of them shows that the repository is there, and opens it. If all are lost, whoever has the repository's key writes a new one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::error::{Error, Result};
+use crate::format::{HEADER, Header, Id, RecoveryKey, RepositoryKey, TOMBSTONE, VERSION};
+use crate::repository::Repository;
+use crate::store::{Object, Span, Store};
+
+/// No header is longer.
+const HEADER_BYTES_MAX: u64 = 4096;
+/// A key is tried on so many objects of a kind, since some may be damaged.
+const TRIALS_MAX: usize = 8;
+
+/// `None` if it is missing or damaged.
+fn read(store: &dyn Store, key: &str) -> Result<Option<Header>> {
+    let bytes: Option<Bytes> = store.read(key, Span::Whole).wait()?;
+    match bytes.and_then(|bytes| Header::parse(&bytes)) {
+        Some(Header { version, .. }) if version != u32::from(VERSION) => Err(Error::Failed(format!(
+            "the repository at {} has format {version}, and this program reads format {VERSION}: use a newer Cairn",
+            store.location()
+        ))),
+        header => Ok(header),
+    }
+}
+
+/// The keys of the copies.
+pub(crate) fn copies(store: &dyn Store) -> Result<BTreeSet<String>> {
+    let mut keys: BTreeSet<String> = BTreeSet::new();
+    store.list("keys/", &mut |Object { key, bytes, .. }: Object| {
+        let is_copy: bool = bytes <= HEADER_BYTES_MAX && key.strip_prefix("keys/").and_then(Id::parse).is_some();
+        keys.extend(is_copy.then_some(key));
+        Ok(())
+    })?;
+    Ok(keys)
+}
+
+fn any_header(store: &dyn Store) -> Result<Option<Header>> {
+    if let Some(header) = read(store, HEADER)? {
+        return Ok(Some(header));
+    }
+    let keys: BTreeSet<String> = copies(store)?;
+    keys.iter().find_map(|key| read(store, key).transpose()).transpose()
+}
+
+fn header(store: &dyn Store) -> Result<Header> {
+    if let Some(header) = any_header(store)? {
+        return Ok(header);
+    }
+    let place: String = store.location();
+    Err(match store.read(HEADER, Span::Whole).wait()? {
+        None => Error::Unavailable(format!(
+            "the repository is not there: {place} has no {HEADER}; see that it is the right place, and that it is mounted; if only that object is lost, add the target again"
+        )),
+        Some(_) => Error::Failed(format!(
+            "{HEADER} at {place} is damaged, or not that of a repository: bring back a copy of it, or add the target again"
+        )),
+    })
+}
+
+impl Repository {
+    /// Makes a store a repository.
+    pub fn create(store: Arc<dyn Store>, key: RepositoryKey, recovery: &RecoveryKey) -> Result<Self> {
+        store
+            .create(HEADER, Header::new(&key, recovery)?.encode()?, None)
+            .wait()?;
+        let repository: Self = Self::open(store, key)?;
+        repository.keep_header().map(|()| repository)
+    }
+
+    /// Whether a store has a header, or a copy of one.
+    pub fn is_at(store: &dyn Store) -> Result<bool> {
+        any_header(store).map(|header| header.is_some())
+    }
+
+    /// Opens the one that has this key.
+    pub fn open(store: Arc<dyn Store>, key: RepositoryKey) -> Result<Self> {
+        let repository = Self { store, key };
+        repository.check_presence().map(|()| repository)
+    }
+
+    /// Opens one of which nothing else is known.
+    pub fn recover(store: Arc<dyn Store>, recovery: &RecoveryKey) -> Result<Self> {
+        let key: RepositoryKey = unwrap_key(&*store, recovery)?.ok_or_else(|| {
+            Error::Invalid(format!(
+                "the recovery key is not that of the repository at {}: use the one that was written when it was made",
+                store.location()
+            ))
+        })?;
+        Ok(Self { store, key })
+    }
+
+    /// Opens the one that has this key, even without a header: then the key must open one of its objects.
+    pub fn identify(store: Arc<dyn Store>, key: RepositoryKey) -> Result<Self> {
+        let repository = Self { store, key };
+        if Self::is_at(&*repository.store)? || !repository.opens_an_object()? {
+            repository.check_presence()?;
+        }
+        Ok(repository)
+    }
+
+    fn opens_an_object(&self) -> Result<bool> {
+        for folder in ["backups/", "layers/"] {
+            let keys: BTreeSet<String> = self.scan(folder, |object: Object| {
+                (object.bytes != TOMBSTONE.len() as u64).then_some(object.key)
+            })?;
+            for key in keys.iter().take(TRIALS_MAX) {
+                let sealed: Option<Bytes> = self.store.read(key, Span::Whole).wait()?;
+                if sealed.is_some_and(|sealed| self.key.open(key, &sealed).is_ok()) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// A folder that has lost its mount looks like a repository without backups.
+    pub fn check_presence(&self) -> Result<()> {
+        if header(&*self.store)?.id == self.key.id() {
+            return Ok(());
+        }
+        Err(Error::Conflict(format!(
+            "another repository is at {} now: add the target again, with the recovery key of that one",
+            self.store.location()
+        )))
+    }
+
+    /// Whether somebody with nothing but this key and the store could open it.
+    pub fn is_opened_by(&self, recovery: &RecoveryKey) -> Result<bool> {
+        Ok(unwrap_key(&*self.store, recovery)?.is_some_and(|key| key.id() == self.key.id()))
+    }
+
+    /// Lets a recovery key open it, beside those that do.
+    pub fn add_recovery_key(&self, recovery: &RecoveryKey) -> Result<()> {
+        self.write_copy(&Header::new(&self.key, recovery)?)?;
+        self.keep_header()
+    }
+
+    fn write_copy(&self, header: &Header) -> Result<()> {
+        let bytes: Bytes = header.encode()?;
+        let key: String = format!("keys/{}", Id(self.key.hash(&bytes)));
+        if read(&*self.store, &key)?.is_none() {
+            self.store.create(&key, bytes, None).wait()?;
+        }
+        Ok(())
+    }
+
+    /// Writes the header's copy, or the header from a copy, if the store allows it. Earlier releases write no copy, and read none.
+    pub fn keep_header(&self) -> Result<()> {
+        let kept: Result<()> = match read(&*self.store, HEADER)? {
+            Some(header) if header.id == self.key.id() => self.write_copy(&header),
+            _ => {
+                self.check_presence()?;
+                self.replace_header()
+            }
+        };
+        match kept {
+            Err(error @ Error::Unavailable(_)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn replace_header(&self) -> Result<()> {
+        let bytes: Bytes = header(&*self.store)?.encode()?;
+        if !self.store.create(HEADER, bytes.clone(), None).wait()? && read(&*self.store, HEADER)?.is_none() {
+            self.store.delete(HEADER).wait()?;
+            self.store.create(HEADER, bytes, None).wait()?;
+        }
+        Ok(())
+    }
+}
+
+fn unwrap_key(store: &dyn Store, recovery: &RecoveryKey) -> Result<Option<RepositoryKey>> {
+    let first: Header = header(store)?;
+    if let Some(key) = first.key(recovery) {
+        return Ok(Some(key));
+    }
+    for copy in copies(store)? {
+        let own: Option<Header> = read(store, &copy)?.filter(|header| header.id == first.id);
+        if let Some(key) = own.and_then(|header| header.key(recovery)) {
+            return Ok(Some(key));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,76 @@
+//! Checks that all objects of a backup are in the store, and long enough. It costs a request for a thousand packs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::error::{Error, Result};
+use crate::format::{BackupId, Id, Manifest, ObjectId};
+use crate::repository::Repository;
+use crate::store::{AHEAD, Object, Span, pipelined};
+
+/// The folders of so many sessions are listed one by one; for more, all are listed at once.
+const FOLDERS_MAX: usize = 4;
+
+impl Repository {
+    /// Fails if an object that a backup needs is missing, cut short or archived, and notes all such.
+    pub fn check_objects(&self, id: &BackupId, manifest: &Manifest) -> Result<()> {
+        self.measure(id, manifest).map(drop)
+    }
+
+    /// The same, and returns the lengths of the packs.
+    pub(crate) fn measure(&self, id: &BackupId, manifest: &Manifest) -> Result<Vec<u64>> {
+        let known = manifest.pack_bytes.iter().copied().chain(std::iter::repeat(1));
+        let mut packs: Vec<(ObjectId, u64)> = manifest.pack_ids().zip(known).collect();
+        let mut layers: Vec<(ObjectId, u64)> = manifest.layer_ids().map(|part| (part, 1)).collect();
+        layers.sort_unstable();
+        let mut damage: Vec<Error> = self.lacking("packs", &mut packs)?;
+        damage.append(&mut self.lacking("layers", &mut layers)?);
+        for error in &damage {
+            // Who may only read learns of the damage all the same.
+            let _ = self.note_damage(error, id.session);
+        }
+        match damage.into_iter().next() {
+            Some(first) => self.check_presence().and(Err(first)),
+            None => Ok(packs.into_iter().map(|(_, bytes)| bytes).collect()),
+        }
+    }
+
+    /// What is wrong with objects that are sorted, and come with their least lengths. Those that are listed get their real ones.
+    fn lacking(&self, kind: &str, objects: &mut [(ObjectId, u64)]) -> Result<Vec<Error>> {
+        let sessions: BTreeSet<Id> = objects.iter().map(|(object, _)| object.0).collect();
+        let folders: Vec<String> = match sessions.len() {
+            ..=FOLDERS_MAX => sessions.iter().map(|session| format!("{kind}/{session}/")).collect(),
+            _ => vec![format!("{kind}/")],
+        };
+        let mut is_listed: Vec<bool> = vec![false; objects.len()];
+        for folder in folders {
+            self.store.list(&folder, &mut |listed: Object| {
+                let place: Option<usize> = ObjectId::parse(&listed.key)
+                    .and_then(|id| objects.binary_search_by_key(&id, |(object, _)| *object).ok());
+                if let Some(place) = place.filter(|place| listed.bytes >= objects[*place].1 && !listed.is_archived) {
+                    (is_listed[place], objects[place].1) = (true, listed.bytes);
+                }
+                Ok(())
+            })?;
+        }
+        // A listing may be wrong: the last byte of each is asked for.
+        let doubtful: BTreeMap<String, u64> = objects
+            .iter()
+            .zip(is_listed)
+            .filter(|(_, is_listed)| !is_listed)
+            .map(|((ObjectId(session, number), bytes), _)| (format!("{kind}/{session}/{number}"), *bytes))
+            .collect();
+        let reads = doubtful
+            .iter()
+            .map(|(key, bytes)| (key, self.store.read(key, Span::At(bytes.saturating_sub(1), 1))));
+        let mut damage: Vec<Error> = Vec::new();
+        for (key, read) in pipelined(reads, AHEAD) {
+            match read {
+                Ok(Some(last)) => damage.extend(last.is_empty().then(|| Error::altered(key))),
+                Ok(None) => damage.push(Error::missing(key)),
+                Err(error @ Error::Damaged { .. }) => damage.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(damage)
+    }
+}

@@ -1,0 +1,125 @@
+//! Receipts and deletion records: they tell a backup that was deleted from one that the store fails to show.
+//!
+//! A *receipt* is written after a commit, in another folder than the manifest, and names all that the backup needs. A *deletion record* is
+//! written before a manifest is deleted. A backup with a receipt, no manifest and no deletion record is *missing*, and
+//! keeps its data. A manifest that is there counts for more than a deletion record, since the deletion may have been refused.
+//!
+//! Earlier releases write neither. A collection writes the receipts of their backups, and what they delete afterwards counts as missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::error::{Error, Result, if_intact};
+use crate::format::{BackupId, Generation, Id, Manifest, Origin};
+use crate::repository::{Repository, folder};
+use crate::store::{Object, Span};
+
+/// The key of a receipt. It has the origin, so that a list reads no manifest.
+pub(crate) fn receipt(id: &BackupId, origin: &Origin) -> String {
+    format!(
+        "receipts/{}/{}/{}-{}-{}",
+        id.volume,
+        origin.cluster,
+        origin.volume_id,
+        origin.snapshot_id,
+        id.stem()
+    )
+}
+
+fn parse(key: &str) -> Option<(BackupId, Origin)> {
+    let [_, volume, cluster, rest]: [&str; 4] = key.split('/').collect::<Vec<&str>>().try_into().ok()?;
+    let mut parts = rest.splitn(3, '-');
+    let origin = Origin {
+        cluster: cluster.to_owned(),
+        volume_id: parts.next()?.parse().ok()?,
+        snapshot_id: parts.next()?.parse().ok()?,
+    };
+    let id: BackupId = BackupId::parse(&format!("backups/{volume}/{}", parts.next()?))?;
+    (receipt(&id, &origin) == key).then_some((id, origin))
+}
+
+/// The key of a deletion record.
+pub(crate) fn deletion(session: Id) -> String {
+    format!("deleted/{session}")
+}
+
+impl Repository {
+    pub(crate) fn receipts(&self, volume: Option<&str>) -> Result<BTreeMap<BackupId, Origin>> {
+        let found = self.scan(&folder("receipts", volume), |object: Object| parse(&object.key))?;
+        Ok(found.into_iter().collect())
+    }
+
+    /// The sessions that have a deletion record.
+    pub(crate) fn deletions(&self) -> Result<BTreeSet<Id>> {
+        self.scan("deleted/", |object: Object| Id::parse(object.key.rsplit('/').next()?))
+    }
+
+    pub(crate) fn write_receipt(&self, id: &BackupId, manifest: &Manifest) -> Result<()> {
+        let key: String = receipt(id, &Origin::of(&manifest.subject));
+        self.create_record(&key, &Generation::needed_by(manifest), None)?;
+        // It may have been deleted and collected meanwhile, and would then be missing for good.
+        if self.store.read(&id.manifest(), Span::At(0, 1)).wait()?.is_none() {
+            self.delete_unless_locked(&key)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the receipts that earlier releases and killed workers have not.
+    pub(crate) fn write_receipts(&self) -> Result<()> {
+        let known: BTreeMap<BackupId, Origin> = self.receipts(None)?;
+        for id in self.backups(None)?.iter().filter(|id| !known.contains_key(id)) {
+            if let Some(manifest) = if_intact(self.manifest(id))? {
+                match self.write_receipt(id, &manifest) {
+                    // A store that is full has to be collected all the more.
+                    Err(Error::Failed(_)) => break,
+                    written => written?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The backups of a volume, or of all, that were committed, and that are neither listed nor known to be deleted.
+    pub fn missing(&self, volume: Option<&str>) -> Result<BTreeMap<BackupId, Origin>> {
+        let mut missing: BTreeMap<BackupId, Origin> = self.receipts(volume)?;
+        let listed: BTreeSet<BackupId> = self.backups(volume)?;
+        missing.retain(|id, _| !listed.contains(id));
+        if !missing.is_empty() {
+            // In this order: a collector deletes the receipt before the deletion record.
+            let (deleted, left) = (self.deletions()?, self.receipts(volume)?);
+            missing.retain(|id, _| !deleted.contains(&id.session) && left.contains_key(id));
+        }
+        Ok(missing)
+    }
+
+    pub(crate) fn record_deletion(&self, session: Id) -> Result<()> {
+        self.create_record(&deletion(session), &session, None).map(drop)
+    }
+
+    /// Records that a missing backup is deleted. If its manifest is there after all, it stays a backup.
+    pub(crate) fn forget(&self, id: &BackupId) -> Result<()> {
+        self.delete_unless_locked(&id.key("sessions"))?;
+        self.record_deletion(id.session)
+    }
+
+    /// Deletes a backup, also one that is missing. Its space comes back by [`crate::collect`].
+    pub fn delete(&self, id: &BackupId) -> Result<()> {
+        // First, or the session would seem to be open again.
+        self.store.delete(&id.key("sessions")).wait()?;
+        let is_recorded: bool = match self.record_deletion(id.session) {
+            // A store that is full may have room once the manifest is gone.
+            Err(Error::Failed(_)) => false,
+            written => written.map(|()| true)?,
+        };
+        match self.store.delete(&id.manifest()).wait() {
+            Ok(()) if is_recorded => Ok(()),
+            Ok(()) => self.record_deletion(id.session),
+            // It may have happened.
+            Err(error @ Error::Unavailable(_)) => Err(error),
+            Err(refusal) => {
+                // If the record stays, the manifest still counts for more.
+                let _ = self.store.delete(&deletion(id.session)).wait();
+                Err(refusal)
+            }
+        }
+    }
+}

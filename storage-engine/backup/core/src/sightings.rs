@@ -1,0 +1,72 @@
+//! Tells for how long an unfinished backup or a hold has been as it is, without trusting a clock.
+//!
+//! Each look leaves an empty object, a *sighting*. Only the store's own times are compared, and no gap between two of them counts for more
+//! than half of the limit. So a clock that is wrong, or that is set once by any amount, ends nothing that is in use.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::error::{Error, Result};
+use crate::format::Id;
+use crate::repository::Repository;
+use crate::store::Object;
+
+/// Who asks for so short a limit wants an answer from one look.
+const ONE_LOOK_MAX_S: u64 = 3600;
+
+/// One look at things that may have been abandoned.
+#[derive(Clone, Copy, Debug)]
+pub struct Look {
+    /// A new one.
+    pub id: Id,
+    /// What has not changed for so long is abandoned: everything at 0, and nothing at `u64::MAX`.
+    pub limit_s: u64,
+}
+
+impl Repository {
+    /// Whether `subject` has been at one `step` of its work, which it reached at a time of the store's, for the whole limit.
+    pub(crate) fn is_abandoned(&self, subject: Id, step: usize, since_unix_s: u64, look: Look) -> Result<bool> {
+        if matches!(look.limit_s, 0 | u64::MAX) {
+            return Ok(look.limit_s == 0);
+        }
+        let folder: String = format!("sightings/{subject}/");
+        let prefix: String = format!("{folder}{step}-");
+        match self
+            .store
+            .create(&format!("{prefix}{}", look.id), Bytes::new(), None)
+            .wait()
+        {
+            // A store that is full has to be collected all the more.
+            Ok(_) | Err(Error::Failed(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let mut times: BTreeSet<u64> = self.scan(&folder, |object: Object| {
+            object.key.starts_with(&prefix).then_some(object.written_unix_s)
+        })?;
+        times.insert(since_unix_s);
+        let gap_max_s: u64 = match look.limit_s {
+            short @ ..=ONE_LOOK_MAX_S => short,
+            long => long.div_ceil(2),
+        };
+        let gaps = times.iter().zip(times.iter().skip(1));
+        Ok(gaps.map(|(before, after)| (after - before).min(gap_max_s)).sum::<u64>() >= look.limit_s)
+    }
+
+    /// Deletes those of sessions and holds that have ended.
+    pub(crate) fn drop_sightings(&self) -> Result<()> {
+        let all: BTreeSet<(Id, String)> = self.scan("sightings/", |object: Object| {
+            Some((Id::parse(object.key.split('/').nth(1)?)?, object.key))
+        })?;
+        if all.is_empty() {
+            return Ok(());
+        }
+        let mut going_on: BTreeSet<Id> = self.holds()?.into_keys().map(|hold| hold.id).collect();
+        going_on.extend(self.sessions(None)?.0.iter().map(|session| session.id.session));
+        self.delete_all(
+            all.into_iter()
+                .filter(|(subject, _)| !going_on.contains(subject))
+                .map(|(_, key)| key),
+        )
+    }
+}

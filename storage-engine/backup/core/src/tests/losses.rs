@@ -1,0 +1,108 @@
+//! Objects that are lost, put back, or only seem lost.
+
+use bytes::Bytes;
+
+use super::scene::{Objects, Scene};
+use crate::Error;
+use crate::backup::Committed;
+use crate::format::ObjectId;
+
+/// The keys of three packs of one block each, which a sample would hardly meet.
+fn small_packs(scene: &mut Scene) -> [String; 3] {
+    (0..256).for_each(|block: u16| {
+        scene
+            .volume
+            .write(usize::from(block) * 2..usize::from(block) * 2 + 1, 0);
+    });
+    scene.back_up().unwrap();
+    [1, 201, 401].map(|block| ObjectId(scene.change(block).id.session, 0).pack())
+}
+
+#[test]
+fn no_backup_builds_on_a_pack_that_is_gone_or_cut_short() {
+    for is_cut in [false, true] {
+        let mut scene = Scene::new();
+        for key in small_packs(&mut scene) {
+            let mut taken: Objects = scene.take(&key);
+            taken
+                .values_mut()
+                .for_each(|(bytes, _)| bytes.truncate(bytes.len() - 1));
+            taken.retain(|_, _| is_cut);
+            scene.put_back(taken);
+        }
+        let next: Committed = scene.back_up().unwrap();
+        assert!(scene.is_whole(&next) && scene.holds_volume(&next));
+        assert_eq!((next.warnings.len(), scene.count("damaged/")), (1, 3));
+    }
+}
+
+#[test]
+fn a_pack_that_never_reaches_the_store_is_noticed() {
+    let mut scene = Scene::new();
+    scene.world.state().losing = ("packs/", 1);
+    let made: Committed = scene.back_up().unwrap();
+    assert!(scene.is_whole(&made));
+    scene.world.state().losing = ("packs/", usize::MAX);
+    scene.volume.write(0..1, 999);
+    assert!(scene.back_up().is_err() && scene.repository.backups(None).unwrap().len() == 1);
+}
+
+#[test]
+fn a_verification_notes_all_damage() {
+    let mut scene = Scene::new();
+    let keys: [String; 3] = small_packs(&mut scene);
+    let made: Committed = scene.back_up().unwrap();
+    for key in &keys {
+        let mut state = scene.world.state();
+        let (bytes, _) = state.objects.get_mut(key).unwrap();
+        *bytes = [&[!bytes[0]], &bytes[1..]].concat().into();
+    }
+    assert!(!scene.is_whole(&made));
+    assert_eq!(scene.repository.noted(&made.manifest).unwrap().len(), 3);
+    let next: Committed = scene.back_up().unwrap();
+    assert!(scene.is_whole(&next) && next.warnings.is_empty());
+}
+
+#[test]
+fn one_bad_answer_is_no_damage() {
+    let mut scene = Scene::new();
+    let made: Committed = scene.back_up().unwrap();
+    for kind in ["packs/", "layers/", "backups/"] {
+        scene.world.state().spoiling = (kind, 1);
+        assert!(scene.holds_volume(&made) && scene.count("damaged/") == 0, "{kind}");
+    }
+}
+
+#[test]
+fn whoever_reads_an_object_whole_clears_its_note() {
+    let readers: [fn(&Scene, &Committed); 3] = [
+        |scene, made| scene.repository.note_verified(&made.id, &made.manifest, 1).unwrap(),
+        |scene, made| scene.repository.check_notes(&made.manifest).unwrap(),
+        |scene, _| assert_eq!(scene.repository.scrub(0, 255), Ok(Vec::new())),
+    ];
+    for read in readers {
+        let mut scene = Scene::new();
+        let first: Committed = scene.back_up().unwrap();
+        let away: Objects = scene.take(&ObjectId(first.id.session, 1).pack());
+        scene.back_up().unwrap();
+        assert!(matches!(
+            scene.repository.check_notes(&first.manifest),
+            Err(Error::Damaged { .. })
+        ));
+        scene.put_back(away);
+        let forged: String = format!("damaged/{}", ObjectId(first.id.session, 0).layer());
+        scene.put_back([(forged, (Bytes::new(), 0))].into());
+        assert!(scene.repository.list(None).unwrap()[0].is_damaged);
+        read(&scene, &first);
+        assert!(!scene.repository.list(None).unwrap()[0].is_damaged);
+    }
+}
+
+#[test]
+fn a_wrong_digest_stays_noted_though_each_object_is_intact() {
+    let mut scene = Scene::new();
+    let mut made: Committed = scene.back_up().unwrap();
+    made.manifest.digest.0.0[0] ^= 1;
+    assert!(!scene.is_whole(&made) && scene.repository.check_notes(&made.manifest).is_err());
+    assert_eq!(scene.repository.scrub(0, 1).unwrap().len(), 1);
+}

@@ -1,0 +1,71 @@
+//! Makes sure that an object has arrived as it was sent.
+//!
+//! Each upload has two checksums, since stores differ in which they compare. An entity tag that is the content's MD5 settles it. Without
+//! one, the store is sent wrong checksums once. If it takes those, every upload is read back.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use cairn_backup_core::format::Id;
+use cairn_backup_core::store::Span;
+use cairn_backup_core::{Error, Result};
+use md5::{Digest as _, Md5};
+
+use super::Objects;
+use super::client::Call;
+use super::reply::Reply;
+use crate::probe::FOLDER;
+use crate::task::random;
+
+const MD5: &str = "content-md5";
+
+pub(super) fn headers(body: &[u8]) -> [(&'static str, String); 2] {
+    [
+        (MD5, STANDARD.encode(Md5::digest(body))),
+        (
+            "x-amz-checksum-crc32c",
+            STANDARD.encode(crc32c::crc32c(body).to_be_bytes()),
+        ),
+    ]
+}
+
+fn is_acknowledged(call: &Call, reply: &Reply) -> bool {
+    let tag: Option<u128> = reply
+        .header("etag")
+        .and_then(|tag| u128::from_str_radix(tag.trim_matches('"'), 16).ok());
+    tag.is_some_and(|tag| call.headers.get(MD5) == Some(&STANDARD.encode(tag.to_be_bytes())))
+}
+
+impl Objects {
+    /// Whether the store refuses an upload whose checksums are wrong.
+    pub(super) async fn compares_checksums(&self) -> Result<bool> {
+        let trial = async || {
+            let key: String = format!("{FOLDER}{}", Id(random()?));
+            let mut call = Call::put(&key, Bytes::from_static(b"as it arrives"));
+            call.headers.extend(headers(b"as it was sent"));
+            call.expects_mismatch = true;
+            let reply: Reply = self.client.ask(&call).await?;
+            if reply.is_ok() {
+                // Those who only back up need no right to delete.
+                let _ = self.delete(&key).await;
+            }
+            Ok(reply.is_mismatch())
+        };
+        self.compares.get_or_try_init(trial).await.copied()
+    }
+
+    /// Fails if the object that `call` has created holds something else.
+    pub(super) async fn confirm(&self, key: &str, call: &Call, reply: &Reply) -> Result<()> {
+        let is_sure: bool = key.starts_with(FOLDER) || call.body.is_empty() || is_acknowledged(call, reply);
+        if is_sure || self.compares_checksums().await? {
+            return Ok(());
+        }
+        match self.read(key, Span::Whole).await? {
+            Some(stored) if stored != call.body => Err(Error::Damaged {
+                key: key.to_owned(),
+                how: "was changed on its way to the store",
+            }),
+            _ => Ok(()),
+        }
+    }
+}

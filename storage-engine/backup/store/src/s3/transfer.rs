@@ -1,0 +1,82 @@
+//! Bodies that note when they last moved, so that a request ends when the store is silent, and not when it is slow.
+
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_backup_core::store::OBJECT_BYTES_MAX;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::time::{Instant, timeout_at};
+
+/// What is handed to the connection at a time.
+const PIECE_BYTES: usize = 64 << 10;
+
+pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// When a request last moved.
+#[derive(Clone)]
+pub(super) struct Pulse(Arc<Mutex<Instant>>);
+
+impl Pulse {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    pub(super) fn last(&self) -> Instant {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn beat(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    /// Ends `work` once nothing has moved for so long.
+    pub(super) async fn watch<T>(
+        &self,
+        silence_max: Duration,
+        work: impl Future<Output = Result<T, AnyError>>,
+    ) -> Result<T, AnyError> {
+        let mut work = pin!(work);
+        while self.last().elapsed() < silence_max {
+            if let Ok(result) = timeout_at(self.last() + silence_max, &mut work).await {
+                return result;
+            }
+        }
+        Err("it does not answer".into())
+    }
+
+    pub(super) async fn download(&self, body: Incoming) -> Result<Bytes, AnyError> {
+        self.beat();
+        let watched = Limited::new(body, OBJECT_BYTES_MAX).map_frame(|frame| {
+            self.beat();
+            frame
+        });
+        Ok(watched.collect().await?.to_bytes())
+    }
+}
+
+/// What is left to send.
+pub(super) struct Upload(pub(super) Bytes, pub(super) Pulse);
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.1.beat();
+        let length: usize = self.0.len().min(PIECE_BYTES);
+        Poll::Ready((length > 0).then(|| Ok(Frame::data(self.0.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.len() as u64)
+    }
+}

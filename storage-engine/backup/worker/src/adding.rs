@@ -1,0 +1,127 @@
+//! Adds targets, and recovery keys to their repositories.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_backup_core::format::{RecoveryKey, RepositoryKey};
+use cairn_backup_core::{Error, Repository, Result, Store};
+use cairn_backup_store::{Contents, contents, probe, random};
+use tokio::runtime::Handle;
+
+use crate::target::{Location, Target};
+
+/// Where a recovery key is kept.
+pub trait KeyKeeper: fmt::Display {
+    /// What is there.
+    fn read(&self) -> Result<Option<Vec<u8>>>;
+    /// Keeps a new one durably, never in the place of another.
+    fn write(&self, text: &str) -> Result<()>;
+}
+
+/// A target that was added.
+pub struct Added {
+    /// Which.
+    pub target: Target,
+    /// Whether its repository is new.
+    pub is_new: bool,
+    /// What its store cannot do.
+    pub warnings: Vec<String>,
+}
+
+/// A recovery key, and the repository's key if the file has that too.
+type Kept = (RecoveryKey, Option<RepositoryKey>);
+
+fn read(keeper: &dyn KeyKeeper) -> Result<Option<Kept>> {
+    let Some(file) = keeper.read()? else { return Ok(None) };
+    let recovery: RecoveryKey = RecoveryKey::parse(&file).ok_or_else(|| {
+        Error::Invalid(format!(
+            "{keeper} holds no recovery key, which is 'cairn-recovery-1-' and 64 hexadecimal digits: name the right one, or for a new key one that is not there"
+        ))
+    })?;
+    let key: Option<RepositoryKey> = recovery.key_in(&file);
+    Ok(Some((recovery, key)))
+}
+
+/// The recovery key that is there, or a new one, which is kept before anything depends on it.
+fn kept_or_new(kept: Option<Kept>, keeper: &dyn KeyKeeper, key: &RepositoryKey) -> Result<RecoveryKey> {
+    if let Some((recovery, _)) = kept {
+        return Ok(recovery);
+    }
+    let new = RecoveryKey::new(random()?);
+    keeper.write(&new.to_file(key)?).map(|()| new)
+}
+
+/// Opens a repository that has lost its header by a key from elsewhere, and gives it a new one if the store takes it.
+fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>) -> Result<Option<Repository>> {
+    if Repository::is_at(&**store)? {
+        return Ok(None);
+    }
+    let mut keys = key.iter().chain(known.map(|known| &known.key));
+    keys.find_map(|key| Repository::identify(Arc::clone(store), key.clone()).ok())
+        .map(|repository| repository.add_recovery_key(recovery).map(|()| repository))
+        .transpose()
+}
+
+impl Target {
+    /// Tries the store, and opens its repository or makes one. A new one takes the recovery key that is there, if there is one. `known` is
+    /// the target that was at this place before.
+    pub fn add(
+        location: Location,
+        keeper: &dyn KeyKeeper,
+        known: Option<&Self>,
+        runtime: &Handle,
+        patience: Duration,
+    ) -> Result<Added> {
+        let kept: Option<Kept> = read(keeper)?;
+        let store: Arc<dyn Store> = location.open(runtime, patience)?;
+        let found: Result<Contents> = contents(&*store);
+        let is_new: bool = found == Ok(Contents::Empty);
+        let (repository, probed): (Repository, Result<()>) = if is_new {
+            probe(&*store)?;
+            let key = RepositoryKey::new(random()?);
+            let recovery: RecoveryKey = kept_or_new(kept, keeper, &key)?;
+            (Repository::create(Arc::clone(&store), key, &recovery)?, Ok(()))
+        } else {
+            let Some(kept) = kept else {
+                return Err(found.err().unwrap_or_else(|| {
+                    Error::NotFound(format!(
+                        "{location} holds a repository, and its recovery key is needed: {keeper} is not there, or empty"
+                    ))
+                }));
+            };
+            let repository: Repository = match rescue(&store, &kept, known)? {
+                Some(rescued) => rescued,
+                None => found.and_then(|_| Repository::recover(Arc::clone(&store), &kept.0))?,
+            };
+            (repository, probe(&*store))
+        };
+        let warning: Option<String> = match &probed {
+            Ok(()) => {
+                repository.keep_header()?;
+                let reason: &str =
+                    "compares no checksums, so each upload is read back unless the store reports its MD5";
+                (!store.compares_checksums()?).then(|| format!("{location} {reason}"))
+            }
+            Err(error) => Some(format!(
+                "the target is read-only until its store passes the test: {error}"
+            )),
+        };
+        Ok(Added {
+            target: Self {
+                location,
+                key: repository.key().clone(),
+                is_unproven: probed.is_err(),
+            },
+            is_new,
+            warnings: warning.into_iter().collect(),
+        })
+    }
+
+    /// Lets the recovery key that is there, or a new one, open the repository as well. A header that is lost is written again.
+    pub fn add_key(&self, keeper: &dyn KeyKeeper, runtime: &Handle, patience: Duration) -> Result<()> {
+        let kept: Option<Kept> = read(keeper)?;
+        let repository = Repository::identify(self.store(runtime, patience)?, self.key.clone())?;
+        repository.add_recovery_key(&kept_or_new(kept, keeper, &self.key)?)
+    }
+}

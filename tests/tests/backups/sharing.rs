@@ -1,0 +1,65 @@
+//! Two clusters at one target, and claims that have had two volumes: nothing is chosen for the user.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::{Cluster, ClusterOptions};
+use serde_json::{Value, json};
+
+use crate::label;
+use crate::user::{MIB, alone, backup, json, listed, noisy, read, refused};
+
+/// Backs a volume up as a schedule does for the claim `shop/db`, and returns the cluster's id.
+fn back_up_claim(cluster: &Cluster, volume: &str, name: &str) -> Result<String> {
+    let objects: Value = json!([{"metadata": {"name": "db", "namespace": "shop"}}, {}]);
+    label::set(cluster, volume, "cairn.storage/objects", &objects.to_string())?;
+    let made: Value = json(cluster, &format!("create {volume} --to nas --name {name}"))?;
+    made["backups"][0]["cluster"]
+        .as_str()
+        .map(str::to_owned)
+        .context("no cluster is named")
+}
+
+#[test]
+fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
+    let options: ClusterOptions = alone();
+    with_fresh(&options, |cluster| {
+        let data: Vec<u8> = noisy(cluster, "data", MIB)?;
+        let add: String = format!(
+            "target add nas dir {} --recovery-key-file key",
+            cluster.dir().join("nas").display()
+        );
+        json(cluster, &add)?;
+        let own: String = back_up_claim(cluster, "data", "monday")?;
+        let mut other: String = String::new();
+        with_fresh(&options, |lab| {
+            fs::copy(cluster.dir().join("key"), lab.dir().join("key"))?;
+            lab.create_volume("data", MIB)?;
+            json(lab, &add)?;
+            back_up_claim(lab, "data", "tuesday").map(|id| other = id)
+        })?;
+        let claims: &str = "restore --claims --from nas --namespace shop";
+        for words in ["restore nas/data back", "delete nas/data --force", claims] {
+            refused(backup(cluster, words), 4, &[&own, &other, "--cluster"])?;
+        }
+        ensure!(json(cluster, "list nas")?["backups"][1]["cluster"] == other);
+        ensure!(json(cluster, "verify nas/data")?["name"] == "monday");
+        json(cluster, &format!("restore nas/data back --cluster {own:.8}"))?;
+        ensure!(read(cluster, "back")? == data);
+        json(cluster, &format!("delete nas/data --force --cluster {other}"))?;
+        ensure!(listed(cluster, "nas")? == ["data@monday"]);
+
+        cluster.create_volume("successor", MIB)?;
+        back_up_claim(cluster, "successor", "monday")?;
+        refused(
+            backup(cluster, claims),
+            4,
+            &["data@monday", "successor@monday", "--volume"],
+        )?;
+        let objects: Value = json(cluster, &format!("{claims} --volume data"))?;
+        let restored: &str = objects["items"][0]["metadata"]["name"].as_str().context("no volume")?;
+        ensure!(read(cluster, restored)? == data);
+        Ok(())
+    })
+}

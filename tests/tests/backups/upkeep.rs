@@ -1,0 +1,108 @@
+//! What cron and time do to a repository: the same name again, failing runs, lost manifests, headers and keys.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::Cluster;
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
+use serde_json::Value;
+
+use crate::user::{MIB, alone, backup, files, json, noisy, refused, restores};
+
+fn snapshots(cluster: &Cluster) -> Result<usize> {
+    let all: Value = cluster.json(&["snapshot", "list", "data"])?;
+    all["snapshots"]
+        .as_array()
+        .map(Vec::len)
+        .context("no list of snapshots")
+}
+
+#[test]
+fn status_0_means_saved_and_failures_leave_one_snapshot() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "data", MIB)?;
+        json(cluster, "target add nas dir nas --recovery-key-file key")?;
+        let monday: &str = "create data --to nas --name monday";
+        json(cluster, monday)?;
+        Client::connect(&cluster.engines[0].nbd_unix(), "data")?.write(0, &[7; 4096])?;
+        refused(backup(cluster, monday), 4, &["nothing was saved", "--keep-existing"])?;
+        json(cluster, &format!("{monday} --keep-existing"))?;
+
+        let [packs, away]: [PathBuf; 2] = ["nas/packs", "away"].map(|name| cluster.dir().join(name));
+        fs::rename(&packs, &away)?;
+        for words in [&format!("{monday} --keep-existing"), "restore nas/data new --no-wait"] {
+            refused(backup(cluster, words), 1, &["packs/", "is missing"])?;
+        }
+        // No pack can be written.
+        File::create(&packs)?;
+        for night in 0..4 {
+            refused(
+                backup(cluster, &format!("create data --to nas --name night-{night}")),
+                1,
+                &["packs"],
+            )?;
+            ensure!(
+                snapshots(cluster)? == 2,
+                "not only the base and the last failure are left"
+            );
+        }
+        fs::remove_file(&packs)?;
+        fs::rename(away, packs)?;
+        for file in files(&cluster.dir().join("nas")) {
+            File::open(file)?.set_modified(SystemTime::UNIX_EPOCH)?;
+        }
+        ensure!(
+            json(cluster, "collect nas")?["given_up"][0].is_null(),
+            "the files' times were believed"
+        );
+        json(cluster, "verify nas/data@monday")?;
+        ensure!(json(cluster, "show nas/data@monday")?["damaged"] == false);
+        json(cluster, "create data --to nas")?;
+        ensure!(snapshots(cluster)? == 1);
+        json(cluster, "target remove nas")?;
+        ensure!(snapshots(cluster)? == 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn hidden_manifests_and_a_lost_header_or_key_cost_no_backup() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let data: Vec<u8> = noisy(cluster, "data", MIB)?;
+        let add =
+            |name: &str, key: &str| json(cluster, &format!("target add {name} dir nas --recovery-key-file {key}"));
+        let path = |name: &str| cluster.dir().join(name);
+        add("nas", "key")?;
+        json(cluster, "create data --to nas --name one")?;
+        fs::rename(path("nas/backups"), path("away"))?;
+        let report: Value = json(cluster, "collect nas --give-up-after 0")?;
+        ensure!(
+            report["freed_bytes"] == 0 && report["missing"][0] == "data@one",
+            "{report}"
+        );
+        fs::rename(path("away"), path("nas/backups"))?;
+
+        let lose_headers = || fs::remove_file(path("nas/cairn.json")).and(fs::remove_dir_all(path("nas/keys")));
+        lose_headers()?;
+        add("by-file", "key")?;
+        lose_headers()?;
+        let text: String = fs::read_to_string(path("key"))?;
+        fs::write(path("bare-key"), text.lines().next().context("no key")?)?;
+        ensure!(add("stranger", "bare-key").is_err());
+        add("nas", "bare-key")?;
+        fs::write(
+            path("new-key"),
+            backup(cluster, "target add-key nas --recovery-key-file -").ok()?.stdout,
+        )?;
+        add("by-new-key", "new-key")?;
+        restores(cluster, "by-new-key/data", &data)?;
+
+        fs::remove_dir_all(path("nas/backups"))?;
+        json(cluster, "collect nas --forget-missing")?;
+        ensure!(files(&path("nas/packs")).is_empty());
+        Ok(())
+    })
+}
