@@ -31,6 +31,11 @@ fn changes(request: &str) -> bool {
     request.starts_with("PUT /") || request.starts_with("DELETE /")
 }
 
+/// Without receipts and deletion records, at which the simulation kills more cheaply.
+fn changes_data(request: &str) -> bool {
+    changes(request) && !request.contains("/receipts/") && !request.contains("/deleted/")
+}
+
 struct Scene<'a> {
     cluster: &'a mut Cluster,
     server: Server,
@@ -100,6 +105,11 @@ impl<'a> Scene<'a> {
 
     fn back_up_under_load(&mut self, victim: Victim, mut ledger: Ledger) -> Result<Ledger> {
         let volumes: &str = if victim == Victim::Worker { "data wal" } else { "data" };
+        let counts: fn(&str) -> bool = if victim == Victim::Worker {
+            changes
+        } else {
+            changes_data
+        };
         for step in 0.. {
             let plan = Plan {
                 depth: 2,
@@ -111,7 +121,7 @@ impl<'a> Scene<'a> {
             load.goes_on(20, PATIENCE)?;
             let name: String = format!("{victim:?}-{step}").to_lowercase();
             let create: String = format!("create {volumes} --to s3 --name {name} --keep-existing");
-            let has_step: bool = self.kill_at(&create, victim, changes, step)?;
+            let has_step: bool = self.kill_at(&create, victim, counts, step)?;
             json(self.cluster, "collect s3")?;
             json(self.cluster, &create)?;
             let outcome: Outcome = load.stop()?;
@@ -140,7 +150,7 @@ impl<'a> Scene<'a> {
                 json(self.cluster, &format!("delete s3/{path} --no-collect"))?;
                 self.kept.remove(path);
             }
-            let has_step: bool = self.kill_at("collect s3", victim, changes, step)?;
+            let has_step: bool = self.kill_at("collect s3", victim, changes_data, step)?;
             json(self.cluster, "collect s3")?;
             if !has_step {
                 ensure!(step >= 4, "a collection has only {step} steps");
