@@ -9,7 +9,8 @@ use cairn_core::event::Member;
 use crate::former::{Fate, FormerNode};
 use crate::generation;
 use crate::group::Group;
-use crate::member_changes::{MemberChanges, Replacement, ReplicaMove};
+use crate::member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
+use crate::mutation::mutated;
 use crate::names::DEFAULT_POOL;
 use crate::records::{Cluster, DiskRecord, NodeRecord, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
 
@@ -276,10 +277,43 @@ impl Catalogue {
         there.map(|group| group.id)
     }
 
+    /// The generation of the meta group that it is from.
+    pub const fn generation(&self) -> u64 {
+        generation::of(self.applied.get())
+    }
+
     /// Whether it is of that generation, or was salvaged from it.
     pub fn descends_from(&self, ancestor: u64) -> bool {
         let mut earlier = self.cluster.iter().flat_map(|cluster| &cluster.unaccounted);
-        generation::of(self.applied.get()) == ancestor || earlier.any(|first| generation::of(first.get()) == ancestor)
+        self.generation() == ancestor || earlier.any(|first| generation::of(first.get()) == ancestor)
+    }
+
+    /// Whether the two are from different salvages, neither of which knew of the other.
+    pub fn is_rival_of(&self, other: &Self) -> bool {
+        !self.descends_from(other.generation()) && !other.descends_from(self.generation())
+    }
+
+    /// Whether an engine that has `own` is to take this one instead.
+    pub fn supersedes(&self, own: &Self) -> bool {
+        if mutated!(OldCatalogueTaken) && generation::index_of(self.applied) > generation::index_of(own.applied) {
+            return true;
+        }
+        self.applied > own.applied && self.descends_from(own.generation())
+    }
+
+    /// Whether a replica of the meta group of that generation is from before a salvage, and is to be dropped.
+    pub fn fences(&self, generation: u64) -> bool {
+        generation < self.generation() && !mutated!(OldMembersKept)
+    }
+
+    /// What a group's leader reports when a departing replica is no member any more. To a lost meta group, the same replica may have been
+    /// a newcomer, of which `Settled` says the opposite: that it votes. Such a report can still arrive after a salvage.
+    pub const fn departure_step(&self) -> MoveStep {
+        if self.generation() > 0 {
+            MoveStep::Withdrawn
+        } else {
+            MoveStep::Settled
+        }
     }
 
     /// Whether the group was a volume that is deleted. Numbers are never given twice, so that what an old catalogue says of this stays true.
@@ -288,7 +322,7 @@ impl Catalogue {
         let mut unaccounted = self.cluster.iter().flat_map(|cluster| &cluster.unaccounted);
         let is_unknown =
             |first: &GroupId| *first <= group && generation::of(first.get()) == generation::of(group.get());
-        !unaccounted.any(is_unknown)
+        (!unaccounted.any(is_unknown) || mutated!(UnknownTakenForDeleted))
             && self.descends_from(generation::of(group.get()))
             && group != GroupId::META
             && !self.volumes.contains_key(&group)

@@ -8,6 +8,7 @@ use crate::former::Fate;
 use crate::member_changes::MoveStep;
 use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{NodeRecord, WrappedKey};
+use crate::remains::Remains;
 
 /// A command of the catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -245,6 +246,8 @@ pub enum SalvageCommand {
         /// The snapshots that it has.
         snapshots: Vec<SnapshotId>,
     },
+    /// After a salvage of the meta group, a replica knows its volume better than the catalogue.
+    Correct(Box<Remains>),
 }
 
 /// A snapshot that was made.

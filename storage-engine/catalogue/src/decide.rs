@@ -5,12 +5,12 @@
 //! counts. It is deterministic, because it reads only the catalogue and the command.
 
 use crate::catalogue::Catalogue;
-use crate::change::Decision;
+use crate::change::{Decision, Outcome};
 use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
-    cancellation, clones, deletion, departures, drains, encryption, group_snapshots, lost_disks, moves, nodes, policy,
-    replacement, replicas, salvage, settings, snapshots, volumes,
+    cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, lost_disks, moves,
+    nodes, policy, replacement, replicas, salvage, settings, snapshots, volumes,
 };
 
 /// Decides on `command` in the state `catalogue`.
@@ -62,6 +62,9 @@ pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
             revision,
             snapshots,
         }) => salvage::complete(catalogue, *group, *revision, snapshots),
+        Command::Salvage(SalvageCommand::Correct(remains)) => {
+            Ok((Outcome::Done, corrections::by_replica(catalogue, remains)))
+        }
         Command::ReplaceDisk { old, new } => replacement::replace(catalogue, *old, *new),
         Command::GiveUpDisk(disk) => lost_disks::give_up(catalogue, *disk),
         Command::KeepDisk(disk) => lost_disks::keep(catalogue, *disk),

@@ -16,7 +16,7 @@
 //! | [`vote`], [`observation`] | failure detection; what engines report about their disks and replicas |
 //! | `layout`, [`placement`] | the ranking of disks for a replica; the placement of a new volume |
 //! | `quorum` | whether a group keeps its quorum without a given set of nodes |
-//! | [`salvage`], `remains`, [`generation`] | how a volume or the meta group goes on after losing its quorum for good |
+//! | [`salvage`], `remains`, [`generation`], `divergence` | how a volume or the meta group goes on after losing its quorum for good |
 //! | [`planner`] | what the meta leader does automatically: rebuilds, drains, rebalancing |
 //! | [`steps`], [`duties`] | how a group's leader and each disk carry out the plan |
 //!
@@ -31,6 +31,7 @@ mod command;
 pub mod commands;
 pub mod cut;
 mod decide;
+mod divergence;
 pub mod duties;
 mod former;
 pub mod generation;

@@ -113,6 +113,8 @@ pub struct MemberChanges {
     pub revision: LogIndex,
     /// Members that are to go although nobody takes their place, and newcomers whose move was called off.
     pub departing: Vec<Member>,
+    /// The volume's last salvage has fenced every replica up to this number but its survivor; 0 if there was none.
+    pub fenced: ReplicaId,
 }
 
 impl MemberChanges {

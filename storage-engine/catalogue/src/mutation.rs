@@ -37,6 +37,18 @@ pub enum Mutation {
     ReturnIgnored,
     /// The balance moves a replica although that only turns the difference around.
     BalanceOvershoots,
+    /// A disk is taken out before it is empty.
+    DiskRemovedEarly,
+    /// A salvaged meta group goes on numbering volumes where its copy of the catalogue ends.
+    NumbersGoOn,
+    /// A volume that a salvaged meta group has never heard of is taken for a deleted one.
+    UnknownTakenForDeleted,
+    /// Catalogues are compared by their place in the log, whichever generation they are from.
+    OldCatalogueTaken,
+    /// Members of the lost meta group keep their replicas when they return.
+    OldMembersKept,
+    /// Replicas that return after a salvage do not correct the catalogue.
+    ReturnedUnheard,
 }
 
 #[cfg(feature = "mutations")]

@@ -292,6 +292,14 @@ impl ReplicaRecord {
         }
     }
 
+    /// A member that was made once.
+    pub const fn made(member: Member) -> Self {
+        Self {
+            created: true,
+            ..Self::planned(member)
+        }
+    }
+
     /// The replica as a member of its group.
     pub const fn member(&self) -> Member {
         Member {

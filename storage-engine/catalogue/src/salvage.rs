@@ -3,22 +3,25 @@
 //! [`choose`] finds the replica that a volume goes on from. [`refound`] makes the catalogue of the meta group's next generation.
 //!
 //! The best catalogue that is left may be old: its node may have been offline for weeks. The disks then know more, and [`refound`]
-//! takes their word for members, sizes, and volumes and snapshots that the catalogue has never heard of. It deletes nothing. Volumes of
-//! which no disk tells either stay unknown, and are never dropped if their disks return ([`crate::Cluster::unaccounted`]).
+//! takes their word for members, sizes, and volumes and snapshots that the catalogue has never heard of. Disks that return later correct
+//! members and sizes too ([`correction`]). It deletes nothing. Volumes of which no disk tells at the salvage stay unknown, and are never
+//! dropped if their disks return ([`crate::Cluster::unaccounted`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
-use cairn_core::event::{Member, Salvage};
+use cairn_core::event::{GroupStatus, Member, Salvage};
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, carry_out};
 use crate::commands::deletion::clones_of;
-use crate::commands::salvage::{found_snapshot, lost_snapshots, recount};
+use crate::commands::salvage::{found_snapshot, lost_snapshots};
+use crate::commands::{cancellation, corrections};
 use crate::generation;
 use crate::member_changes::MemberChanges;
+use crate::mutation::mutated;
 use crate::policy::VolumePolicy;
 use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotRecord, VolumeRecord};
 use crate::remains::Remains;
@@ -71,7 +74,7 @@ pub fn choose<'a>(
 }
 
 /// The names of the nodes on which these replicas of one group are a quorum, by the voters that the most recent of them knows.
-pub fn quorum(catalogue: &Catalogue, left: &[&Remains]) -> Option<String> {
+fn quorum(catalogue: &Catalogue, left: &[&Remains]) -> Option<String> {
     let voters: &[Member] = &left.iter().max_by_key(|one| one.recency())?.voters;
     let is_left = |voter: &Member| left.iter().any(|one| one.member == *voter);
     let answering: Vec<Member> = voters.iter().copied().filter(is_left).collect();
@@ -148,7 +151,7 @@ pub fn order(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Salvage> {
     let survivor: Member = volume.replicas.first()?.member();
     let removed = volume.member_changes.removed.iter().map(|member| member.replica);
     // A meta group that was lost may have given out any number of its generation.
-    let before = ReplicaId(generation::first_revision(generation::of(catalogue.applied.get())).get());
+    let before = ReplicaId(generation::first_revision(catalogue.generation()).get());
     Some(Salvage {
         survivor,
         replica_last: removed.chain([survivor.replica, before]).max()?,
@@ -156,15 +159,21 @@ pub fn order(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Salvage> {
     })
 }
 
+/// The names of the nodes on which the meta group still has a quorum, and so needs no salvage. `found` is of all groups.
+pub fn meta_quorum(best: &Catalogue, found: &[Remains]) -> Option<String> {
+    let is_member =
+        |one: &&Remains| one.spec.group == GroupId::META && !best.fences(generation::of_meta_group(&one.spec));
+    quorum(best, &Vec::from_iter(found.iter().filter(is_member)))
+}
+
 /// The catalogue that the next generation of the meta group starts with, on `founder` alone, and what was taken from the disks.
 pub fn refound(best: &Catalogue, found: &[Remains], founder: Member) -> Option<(Catalogue, Vec<String>)> {
     let old: &Cluster = best.cluster.as_ref()?;
     let metas = found.iter().filter(|one| one.spec.group == GroupId::META);
     let known = metas.map(|one| generation::of_meta_group(&one.spec));
-    let last: u64 = known.chain([generation::of(best.applied.get())]).max()?;
+    let last: u64 = known.chain([best.generation()]).max()?;
     let first: LogIndex = generation::first_revision(generation::next(last, founder.node));
-    let mut next: Catalogue = best.clone();
-    let mut told: Vec<String> = Vec::new();
+    let (mut next, mut told): (Catalogue, Vec<String>) = without_plans(best);
     let mut latest: BTreeMap<GroupId, &Remains> = BTreeMap::new();
     for one in found
         .iter()
@@ -173,9 +182,9 @@ pub fn refound(best: &Catalogue, found: &[Remains], founder: Member) -> Option<(
         let known: &mut &Remains = latest.entry(one.spec.group).or_insert(one);
         *known = std::cmp::max_by_key(*known, one, |one| (one.revision, one.recency()));
     }
+    next.applied = first;
     for remains in latest.into_values() {
-        let changes: Vec<Change> = learn(&next, old, remains, &mut told);
-        carry_out(&mut next, first, &changes);
+        learn(&mut next, old, remains, &mut told);
     }
     next.cluster = Some(Cluster {
         members: vec![Member {
@@ -183,52 +192,80 @@ pub fn refound(best: &Catalogue, found: &[Remains], founder: Member) -> Option<(
             ..founder
         }],
         member_changes: MemberChanges::default(),
-        next_group: GroupId(first.get() + 1),
+        next_group: if mutated!(NumbersGoOn) {
+            old.next_group
+        } else {
+            GroupId(first.get() + 1)
+        },
         next_replica: ReplicaId(first.get() + 2),
         next_snapshot: SnapshotId(first.get() + 1),
         salvages: first.get(),
         unaccounted: old.unaccounted.iter().copied().chain([old.next_group]).collect(),
         ..old.clone()
     });
-    let counted: Vec<Change> = recount(&next);
-    carry_out(&mut next, first, &counted);
     Some((next, told))
 }
 
-/// What a replica knows better than the catalogue.
-fn learn(catalogue: &Catalogue, old: &Cluster, remains: &Remains, told: &mut Vec<String>) -> Vec<Change> {
+/// The member that this node is to start the new meta group with, while its catalogue is only the plan of that group.
+pub fn founding(view: &Catalogue, node: NodeId) -> Option<Member> {
+    let is_planned: bool = view.generation() > 0 && generation::index_of(view.applied) == LogIndex(0);
+    let members: &[Member] = &view.cluster.as_ref().filter(|_| is_planned)?.members;
+    members.iter().copied().find(|member| member.node == node)
+}
+
+/// What this replica has to tell a salvaged meta group, for [`crate::SalvageCommand::Correct`].
+pub fn correction(view: &Catalogue, member: Member, status: &GroupStatus) -> Option<Remains> {
+    let remains: Option<Remains> = (view.generation() > 0).then(|| Remains::of(member, status, &[]));
+    remains.filter(|remains| !corrections::by_replica(view, remains).is_empty() && !mutated!(ReturnedUnheard))
+}
+
+/// The catalogue without its unfinished moves and creations. The lost meta group may have ended any of them in any way, and a replica
+/// that is made a second time would vote with an empty log. The planner begins again what is still needed.
+fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
+    let replaced = best
+        .replacements
+        .values()
+        .filter(|known| !known.is_spread() && !known.is_done());
+    let disks: BTreeSet<DiskId> = replaced.clone().map(|known| known.old.whole()).collect();
+    let told = disks
+        .iter()
+        .map(|disk| format!("The replacement of disk {disk} is cancelled."));
+    let mut next: Catalogue = best.clone();
+    carry_out(
+        &mut next,
+        best.applied,
+        &cancellation::of_replacements(best, replaced.map(|known| known.old)),
+    );
+    for volume in next.volumes.values_mut().filter(|volume| !volume.deleting) {
+        let members: Vec<Member> = volume.members();
+        let changes: &mut MemberChanges = &mut volume.member_changes;
+        let moving = changes
+            .moves
+            .drain(..)
+            .flat_map(|own| own.leaving.into_iter().chain([own.joining]));
+        changes
+            .departing
+            .extend(moving.filter(|member| !members.contains(member)));
+        volume.replicas = members.into_iter().map(ReplicaRecord::made).collect();
+    }
+    (next, told.collect())
+}
+
+/// Takes what a replica knows better than the catalogue.
+fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut Vec<String>) {
     let group: GroupId = remains.spec.group;
-    let mut volume: VolumeRecord = catalogue.volumes.get(&group).cloned().unwrap_or_else(|| {
+    let volume: &VolumeRecord = catalogue.volumes.entry(group).or_insert_with(|| {
         told.push(format!(
             "Volume {group} is on the disks but not in the catalogue. It is named 'salvaged-{group}'. If it was encrypted, its key is lost."
         ));
         found_volume(remains)
     });
     if volume.deleting {
-        return Vec::new();
+        return;
     }
-    let known: Vec<Member> = volume.salvageable();
-    let is_new = |member: &Member| member.replica >= old.next_replica && !known.contains(member);
-    let has_changed: bool = remains.recency().0 > volume.member_changes.generation()
-        || remains.voters.iter().chain(&remains.learners).any(is_new);
-    if has_changed && remains.revision > volume.member_changes.revision {
-        volume.policy.replicas = u32::try_from(volume.replicas_wanted()).ok();
-        let former = known
-            .iter()
-            .filter(|member| !remains.voters.contains(member) && !remains.learners.contains(member));
-        volume.member_changes = MemberChanges {
-            initial: remains.spec.members.clone(),
-            moves: Vec::new(),
-            // The group's leader confirms that they are no members before any is dropped.
-            departing: former.chain(&remains.learners).copied().collect(),
-            revision: remains.revision,
-            ..volume.member_changes
-        };
-        volume.replicas = records_of(&remains.voters);
-    }
-    volume.size_bytes = volume.size_bytes.max(remains.size_blocks * BLOCK_BYTES);
+    let name: String = volume.name.clone();
     let is_unknown = |id: SnapshotId| id >= old.next_snapshot && !catalogue.snapshots.contains_key(&(group, id));
-    let mut changes: Vec<Change> = Vec::new();
+    let mut changes: Vec<Change> = corrections::by_replica(catalogue, remains);
     for (id, index, size_blocks) in remains.snapshots.iter().filter(|(id, ..)| is_unknown(*id)) {
         let snapshot = SnapshotRecord {
             index: *index,
@@ -236,21 +273,12 @@ fn learn(catalogue: &Catalogue, old: &Cluster, remains: &Remains, told: &mut Vec
             ..found_snapshot(group, *id)
         };
         told.push(format!(
-            "A snapshot of volume '{}' is on the disks but not in the catalogue. It is named '{}'.",
-            volume.name, snapshot.name
+            "A snapshot of volume '{name}' is on the disks but not in the catalogue. It is named '{}'.",
+            snapshot.name
         ));
         changes.push(Change::Snapshot(snapshot));
     }
-    changes.push(Change::Volume(volume));
-    changes
-}
-
-fn records_of(members: &[Member]) -> Vec<ReplicaRecord> {
-    let made = |member: &Member| ReplicaRecord {
-        created: true,
-        ..ReplicaRecord::planned(*member)
-    };
-    members.iter().map(made).collect()
+    carry_out(catalogue, catalogue.applied, &changes);
 }
 
 /// A record for a volume that is only known from a disk.
@@ -262,7 +290,7 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
         size_bytes: spec.size_blocks * BLOCK_BYTES,
         created_bytes: spec.size_blocks * BLOCK_BYTES,
         limits: VolumeLimits::default(),
-        replicas: records_of(&spec.members),
+        replicas: spec.members.iter().copied().map(ReplicaRecord::made).collect(),
         deleting: false,
         member_changes: MemberChanges::default(),
         encryption: None,

@@ -27,6 +27,7 @@ use cairn_core::event::{Command, GroupStatus, Member, MemberChange};
 use cairn_core::membership::Membership;
 
 use crate::catalogue::Catalogue;
+use crate::divergence::differs;
 use crate::group::Group;
 use crate::member_changes::{MoveStep, ReplicaMove};
 use crate::mutation::mutated;
@@ -43,7 +44,7 @@ pub enum Step {
     Change(Box<Command>),
     /// Tells the catalogue that this replica has come, or gone, if [`is_known`].
     Settle(ReplicaId),
-    /// Tells the catalogue that this newcomer is withdrawn, if [`is_known`].
+    /// Tells the catalogue that this newcomer is withdrawn, or this replica has gone ([`Catalogue::departure_step`]), if [`is_known`].
     Withdraw(ReplicaId),
 }
 
@@ -51,6 +52,19 @@ pub enum Step {
 pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option<Step> {
     // A leader from before a salvage must never get hold of a new replica.
     if status.membership.generation() < group.changes.generation() {
+        return None;
+    }
+    let Membership {
+        voters,
+        learners,
+        revision,
+        ..
+    } = &status.membership;
+    if view.generation() > 0
+        && group
+            .volume
+            .is_some_and(|volume| differs(volume, voters, learners, *revision))
+    {
         return None;
     }
     let mut moves = group.changes.moves.iter();
@@ -65,7 +79,7 @@ pub fn next(view: &Catalogue, group: &Group<'_>, status: &GroupStatus) -> Option
             )
         };
         let next: Option<&Member> = group.changes.departing.iter().min_by_key(turn);
-        next.map(|member| next_of_departure(status, member))
+        next.map(|member| next_of_departure(view, status, member))
     })
 }
 
@@ -83,11 +97,16 @@ fn change(status: &GroupStatus, change: MemberChange) -> Step {
     Step::Change(Box::new(Command::ChangeMembers { group, change }))
 }
 
-fn next_of_departure(status: &GroupStatus, member: &Member) -> Step {
+fn next_of_departure(view: &Catalogue, status: &GroupStatus, member: &Member) -> Step {
+    // A salvaged catalogue may have planned a newcomer for a disk on which the lost one had put a member. It cannot be added there.
+    let is_barred: bool = view.generation() > 0 && status.membership.on_disk(member.disk).is_some();
     if status.membership.member(member.replica).is_some() {
         change(status, MemberChange::Remove(member.replica))
-    } else if status.membership.was_removed(member.replica) || mutated!(NumberLeftUnused) {
-        Step::Settle(member.replica)
+    } else if status.membership.was_removed(member.replica) || is_barred || mutated!(NumberLeftUnused) {
+        match view.departure_step() {
+            MoveStep::Settled => Step::Settle(member.replica),
+            _ => Step::Withdraw(member.replica),
+        }
     } else {
         change(status, MemberChange::AddLearner(*member))
     }

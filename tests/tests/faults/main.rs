@@ -19,6 +19,7 @@ mod regions;
 mod relay;
 mod replace;
 mod restart;
+mod returns;
 mod salvage;
 mod scene;
 mod scrub;

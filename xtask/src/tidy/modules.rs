@@ -42,7 +42,7 @@ const CATALOGUE_ROWS: Rows = &[
         "remains",
     ],
     &["records"],
-    &["group"],
+    &["divergence", "group"],
     &["catalogue"],
     &["change", "command", "duties", "steps", "vote"],
     &["codec", "limits", "observation"],
@@ -62,7 +62,7 @@ const COMMANDS_ROWS: Rows = &[
     &["clones", "group_snapshots"],
     &["volumes"],
     &["cancellation", "moves", "replicas"],
-    &["replacement"],
+    &["corrections", "replacement"],
     &["departures", "lost_disks"],
     &["mod"],
 ];

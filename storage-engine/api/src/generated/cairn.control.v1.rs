@@ -1081,7 +1081,7 @@ pub struct ListLocalReplicasReply {
     pub stalled_volume_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportReplicaRequest {
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
@@ -1090,6 +1090,9 @@ pub struct ReportReplicaRequest {
     /// made if false
     #[prost(bool, tag = "3")]
     pub dropped: bool,
+    /// instead of all that, a cairn.meta.v1.Remains that knows its volume better than a salvaged catalogue
+    #[prost(bytes = "vec", tag = "4")]
+    pub witness: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1587,8 +1590,15 @@ pub struct ReportSilenceRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportSilenceReply {}
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PingRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PingRequest {
+    /// as in the reply, of the engine that asks
+    #[prost(uint64, tag = "1")]
+    pub salvages: u64,
+    /// its address
+    #[prost(string, tag = "2")]
+    pub control_address: ::prost::alloc::string::String,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingReply {

@@ -47,6 +47,7 @@ fn member_changes_to_wire(member_changes: &MemberChanges) -> Option<wire::Succes
         retired: members_to_wire(&member_changes.removed),
         revision: member_changes.revision.get(),
         departing: members_to_wire(&member_changes.departing),
+        fenced: member_changes.fenced.get(),
     })
 }
 
@@ -58,6 +59,7 @@ fn member_changes_from_wire(member_changes: Option<wire::Succession>) -> Result<
         removed: members_from_wire(&member_changes.retired)?,
         revision: LogIndex(member_changes.revision),
         departing: members_from_wire(&member_changes.departing)?,
+        fenced: ReplicaId(member_changes.fenced),
     })
 }
 

@@ -25,9 +25,13 @@ pub(super) fn command_to_wire(command: SalvageCommand) -> wire::Salvage {
             snapshots,
         } => wire::Salvage {
             group: group.get(),
-            survivor: None,
             revision: revision.get(),
             snapshots: snapshots.into_iter().map(SnapshotId::get).collect(),
+            ..wire::Salvage::default()
+        },
+        SalvageCommand::Correct(remains) => wire::Salvage {
+            witness: encode_remains(&remains),
+            ..wire::Salvage::default()
         },
     }
 }
@@ -35,6 +39,7 @@ pub(super) fn command_to_wire(command: SalvageCommand) -> wire::Salvage {
 pub(super) fn command_from_wire(message: wire::Salvage) -> Result<SalvageCommand, CodecError> {
     let group: GroupId = GroupId(message.group);
     Ok(match &message.survivor {
+        None if !message.witness.is_empty() => SalvageCommand::Correct(Box::new(decode_remains(&message.witness)?)),
         Some(survivor) => SalvageCommand::Begin {
             group,
             survivor: member_from_wire(survivor)?,

@@ -7,7 +7,7 @@
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 
 use crate::catalogue::Catalogue;
-use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
 use crate::commands::settings::living;
 use crate::group::Group;
 use crate::member_changes::{MemberChanges, MoveStep, ReplicaMove};
@@ -70,6 +70,20 @@ pub(crate) fn of_pool_move(catalogue: &Catalogue, group: GroupId) -> Decision {
         )));
     }
     Ok((Outcome::Done, vec![Change::Volume(volume)]))
+}
+
+/// Cancels the replacements of these disks, as far as they are unfinished.
+pub(crate) fn of_replacements(catalogue: &Catalogue, disks: impl IntoIterator<Item = DiskId>) -> Vec<Change> {
+    let (mut after, mut all): (Option<Catalogue>, Vec<Change>) = (None, Vec::new());
+    for disk in disks {
+        let after: &mut Catalogue = after.get_or_insert_with(|| catalogue.clone());
+        let changes: Vec<Change> = of_replacement(after, disk)
+            .map(|(_, changes)| changes)
+            .unwrap_or_default();
+        carry_out(after, catalogue.applied, &changes);
+        all.extend(changes);
+    }
+    all
 }
 
 /// Decides on [`crate::PlacementCommand::CancelReplacement`]. A move that has changed a voter ends as an ordinary one.

@@ -15,6 +15,7 @@ use crate::change::{Change, Decision, Outcome, Refusal};
 use crate::commands::{deletion, replacement};
 use crate::former::{Fate, FormerNode};
 use crate::member_changes::Replacement;
+use crate::mutation::mutated;
 use crate::records::{Cluster, NodeRecord};
 
 /// Former nodes that are remembered. They are part of the cluster's record, which is stored with each new volume.
@@ -110,7 +111,7 @@ pub(crate) fn cancel_emptying(catalogue: &Catalogue, disk: DiskId) -> Decision {
 /// Decides on [`crate::PlacementCommand::RemoveDisk`].
 pub(crate) fn remove_disk(catalogue: &Catalogue, disk: DiskId) -> Decision {
     let old_node: NodeId = owner(catalogue, disk)?;
-    if !catalogue.is_leaving(disk) || catalogue.groups_on(disk).next().is_some() {
+    if !catalogue.is_leaving(disk) || catalogue.groups_on(disk).next().is_some() && !mutated!(DiskRemovedEarly) {
         return Err(Refusal::Precondition(format!(
             "disk {disk} has not been emptied for its removal"
         )));

@@ -16,12 +16,14 @@
 //! | [`replicas`] | changing the number of replicas |
 //! | [`moves`] | moving one replica to another disk |
 //! | [`cancellation`] | cancelling additional replicas, a pool move or a disk replacement |
+//! | [`corrections`] | what replicas know better than a salvaged catalogue |
 //! | [`replacement`] | replacing one disk with another |
 //! | [`lost_disks`] | disks that are declared lost without a replacement disk |
 //! | [`departures`] | how nodes have left; disks that are emptied and taken out |
 
 pub(crate) mod cancellation;
 pub mod clones;
+pub(crate) mod corrections;
 pub(crate) mod deletion;
 pub(crate) mod departures;
 pub(crate) mod drains;

@@ -256,7 +256,7 @@ pub(crate) fn advance(
             return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
         };
         let mut cluster = cluster.clone();
-        if step == MoveStep::Settled && cluster.member_changes.depart(joining, revision) {
+        if step == catalogue.departure_step() && cluster.member_changes.depart(joining, revision) {
             cluster.members.retain(|member| member.replica != joining);
             return Ok((Outcome::Done, vec![Change::Cluster(cluster)]));
         }
@@ -282,7 +282,7 @@ pub(crate) fn advance(
     let Some(volume) = catalogue.volumes.get(&group) else {
         return Err(Refusal::NotFound(format!("there is no volume {group}")));
     };
-    if step == MoveStep::Settled
+    if step == catalogue.departure_step()
         && let Some(decision) = replicas::depart(catalogue, volume, joining, revision)
     {
         return decision;

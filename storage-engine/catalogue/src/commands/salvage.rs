@@ -4,7 +4,7 @@
 //! as removed. They are not dropped until [`complete`], so a survivor that fails in between can be exchanged for one of them. Each
 //! attempt is a generation of its own, so only the last one counts.
 
-use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_core::event::Member;
 use cairn_core::membership::{first_revision, generation_of};
 
@@ -47,14 +47,12 @@ pub(crate) fn begin(catalogue: &Catalogue, group: GroupId, survivor: Member) -> 
         .policy
         .settled_pool
         .get_or_insert_with(|| catalogue.pool_of(volume).to_owned());
-    after.replicas = vec![ReplicaRecord {
-        created: true,
-        ..ReplicaRecord::planned(survivor)
-    }];
+    after.replicas = vec![ReplicaRecord::made(survivor)];
     after.member_changes = MemberChanges {
         initial: before.initial(&volume.members()),
         removed,
         revision: first_revision(generation),
+        fenced: ReplicaId(cluster.next_replica.get() - 1),
         ..MemberChanges::default()
     };
     if let Some(origin) = &mut after.origin {
@@ -138,7 +136,7 @@ pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
 }
 
 /// Counts again what is left on the disks that others replace: groups have left them without a move.
-pub(crate) fn recount(catalogue: &Catalogue) -> Vec<Change> {
+fn recount(catalogue: &Catalogue) -> Vec<Change> {
     let replaced = catalogue
         .replacements
         .values()

@@ -126,7 +126,7 @@ impl Planner {
 fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
     let is_empty = |disk: &&DiskId| {
         let drops: bool = seen.serves(**disk) && catalogue.removed().any(|(_, member)| member.disk == **disk);
-        !drops && catalogue.groups_on(**disk).next().is_none()
+        !drops && catalogue.groups_on(**disk).next().is_none() || mutated!(DiskRemovedEarly)
     };
     let leaving = catalogue.cluster.iter().flat_map(|cluster| &cluster.leaving_disks);
     let removal = |disk: &DiskId| {

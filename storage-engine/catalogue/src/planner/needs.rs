@@ -73,7 +73,15 @@ pub(super) fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) 
     {
         return Some(Need::Lost);
     }
-    let drain = &catalogue.nodes.get(&member.node)?.drain;
+    // A salvaged catalogue can learn of members on disks that it has never heard of, or that it is done with.
+    let node = catalogue
+        .nodes
+        .get(&member.node)
+        .filter(|node| node.disks.iter().any(|disk| disk.id == member.disk));
+    let Some(node) = node.filter(|_| !catalogue.is_out_for_good(member.disk)) else {
+        return (catalogue.generation() > 0).then_some(Need::Lost);
+    };
+    let drain = &node.drain;
     if drain.retires() {
         return Some(Need::Retire);
     }

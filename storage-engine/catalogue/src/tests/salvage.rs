@@ -8,7 +8,9 @@ use cairn_core::membership::first_revision;
 
 use crate::duties::{self, Duty};
 use crate::samples::{add_volume, disk, node, run, sample};
-use crate::{Catalogue, Command, Remains, SalvageCommand, SnapshotCommand, SnapshotPhase, codec, generation, salvage};
+use crate::{
+    Catalogue, Command, MoveStep, Remains, SalvageCommand, SnapshotCommand, SnapshotPhase, codec, generation, salvage,
+};
 
 fn remains(catalogue: &Catalogue, group: GroupId, place: usize, last: u64) -> Remains {
     let volume = &catalogue.volumes[&group];
@@ -172,4 +174,94 @@ fn two_salvages_that_know_nothing_of_each_other_share_no_number_and_forget_nothi
         assert!(own.descends_from(0) && !rival.descends_from(generation::of(own.applied.get())));
         assert!(!rival.volumes.contains_key(made) && !rival.is_forgotten(*made));
     }
+}
+
+fn member(replica: u64, number: u8) -> Member {
+    Member {
+        replica: ReplicaId(replica),
+        node: node(number),
+        disk: disk(number),
+    }
+}
+
+#[test]
+fn a_late_report_to_the_lost_meta_group_drops_no_voter() {
+    let mut old: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut old, "v", 8192, &[1]);
+    let replica: ReplicaId = old.volumes[&group].replicas[0].id;
+    run(
+        &mut old,
+        &Command::MoveReplica {
+            group,
+            replica,
+            place: (node(2), disk(2)),
+        },
+    )
+    .unwrap();
+    let joining: ReplicaId = old.moves().next().unwrap().1.joining.replica;
+    let mut next: Catalogue = salvage::refound(&old, &[], member(0, 3)).unwrap().0;
+    assert_eq!((next.moves().count(), next.departing().count()), (0, 1));
+    assert_eq!(
+        duties::to_make(&next, group, replica),
+        None,
+        "it may have been made once"
+    );
+    let report = |step: MoveStep| Command::AdvanceMove {
+        group,
+        joining,
+        step,
+        revision: LogIndex(9),
+    };
+    run(&mut next, &report(MoveStep::Settled)).unwrap_err();
+    assert!(!drops(&next, 2), "the report says that it votes");
+    run(&mut next, &report(MoveStep::Withdrawn)).unwrap();
+    assert!(drops(&next, 2));
+}
+
+#[test]
+fn a_replica_that_returns_corrects_the_record_unless_its_history_is_fenced() {
+    let mut old: Catalogue = sample(5);
+    let group: GroupId = add_volume(&mut old, "v", 8192, &[1, 2, 3]);
+    let (members, stranger): (Vec<Member>, Member) = (old.volumes[&group].members(), member(900, 4));
+    let returned = |revision: LogIndex| {
+        let alone = Remains {
+            member: stranger,
+            voters: vec![stranger],
+            revision,
+            ..remains(&old, group, 0, 50)
+        };
+        SalvageCommand::Correct(Box::new(alone))
+    };
+    let mut unsalvaged: Catalogue = old.clone();
+    assert!(commit(&mut unsalvaged, returned(LogIndex(40))) && unsalvaged.volumes == old.volumes);
+    let mut next: Catalogue = salvage::refound(&old, &[], member(0, 5)).unwrap().0;
+    let mut moved: Catalogue = next.clone();
+    assert!(commit(&mut moved, returned(LogIndex(40))));
+    let volume = &moved.volumes[&group];
+    assert_eq!(
+        (volume.members(), &volume.member_changes.departing),
+        (vec![stranger], &members)
+    );
+    assert!(volume.replicas_wanted() == 3 && (1..=5).all(|number| !drops(&moved, number)));
+    // Both meta groups have salvaged the volume, and the lost one has written more since.
+    let revision = |index: u64| LogIndex(first_revision(1).get() + index);
+    assert!(commit(
+        &mut next,
+        SalvageCommand::Begin {
+            group,
+            survivor: members[0]
+        }
+    ));
+    assert!(commit(
+        &mut next,
+        SalvageCommand::Complete {
+            group,
+            revision: revision(9),
+            snapshots: Vec::new()
+        }
+    ));
+    assert!(commit(&mut next, returned(revision(40))));
+    assert_eq!(next.volumes[&group].members(), [members[0]]);
+    assert!(drops(&next, 4) && !drops(&next, 1));
+    assert_eq!(codec::decode_catalogue(&codec::encode_catalogue(&next)), Ok(next));
 }

@@ -345,7 +345,12 @@ impl Control for ControlService {
         report::report_silence(&self.engine, request).await
     }
 
-    async fn ping(&self, _request: Request<api::PingRequest>) -> Reply<api::PingReply> {
+    async fn ping(&self, request: Request<api::PingRequest>) -> Reply<api::PingReply> {
+        remains::hear_of(
+            &self.engine,
+            &request.get_ref().control_address,
+            request.get_ref().salvages,
+        );
         Ok(Response::new(api::PingReply {
             node_id: self.engine.node().to_string(),
             salvages: remains::salvages(&self.engine),

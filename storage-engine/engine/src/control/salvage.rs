@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
-use cairn_catalogue::{
-    Catalogue, Command, NodeRecord, Remains, SalvageCommand, VolumeRecord, codec, generation, salvage,
-};
+use cairn_catalogue::{Catalogue, Command, NodeRecord, Remains, SalvageCommand, VolumeRecord, codec, salvage};
 use cairn_core::event::{Command as CoreCommand, Member, MemberChange, Salvage};
 use tonic::{Request, Status};
 
@@ -244,10 +242,7 @@ async fn what_is_left(engine: &Arc<Engine>, others: &[String]) -> Result<(Catalo
 }
 
 fn refuse_with_quorum(best: &Catalogue, left: &Left) -> Result<(), Status> {
-    let present: u64 = generation::of(best.applied.get());
-    let is_member = |one: &&Remains| one.spec.group == GroupId::META && generation::of_meta_group(&one.spec) >= present;
-    let members: Vec<&Remains> = left.replicas.iter().filter(is_member).collect();
-    let Some(nodes) = salvage::quorum(best, &members) else {
+    let Some(nodes) = salvage::meta_quorum(best, &left.replicas) else {
         return Ok(());
     };
     Err(Status::failed_precondition(format!(

@@ -318,7 +318,7 @@ impl Meta {
 
     /// Whether the replica on this disk is from before the salvage that the view has come from.
     fn is_fenced(&self, disk: DiskId) -> bool {
-        self.queue.generation(disk) < generation::of(self.view().applied.get())
+        self.view().fences(self.queue.generation(disk))
     }
 
     /// The replicas here that are not fenced.

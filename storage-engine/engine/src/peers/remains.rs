@@ -5,8 +5,8 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::{DiskId, LogIndex, NodeId};
-use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec, generation};
+use cairn_api::ids::{DiskId, NodeId};
+use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -186,9 +186,7 @@ pub(crate) async fn best_catalogue(engine: &Arc<Engine>, addresses: BTreeSet<Str
 
 /// Whether a catalogue is from another salvage than the one here, neither of which knew of the other.
 pub(crate) fn is_rival(engine: &Engine, other: &Catalogue) -> bool {
-    let own: Arc<Catalogue> = engine.meta.view();
-    let descends = |one: &Catalogue, from: &Catalogue| one.descends_from(generation::of(from.applied.get()));
-    !descends(&own, other) && !descends(other, &own)
+    engine.meta.view().is_rival_of(other)
 }
 
 /// Another engine's own copy of this cluster's catalogue.
@@ -215,25 +213,33 @@ pub(crate) fn salvages(engine: &Engine) -> u64 {
         .map_or(0, |cluster| cluster.salvages)
 }
 
+/// [`catch_up`] in the background, for both ends of a ping: an old meta group may have forgotten the survivors, and never ask them.
+pub(crate) fn hear_of(engine: &Arc<Engine>, address: &str, count: u64) {
+    if count > salvages(engine) {
+        let (engine, address): (Arc<Engine>, String) = (Arc::clone(engine), address.to_owned());
+        tokio::spawn(async move { catch_up(&engine, &address, count).await });
+    }
+}
+
 /// Another engine has told its count of salvages. If that is news, its catalogue is taken at once: replicas here may be fenced, and may
 /// have a quorum of their own that would never tell of it.
 pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
     if count <= salvages(engine) {
         return;
     }
-    let copy: Option<Catalogue> = catalogue_at(engine, address).await;
-    let own: LogIndex = engine.meta.view().applied;
-    if let Some(copy) = copy.filter(|copy| copy.applied > own) {
-        if is_rival(engine, &copy) {
-            static TOLD: Once = Once::new();
-            return TOLD.call_once(|| {
-                tracing::error!(
-                    other = address,
-                    "this engine and that one are from two different salvages of the cluster, and cannot work together: see 'Two salvages' \
-                     in the manual's page on disaster recovery"
-                );
-            });
-        }
+    let Some(copy) = catalogue_at(engine, address).await else {
+        return;
+    };
+    if is_rival(engine, &copy) {
+        static TOLD: Once = Once::new();
+        TOLD.call_once(|| {
+            tracing::error!(
+                other = address,
+                "this engine and that one are from two different salvages of the cluster, and cannot work together: see 'Two salvages' \
+                 in the manual's page on disaster recovery"
+            );
+        });
+    } else if copy.supersedes(&engine.meta.view()) {
         tracing::warn!(
             from = address,
             "something was salvaged without this engine: taking that engine's catalogue"

@@ -6,7 +6,9 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_catalogue::vote::Silences;
-use cairn_catalogue::{Command, Fate, MoveStep, NodeRecord, PlacementCommand, SnapshotCommand};
+use cairn_catalogue::{
+    Command, Fate, MoveStep, NodeRecord, PlacementCommand, Remains, SalvageCommand, SnapshotCommand, codec,
+};
 use tonic::{Request, Response, Status};
 
 use super::convert;
@@ -25,7 +27,21 @@ pub(crate) async fn replica(
         volume_id: group.get(),
         replica_id: replica.get(),
         dropped,
+        witness: Vec::new(),
     };
+    send(engine, request).await
+}
+
+/// Tells the meta leader what a replica knows better than the salvaged catalogue.
+pub(crate) async fn correction(engine: &Arc<Engine>, remains: &Remains) -> Result<(), String> {
+    let request = api::ReportReplicaRequest {
+        witness: codec::encode_remains(remains),
+        ..Default::default()
+    };
+    send(engine, request).await
+}
+
+async fn send(engine: &Arc<Engine>, request: api::ReportReplicaRequest) -> Result<(), String> {
     match report_replica(engine, Request::new(request)).await {
         Ok(_) => Ok(()),
         Err(status) => Err(format!("not reported: {}", status.message())),
@@ -62,15 +78,18 @@ pub(crate) async fn report_replica(
         request,
         report_replica,
         |engine, request: api::ReportReplicaRequest| async move {
-            let (group, replica) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
-            engine
-                .meta
-                .execute(&Command::ReportReplica {
-                    group,
-                    replica,
+            let command: Command = if request.witness.is_empty() {
+                Command::ReportReplica {
+                    group: GroupId(request.volume_id),
+                    replica: ReplicaId(request.replica_id),
                     dropped: request.dropped,
-                })
-                .await?;
+                }
+            } else {
+                let remains: Remains = codec::decode_remains(&request.witness)
+                    .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                Command::Salvage(SalvageCommand::Correct(Box::new(remains)))
+            };
+            engine.meta.execute(&command).await?;
             Ok(api::ReportReplicaReply {})
         }
     )

@@ -49,12 +49,13 @@ async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
     let Ok(mut client) = engine.channels.client(address) else {
         return false;
     };
-    match client.ping(api::PingRequest {}).await {
+    let request = api::PingRequest {
+        salvages: remains::salvages(engine),
+        control_address: engine.addresses.control.clone(),
+    };
+    match client.ping(request).await {
         Ok(reply) => {
-            let (engine, address, count) = (Arc::clone(engine), address.to_owned(), reply.get_ref().salvages);
-            if count > remains::salvages(&engine) {
-                tokio::spawn(async move { remains::catch_up(&engine, &address, count).await });
-            }
+            remains::hear_of(engine, address, reply.get_ref().salvages);
             reply.get_ref().node_id == node.to_string()
         }
         // An engine of an earlier release.

@@ -55,14 +55,18 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
 
 /// Ends this node's retirement, if it was retired. A member that cannot ask the cluster now stays what it is.
 async fn readmit(engine: &Arc<Engine>, request: &api::JoinClusterRequest, id: ClusterId) -> Result<(), Status> {
-    let current: Option<Catalogue> = first_answer(engine, request, id).await.ok();
-    let Some(catalogue) = current.filter(|catalogue| catalogue.is_retired(engine.node())) else {
+    let Ok(catalogue) = first_answer(engine, request, id).await else {
         return Ok(());
     };
-    // The members that it knew may all be gone.
-    if catalogue.applied > engine.meta.view().applied {
+    let is_retired: bool = catalogue.is_retired(engine.node());
+    // The members that it knew may all be gone, or be from before a salvage.
+    let view: Arc<Catalogue> = engine.meta.view();
+    if catalogue.supersedes(&view) && (is_retired || catalogue.fences(view.generation())) {
         engine.meta.keep_copy(catalogue);
         engine.meta.fence().await;
+    }
+    if !is_retired {
+        return Ok(());
     }
     let message = api::RegisterNodeRequest {
         spec: Some(convert::node_spec(&engine.own_record(), false)),

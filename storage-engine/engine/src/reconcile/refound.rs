@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, LogIndex};
-use cairn_catalogue::{Catalogue, codec, generation};
+use cairn_api::ids::GroupId;
+use cairn_catalogue::{Catalogue, codec, salvage};
 use cairn_core::event::Command;
 
 use super::init;
@@ -31,11 +31,7 @@ pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
         tracing::warn!(%disk, "dropped a replica of the meta group from before its salvage");
     }
     let view: Arc<Catalogue> = engine.meta.view();
-    let is_planned: bool = view.applied > LogIndex(0) && generation::index_of(view.applied) == LogIndex(0);
-    let Some(cluster) = view.cluster.as_ref().filter(|_| is_planned) else {
-        return Ok(());
-    };
-    let Some(own) = cluster.members.iter().find(|member| member.node == engine.node()) else {
+    let (Some(cluster), Some(own)) = (&view.cluster, salvage::founding(&view, engine.node())) else {
         return Ok(());
     };
     let refuse = |error: &dyn std::fmt::Display| format!("the meta group is not refounded yet: {error}");
@@ -61,10 +57,7 @@ pub(crate) async fn follow(engine: &Arc<Engine>) -> Result<(), String> {
             .write_state(&state, view.applied)
             .await
             .map_err(|error| refuse(&error))?;
-        tracing::warn!(
-            generation = generation::of(view.applied.get()),
-            "the meta group is refounded"
-        );
+        tracing::warn!(generation = view.generation(), "the meta group is refounded");
     }
     Ok(())
 }

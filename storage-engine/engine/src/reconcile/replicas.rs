@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
 use cairn_catalogue::duties::{self, Duty};
-use cairn_catalogue::{Catalogue, MoveStep, VolumeRecord};
-use cairn_core::event::{Command as CoreCommand, GroupStatus};
+use cairn_catalogue::{Catalogue, MoveStep, VolumeRecord, salvage};
+use cairn_core::event::{Command as CoreCommand, GroupStatus, Member};
 
 use super::init;
 use crate::disks::ask;
@@ -69,6 +69,20 @@ impl LocalReplicas {
                 }
             };
             results.push(result.map_err(|problem| format!("replica {replica} of {name}: {problem}")));
+        }
+        for status in groups {
+            let member = Member {
+                replica: status.replica,
+                node: engine.node(),
+                disk,
+            };
+            if let Some(remains) = salvage::correction(view, member, status) {
+                let (name, result) = (
+                    view.group_name(status.spec.group),
+                    report::correction(engine, &remains).await,
+                );
+                results.push(result.map_err(|problem| format!("the members of {name}: {problem}")));
+            }
         }
         results
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
-use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase, generation};
+use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase};
 use tonic::{Request, Status};
 
 use super::addresses::PeerBook;
@@ -142,7 +142,7 @@ impl Task {
                 self.problem("the catalogue that was fetched is another cluster's");
             }
             Ok(catalogue) => {
-                if catalogue.applied > engine.meta.view().applied {
+                if catalogue.supersedes(&engine.meta.view()) {
                     engine.meta.keep_copy((*catalogue).clone());
                     engine.meta.fence().await;
                 }
@@ -170,8 +170,8 @@ impl Task {
             let Ok(Ok(catalogue)) = fetched else { continue };
             let is_ours = catalogue.cluster.as_ref().map(|cluster| cluster.id) == engine.cluster();
             // A member without a catalogue gets it from its own log, unless that is from before a salvage.
-            let is_needed: bool = view.applied > LogIndex(0) || generation::of(catalogue.applied.get()) > 0;
-            if is_ours && is_needed && catalogue.applied > view.applied {
+            let is_needed: bool = view.applied > LogIndex(0) || catalogue.generation() > 0;
+            if is_ours && is_needed && catalogue.supersedes(&view) {
                 engine.meta.keep_copy((*catalogue).clone());
                 engine.meta.fence().await;
                 return;

@@ -13,17 +13,23 @@ use crate::args::Arguments;
 
 /// Each mistake, with a seed that caught it.
 #[cfg(feature = "mutations")]
-const MUTANTS: [(Mutation, u64); 10] = [
-    (Mutation::CancelledWhileSwitching, 2),
-    (Mutation::SwitchUnannounced, 6),
-    (Mutation::NumberLeftUnused, 29),
-    (Mutation::PermitsAddUp, 3),
-    (Mutation::PermitCountsLaggards, 1),
-    (Mutation::RetiredWithReplicas, 2),
-    (Mutation::LostWithoutVote, 2),
-    (Mutation::OutageIsLoss, 2),
+const MUTANTS: [(Mutation, u64); 16] = [
+    (Mutation::CancelledWhileSwitching, 15),
+    (Mutation::SwitchUnannounced, 2),
+    (Mutation::NumberLeftUnused, 18),
+    (Mutation::PermitsAddUp, 1),
+    (Mutation::PermitCountsLaggards, 4),
+    (Mutation::RetiredWithReplicas, 5),
+    (Mutation::LostWithoutVote, 21),
+    (Mutation::OutageIsLoss, 3),
     (Mutation::ReturnIgnored, 1),
     (Mutation::BalanceOvershoots, 1),
+    (Mutation::DiskRemovedEarly, 4),
+    (Mutation::NumbersGoOn, 2),
+    (Mutation::UnknownTakenForDeleted, 2),
+    (Mutation::OldCatalogueTaken, 1),
+    (Mutation::OldMembersKept, 1),
+    (Mutation::ReturnedUnheard, 6),
 ];
 
 #[derive(Default, Serialize)]

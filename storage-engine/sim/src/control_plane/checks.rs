@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use cairn_api::ids::{GroupId, NodeId, ReplicaId};
-use cairn_catalogue::Group;
+use cairn_catalogue::names::DEFAULT_POOL;
 use cairn_catalogue::observation::Observation;
+use cairn_catalogue::{Catalogue, Group};
 use cairn_core::event::{GroupStatus, Member};
 
 use super::{TICKS_PER_S, World};
@@ -39,6 +40,62 @@ impl World {
         }
     }
 
+    pub(super) fn note_memberships(&mut self) {
+        let engines = self.machines.iter().filter_map(|machine| machine.engine.as_ref());
+        for (group, status) in engines.flat_map(|engine| &engine.groups) {
+            if self
+                .memberships
+                .get(group)
+                .is_none_or(|known| known.revision < status.membership.revision)
+            {
+                self.memberships.insert(*group, status.membership.clone());
+            }
+        }
+    }
+
+    /// No number means two things, whichever meta group has given it, and no disk is taken out with a voter on it.
+    pub(super) fn check_catalogue(&mut self, catalogue: &Catalogue) {
+        for volume in catalogue.volumes.values() {
+            let (group, own): (GroupId, Vec<Member>) = (volume.group, volume.spec().members);
+            let known: &Vec<Member> = self.founders.entry(group).or_insert_with(|| own.clone());
+            assert!(*known == own, "[history] two volumes have the number {group}");
+        }
+        for group in catalogue.groups() {
+            for member in group.all() {
+                let known: &(GroupId, Member) = self.replicas.entry(member.replica).or_insert((group.id, *member));
+                assert!(
+                    *known == (group.id, *member),
+                    "[history] two replicas have the number {}",
+                    member.replica
+                );
+            }
+            // A lost meta group may have put one there.
+            let known = self.memberships.get(&group.id).filter(|_| !self.is_struck);
+            if let Some(voter) = known
+                .iter()
+                .flat_map(|known| &known.voters)
+                .find(|voter| catalogue.is_taken_out(voter.disk))
+            {
+                panic!(
+                    "[durable] a disk is taken out with voter {} of group {}",
+                    voter.replica, group.id
+                );
+            }
+        }
+    }
+
+    /// No voter is dropped, unless somebody has deleted its volume. So a volume always keeps the replicas that have all its data.
+    pub(super) fn check_drop(&self, node: usize, group: GroupId, replica: ReplicaId) {
+        let votes: bool = self
+            .memberships
+            .get(&group)
+            .is_some_and(|known| known.is_voter(replica));
+        assert!(
+            !votes || group == GroupId::META || self.deleted.contains(&group),
+            "[durable] node {node} drops voter {replica} of volume {group}, which nobody has deleted"
+        );
+    }
+
     /// A disk is given up only if it was away, and not together with many others.
     pub(super) fn check_loss(&self, leader: usize, node: usize, seen: &Observation) {
         let catalogue = self.catalogue();
@@ -54,7 +111,9 @@ impl World {
             was_away || !has_witnesses,
             "[disk] node {node} is given up although it serves"
         );
-        let expected = catalogue.present_nodes().filter(|record| !record.drain.is_permitted);
+        let expected = catalogue
+            .present_nodes()
+            .filter(|record| !record.drain.is_permitted && !catalogue.is_taken_out(disk_id(self.number(record.id))));
         let silent: usize = expected
             .filter(|record| self.reach(leader, self.number(record.id)).is_none())
             .count();
@@ -106,9 +165,11 @@ impl World {
 
     /// A volume has its stored pool and count, the meta group the size that the living machines allow, and each as many zones as it can.
     fn keeps_promises(&self, group: &Group<'_>) -> bool {
-        let living: Vec<usize> = (0..self.machines.len())
-            .filter(|node| !self.machines[*node].is_dead)
-            .collect();
+        let catalogue = self.catalogue();
+        let pool: Option<&str> = group.volume.map(|volume| catalogue.pool_of(volume));
+        let takes =
+            |node: &usize| !catalogue.is_taken_out(disk_id(*node)) && pool.is_none_or(|pool| pool == self.pool(*node));
+        let living: Vec<usize> = self.living().filter(takes).collect();
         let count: Option<u32> = match group.volume {
             Some(volume) => volume.policy.replicas.filter(|_| volume.policy.settled_pool.is_some()),
             None => Some(if living.len() >= 5 { 5 } else { 3 }),
@@ -120,7 +181,14 @@ impl World {
             .map(|member| self.number(member.node) % self.zones)
             .collect();
         // The balance leaves the leader of a volume in use where it is, but can always move the replica that shares its zone.
-        count == u32::try_from(group.members.len()).ok() && own.len() == zones.len().min(group.members.len())
+        let is_spread: bool = own.len() == zones.len().min(group.members.len());
+        let is_placed: bool = group
+            .members
+            .iter()
+            .all(|member| living.contains(&self.number(member.node)));
+        count == u32::try_from(group.members.len()).ok() && is_spread && is_placed
+            // A volume that was found on the disks belongs in their pool, however small that is.
+            || count.is_some_and(|count| count as usize > living.len()) && pool != Some(DEFAULT_POOL)
     }
 
     fn flaw_of(&self, group: &Group<'_>) -> Option<String> {
@@ -162,14 +230,26 @@ impl World {
         }
         for (node, machine) in self.machines.iter().enumerate() {
             let is_known = catalogue.nodes.contains_key(&node_id(node));
-            if is_known == machine.is_dead || is_known && catalogue.is_given_up(disk_id(node)) {
+            let is_wrong: bool = is_known == machine.is_dead || is_known && catalogue.is_given_up(disk_id(node));
+            if is_wrong && !catalogue.is_taken_out(disk_id(node)) || catalogue.is_leaving(disk_id(node)) {
                 return Some(format!("the catalogue is wrong about node {node}"));
             }
+            if machine
+                .engine
+                .as_ref()
+                .is_some_and(|engine| engine.space.is_some() && engine.view.generation() != catalogue.generation())
+            {
+                return Some(format!("node {node} has not learnt of the salvage"));
+            }
+            // A volume that only a lost meta group knew stays on the disks.
+            let is_unlisted = |group: GroupId| {
+                self.is_struck && !catalogue.volumes.contains_key(&group) && !catalogue.is_forgotten(group)
+            };
             if let Some(group) = machine
                 .engine
                 .iter()
                 .flat_map(|engine| engine.groups.keys())
-                .find(|group| catalogue.group(**group).is_none())
+                .find(|group| catalogue.group(**group).is_none() && !is_unlisted(**group))
             {
                 return Some(format!("node {node} keeps a replica of the deleted group {group}"));
             }
@@ -178,20 +258,40 @@ impl World {
         (!is_over).then(|| format!("it does not come to rest: {findings:?}, {:?}", self.drains))
     }
 
-    /// Nobody helps: the cluster becomes whole by itself, with equal replicas and all that was acknowledged.
-    pub(super) fn finish(&mut self) {
+    /// Nobody helps, except after a disaster.
+    pub(super) fn become_whole(&mut self) {
         let end: u64 = self.tick + HEALING_S_MAX * TICKS_PER_S;
         self.pass(3 * TICKS_PER_S);
         while let Some(flaw) = self.flaw() {
             assert!(self.tick < end, "[liveness] {flaw}");
+            if self.is_struck {
+                self.clear_up();
+            }
             self.pass(TICKS_PER_S);
         }
+    }
+
+    /// The cluster becomes whole, with equal replicas and all that was acknowledged.
+    pub(super) fn finish(&mut self) {
+        self.become_whole();
         self.pass(TICKS_PER_S);
+        let catalogue = self.catalogue();
+        for group in Vec::from_iter(
+            self.workloads
+                .keys()
+                .copied()
+                .filter(|group| catalogue.group(*group).is_none()),
+        ) {
+            self.note("volumes that only a lost meta group knew", group);
+            self.dismiss_clients(group);
+        }
         let reader: usize = self.serving()[0];
-        for workload in self.workloads.values_mut() {
+        for (group, workload) in &mut self.workloads {
             workload.drain(&mut self.cluster, 60 * SECOND);
-            workload.open(&mut self.cluster, reader);
-            workload.verify_all(&mut self.cluster, workload.clients.len() - 1);
+            if !self.salvaged.contains(group) {
+                workload.open(&mut self.cluster, reader);
+                workload.verify_all(&mut self.cluster, workload.clients.len() - 1);
+            }
             self.cluster.quiesce(&workload.spec);
             *self.counts.entry("requests checked".to_owned()).or_default() += workload.finished;
         }

@@ -8,13 +8,14 @@ use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::cut::{self, Cut, Reader};
 use cairn_catalogue::duties::{self, Duty};
-use cairn_catalogue::observation::{NodeReport, Observation, ReplicaReport};
+use cairn_catalogue::observation::{NodeReport, Observation, ReplicaReport, ReplicaRole};
 use cairn_catalogue::planner::{Planner, Proposal, Settings};
 use cairn_catalogue::steps::{self, Step};
 use cairn_catalogue::vote::{self, Vote, Watcher};
-use cairn_catalogue::{Catalogue, Command, MoveStep, carry_out, codec, decide};
+use cairn_catalogue::{Catalogue, Command, MoveStep, SalvageCommand, carry_out, codec, decide, generation, salvage};
 use cairn_core::event::{Command as CoreCommand, CommandId, CommandReply, GroupStatus, Member, Role, SpaceStatus};
 
+use super::disaster::member;
 use super::events::Sequel;
 use super::{TICKS_PER_S, World};
 use crate::cluster::{disk_id, node_id};
@@ -30,12 +31,16 @@ const SETTINGS: Settings = Settings {
 #[derive(Default)]
 pub(super) struct Engine {
     /// What its own replica of the meta group has applied.
-    own: Catalogue,
+    pub(super) own: Catalogue,
     reader: Reader,
     /// That replica, once it was told to apply.
     applying: Option<ReplicaId>,
+    /// The generation of the meta group that this replica is from.
+    pub(super) generation: u64,
     /// The newest catalogue that it has seen.
-    view: Rc<Catalogue>,
+    pub(super) view: Rc<Catalogue>,
+    /// The revision that its core was told of.
+    pub(super) told: LogIndex,
     /// What its core said in this tick.
     pub(super) groups: BTreeMap<GroupId, GroupStatus>,
     pub(super) space: Option<SpaceStatus>,
@@ -79,32 +84,28 @@ impl World {
         self.machines[to].engine.as_ref().filter(|_| is_connected)
     }
 
-    /// The meta leader that would pass a read barrier: it has applied all there is, and has a majority.
-    pub(super) fn leader(&self) -> Option<usize> {
-        let (applied, serving) = (self.catalogue().applied, self.serving());
-        serving.iter().copied().find(|node| {
-            let machine = &self.machines[*node];
-            let engine = machine.engine.as_ref().filter(|engine| engine.own.applied == applied);
-            engine
-                .and_then(|engine| engine.groups.get(&GroupId::META))
-                .is_some_and(|status| {
-                    let voters = status.membership.voters.iter().map(|voter| self.number(voter.node));
-                    let there = voters.filter(|voter| {
-                        serving.contains(voter) && self.machines[*voter].is_cut_off == machine.is_cut_off
-                    });
-                    status.role == Role::Leader && there.count() * 2 > status.membership.voters.len()
-                })
-        })
+    /// The machines whose data still exists.
+    pub(super) fn living(&self) -> impl Iterator<Item = usize> {
+        (0..self.machines.len()).filter(|node| !self.machines[*node].is_dead)
     }
 
-    fn leader_of(&self, node: usize) -> Option<usize> {
-        self.leader().filter(|leader| self.reach(node, *leader).is_some())
+    /// Starts a machine's engine, which asks the others before it opens its disk.
+    pub(super) fn start_engine(&mut self, node: usize) {
+        let view: Rc<Catalogue> = Rc::clone(&self.machines[node].copy);
+        let others: Vec<usize> = view.nodes.keys().map(|id| self.number(*id)).collect();
+        self.machines[node].engine = Some(Engine {
+            view,
+            ..Engine::default()
+        });
+        self.catch_up(node, &others);
     }
 
     /// Sends a command to the meta leader, where it may arrive late.
     pub(super) fn send(&mut self, node: usize, command: Command) {
-        let is_news = decide(&self.catalogue(), &command).is_ok_and(|(_, changes)| !changes.is_empty());
-        match self.leader_of(node).filter(|_| is_news) {
+        let is_news = |leader: &usize| {
+            decide(&self.catalogue_of(*leader), &command).is_ok_and(|(_, changes)| !changes.is_empty())
+        };
+        match self.leader_of(node).filter(is_news) {
             Some(leader) if self.rng.chance(10) => self.later(0, 2, Sequel::Arrive(leader, Box::new(command))),
             Some(leader) => self.propose(leader, &command),
             None => {}
@@ -123,6 +124,7 @@ impl World {
         self.run_cores(Duration::from_micros(100));
         let done: Vec<Vec<Command>> = running.iter().map(|node| self.take_replies(*node)).collect();
         self.note_absences();
+        self.note_memberships();
         for (node, reports) in running.into_iter().zip(done) {
             reports.into_iter().for_each(|report| self.send(node, report));
             let turn: u64 = self.tick + node as u64;
@@ -132,6 +134,7 @@ impl World {
             }
             if turn.is_multiple_of(2) && self.engine(node).space.is_some() {
                 self.refresh(node);
+                self.follow_salvage(node);
                 self.do_duties(node);
                 self.change_members(node);
             }
@@ -141,12 +144,21 @@ impl World {
     fn apply(&mut self, node: usize) {
         let applied = std::mem::take(&mut self.cluster.nodes[node].applied);
         let skipped: BTreeMap<usize, LogIndex> = std::mem::take(&mut self.cluster.nodes[node].skipped);
-        let Engine { own, reader, .. } = self.machines[node].engine.as_mut().unwrap();
+        let Engine {
+            own,
+            reader,
+            generation,
+            ..
+        } = self.machines[node].engine.as_mut().unwrap();
+        let first: LogIndex = generation::first_revision(*generation);
+        let revision = |index: LogIndex| LogIndex(first.get() + index.get());
+        let known: usize = self.history.len();
         let cut_before: Option<Cut> = reader.cut();
-        reader.skip(skipped.get(&0).copied().unwrap_or_default());
+        reader.skip(revision(skipped.get(&0).copied().unwrap_or_default()));
         for (taken, (_, index, data)) in (1..).zip(applied) {
+            let index: LogIndex = revision(index);
             let step: cut::Step = reader.take(index, &data);
-            reader.skip(skipped.get(&taken).copied().unwrap_or_default());
+            reader.skip(revision(skipped.get(&taken).copied().unwrap_or_default()));
             let commands: Vec<(LogIndex, Vec<u8>)> = match step {
                 cut::Step::Wait => continue,
                 cut::Step::Pass => Vec::new(),
@@ -175,7 +187,10 @@ impl World {
                 "[equal] the catalogue of node {node} differs at {index}"
             );
         }
-        if let Some(Cut { behind, complete }) = reader.cut().filter(|cut| Some(*cut) != cut_before) {
+        let (cut, applied): (Option<Cut>, LogIndex) =
+            (reader.cut().filter(|cut| Some(*cut) != cut_before), own.applied);
+        if let Some(Cut { behind, complete }) = cut {
+            let (behind, complete) = (generation::index_of(behind), generation::index_of(complete));
             self.cluster.start_command(
                 node,
                 CoreCommand::CutLog {
@@ -185,12 +200,14 @@ impl World {
                 },
             );
         }
+        if self.history.len() > known {
+            self.check_catalogue(&Rc::clone(&self.history[&applied]));
+        }
     }
 
     /// Writes the catalogue into its own log, in several parts although it is small.
-    fn write_state(&mut self, leader: usize) {
-        let catalogue: Rc<Catalogue> = self.catalogue();
-        for part in cut::parts(&codec::encode_catalogue(&catalogue), catalogue.applied, self.tick, 1000) {
+    pub(super) fn write_state(&mut self, leader: usize, catalogue: &Catalogue) {
+        for part in cut::parts(&codec::encode_catalogue(catalogue), catalogue.applied, self.tick, 1000) {
             self.cluster.start_command(
                 leader,
                 CoreCommand::Propose {
@@ -217,10 +234,11 @@ impl World {
                 _ => {}
             }
         }
-        let meta: Option<ReplicaId> = engine.groups.get(&GroupId::META).map(|status| status.replica);
-        if meta.is_some() && meta != engine.applying {
-            engine.applying = meta;
-            let applied: LogIndex = engine.own.applied;
+        let meta: Option<&GroupStatus> = engine.groups.get(&GroupId::META);
+        if let Some(status) = meta.filter(|status| Some(status.replica) != engine.applying) {
+            (engine.applying, engine.generation) = (Some(status.replica), generation::of_meta_group(&status.spec));
+            let first: LogIndex = generation::first_revision(engine.generation);
+            let applied: LogIndex = LogIndex(engine.own.applied.get().saturating_sub(first.get()));
             self.cluster.start_command(
                 node,
                 CoreCommand::StartApply {
@@ -230,35 +248,6 @@ impl World {
             );
         }
         reports
-    }
-
-    /// Fetches the catalogue, registers, and tells the core what is new.
-    fn refresh(&mut self, node: usize) {
-        let own: LogIndex = self.engine(node).own.applied;
-        let fetched: Rc<Catalogue> = if self.leader_of(node).is_some() {
-            self.catalogue()
-        } else {
-            Rc::clone(&self.history[&own])
-        };
-        if !fetched.nodes.contains_key(&node_id(node)) {
-            self.send(node, Command::RegisterNode(self.record(node)));
-        }
-        if self.tick < self.machines[node].stale_until || fetched.applied <= self.engine(node).view.applied {
-            return;
-        }
-        self.cluster
-            .start_command(node, CoreCommand::AvoidLeading(fetched.is_permitted(node_id(node))));
-        for group in fetched.groups().filter(|group| group.volume.is_some()) {
-            self.cluster.start_command(
-                node,
-                CoreCommand::UpdateMembers {
-                    group: group.id,
-                    revision: group.changes.revision,
-                    voters: group.members,
-                },
-            );
-        }
-        self.engine(node).view = fetched;
     }
 
     fn do_duties(&mut self, node: usize) {
@@ -271,7 +260,16 @@ impl World {
             .iter()
             .map(|(group, status)| (*group, status.replica))
             .collect();
-        for (duty, group, replica) in duties::of_disk(&engine.view, disk_id(node), &present) {
+        let view: Rc<Catalogue> = Rc::clone(&engine.view);
+        let correction = |status: &GroupStatus| salvage::correction(&view, member(node, status.replica), status);
+        for remains in Vec::from_iter(engine.groups.values().filter_map(correction)) {
+            self.note(
+                "corrections of a salvaged catalogue sent",
+                (remains.spec.group, remains.member.replica),
+            );
+            self.send(node, Command::Salvage(SalvageCommand::Correct(Box::new(remains))));
+        }
+        for (duty, group, replica) in duties::of_disk(&view, disk_id(node), &present) {
             let report: Command = match duty {
                 Duty::Join => advance(group, replica, MoveStep::Join, LogIndex(0)),
                 _ => Command::ReportReplica {
@@ -282,10 +280,13 @@ impl World {
             };
             let spec = self
                 .leader_of(node)
-                .and_then(|_| duties::to_make(&self.catalogue(), group, replica));
+                .and_then(|leader| duties::to_make(&self.catalogue_of(leader), group, replica));
             let command: CoreCommand = match (duty, spec) {
                 (Duty::Make | Duty::Join, Some(spec)) => CoreCommand::CreateGroup { spec, replica },
-                (Duty::Drop, _) if present.contains(&(group, replica)) => CoreCommand::DropGroup(group),
+                (Duty::Drop, _) if present.contains(&(group, replica)) => {
+                    self.check_drop(node, group, replica);
+                    CoreCommand::DropGroup(group)
+                }
                 (Duty::Drop, _) => {
                     self.send(node, report);
                     continue;
@@ -330,7 +331,7 @@ impl World {
                     );
                 }
                 Some(Step::Withdraw(replica)) if steps::is_known(&status.membership, revision) => {
-                    self.note("moves withdrawn", (group.id, replica));
+                    self.note("moves withdrawn, and departures after a salvage", (group.id, replica));
                     self.send(
                         node,
                         advance(group.id, replica, MoveStep::Withdrawn, status.membership.revision),
@@ -343,6 +344,12 @@ impl World {
 
     fn watch(&mut self, node: usize) {
         let watched: Vec<NodeId> = vote::watched(&self.engine(node).view, node_id(node));
+        for other in Vec::from_iter(watched.iter().map(|id| self.number(*id))) {
+            if self.reach(node, other).is_some() {
+                self.catch_up(node, &[other]);
+                self.catch_up(other, &[node]);
+            }
+        }
         let answers: Vec<(NodeId, bool)> = watched
             .into_iter()
             .map(|id| (id, self.reach(node, self.number(id)).is_some()))
@@ -362,7 +369,7 @@ impl World {
             verdicts: self.engine(leader).vote.count(now),
             ..Observation::default()
         };
-        for id in self.catalogue().nodes.keys() {
+        for id in self.catalogue_of(leader).nodes.keys() {
             let node: usize = self.number(*id);
             let disks = self.reach(leader, node).map(|engine| {
                 seen.failed
@@ -373,6 +380,25 @@ impl World {
                         .values()
                         .map(|status| (status.replica, ReplicaReport::of(status))),
                 );
+                for (volume, replica) in engine
+                    .view
+                    .replicas_on(disk_id(node))
+                    .filter(|_| engine.space.is_some())
+                {
+                    let is_there: bool = engine
+                        .groups
+                        .get(&volume.group)
+                        .is_some_and(|own| own.replica == replica.id);
+                    if replica.created && !volume.deleting && !is_there {
+                        seen.replicas.insert(
+                            replica.id,
+                            ReplicaReport {
+                                role: ReplicaRole::Void,
+                                ..ReplicaReport::default()
+                            },
+                        );
+                    }
+                }
                 seen.capacities.extend(
                     engine
                         .space
@@ -396,14 +422,14 @@ impl World {
     }
 
     fn plan(&mut self, node: usize) {
-        if self.leader() != Some(node) {
+        if !self.is_leader(node) {
             self.engine(node).planner = None;
             return;
         }
+        let (catalogue, seen, now) = (self.catalogue_of(node), self.observe(node), self.clock(node));
         if self.rng.chance(5) {
-            self.write_state(node);
+            self.write_state(node, &catalogue);
         }
-        let (catalogue, seen, now) = (self.catalogue(), self.observe(node), self.clock(node));
         let planner: &mut Planner = self.planner(node);
         let mut proposals: Vec<Proposal> = planner.watch(&catalogue, &seen, now);
         if planner.is_plan_due(&catalogue, now) {
@@ -413,7 +439,9 @@ impl World {
             self.note(&format!("planned: {reason}"), &command);
             if let Command::GiveUpDisk(disk) = command {
                 let lost: usize = self.cluster.number_of(disk);
-                self.check_loss(node, lost, &seen);
+                if self.leader() == Some(node) {
+                    self.check_loss(node, lost, &seen);
+                }
                 self.machines[lost].was_given_up = true;
             }
             self.send(node, command);

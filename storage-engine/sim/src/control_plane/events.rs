@@ -1,5 +1,7 @@
 //! What happens to a cluster. Any number of machines may be away at a time; one is lost for good only if every group can bear that.
 
+use std::rc::Rc;
+
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::limits::VolumeLimits;
 use cairn_catalogue::names::DEFAULT_POOL;
@@ -7,7 +9,6 @@ use cairn_catalogue::placement::{self, PlacementRequest};
 use cairn_catalogue::planner::{Permit, admission};
 use cairn_catalogue::{Command, DrainRequest, Group, MaintenanceCommand, MoveStep, PlacementCommand};
 
-use super::engine::Engine;
 use super::{Machine, SPARES, TICKS_PER_S, World};
 use crate::cluster::{disk_id, node_id};
 
@@ -26,6 +27,10 @@ pub(super) enum Sequel {
     Cancel(GroupId),
     /// The group's leadership goes to a node.
     Lead(GroupId, usize),
+    /// A disk that was to be taken out stays.
+    KeepDisk(usize),
+    /// A disk goes back to the default pool.
+    RestorePool(usize),
     /// A command reaches the engine that it was sent to.
     Arrive(usize, Box<Command>),
 }
@@ -58,8 +63,10 @@ impl World {
     pub(super) fn happen(&mut self) -> Option<()> {
         let node: usize = self.any_node()?;
         match self.rng.below(100) {
-            0..20 => self.fail(node, false),
-            20..36 => self.fail(node, self.can_lose(node)),
+            0..6 => self.take_disk_out(node)?,
+            6..12 => self.change_pool(node)?,
+            12..24 => self.fail(node, false),
+            24..36 => self.fail(node, self.can_lose(node)),
             36..44 => self.split(node),
             44..49 => {
                 self.blind = Some([
@@ -71,9 +78,9 @@ impl World {
             }
             49..68 => (0..=self.rng.below(3)).try_for_each(|_| self.begin_drain())?,
             68..86 => (0..3).for_each(|_| {
-                self.move_replica();
+                self.leader().and_then(|leader| self.move_replica(leader));
             }),
-            86..91 => self.create_volume()?,
+            86..91 => self.create_volume(self.leader()?)?,
             91..98 => self.change_volume()?,
             _ if self.has_spare() => self.later(0, 0, Sequel::AddMachine),
             _ => {}
@@ -81,7 +88,7 @@ impl World {
         Some(())
     }
 
-    fn has_spare(&self) -> bool {
+    pub(super) fn has_spare(&self) -> bool {
         let ordered = self
             .sequels
             .iter()
@@ -111,19 +118,26 @@ impl World {
             && catalogue.groups().all(bears)
     }
 
-    fn stop(&mut self, node: usize) {
+    pub(super) fn stop(&mut self, node: usize) {
         if self.cluster.nodes[node].is_running() {
             self.cluster.crash(node);
         }
         self.cluster.nodes[node].command_replies.clear();
-        self.machines[node].engine = None;
+        if let Some(engine) = self.machines[node].engine.take() {
+            self.machines[node].copy = engine.view;
+        }
     }
 
     /// A machine fails, or only its disk.
     fn fail(&mut self, node: usize, is_for_good: bool) {
         self.stop(node);
         let is_disk: bool = self.rng.chance(30);
-        self.machines[node].engine = is_disk.then(Engine::default);
+        if self.rng.chance(30) {
+            self.machines[node].copy = Rc::default();
+        }
+        if is_disk {
+            self.start_engine(node);
+        }
         self.machines[node].is_dead = is_for_good;
         let (what, how) = (
             if is_disk { "disk" } else { "node" },
@@ -144,6 +158,17 @@ impl World {
     /// Cuts a node off, with another one or alone.
     fn split(&mut self, node: usize) {
         let cut: Vec<usize> = self.any_node().into_iter().chain([node]).collect();
+        self.cut_off(&cut);
+        self.note("event: the network splits", cut);
+        self.later(2, 20, Sequel::Heal);
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.cluster.heal();
+        self.machines.iter_mut().for_each(|machine| machine.is_cut_off = false);
+    }
+
+    pub(super) fn cut_off(&mut self, cut: &[usize]) {
         self.cluster.heal();
         for other in 0..self.cluster.nodes.len() {
             if let Some(machine) = self.machines.get_mut(other) {
@@ -154,8 +179,6 @@ impl World {
                 self.cluster.block(other, *own);
             }
         }
-        self.note("event: the network splits", cut);
-        self.later(2, 20, Sequel::Heal);
     }
 
     fn begin_drain(&mut self) -> Option<()> {
@@ -258,23 +281,24 @@ impl World {
         }
     }
 
-    pub(super) fn create_volume(&mut self) -> Option<()> {
-        let seen = self.observe(self.leader()?);
-        let wish = PlacementRequest::new(
-            [1, 3, 3, 3, 3, 3, 3, self.replicas_max()][self.rng.pick(8)],
-            DEFAULT_POOL,
-        );
-        let places = placement::place(&self.catalogue(), &seen, &wish).ok()?;
+    pub(super) fn create_volume(&mut self, leader: usize) -> Option<()> {
+        let (catalogue, seen) = (self.catalogue_of(leader), self.observe(leader));
+        let count: usize = [1, 3, 3, 3, 3, 3, 3, self.replicas_max()][self.rng.pick(8)];
+        let place = |count: usize| placement::place(&catalogue, &seen, &PlacementRequest::new(count, DEFAULT_POOL));
+        let places = place(count).or_else(|_| place(1)).ok()?;
         let name = format!("{}{}", if self.rng.chance(25) { "unused" } else { "v" }, self.tick);
         let size_bytes: u64 = self.rng.between(16, 400) << 20;
-        self.request(&Command::CreateVolume {
-            name,
-            size_bytes,
-            places,
-            limits: VolumeLimits::default(),
-            encryption: None,
-            source: None,
-        });
+        self.propose(
+            leader,
+            &Command::CreateVolume {
+                name,
+                size_bytes,
+                places,
+                limits: VolumeLimits::default(),
+                encryption: None,
+                source: None,
+            },
+        );
         Some(())
     }
 
@@ -283,22 +307,31 @@ impl World {
         if self.cluster.nodes.len() - SPARES >= 5 { 5 } else { 3 }
     }
 
-    fn any_group(&mut self) -> GroupId {
-        let groups: Vec<GroupId> = self.catalogue().groups().map(|group| group.id).collect();
+    fn any_group(&mut self, leader: usize) -> GroupId {
+        let groups: Vec<GroupId> = self.catalogue_of(leader).groups().map(|group| group.id).collect();
         groups[self.rng.pick(groups.len())]
     }
 
+    pub(super) fn delete_volume(&mut self, group: GroupId) {
+        self.note("event: a volume is deleted", group);
+        self.deleted.insert(group);
+        self.dismiss_clients(group);
+        self.request(&Command::DeleteVolume {
+            group,
+            snapshots: false,
+            keep_snapshots: false,
+        });
+    }
+
     /// Deletes a volume that nobody uses, or changes the replica count of another.
-    fn change_volume(&mut self) -> Option<()> {
-        let (catalogue, seen, group) = (self.catalogue(), self.observe(self.leader()?), self.any_group());
+    pub(super) fn change_volume(&mut self) -> Option<()> {
+        let leader: usize = self.leader()?;
+        let (catalogue, seen, group) = (self.catalogue(), self.observe(leader), self.any_group(leader));
         let volume = catalogue.volumes.get(&group)?;
         let beside: Vec<DiskId> = volume.replicas.iter().map(|replica| replica.disk).collect();
         let command: Command = if volume.name.starts_with("unused") {
-            Command::DeleteVolume {
-                group,
-                snapshots: false,
-                keep_snapshots: false,
-            }
+            self.delete_volume(group);
+            return Some(());
         } else if beside.len() == 5 {
             let mut members = volume.members();
             members.sort_by_key(|member| seen.serves(member.disk));
@@ -328,13 +361,13 @@ impl World {
             }
             .into()
         };
-        self.note("event: a volume is deleted, or gets more or fewer replicas", &command);
+        self.note("event: a volume gets more or fewer replicas", &command);
         self.request(&command);
         Some(())
     }
 
-    fn move_replica(&mut self) -> Option<()> {
-        let (catalogue, seen, group) = (self.catalogue(), self.observe(self.leader()?), self.any_group());
+    pub(super) fn move_replica(&mut self, leader: usize) -> Option<()> {
+        let (catalogue, seen, group) = (self.catalogue_of(leader), self.observe(leader), self.any_group(leader));
         let members = catalogue.group(group)?.members;
         let command: Command = admission::requested_move(
             &catalogue,
@@ -345,7 +378,7 @@ impl World {
         )
         .ok()?;
         self.note("event: a replica is moved", &command);
-        self.request(&command);
+        self.propose(leader, &command);
         if let Some(leader) = self.cluster.leader(group).filter(|_| self.rng.chance(30)) {
             // It may hear of the move only when that is called off.
             self.machines[leader].stale_until = self.tick + TICKS_PER_S;
@@ -399,10 +432,9 @@ impl World {
                     self.machines.push(Machine::default());
                     self.start(self.machines.len() - 1);
                 }
-                Sequel::Heal => {
-                    self.cluster.heal();
-                    self.machines.iter_mut().for_each(|machine| machine.is_cut_off = false);
-                }
+                Sequel::Heal => self.heal(),
+                Sequel::KeepDisk(node) => self.request(&PlacementCommand::CancelEmptying(disk_id(node)).into()),
+                Sequel::RestorePool(node) => self.machines[node].is_in_other_pool = false,
                 Sequel::SeeAgain => self.blind = None,
                 Sequel::Leave(node) => self.leave(node),
                 Sequel::Cancel(group) => drop(self.cancel(group)),
@@ -416,10 +448,11 @@ impl World {
         }
     }
 
-    fn start(&mut self, node: usize) {
+    pub(super) fn start(&mut self, node: usize) {
         if !self.machines[node].is_dead && !self.cluster.nodes[node].is_running() {
+            self.stop(node);
             self.cluster.start(node);
-            self.machines[node].engine = Some(Engine::default());
+            self.start_engine(node);
         }
     }
 }

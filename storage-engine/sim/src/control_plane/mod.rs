@@ -3,24 +3,30 @@
 //! | file | what |
 //! |---|---|
 //! | `engine` | what stands for the daemon: it hands facts to those decisions, and carries out what they say |
+//! | `copies` | how the catalogue gets from engine to engine |
 //! | `events` | what happens: machines and disks fail and return, the network splits, people drain, retire, create and move |
+//! | `disks` | disks are taken out, and put into another pool |
+//! | `disaster` | the meta group loses its quorum and is salvaged, and its old members return |
 //! | `checks` | what must hold meanwhile, and in the end |
 //!
 //! Not simulated: gRPC and the daemon's tasks. A call between engines is answered at once or not at all, but what it proposes may be late,
-//! and copies of the catalogue may be old. Each node has one disk, in one pool.
+//! and copies of the catalogue may be old. Each node has one disk.
 
 mod checks;
+mod copies;
+mod disaster;
+mod disks;
 mod engine;
 mod events;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_api::ids::{GroupId, LogIndex};
-use cairn_catalogue::names::DEFAULT_POOL;
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 use cairn_catalogue::{Catalogue, Command, DiskRecord, Domain, NodeRecord, codec};
-use cairn_core::event::{Command as CoreCommand, GroupSpec};
+use cairn_core::event::{Command as CoreCommand, GroupSpec, Member};
+use cairn_core::membership::Membership;
 use cairn_history::rng::Rng;
 
 use self::engine::Engine;
@@ -36,6 +42,9 @@ const TICKS_PER_S: u64 = 10;
 const SPARES: usize = 3;
 const DISK_BYTES: u64 = 256 << 20;
 const EVENTS: usize = 16;
+/// Runs that end in a disaster, in percent, and the events before it: such a run costs about as much as another.
+const DISASTERS: u64 = 40;
+const EVENTS_BEFORE_DISASTER: usize = 5;
 
 /// How often each thing has happened.
 pub type Counts = BTreeMap<String, u64>;
@@ -45,6 +54,10 @@ pub type Counts = BTreeMap<String, u64>;
 struct Machine {
     /// While it runs; its disk may have failed.
     engine: Option<Engine>,
+    /// The catalogue in its data directory, while the engine does not run.
+    copy: Rc<Catalogue>,
+    /// Its disk is not in the default pool.
+    is_in_other_pool: bool,
     /// Its data will never be back.
     is_dead: bool,
     /// The planner has taken it for lost at some time.
@@ -68,10 +81,22 @@ struct World {
     blind: Option<[usize; 2]>,
     /// The catalogue at each index, as the first engine that applied it had it.
     history: BTreeMap<LogIndex, Rc<Catalogue>>,
+    /// The first members of each volume, and the group and place of each replica, as the first catalogue that had its number says.
+    founders: BTreeMap<GroupId, Vec<Member>>,
+    replicas: BTreeMap<ReplicaId, (GroupId, Member)>,
+    /// The newest members of each group that any core has ever had.
+    memberships: BTreeMap<GroupId, Membership>,
+    /// Volumes whose deletion somebody has asked for.
+    deleted: BTreeSet<GroupId>,
+    /// Volumes that may have lost acknowledged writes to a salvage.
+    salvaged: BTreeSet<GroupId>,
+    /// There was a disaster.
+    is_struck: bool,
     /// What is still to happen, with its tick.
     sequels: Vec<(u64, Sequel)>,
     drains: BTreeMap<usize, Drain>,
     workloads: BTreeMap<GroupId, Workload>,
+    workloads_last: u64,
     counts: Counts,
     is_printing: bool,
 }
@@ -82,12 +107,20 @@ pub fn run(seed: u64, is_printing: bool) -> Result<Counts, Violation> {
         let mut world = World::found(seed, is_printing);
         for _ in 0..6 {
             world.pass(4);
-            world.create_volume();
+            world.leader().and_then(|leader| world.create_volume(leader));
         }
-        for _ in 0..EVENTS {
+        let is_doomed: bool = world.rng.chance(DISASTERS);
+        for _ in 0..if is_doomed { EVENTS_BEFORE_DISASTER } else { EVENTS } {
             let pause: u64 = world.rng.between(TICKS_PER_S, 9 * TICKS_PER_S);
             world.pass(pause);
             world.happen();
+        }
+        if is_doomed {
+            world.disaster();
+            if world.rng.chance(20) {
+                world.become_whole();
+                world.disaster();
+            }
         }
         world.finish();
         world
@@ -126,9 +159,16 @@ impl World {
             machines: machines.collect(),
             blind: None,
             history: BTreeMap::from([(LogIndex(0), Rc::default())]),
+            founders: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            memberships: BTreeMap::new(),
+            deleted: BTreeSet::new(),
+            salvaged: BTreeSet::new(),
+            is_struck: false,
             sequels: Vec::new(),
             drains: BTreeMap::new(),
             workloads: BTreeMap::new(),
+            workloads_last: 0,
             counts: Counts::new(),
             is_printing,
         };
@@ -154,7 +194,7 @@ impl World {
                 id: disk_id(node),
                 path: "/dev/sdb".to_owned(),
                 size_bytes: DISK_BYTES,
-                pool: DEFAULT_POOL.to_owned(),
+                pool: self.pool(node).to_owned(),
             }],
             configured: Domain {
                 zone: format!("z{}", node % self.zones),
@@ -231,19 +271,31 @@ impl World {
         self.cluster.advance_to(end);
     }
 
+    /// Ends the work on a volume, and what is known of its contents.
+    fn dismiss_clients(&mut self, group: GroupId) {
+        if let Some(mut workload) = self.workloads.remove(&group) {
+            while !workload.clients.is_empty() {
+                workload.close(&mut self.cluster, 0);
+            }
+        }
+    }
+
     /// Each volume has a client, which goes to another node when its own dies.
     fn run_clients(&mut self) {
         let catalogue: Rc<Catalogue> = self.catalogue();
         let serving: Vec<usize> = self.serving();
-        for volume in catalogue
-            .volumes
-            .values()
-            .filter(|volume| volume.has_majority() && !volume.name.starts_with("unused"))
-        {
+        for volume in catalogue.volumes.values().filter(|volume| {
+            volume.has_majority() && !volume.name.starts_with("unused") && !self.deleted.contains(&volume.group)
+        }) {
             let workload = self.workloads.entry(volume.group).or_insert_with(|| {
-                let mut workload =
-                    Workload::with_stamps_after(volume.spec(), self.rng.draw(), volume.group.get() << 32);
+                self.workloads_last += 1;
+                let stamp: u64 = self.workloads_last << 32;
+                let mut workload = Workload::with_stamps_after(volume.spec(), self.rng.draw(), stamp);
                 (workload.window_blocks, workload.blocks_max) = (64, 4);
+                if self.salvaged.contains(&volume.group) {
+                    // Nobody knows what it holds now. Its replicas must still come to hold the same.
+                    workload.mix.write = 100;
+                }
                 workload
             });
             workload.spec = volume.present_spec();
@@ -254,6 +306,10 @@ impl World {
                 .saturating_sub(volume.replicas_planned())
                 .div_ceil(2)
                 + usize::from(volume.replicas_planned() > volume.replicas.len());
+            if self.is_struck {
+                // The catalogue may be wrong about their number.
+                workload.liars = volume.replicas.len() / 2;
+            }
             workload.drop_crashed(&self.cluster);
             match workload.clients.first() {
                 _ if serving.is_empty() || !self.rng.chance(25) => {}

@@ -639,6 +639,9 @@ pub struct Succession {
     /// that go, and nobody takes their place
     #[prost(message, repeated, tag = "72")]
     pub departing: ::prost::alloc::vec::Vec<MetaMember>,
+    /// replicas up to this number, by the volume's last salvage
+    #[prost(uint64, tag = "73")]
+    pub fenced: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
@@ -785,8 +788,11 @@ pub struct Salvage {
     pub revision: u64,
     #[prost(uint64, repeated, tag = "4")]
     pub snapshots: ::prost::alloc::vec::Vec<u64>,
+    /// instead of all that, a Remains by which its volume's record is corrected
+    #[prost(bytes = "vec", tag = "5")]
+    pub witness: ::prost::alloc::vec::Vec<u8>,
 }
-/// What a replica says of itself to a salvage. It is never stored.
+/// What a replica says of itself to a salvage.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Remains {
     #[prost(uint64, tag = "1")]

@@ -1,0 +1,86 @@
+//! Correcting a volume's record by what one of its replicas knows: [`crate::SalvageCommand::Correct`]. [`crate::divergence`] has the
+//! argument.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::DiskId;
+use cairn_api::units::BLOCK_BYTES;
+use cairn_core::event::Member;
+
+use crate::catalogue::Catalogue;
+use crate::change::Change;
+use crate::commands::cancellation;
+use crate::divergence::{differs, is_known, is_witness};
+use crate::generation;
+use crate::member_changes::MemberChanges;
+use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
+use crate::remains::Remains;
+
+/// What a replica knows better than the catalogue. Nothing for a volume that is not listed.
+pub(crate) fn by_replica(catalogue: &Catalogue, remains: &Remains) -> Vec<Change> {
+    let known: Option<&VolumeRecord> = catalogue.volumes.get(&remains.spec.group);
+    let (Some(cluster), Some(known)) = (
+        &catalogue.cluster,
+        known.filter(|volume| !volume.deleting && catalogue.generation() > 0),
+    ) else {
+        return Vec::new();
+    };
+    let (mut volume, mut changes): (VolumeRecord, Vec<Change>) = (known.clone(), Vec::new());
+    if is_witness(known, remains) {
+        volume.size_bytes = known.size_bytes.max(remains.size_blocks * BLOCK_BYTES);
+        if differs(known, &remains.voters, &remains.learners, remains.revision) {
+            // The replacement of a disk has counted the moves that end here.
+            let moves = known.member_changes.moves.iter();
+            let replaced: BTreeSet<DiskId> = moves.filter_map(|own| catalogue.replaced_disk(own)).collect();
+            changes = cancellation::of_replacements(catalogue, replaced);
+            take_members(&mut volume, remains);
+        }
+    }
+    if volume.member_changes.generation() > known.member_changes.generation() {
+        let meta: Option<&Cluster> = changes.iter().rev().find_map(|change| match change {
+            Change::Cluster(changed) => Some(changed),
+            _ => None,
+        });
+        let mut cluster: Cluster = meta.unwrap_or(cluster).clone();
+        cluster.salvages += 1;
+        changes.push(Change::Cluster(cluster));
+    }
+    // A stray replica would keep its disk from ever getting another one of this volume.
+    let own: Member = remains.member;
+    if generation::of(own.replica.get()) < catalogue.generation() && !is_known(&volume, &own) {
+        let members: Vec<Member> = volume.members();
+        if own.replica <= volume.member_changes.fenced {
+            volume.member_changes.removed.push(own);
+        } else {
+            volume.member_changes.dismiss(&members, own);
+        }
+    }
+    changes.extend((volume != *known).then_some(Change::Volume(volume)));
+    changes
+}
+
+/// The replica's voters become the members, and all others go.
+fn take_members(volume: &mut VolumeRecord, remains: &Remains) {
+    let before: &MemberChanges = &volume.member_changes;
+    let is_member = |member: &Member| remains.voters.contains(member) || remains.learners.contains(member);
+    let mut removed: Vec<Member> = before.removed.clone();
+    removed.retain(|member| !is_member(member));
+    let mut departing: Vec<Member> = volume.salvageable();
+    departing.retain(|member| !is_member(member) && !removed.contains(member));
+    if remains.recency().0 > before.generation() {
+        removed.append(&mut departing);
+    }
+    departing.extend(&remains.learners);
+    // A count that was raised unknown to the record is not taken back. A move has one voter more than its volume.
+    let found: usize = remains.voters.len().saturating_sub(1) | 1;
+    volume.policy.replicas = u32::try_from(volume.replicas_wanted().max(found.min(5))).ok();
+    volume.member_changes = MemberChanges {
+        initial: remains.spec.members.clone(),
+        moves: Vec::new(),
+        removed,
+        revision: remains.revision,
+        departing,
+        fenced: before.fenced,
+    };
+    volume.replicas = remains.voters.iter().copied().map(ReplicaRecord::made).collect();
+}

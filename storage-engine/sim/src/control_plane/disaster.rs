@@ -1,0 +1,293 @@
+//! The meta group loses its quorum and is salvaged, as the manual says, and what was taken for lost returns.
+//!
+//! The survivors may have been offline for a while before, and may have lost their copies of the catalogue. The others lose power, or
+//! are only cut off and go on as a cluster of their own. Some never return. Two salvages that know nothing of each other are not
+//! simulated: they stay apart for good.
+
+use std::rc::Rc;
+
+use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
+use cairn_catalogue::{Catalogue, Command, Remains, SalvageCommand, VolumePhase, VolumeRecord, salvage};
+use cairn_core::event::{Command as CoreCommand, Member, MemberChange};
+
+use super::events::{Drain, Sequel};
+use super::{TICKS_PER_S, World};
+use crate::cluster::{disk_id, node_id};
+
+impl World {
+    /// One disaster, until the network is whole again.
+    pub(super) fn disaster(&mut self) {
+        self.calm_down();
+        let survivors: Vec<usize> = self.choose_survivors();
+        self.leave_behind(&survivors);
+        let lost: Vec<usize> = self.living().filter(|node| !survivors.contains(node)).collect();
+        self.note("event: the meta group loses its quorum; there survive", &survivors);
+        (self.is_struck, self.cluster.is_salvaged) = (true, true);
+        self.cut_off(&lost);
+        if self.rng.chance(60) {
+            lost.iter().for_each(|node| self.stop(*node));
+        }
+        for (place, node) in survivors.iter().copied().enumerate() {
+            if place > 0 && self.rng.chance(30) {
+                self.stop(node);
+                self.machines[node].copy = Rc::default();
+                self.note("copies of the catalogue lost in a disaster", node);
+            }
+            self.start(node);
+        }
+        if self.salvage_cluster(survivors[0]).is_some() {
+            self.go_on(&lost);
+        }
+        if self.rng.chance(50) {
+            lost.iter().for_each(|node| self.start(*node));
+            self.work(&lost);
+        }
+        self.heal();
+        lost.iter().for_each(|node| self.start(*node));
+        self.note("event: the lost nodes return", &lost);
+    }
+
+    /// Ends the other events now.
+    fn calm_down(&mut self) {
+        let end: u64 = self.tick + 60 * TICKS_PER_S;
+        loop {
+            self.sequels.iter_mut().for_each(|(at, _)| *at = 0);
+            self.drains.values_mut().for_each(|drain| drain.until = 0);
+            self.machines.iter_mut().for_each(|machine| machine.stale_until = 0);
+            self.pass(4);
+            let is_due: bool = self
+                .sequels
+                .iter()
+                .any(|(_, sequel)| !matches!(sequel, Sequel::Arrive(..)));
+            let knows = |node: usize| {
+                self.reach(node, node)
+                    .is_some_and(|own| own.space.is_some() && own.view.cluster.is_some())
+            };
+            if !is_due && self.leader().is_some() && self.living().all(knows) {
+                return;
+            }
+            assert!(
+                self.tick < end,
+                "[liveness] the cluster does not recover before a disaster"
+            );
+        }
+    }
+
+    /// A minority of the meta group, perhaps none of it, and some other nodes.
+    fn choose_survivors(&mut self) -> Vec<usize> {
+        let catalogue: Rc<Catalogue> = self.catalogue();
+        let meta = catalogue.group(GroupId::META).unwrap();
+        let (mut members, mut survivors): (Vec<usize>, Vec<usize>) =
+            self.living().partition(|node| meta.is_on(node_id(*node)));
+        survivors.retain(|_| self.rng.chance(50));
+        let count: usize = self.rng.pick(members.len().div_ceil(2));
+        for _ in 0..count.max(usize::from(survivors.is_empty())) {
+            survivors.push(members.remove(self.rng.pick(members.len())));
+        }
+        survivors
+    }
+
+    /// The cluster changes while survivors are offline.
+    fn leave_behind(&mut self, survivors: &[usize]) {
+        let percent: u64 = [100, 100, 50][self.rng.pick(3)];
+        for node in survivors {
+            if self.rng.chance(30) {
+                self.leader().and_then(|leader| self.move_replica(leader));
+                self.pass(2);
+            }
+            if self.rng.chance(percent) {
+                self.stop(*node);
+            }
+        }
+        let others: Vec<usize> = self.living().filter(|node| !survivors.contains(node)).collect();
+        self.work(&others);
+    }
+
+    /// People create, move and delete for a while, at the meta leader of these nodes.
+    fn work(&mut self, nodes: &[usize]) {
+        for _ in 0..self.rng.between(1, 4) {
+            let pause: u64 = self.rng.between(TICKS_PER_S, 4 * TICKS_PER_S);
+            self.pass(pause);
+            if let Some(leader) = nodes.iter().copied().find(|node| self.is_leader(*node)) {
+                match self.rng.below(4) {
+                    0 if !self.is_struck => self.change_volume(),
+                    0 | 1 => self.create_volume(leader),
+                    _ => None,
+                };
+                self.move_replica(leader);
+                self.move_replica(leader);
+            }
+        }
+        let pause: u64 = self.rng.below(2 * TICKS_PER_S);
+        self.pass(pause);
+    }
+
+    /// The replicas on the nodes of the catalogue that answer.
+    fn remains(&self, asker: usize, catalogue: &Catalogue) -> Vec<Remains> {
+        let nodes = catalogue.nodes.keys().map(|id| self.number(*id));
+        let engines = nodes.filter_map(|node| Some((node, self.reach(asker, node)?)));
+        let statuses = engines.flat_map(|(node, engine)| engine.groups.values().map(move |status| (node, status)));
+        statuses
+            .map(|(node, status)| Remains::of(member(node, status.replica), status, &[]))
+            .collect()
+    }
+
+    /// Asks for the salvage until the survivors have a meta leader; `None` if it is refused for want of a founder.
+    fn salvage_cluster(&mut self, asker: usize) -> Option<()> {
+        for _ in 0..30 {
+            self.pass(TICKS_PER_S / 2);
+            let copies = (0..self.machines.len()).filter_map(|node| Some(&self.reach(asker, node)?.view));
+            let best: Rc<Catalogue> = Rc::clone(copies.max_by_key(|copy| copy.applied)?);
+            let found: Vec<Remains> = self.remains(asker, &best);
+            if salvage::meta_quorum(&best, &found).is_none() {
+                let mut nodes = best.nodes.keys().map(|id| self.number(*id));
+                let founder: usize =
+                    nodes.find(|node| self.reach(asker, *node).is_some_and(|own| own.space.is_some()))?;
+                let (next, _) = salvage::refound(&best, &found, member(founder, ReplicaId(0)))?;
+                self.note("meta groups salvaged", (founder, best.applied, next.applied));
+                if best.applied < self.catalogue().applied {
+                    self.note("meta groups salvaged from an old copy", self.catalogue().applied);
+                }
+                let next: Rc<Catalogue> = Rc::new(next);
+                self.history.insert(next.applied, Rc::clone(&next));
+                self.offer(founder, &next);
+                if self.rng.chance(30) {
+                    let pause: u64 = self.rng.below(6);
+                    self.pass(pause);
+                    self.stop(founder);
+                    self.start(founder);
+                }
+            }
+            self.pass(2 * TICKS_PER_S);
+            if self.leader().is_some_and(|leader| self.reach(asker, leader).is_some()) {
+                return Some(());
+            }
+        }
+        panic!("[liveness] the survivors get no meta leader");
+    }
+
+    /// The survivors go on alone: people salvage volumes, remove the lost nodes and add new ones.
+    fn go_on(&mut self, lost: &[usize]) {
+        let removes: bool = self.rng.chance(50);
+        for node in lost.iter().copied() {
+            if self.rng.chance(30) && self.has_spare() {
+                self.stop(node);
+                self.machines[node].is_dead = true;
+                self.later(0, 5, Sequel::AddMachine);
+            }
+            if removes {
+                self.request(&Command::GiveUpDisk(disk_id(node)));
+            }
+        }
+        for volume in self.catalogue().volumes.values().filter(|volume| !volume.deleting) {
+            if self.rng.chance(50) {
+                self.salvage_volume(volume);
+            }
+        }
+        for _ in 0..2 {
+            self.pass(TICKS_PER_S / 2);
+            self.complete_salvages();
+        }
+        let survivors: Vec<usize> = self.living().filter(|node| !lost.contains(node)).collect();
+        self.work(&survivors);
+    }
+
+    /// Begins a volume's salvage, unless that is refused.
+    fn salvage_volume(&mut self, volume: &VolumeRecord) -> Option<()> {
+        let (catalogue, leader, group) = (self.catalogue(), self.leader()?, volume.group);
+        let found: Vec<Remains> = self.remains(leader, &catalogue);
+        let survivor: Member = salvage::choose(&catalogue, volume, &found, None).ok()?.member;
+        self.note("volumes salvaged", (group, survivor.replica));
+        self.dismiss_clients(group);
+        self.salvaged.insert(group);
+        self.request(&Command::Salvage(SalvageCommand::Begin { group, survivor }));
+        Some(())
+    }
+
+    /// Takes each volume's salvage one step further.
+    fn complete_salvages(&mut self) -> Option<()> {
+        let (catalogue, leader) = (self.catalogue(), self.leader()?);
+        for volume in catalogue
+            .volumes
+            .values()
+            .filter(|volume| volume.member_changes.is_salvaging())
+        {
+            let (group, order) = (volume.group, salvage::order(&catalogue, volume)?);
+            let node: usize = self.number(order.survivor.node);
+            match self.reach(leader, node).and_then(|engine| engine.groups.get(&group)) {
+                Some(status) if status.membership.generation() == order.generation => {
+                    let revision: LogIndex = status.membership.revision;
+                    self.request(&Command::Salvage(SalvageCommand::Complete {
+                        group,
+                        revision,
+                        snapshots: Vec::new(),
+                    }));
+                }
+                Some(_) => {
+                    let change: MemberChange = MemberChange::Salvage(order);
+                    self.cluster
+                        .start_command(node, CoreCommand::ChangeMembers { group, change });
+                }
+                None => {}
+            }
+        }
+        Some(())
+    }
+
+    /// What is left to people once all that will return is back: dead nodes, volumes that have really lost their quorum, and the
+    /// deletions and ends of drains that the catalogue has forgotten.
+    pub(super) fn clear_up(&mut self) {
+        self.complete_salvages();
+        let catalogue: Rc<Catalogue> = self.catalogue();
+        for record in catalogue.nodes.values() {
+            let node: usize = self.number(record.id);
+            if self.machines[node].is_dead && !catalogue.is_given_up(disk_id(node)) {
+                self.request(&Command::GiveUpDisk(disk_id(node)));
+            }
+            if record.drain.is_requested() {
+                self.drains.insert(
+                    node,
+                    Drain {
+                        retires: false,
+                        is_granted: false,
+                        until: 0,
+                    },
+                );
+            }
+        }
+        // `cairn cluster add`, where both sides have forgotten each other.
+        for node in self.serving() {
+            if !catalogue.nodes.contains_key(&node_id(node)) && catalogue.fences(self.engine(node).view.generation()) {
+                self.note("returned nodes added by hand", node);
+                self.offer(node, &catalogue);
+            }
+        }
+        let is_due =
+            |volume: &&VolumeRecord| volume.phase() == VolumePhase::Ready && !volume.member_changes.is_salvaging();
+        for volume in catalogue.volumes.values().filter(is_due) {
+            let group: GroupId = volume.group;
+            let engines = self.machines.iter().filter_map(|machine| machine.engine.as_ref());
+            let left: Vec<_> = engines
+                .filter_map(|engine| engine.groups.get(&group))
+                .filter(|own| !own.is_discarded)
+                .collect();
+            let has_quorum: bool = self.memberships.get(&group).is_some_and(|members| {
+                left.iter().filter(|own| members.is_voter(own.replica)).count() * 2 > members.voters.len()
+            });
+            if self.deleted.contains(&group) || left.is_empty() {
+                self.delete_volume(group);
+            } else if !has_quorum {
+                self.salvage_volume(volume);
+            }
+        }
+    }
+}
+
+/// A replica on a node's disk.
+pub(super) fn member(node: usize, replica: ReplicaId) -> Member {
+    Member {
+        replica,
+        node: node_id(node),
+        disk: disk_id(node),
+    }
+}

@@ -1,0 +1,54 @@
+//! Nodes that were taken for lost return to a salvaged cluster, and know more than its catalogue.
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
+
+use crate::scene::{self, PATIENCE};
+
+fn cairn(cluster: &Cluster, engines: &[usize], words: &str) -> Result<String> {
+    wait::until(words, PATIENCE, || {
+        Ok(cluster.cairn_to(engines).args(words.split(' ')).ok()?.stdout)
+    })
+}
+
+#[test]
+fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catalogue() -> Result<()> {
+    let options = ClusterOptions {
+        disk_bytes: 256 << 20,
+        ..scene::options()
+    };
+    with_fresh(&options, |cluster| {
+        let (old, survivor): ([usize; 3], usize) = ([0, 1, 2], cluster.add_engine(&options)?);
+        cairn(cluster, &old, "volume create v --size 4MiB --replicas 1 --near a")?;
+        Client::connect(&cluster.engines[0].nbd_tcp(), "v")?.write(0, &[7; 4096])?;
+        // The survivor makes this one from its own copy of the catalogue, which then has the first, too.
+        cairn(cluster, &old, "volume create later --size 4MiB --replicas 1 --near d")?;
+        Client::connect(&cluster.engines[survivor].nbd_tcp(), "later")?.write(0, &[1; 4096])?;
+        cluster.engines[survivor].terminate(PATIENCE)?;
+        cairn(cluster, &old, "cluster remove d --force")?;
+        cairn(cluster, &old, "volume delete later --force")?;
+        cairn(cluster, &old, "volume move v --from a --to b")?;
+        wait::until("the survivor is forgotten", PATIENCE, || {
+            ensure!(!cairn(cluster, &old, "node list")?.contains("\nd "));
+            Ok(())
+        })?;
+        cluster.engines[..3].iter().try_for_each(Engine::pause)?;
+        cluster.engines[survivor].start()?;
+        let salvaged: Result<String> = cairn(cluster, &[survivor], "cluster salvage --yes");
+        cluster.engines[..3].iter().try_for_each(Engine::resume)?;
+        salvaged?;
+        wait::until("the volume is found where it is now", PATIENCE, || {
+            let shown: String = cairn(cluster, &[survivor], "volume show v --json")?;
+            let volume: serde_json::Value = serde_json::from_str(&shown)?;
+            ensure!(
+                volume["replicas"][0]["node"] == "b" && volume["health"] == "healthy",
+                "{shown}"
+            );
+            Ok(())
+        })?;
+        ensure!(Client::connect(&cluster.engines[survivor].nbd_tcp(), "v")?.read(0, 4096)?[0] == 7);
+        Ok(())
+    })
+}
