@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::client::ClientId;
-use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, SnapshotId};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, REGIONS_MAX, SnapshotId};
 use cairn_core::event::Member;
 
 use crate::former::{Fate, FormerNode};
@@ -129,6 +129,17 @@ impl Catalogue {
     /// Whether the disk was given up, and no group has a member on it any more.
     pub fn is_removed(&self, disk: DiskId) -> bool {
         self.replacements.get(&disk).is_some_and(Replacement::is_done)
+    }
+
+    /// The regions of this whole disk that are or were replaced by another disk.
+    pub fn replaced_regions(&self, disk: DiskId) -> impl Iterator<Item = &Replacement> + Clone {
+        let regions = (0..REGIONS_MAX).filter_map(move |number| self.replacements.get(&disk.region(number)));
+        regions.filter(|known| !known.is_spread() && !known.is_taken_out())
+    }
+
+    /// Whether the disk was lost before another one was named to replace it.
+    pub(crate) fn was_lost(&self, disk: DiskId) -> bool {
+        self.replaced_regions(disk).any(|known| known.was_lost)
     }
 
     /// The disk whose replacement by one other disk this move is a part of.

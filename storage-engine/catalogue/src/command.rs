@@ -4,6 +4,7 @@ use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, Sn
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
 
+use crate::catalogue::Catalogue;
 use crate::former::Fate;
 use crate::member_changes::MoveStep;
 use crate::policy::{Domain, DrainRequest, PolicyChange};
@@ -370,8 +371,13 @@ pub enum PlacementCommand {
     },
     /// A volume stays in the pool that it came from; the planner brings back what has moved.
     CancelPoolMove(GroupId),
-    /// A disk that is being replaced stays in service, with the replicas that have not left it.
-    CancelReplacement(DiskId),
+    /// A disk that is being replaced is as before, in all its regions, with the replicas that have not left it.
+    CancelReplacement {
+        /// Any of its regions.
+        disk: DiskId,
+        /// It was lost before, and is again.
+        stays_lost: bool,
+    },
     /// Notes how a node leaves, before its last disk is given up, or corrects that afterwards.
     SetFate {
         /// The node.
@@ -385,6 +391,16 @@ pub enum PlacementCommand {
     CancelEmptying(DiskId),
     /// A disk that was emptied is taken out for good.
     RemoveDisk(DiskId),
+}
+
+impl PlacementCommand {
+    /// The cancellation of a disk's replacement, by what this catalogue remembers of the disk.
+    pub fn cancel_replacement(catalogue: &Catalogue, disk: DiskId) -> Self {
+        Self::CancelReplacement {
+            disk,
+            stays_lost: catalogue.was_lost(disk),
+        }
+    }
 }
 
 impl From<PlacementCommand> for Command {

@@ -131,7 +131,9 @@ fn decide_on_placement(catalogue: &Catalogue, command: &PlacementCommand) -> Dec
         PlacementCommand::Rebuild { group, replica, place } => moves::rebuild(catalogue, *group, *replica, *place),
         PlacementCommand::CancelMoves { group, joining } => cancellation::of_moves(catalogue, *group, *joining),
         PlacementCommand::CancelPoolMove(group) => cancellation::of_pool_move(catalogue, *group),
-        PlacementCommand::CancelReplacement(disk) => cancellation::of_replacement(catalogue, *disk),
+        PlacementCommand::CancelReplacement { disk, stays_lost } => {
+            cancellation::of_replacement(catalogue, *disk, *stays_lost)
+        }
         PlacementCommand::SetFate { node, fate } => departures::set_fate(catalogue, *node, *fate),
         PlacementCommand::EmptyDisk(disk) => departures::empty_disk(catalogue, *disk),
         PlacementCommand::CancelEmptying(disk) => departures::cancel_emptying(catalogue, *disk),

@@ -313,6 +313,8 @@ pub struct Replacement {
     pub groups: u32,
     /// Those of them that still have.
     pub left: u32,
+    /// It was lost before `new` was named. No verdict of an unsalvaged cluster may depend on it: engines of earlier versions do not keep it.
+    pub was_lost: bool,
 }
 
 impl Replacement {

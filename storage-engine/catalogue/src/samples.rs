@@ -263,7 +263,10 @@ fn placement() -> impl Strategy<Value = Command> {
                 joining: replica,
             },
             4 => PlacementCommand::CancelPoolMove(group),
-            _ => PlacementCommand::CancelReplacement(place.1),
+            _ => PlacementCommand::CancelReplacement {
+                disk: place.1,
+                stays_lost: flag,
+            },
         })
     })
 }

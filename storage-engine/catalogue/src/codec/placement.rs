@@ -40,7 +40,10 @@ pub(super) fn command_to_wire(command: PlacementCommand) -> wire::Placement {
             replica: joining.get(),
         }),
         PlacementCommand::CancelPoolMove(group) => Kind::CancelPoolMove(group.get()),
-        PlacementCommand::CancelReplacement(disk) => Kind::CancelReplacement(named(disk)),
+        PlacementCommand::CancelReplacement { disk, stays_lost } => Kind::CancelReplacement(wire::CancelReplacement {
+            disk: disk.to_bytes().to_vec(),
+            stays_lost,
+        }),
         PlacementCommand::SetFate { node, fate } => Kind::SetFate(wire::SetFate {
             node: node.to_bytes().to_vec(),
             fate: fate.code(),
@@ -86,7 +89,10 @@ pub(super) fn command_from_wire(message: wire::Placement) -> Result<PlacementCom
             joining: ReplicaId(cancel.replica),
         },
         Kind::CancelPoolMove(group) => PlacementCommand::CancelPoolMove(GroupId(group)),
-        Kind::CancelReplacement(named) => PlacementCommand::CancelReplacement(disk_id(&named.disk)?),
+        Kind::CancelReplacement(cancel) => PlacementCommand::CancelReplacement {
+            disk: disk_id(&cancel.disk)?,
+            stays_lost: cancel.stays_lost,
+        },
         Kind::SetFate(set) => PlacementCommand::SetFate {
             node: node_id(&set.node)?,
             fate: fate(set.fate)?,

@@ -87,6 +87,7 @@ fn replacement_to_wire(replacement: &Replacement) -> wire::Replacement {
         new_node: replacement.new_node.to_bytes().to_vec(),
         groups: replacement.groups,
         left: replacement.left,
+        was_lost: replacement.was_lost,
     }
 }
 
@@ -98,6 +99,7 @@ fn replacement_from_wire(replacement: &wire::Replacement) -> Result<Replacement,
         new_node: node_id(&replacement.new_node)?,
         groups: replacement.groups,
         left: replacement.left,
+        was_lost: replacement.was_lost,
     })
 }
 

@@ -4,13 +4,14 @@
 //! departs. From then on only the group's own log knows whether it votes, so the move is marked [`MoveStep::Withdraw`], and the group's
 //! leader finds out ([`crate::steps`]).
 
-use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
+use cairn_core::event::Member;
 
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
 use crate::commands::settings::living;
 use crate::group::Group;
-use crate::member_changes::{MemberChanges, MoveStep, ReplicaMove};
+use crate::member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 use crate::records::{Cluster, VolumeRecord};
 
 /// The group's record with these moves cancelled; `None` if that changes nothing.
@@ -77,7 +78,7 @@ pub(crate) fn of_replacements(catalogue: &Catalogue, disks: impl IntoIterator<It
     let (mut after, mut all): (Option<Catalogue>, Vec<Change>) = (None, Vec::new());
     for disk in disks {
         let after: &mut Catalogue = after.get_or_insert_with(|| catalogue.clone());
-        let changes: Vec<Change> = of_replacement(after, disk)
+        let changes: Vec<Change> = of_replacement(after, disk, after.was_lost(disk))
             .map(|(_, changes)| changes)
             .unwrap_or_default();
         carry_out(after, catalogue.applied, &changes);
@@ -87,26 +88,30 @@ pub(crate) fn of_replacements(catalogue: &Catalogue, disks: impl IntoIterator<It
 }
 
 /// Decides on [`crate::PlacementCommand::CancelReplacement`]. A move that has changed a voter ends as an ordinary one.
-pub(crate) fn of_replacement(catalogue: &Catalogue, old: DiskId) -> Decision {
-    let Some(known) = catalogue
-        .replacements
-        .get(&old)
-        .filter(|known| !known.is_spread() && !known.is_taken_out())
-    else {
-        return Ok((Outcome::Done, Vec::new()));
-    };
-    if known.is_done() {
+pub(crate) fn of_replacement(catalogue: &Catalogue, old: DiskId, stays_lost: bool) -> Decision {
+    let regions: Vec<&Replacement> = catalogue.replaced_regions(old).collect();
+    if let Some(known) = regions.first().filter(|_| regions.iter().all(|known| known.is_done())) {
         return Err(Refusal::Precondition(format!(
-            "disk {old} was replaced by {} already: format it anew to use it again",
-            known.new
+            "disk {} was replaced by {} already: format it anew to use it again",
+            old.whole(),
+            known.new.whole()
         )));
     }
+    let is_there = |member: &Member| regions.iter().any(|known| known.old == member.disk);
     let cancelled = |group: Group<'_>| {
-        let leaves = |own: &&ReplicaMove| own.leaving.iter().any(|member| member.disk == old);
+        let leaves = |own: &&ReplicaMove| own.leaving.iter().any(is_there);
         let moves: Vec<&ReplicaMove> = group.changes.moves.iter().filter(leaves).collect();
         without(catalogue, &group, &moves)
     };
     let mut changes: Vec<Change> = catalogue.groups().filter_map(cancelled).collect();
-    changes.push(Change::KeepDisk(old));
+    changes.extend(regions.iter().map(|known| match stays_lost {
+        true => Change::Replacement(Replacement {
+            new: DiskId::NIL,
+            new_node: NodeId::NIL,
+            was_lost: false,
+            ..**known
+        }),
+        false => Change::KeepDisk(known.old),
+    }));
     Ok((Outcome::Done, changes))
 }

@@ -128,6 +128,7 @@ pub(crate) fn remove_disk(catalogue: &Catalogue, disk: DiskId) -> Decision {
         new_node: old_node,
         groups: 0,
         left: 0,
+        was_lost: false,
     };
     // Its engine runs on, so the node keeps its record, and with that its drain.
     changes.push(Change::Replacement(taken_out));

@@ -49,6 +49,7 @@ pub(crate) fn give_up(catalogue: &Catalogue, disk: DiskId) -> Decision {
         new_node: NodeId::NIL,
         groups: known.map_or(0, |known| known.groups).max(left),
         left,
+        was_lost: false,
     };
     if known == Some(&replacement) {
         return Ok((Outcome::Done, Vec::new()));

@@ -62,6 +62,7 @@ pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decisi
         new_node: new_node.id,
         groups: left,
         left,
+        was_lost: catalogue.is_given_up(old),
     };
     let mut changes = plan.changes;
     changes.push(Change::Cluster(plan.cluster));

@@ -31,7 +31,7 @@ impl Planner {
             let (command, why): (Command, &'static str) = if let Some(old) = catalogue.replaced_disk(own) {
                 // Somebody has chosen this disk, and other groups are on their way to it.
                 stuck?;
-                (PlacementCommand::CancelReplacement(old).into(), blocking()?)
+                (PlacementCommand::cancel_replacement(catalogue, old).into(), blocking()?)
             } else if group.is_addition(own) {
                 // Without a stored count, nobody would add them again.
                 let count: Option<u32> = group.volume.map_or(Some(u32::MAX), |volume| volume.policy.replicas);

@@ -178,6 +178,7 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
                 new_node: NodeId::NIL,
                 groups: 1,
                 left: 1,
+                was_lost: false,
             };
             lost.replacements.insert(old, given_up);
         }

@@ -73,24 +73,19 @@ pub(super) async fn replace(
 /// Cancels the disk's replacement, and says how far that had come; `None` if it has none.
 async fn cancel(engine: &Engine, old: DiskId) -> Result<Option<api::Replacement>, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
-    let regions: Vec<DiskId> = convert::regions_of(&catalogue, old);
-    let replaced = || {
-        regions
-            .iter()
-            .filter_map(|region| catalogue.replacements.get(region))
-            .filter(|known| !known.is_spread() && !known.is_taken_out())
-    };
-    // A region that is emptied already stays out of service, unless all are: then the refusal says so.
-    let is_over: bool = replaced().all(cairn_catalogue::Replacement::is_done);
-    for known in replaced().filter(|known| is_over || !known.is_done()) {
+    let replaced = catalogue
+        .replaced_regions(old)
+        .map(|known| convert::replacement(&catalogue, known));
+    let summed: Option<api::Replacement> = regions::replacements(replaced).pop();
+    if summed.is_some() {
         rules::catalogue_with(engine, rules::PLACEMENT).await?;
         engine
             .meta
-            .execute(&PlacementCommand::CancelReplacement(known.old).into())
+            .execute(&PlacementCommand::cancel_replacement(&catalogue, old).into())
             .await?;
-        tracing::info!(old = %known.old, "a disk's replacement is cancelled");
+        tracing::info!(%old, "a disk's replacement is cancelled");
     }
-    Ok(regions::replacements(replaced().map(|known| convert::replacement(&catalogue, known))).pop())
+    Ok(summed)
 }
 
 /// How far a replacement is.

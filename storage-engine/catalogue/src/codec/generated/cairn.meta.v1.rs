@@ -339,6 +339,13 @@ pub struct NamedDisk {
     #[prost(bytes = "vec", tag = "1")]
     pub disk: ::prost::alloc::vec::Vec<u8>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelReplacement {
+    #[prost(bytes = "vec", tag = "1")]
+    pub disk: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bool, tag = "2")]
+    pub stays_lost: bool,
+}
 /// A new replica takes the place of another. Its number is given when the command is applied.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveReplica {
@@ -397,7 +404,7 @@ pub mod placement {
         #[prost(uint64, tag = "5")]
         CancelPoolMove(u64),
         #[prost(message, tag = "6")]
-        CancelReplacement(super::NamedDisk),
+        CancelReplacement(super::CancelReplacement),
         #[prost(message, tag = "7")]
         SetFate(super::SetFate),
         #[prost(message, tag = "8")]
@@ -659,6 +666,9 @@ pub struct Replacement {
     pub groups: u32,
     #[prost(uint32, tag = "6")]
     pub left: u32,
+    /// before `new` was named
+    #[prost(bool, tag = "7")]
+    pub was_lost: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Volume {

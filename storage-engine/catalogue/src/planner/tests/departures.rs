@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use cairn_api::ids::DiskId;
+
 use super::Scene;
 use crate::codec::{decode_catalogue, decode_command, encode_catalogue, encode_command};
 use crate::observation::Observation;
 use crate::planner::admission;
 use crate::samples::{disk, node, record, run};
-use crate::{Command, Fate, Group, PlacementCommand};
+use crate::{Catalogue, Command, DiskRecord, Fate, Group, NodeRecord, PlacementCommand, Replacement};
 
 #[test]
 fn only_a_retired_node_is_kept_from_registering_again() {
@@ -96,5 +98,33 @@ fn a_replica_that_gets_nowhere_is_explained_with_the_time() {
             .note_progress(&scene.catalogue, &seen, Duration::from_secs(at_s));
         let plan: String = scene.planner.explain(&scene.catalogue, &seen, &group).plan;
         assert!(plan.contains(expected), "{plan}");
+    }
+}
+
+#[test]
+fn a_cancelled_replacement_leaves_all_regions_as_they_were() {
+    for is_lost in [false, true] {
+        let mut scene = Scene::new(4, &[&[1, 2, 3]]);
+        let (mut own, empty): (NodeRecord, DiskId) = (record(3), disk(3).region(1));
+        own.disks.push(DiskRecord {
+            id: empty,
+            ..own.disks[0].clone()
+        });
+        scene.run(Command::RegisterNode(own));
+        if is_lost {
+            scene.run(Command::GiveUpDisk(disk(3)));
+        }
+        for old in [disk(3), empty] {
+            scene.run(Command::ReplaceDisk { old, new: disk(4) });
+        }
+        assert!(scene.catalogue.is_out_for_good(empty));
+        let stored: Catalogue = decode_catalogue(&encode_catalogue(&scene.catalogue)).unwrap();
+        let cancel: Command = PlacementCommand::cancel_replacement(&stored, disk(3)).into();
+        scene.run(decode_command(&encode_command(1, &cancel)).unwrap().1);
+        assert_eq!(scene.catalogue.moves().count(), 0);
+        for region in [disk(3), empty] {
+            let is_spread: Option<bool> = scene.catalogue.replacements.get(&region).map(Replacement::is_spread);
+            assert_eq!(is_spread, is_lost.then_some(true));
+        }
     }
 }

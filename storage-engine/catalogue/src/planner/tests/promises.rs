@@ -185,7 +185,7 @@ fn a_replacement_is_cancelled_but_for_moves_that_change_voters_already() {
         new: disk(4),
     });
     advance(&mut scene, MoveStep::Switch);
-    scene.run(PlacementCommand::CancelReplacement(disk(3)));
+    scene.run(PlacementCommand::cancel_replacement(&scene.catalogue, disk(3)));
     scene.settle();
     assert_eq!(
         [GroupId::META, FIRST, FIRST.next()].map(|group| scene.nodes_of(group)),
