@@ -1,5 +1,6 @@
-//! Brings back a node that was retired and forgotten, once its engine runs again and nothing says any more that it leaves: it was
-//! uncordoned, or its Node was recreated. The engines keep such a node out until somebody adds it.
+//! Brings back a node that the operator retired, once its engine runs again and nothing says any more that it leaves: it was
+//! uncordoned, or its Node was recreated. The engines keep a retired node out until somebody adds it. One that a person retired is left to
+//! that person.
 
 use cairn_api::control::Health;
 use cairn_client::{Engines, Failure, joining};
@@ -7,14 +8,15 @@ use cairn_client::{Engines, Failure, joining};
 use super::observe::ObservedNodes;
 use super::permits::NodeView;
 use crate::context::Context;
-use crate::health;
+use crate::health::{self, Holder};
 
 fn is_wanted_back(node: &NodeView, health: &Health) -> bool {
-    let mut former = health.former_nodes.iter();
+    // The latest comes first.
+    let former = health.former_nodes.iter().find(|former| former.name == node.name);
     node.is_served
         && node.leaves.is_none()
         && health::node(health, &node.name).is_none()
-        && former.any(|former| former.name == node.name && former.fate == "retired")
+        && former.is_some_and(|former| former.fate == "retired" && former.retired_by == [Holder::Retire.name()])
 }
 
 /// Adds those nodes. One that cannot be added now is tried again at the next look.
@@ -45,14 +47,14 @@ mod tests {
     use cairn_api::control::FormerNode;
 
     use super::*;
-    use crate::health::Holder;
 
     #[test]
-    fn a_retired_node_is_added_only_when_it_no_longer_leaves() {
-        let wanted = |fate: &str, leaves: Option<Holder>| {
+    fn a_node_is_added_only_if_the_operator_retired_it_and_it_no_longer_leaves() {
+        let wanted = |fate: &str, by: &[&str], leaves: Option<Holder>| {
             let former = FormerNode {
                 name: "d".to_owned(),
                 fate: fate.to_owned(),
+                retired_by: by.iter().map(|holder| (*holder).to_owned()).collect(),
                 ..FormerNode::default()
             };
             let node = NodeView {
@@ -69,9 +71,10 @@ mod tests {
                 },
             )
         };
-        assert!(wanted("retired", None));
-        assert!(!wanted("retired", Some(Holder::Retire)));
-        assert!(!wanted("retired", Some(Holder::Drain)));
-        assert!(!wanted("lost", None));
+        assert!(wanted("retired", &["retire"], None));
+        assert!(!wanted("retired", &["retire"], Some(Holder::Retire)));
+        assert!(!wanted("retired", &["retire"], Some(Holder::Drain)));
+        assert!(!wanted("lost", &[], None));
+        assert!(!wanted("retired", &["cli"], None) && !wanted("retired", &["cli", "retire"], None));
     }
 }

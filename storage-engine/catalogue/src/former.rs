@@ -56,4 +56,6 @@ pub struct FormerNode {
     pub fate: Fate,
     /// The paths of its whole disks.
     pub disks: BTreeMap<DiskId, String>,
+    /// The holders of the drains that retired it.
+    pub retired_by: Vec<String>,
 }

@@ -397,6 +397,9 @@ pub struct FormerNode {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// the holders of the drains that retired it
+    #[prost(string, repeated, tag = "5")]
+    pub retired_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -229,6 +229,7 @@ fn former_to_wire(former: &FormerNode) -> wire::FormerNode {
         name: former.name.clone(),
         fate: former.fate.code(),
         disks: former.disks.iter().map(disk).collect(),
+        retired_by: former.retired_by.clone(),
     }
 }
 
@@ -239,6 +240,7 @@ fn former_from_wire(former: wire::FormerNode) -> Result<FormerNode, CodecError> 
         name: former.name,
         fate: fate(former.fate)?,
         disks: disks.into_iter().collect(),
+        retired_by: former.retired_by,
     })
 }
 

@@ -42,6 +42,13 @@ pub(crate) fn set_fate(catalogue: &Catalogue, id: NodeId, fate: Fate) -> Decisio
             id,
             name: node.name.clone(),
             fate,
+            retired_by: node
+                .drain
+                .requests
+                .iter()
+                .filter(|(_, request)| request.retires)
+                .map(|(holder, _)| holder.clone())
+                .collect(),
             disks: node
                 .disks
                 .iter()

@@ -285,6 +285,7 @@ pub(crate) fn former_nodes(catalogue: &Catalogue) -> Vec<api::FormerNode> {
         node_id: former.id.to_string(),
         name: former.name.clone(),
         fate: former.fate.name().to_owned(),
+        retired_by: former.retired_by.clone(),
         disks: former
             .disks
             .iter()

@@ -434,6 +434,8 @@ pub struct FormerNode {
     /// ids and paths only
     #[prost(message, repeated, tag = "4")]
     pub disks: ::prost::alloc::vec::Vec<Disk>,
+    #[prost(string, repeated, tag = "5")]
+    pub retired_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What is recorded already stays as it is.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -9,17 +9,29 @@ use crate::codec::{decode_catalogue, decode_command, encode_catalogue, encode_co
 use crate::observation::Observation;
 use crate::planner::admission;
 use crate::samples::{disk, node, record, run};
-use crate::{Catalogue, Command, DiskRecord, Fate, Group, NodeRecord, PlacementCommand, Replacement};
+use crate::{
+    Catalogue, Command, DiskRecord, DrainRequest, Fate, Group, MaintenanceCommand, NodeRecord, PlacementCommand,
+    Replacement,
+};
 
 #[test]
 fn only_a_retired_node_is_kept_from_registering_again() {
     for fate in [Fate::Lost, Fate::Removed, Fate::Retired] {
         let mut scene = Scene::new(3, &[]);
         scene.run(Command::RegisterNode(record(4)));
+        for (holder, retires) in [("cli", true), ("upgrade", false)] {
+            let request = Some(DrainRequest { retires, valid_s: 60 });
+            scene.run(MaintenanceCommand::SetDrain {
+                node: node(4),
+                holder: holder.to_owned(),
+                request,
+            });
+        }
         scene.run(PlacementCommand::SetFate { node: node(4), fate });
         assert_eq!(scene.catalogue.former_nodes().count(), 0);
         scene.run(Command::GiveUpDisk(disk(4)));
         assert_eq!(scene.catalogue.node_name(node(4)), record(4).name);
+        assert_eq!(scene.catalogue.former_nodes().next().unwrap().retired_by, ["cli"]);
         assert_eq!(
             decode_catalogue(&encode_catalogue(&scene.catalogue)).unwrap(),
             scene.catalogue
