@@ -132,6 +132,9 @@ pub(crate) struct DeviceStatus {
     /// pool's `selector.devices`.
     #[serde(default)]
     pub(crate) claimable: bool,
+    /// Whether it was removed or replaced as a disk of this cluster. Pools pass it over until it is formatted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) removed: bool,
     /// Why the device cannot be claimed, or only by name.
     #[serde(default)]
     pub(crate) reason: String,

@@ -142,6 +142,7 @@ fn device(device: &Device, volume: Option<String>) -> DeviceStatus {
         disk_id: device.disk_id.clone(),
         usable: device.usable,
         claimable: device.usable && doubt.is_none(),
+        removed: device.removed,
         reason: doubt.unwrap_or_else(|| device.reason.clone()),
     }
 }

@@ -106,8 +106,8 @@ fn judge<'a>(claim: bool, selector: &Selector, node: &str, device: &'a DeviceSta
         (true, false, true) if device.claimable => Judgement::Claim { named: false },
         (true, false, true) => Judgement::Doubtful(&device.reason),
         (true, false, false) => Judgement::Candidate,
-        (false, true, _) => Judgement::Blocked(&device.reason),
-        (false, false, _) => Judgement::Other(&device.reason),
+        (false, true, _) if !device.removed => Judgement::Blocked(&device.reason),
+        (false, ..) => Judgement::Other(&device.reason),
     }
 }
 
@@ -197,6 +197,18 @@ mod tests {
             (0, vec!["/dev/x of a (1 GiB): is volume v".to_owned()])
         );
         assert!(plan_of(&["/dev/x"]).claims[0].named);
+    }
+
+    #[test]
+    fn a_disk_that_was_taken_out_is_no_problem_although_it_is_named() {
+        let mut nodes = [node("a", &[("/dev/y", false)], &[])];
+        nodes[0].status.as_mut().unwrap().devices[0].removed = true;
+        let wish = DeviceSelector {
+            devices: vec!["/dev/y".to_owned()],
+            ..DeviceSelector::default()
+        };
+        let plan: Plan = plan("default", true, &Selector::new(&wish), &nodes);
+        assert_eq!((plan.claims.len(), plan.blocked.len(), plan.others.len()), (0, 0, 1));
     }
 
     #[test]

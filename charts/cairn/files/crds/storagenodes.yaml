@@ -124,6 +124,9 @@ spec:
                         default: ""
                         description: Why the device cannot be claimed, or only by name.
                         type: string
+                      removed:
+                        description: Whether it was removed or replaced as a disk of this cluster. Pools pass it over until it is formatted.
+                        type: boolean
                       rotational:
                         default: false
                         description: Whether it is a rotational disk.

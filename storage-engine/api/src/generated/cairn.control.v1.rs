@@ -147,6 +147,9 @@ pub struct Device {
     /// nothing speaks for that; absent from engines that cannot tell.
     #[prost(string, optional, tag = "11")]
     pub doubt: ::core::option::Option<::prost::alloc::string::String>,
+    /// it was removed or replaced as a disk of this cluster, and is unusable until it is formatted
+    #[prost(bool, tag = "12")]
+    pub removed: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -32,8 +32,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The devices of this machine.
 pub(super) async fn list(engine: &Engine) -> Result<api::ListDevicesReply, Status> {
     let devices = look(engine).await?;
+    let view: Arc<Catalogue> = engine.meta.view();
     Ok(api::ListDevicesReply {
-        devices: devices.into_iter().map(message).collect(),
+        devices: devices.into_iter().map(|device| message(&view, device)).collect(),
     })
 }
 
@@ -51,7 +52,18 @@ async fn look(engine: &Engine) -> Result<Vec<Device>, Status> {
     devices.map_err(|error| Status::internal(format!("the devices of this machine cannot be listed: {error}")))
 }
 
-fn message(device: Device) -> api::Device {
+/// Whether the cluster never uses the disk again.
+fn is_out(view: &Catalogue, disk: DiskId) -> bool {
+    convert::regions_of(view, disk)
+        .into_iter()
+        .all(|region| view.is_out_for_good(region))
+}
+
+fn message(view: &Catalogue, mut device: Device) -> api::Device {
+    let removed: bool = device.label.as_ref().is_some_and(|label| is_out(view, label.disk));
+    if removed {
+        device.problem = Some("was removed or replaced: `cairn disk format --force` makes it usable again".to_owned());
+    }
     let text = |path: &PathBuf| path.display().to_string();
     api::Device {
         path: text(&device.path),
@@ -65,6 +77,7 @@ fn message(device: Device) -> api::Device {
         disk_id: device.label.map(|label| label.disk.to_string()).unwrap_or_default(),
         links: device.links.iter().map(text).collect(),
         doubt: Some(device.doubt.unwrap_or_default()),
+        removed,
     }
 }
 
@@ -137,11 +150,7 @@ pub(super) async fn add(engine: &Arc<Engine>, request: &api::AddDiskRequest) -> 
 fn check_in_service(engine: &Engine, disk: DiskId, path: &str) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.view();
     let name: &str = &engine.config.name;
-    let is_out: bool = view.is_out_for_good(disk)
-        && convert::regions_of(&view, disk)
-            .into_iter()
-            .all(|region| view.is_out_for_good(region));
-    let (fate, first): (&str, String) = match view.replacements.get(&disk).filter(|_| is_out) {
+    let (fate, first): (&str, String) = match view.replacements.get(&disk).filter(|_| is_out(&view, disk)) {
         None => return Ok(()),
         Some(known) if known.is_taken_out() => ("removed", String::new()),
         Some(_) => ("replaced", format!("`cairn disk remove {name}:{path}`, then ")),
@@ -281,5 +290,40 @@ async fn wait(engine: &Engine, disk: DiskId) -> api::Disk {
             return regions::disks(&each).pop().unwrap_or_default();
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::ids::{ClusterId, NodeId};
+    use cairn_catalogue::samples::{disk, record, run, sample};
+    use cairn_catalogue::{Command, PlacementCommand};
+
+    use super::*;
+
+    #[test]
+    fn a_disk_that_was_taken_out_is_not_offered_again() {
+        let mut view: Catalogue = sample(3);
+        let shown = |view: &Catalogue| {
+            let label = DiskLabel {
+                disk: disk(4),
+                cluster: ClusterId::NIL,
+                node: NodeId::NIL,
+                size_bytes: 1 << 30,
+                regions: 1,
+            };
+            message(
+                view,
+                Device {
+                    label: Some(label),
+                    ..Device::default()
+                },
+            )
+        };
+        run(&mut view, &Command::RegisterNode(record(4))).unwrap();
+        run(&mut view, &PlacementCommand::EmptyDisk(disk(4)).into()).unwrap();
+        assert!(shown(&view).usable && !shown(&view).removed);
+        run(&mut view, &PlacementCommand::RemoveDisk(disk(4)).into()).unwrap();
+        assert!(!shown(&view).usable && shown(&view).removed);
     }
 }

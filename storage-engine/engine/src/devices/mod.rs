@@ -20,7 +20,7 @@ pub(crate) use judge::Own;
 pub use scout::Scout;
 
 /// A whole disk or a partition.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Device {
     /// A name that stays the same where there is one, else the kernel's, below `/dev`.
     pub path: PathBuf,
