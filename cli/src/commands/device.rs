@@ -86,7 +86,9 @@ pub(crate) async fn change_pool(context: &Context, args: &MoveDiskArgs) -> Resul
         change_pool: true,
         ..control::AddDiskRequest::default()
     };
-    send(context, &find(context, &node).await?, &doing, request).await
+    let engine: Engine = find(context, &node).await?;
+    super::earlier::check_pool_change(context, &engine.address, &doing).await?;
+    send(context, &engine, &doing, request).await
 }
 
 async fn send(

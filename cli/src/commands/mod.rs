@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod device;
 pub(crate) mod disk;
 pub(crate) mod disk_removal;
+mod earlier;
 pub(crate) mod init;
 pub(crate) mod key;
 pub(crate) mod manual;

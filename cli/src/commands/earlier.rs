@@ -1,0 +1,67 @@
+//! Checks that engines of an earlier release do not make. Such an engine ignores the field of a request that asks for them, also when it
+//! only passes the request on, so during an upgrade they are made here.
+
+use cairn_api::control::{ClusterStatus, GetNodeRequest, NodeInfo, NodeStatus, Replica, Volume};
+use tonic::Response;
+
+use crate::context::Context;
+use crate::error::{CliError, Kind};
+
+/// The version of the catalogue's rules from which engines make these checks.
+const RULES: u32 = 6;
+
+/// Refuses to remove a silent node without which a volume has no quorum.
+pub(super) async fn check_removal(context: &Context, node: &str, doing: &str) -> Result<(), CliError> {
+    let cluster: ClusterStatus = context.cluster().await?;
+    let has_earlier: bool = cluster
+        .nodes
+        .iter()
+        .flat_map(|own| &own.info)
+        .any(|info| info.rules < RULES);
+    let silent = cluster
+        .nodes
+        .iter()
+        .filter(|own: &&NodeStatus| has_earlier && !own.reachable);
+    let meant = silent
+        .flat_map(|own| &own.spec)
+        .filter(|spec| spec.name == node || spec.node_id == node);
+    let needing = meant.flat_map(|spec| cluster.volumes.iter().filter(|volume| needs(volume, &spec.node_id)));
+    let names: Vec<String> = needing.map(|volume| format!("'{}'", volume.name)).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::new(
+        Kind::Refused,
+        format!(
+            "{doing}: data would be lost with it: these volumes have no quorum without it: {}",
+            names.join(", ")
+        ),
+        "start the missing nodes, or see `cairn disk export`; --force removes the node all the same",
+    ))
+}
+
+fn needs(volume: &Volume, node_id: &str) -> bool {
+    let is_alive = |replica: &&Replica| {
+        let status = replica.status.as_ref().filter(|status| !status.disk_unresponsive);
+        replica.node_id != node_id
+            && status.is_some_and(|status| !["damaged", "removed"].contains(&status.role.as_str()))
+    };
+    volume.health != "deleting"
+        && volume.replicas.iter().any(|replica| replica.node_id == node_id)
+        && volume.replicas.iter().filter(is_alive).count() * 2 <= volume.replicas.len()
+}
+
+/// Refuses to ask an engine for a change of pool that would take the request for one to add the device, and format it.
+pub(super) async fn check_pool_change(context: &Context, address: &str, doing: &str) -> Result<(), CliError> {
+    let ask =
+        async |client: &mut cairn_client::Client| client.get_node(GetNodeRequest {}).await.map(Response::into_inner);
+    let info: NodeInfo = context.engines.ask(address, doing, ask).await?;
+    if info.rules >= RULES {
+        return Ok(());
+    }
+    Err(CliError::new(
+        Kind::Precondition,
+        format!("{doing}: engine '{}' is of an earlier release", info.name),
+        "upgrade all engines first",
+    ))
+}
