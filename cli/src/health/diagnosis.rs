@@ -74,6 +74,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
             disk(&mut found, one, look.disks.get(&one.disk_id));
         }
     }
+    salvages(&mut found, look);
     for name in &look.lost {
         found.add(
             "NodeLost",
@@ -118,6 +119,24 @@ fn volumes(found: &mut Found, look: &ClusterState, health: &str, id: &str, verb:
         verb[usize::from(all.len() > 1)]
     );
     found.add(id, sentence, &[("VOLUME", first.word())]);
+}
+
+fn salvages(found: &mut Found, look: &ClusterState) {
+    for name in &look.health.salvaging {
+        let volume: Option<&VolumeView> = look.cluster.volumes.iter().find(|volume| volume.name == *name);
+        let word: &str = volume.map_or(name, |volume| volume.word());
+        found.add(
+            "SalvageUnfinished",
+            format!("The salvage of volume {word} is not complete"),
+            &[("VOLUME", word)],
+        );
+    }
+    if let Some(engine) = look.engines.iter().find(|engine| !engine.rival.is_empty()) {
+        let (node, rival): (&str, &str) = (&engine.node, &engine.rival);
+        let sentence: String =
+            format!("Node {node} and the engine at {rival} are from two different salvages of the cluster");
+        found.add("RivalSalvages", sentence, &[]);
+    }
 }
 
 fn silence(look: &ClusterState, node: &NodeView) -> String {
@@ -281,6 +300,23 @@ mod tests {
         assert!(
             sentence.contains("is nearly full in 1 of 4 regions, with volume v;"),
             "{sentence}"
+        );
+    }
+
+    #[test]
+    fn an_unfinished_salvage_names_the_command_that_completes_it() {
+        let status = api::ClusterStatus {
+            meta_leader: "a".to_owned(),
+            ..Default::default()
+        };
+        let health = api::Health {
+            salvaging: vec!["v".to_owned()],
+            ..Default::default()
+        };
+        let all: Vec<ProblemView> = ClusterState::new(&status, health, api::Activity::default()).problems;
+        assert_eq!(
+            (all[0].id, all[0].command.as_str()),
+            ("SalvageUnfinished", "cairn volume salvage v")
         );
     }
 

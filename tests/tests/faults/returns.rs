@@ -36,11 +36,22 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         })?;
         cluster.engines[..3].iter().try_for_each(Engine::pause)?;
         cluster.engines[survivor].start()?;
-        let salvaged: Result<String> = cairn(cluster, &[survivor], "cluster salvage --yes");
+        // Calls to frozen engines hold the founder up, perhaps for longer than the command waits. It goes on by itself.
+        let salvaged: Result<()> = wait::until("the salvage is begun", PATIENCE * 3, || {
+            let ran = cluster
+                .cairn_to(&[survivor])
+                .args(["cluster", "salvage", "--yes"])
+                .run()?;
+            let is_begun: bool = ["does not run yet", "needs no salvage"]
+                .iter()
+                .any(|words| ran.text().contains(words));
+            ensure!(ran.code == Some(0) || is_begun, "{}", ran.text());
+            Ok(())
+        });
         cluster.engines[..3].iter().try_for_each(Engine::resume)?;
         salvaged?;
         wait::until("the volume is found where it is now", PATIENCE, || {
-            let shown: String = cairn(cluster, &[survivor], "volume show v --json")?;
+            let shown: String = cairn(cluster, &[survivor], "volume show v -o json")?;
             let volume: serde_json::Value = serde_json::from_str(&shown)?;
             ensure!(
                 volume["replicas"][0]["node"] == "b" && volume["health"] == "healthy",
@@ -50,5 +61,33 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         })?;
         ensure!(Client::connect(&cluster.engines[survivor].nbd_tcp(), "v")?.read(0, 4096)?[0] == 7);
         Ok(())
+    })
+}
+
+#[test]
+fn both_sides_tell_of_two_salvages_that_meet() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        // Each engine has the catalogue once it has made its replica, and writes it when it stops.
+        cluster.create_volume(scene::VOLUME, 4 << 20)?;
+        scene::healthy(cluster)?;
+        for engine in &mut cluster.engines {
+            engine.terminate(PATIENCE)?;
+        }
+        for engine in [0, 2] {
+            cluster.engines[engine].start()?;
+            cairn(cluster, &[engine], "cluster salvage --yes")?;
+            cluster.engines[engine].terminate(PATIENCE)?;
+        }
+        [0, 2]
+            .into_iter()
+            .try_for_each(|engine| cluster.engines[engine].start())?;
+        [0, 2].into_iter().try_for_each(|engine| {
+            wait::until("the status tells of it", PATIENCE, || {
+                let said: String = cluster.cairn_to(&[engine]).args(["status"]).run()?.stdout;
+                let name: &str = &cluster.engines[engine].config.name;
+                ensure!(said.contains("RivalSalvages"), "{name}: {said}");
+                Ok(())
+            })
+        })
     })
 }

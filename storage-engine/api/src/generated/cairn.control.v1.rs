@@ -1392,6 +1392,9 @@ pub struct Health {
     /// why no meta leader has answered. Then silent_ms is 1 for each node that did not answer just now
     #[prost(string, tag = "9")]
     pub no_leader: ::prost::alloc::string::String,
+    /// volumes whose salvage was begun and is not complete
+    #[prost(string, repeated, tag = "10")]
+    pub salvaging: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1742,6 +1745,9 @@ pub struct EngineActivity {
     /// it cannot be written to data_dir
     #[prost(bool, tag = "9")]
     pub catalogue_unwritten: bool,
+    /// the address of an engine from another salvage of the cluster that it has met lately; empty if none
+    #[prost(string, tag = "10")]
+    pub rival: ::prost::alloc::string::String,
 }
 /// All of it a second, so that the loads of several engines add up.
 #[derive(serde::Serialize)]

@@ -76,6 +76,7 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
         key_requests_fail: recent.has_key_failures(),
         writes_slow: recent.are_writes_slow(),
         catalogue_unwritten: !engine.meta.is_written(),
+        rival: engine.rival().unwrap_or_default(),
     }
 }
 

@@ -82,6 +82,11 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
     api::Health {
         former_nodes: convert::former_nodes(catalogue),
         no_leader: String::new(),
+        salvaging: catalogue
+            .groups()
+            .filter(|group| group.changes.is_salvaging())
+            .filter_map(|group| Some(group.volume?.name.clone()))
+            .collect(),
         nodes: catalogue.nodes.values().map(node).collect(),
         outage: found.outage.clone().unwrap_or_default(),
         waiting: findings(catalogue, found.waiting.iter().take(WAITING_MAX)),

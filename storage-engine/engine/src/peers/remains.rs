@@ -1,12 +1,12 @@
 //! What is left after a disaster, as engines tell each other without a meta leader: their own copies of the catalogue, and their replicas.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId};
-use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec};
+use cairn_catalogue::{Catalogue, NodeRecord, Remains, codec, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -213,9 +213,14 @@ pub(crate) fn salvages(engine: &Engine) -> u64 {
         .map_or(0, |cluster| cluster.salvages)
 }
 
+/// Whether an engine with this count knows of more salvages, or of one that this engine's catalogue does not come from.
+fn is_news(engine: &Engine, count: u64) -> bool {
+    count > salvages(engine) || !engine.meta.view().descends_from(generation::of(count))
+}
+
 /// [`catch_up`] in the background, for both ends of a ping: an old meta group may have forgotten the survivors, and never ask them.
 pub(crate) fn hear_of(engine: &Arc<Engine>, address: &str, count: u64) {
-    if count > salvages(engine) {
+    if is_news(engine, count) {
         let (engine, address): (Arc<Engine>, String) = (Arc::clone(engine), address.to_owned());
         tokio::spawn(async move { catch_up(&engine, &address, count).await });
     }
@@ -224,21 +229,21 @@ pub(crate) fn hear_of(engine: &Arc<Engine>, address: &str, count: u64) {
 /// Another engine has told its count of salvages. If that is news, its catalogue is taken at once: replicas here may be fenced, and may
 /// have a quorum of their own that would never tell of it.
 pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
-    if count <= salvages(engine) {
+    if !is_news(engine, count) {
         return;
     }
     let Some(copy) = catalogue_at(engine, address).await else {
         return;
     };
     if is_rival(engine, &copy) {
-        static TOLD: Once = Once::new();
-        TOLD.call_once(|| {
+        if engine.rival().is_none() {
             tracing::error!(
                 other = address,
-                "this engine and that one are from two different salvages of the cluster, and cannot work together: see 'Two salvages' \
-                 in the manual's page on disaster recovery"
+                "this engine and that one are from two different salvages of the cluster, and cannot work together: see \
+                 `cairn runbook RivalSalvages`"
             );
-        });
+        }
+        engine.note_rival(address);
     } else if copy.supersedes(&engine.meta.view()) {
         tracing::warn!(
             from = address,

@@ -37,6 +37,8 @@ use rules::KnownRules;
 
 /// Engines remembered for having asked this one: one that knows the leader is enough.
 const ASKERS_MAX: usize = 8;
+/// How long an engine from another salvage is told of. One that still runs is met every second.
+const RIVAL_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 /// How long the data directory may take to store the identity.
 const IDENTITY_PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -114,6 +116,8 @@ pub struct Engine {
     gateways: Mutex<BTreeMap<GroupId, DiskId>>,
     /// Control addresses of engines that have asked this one, the latest last.
     askers: Mutex<Vec<String>>,
+    /// The control address of an engine from another salvage, and when it was last met.
+    rival: Mutex<Option<(String, std::time::Instant)>>,
     identity: Mutex<Identity>,
     /// Saves it.
     files: FileWorker,
@@ -162,6 +166,7 @@ impl Engine {
             attaching: tokio::sync::Mutex::new(()),
             gateways: Mutex::default(),
             askers: Mutex::default(),
+            rival: Mutex::default(),
             identity: Mutex::new(identity),
             files: FileWorker::start(),
             draining: AtomicBool::new(false),
@@ -206,6 +211,20 @@ impl Engine {
             askers.remove(0);
         }
         askers.push(address.to_owned());
+    }
+
+    /// Notes that the engine at this address is from another salvage of the cluster.
+    pub(crate) fn note_rival(&self, address: &str) {
+        *self.rival.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((address.to_owned(), std::time::Instant::now()));
+    }
+
+    /// The address of such an engine, if one was met lately.
+    pub(crate) fn rival(&self) -> Option<String> {
+        let known = self.rival.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        known
+            .filter(|(_, met)| met.elapsed() < RIVAL_AGE_MAX)
+            .map(|(address, _)| address)
     }
 
     /// Engines to ask for the catalogue if it is lost here: the configured seeds, and whoever has asked this engine.
