@@ -56,7 +56,8 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
     let members = members(context, known(&heard, earlier.as_ref()), &nodes, &pods).await;
     let guards = ListParams::default().labels(budgets::LABEL);
     let own: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let guarded: BTreeSet<String> = own.list(&guards).await?.iter().filter_map(budgets::node_of).collect();
+    let guard_of = |pod: Pod| Some((budgets::node_of(&pod)?, pod));
+    let guards: BTreeMap<String, Pod> = own.list(&guards).await?.into_iter().filter_map(guard_of).collect();
     let budgets = budgets::all(context).await?;
     let budgets: BTreeMap<String, bool> = budgets
         .iter()
@@ -78,7 +79,8 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         leaves: signs.leaves(node),
         is_served: running.contains(name.as_str()),
         budget: budgets.get(name).copied(),
-        has_guard: guarded.contains(name),
+        has_guard: guards.contains_key(name),
+        has_guard_ended: guards.get(name).is_some_and(pdb::has_ended),
         is_kept: pdb::is_kept(node),
     });
     Ok(Some(ObservedNodes {

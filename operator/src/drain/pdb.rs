@@ -5,21 +5,27 @@
 //!   with `nodeName`, so it needs no scheduler.
 //! - The pod has a controller as its owner. Without one, `kubectl drain` fails instead of waiting.
 //! - The pod is not recreated on a node whose drain is approved, or the drain would never finish.
+//! - A pod that has ended, as after a graceful node shutdown, is replaced: evictions ignore its PDB.
+//! - An open PDB lets a pod go that is not ready. Otherwise Kubernetes wants an allowed disruption for it, and there is none.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use kube::{Resource, ResourceExt};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::permits::{NodeView, Verdict};
 use crate::budgets::NODE;
 use crate::context::{Context, Error};
+use crate::crds::StorageCluster;
 use crate::hash::hash;
-use crate::owners;
+use crate::{cluster, owners};
 
 /// The manager of the fields that are written here.
 const MANAGER: &str = "cairn-operator-guard";
@@ -54,7 +60,10 @@ pub(super) async fn apply(
             keep(context, &node.name, is_guarded).await?;
         }
         let is_permitted = *verdict == Verdict::Permitted;
-        if is_guarded && !node.has_guard && !is_permitted {
+        if is_guarded && node.has_guard_ended && !is_permitted {
+            delete::<Pod>(context, &node.name).await?;
+        }
+        if is_guarded && (!node.has_guard || node.has_guard_ended) && !is_permitted {
             create(context, &owners, &node.name).await?;
         }
         if is_guarded && node.budget != Some(is_permitted) {
@@ -111,16 +120,22 @@ fn labels(node: &str) -> Value {
 }
 
 fn budget(context: &Context, owners: &[OwnerReference], node: &str, is_permitted: bool) -> Value {
-    json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata(context, owners, node), "spec": {
+    let mut budget: Value = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata(context, owners, node), "spec": {
         "minAvailable": if is_permitted { 0 } else { 1 },
         "selector": {"matchLabels": {"cairn.storage/guard": name(node)}},
-    }})
+    }});
+    if is_permitted {
+        budget["spec"]["unhealthyPodEvictionPolicy"] = json!("AlwaysAllow");
+    }
+    budget
 }
 
-fn pod(context: &Context, owners: &[OwnerReference], node: &str) -> Value {
+fn pod(context: &Context, owners: &[OwnerReference], node: &str, pull_secrets: &[String]) -> Value {
+    let pull_secrets: Vec<Value> = pull_secrets.iter().map(|name| json!({"name": name})).collect();
     let least = json!({"cpu": "1m", "memory": "16Mi"});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata(context, owners, node), "spec": {
         "nodeName": node,
+        "imagePullSecrets": pull_secrets,
         "tolerations": [{"operator": "Exists", "effect": "NoExecute"}],
         "priorityClassName": "system-node-critical",
         "automountServiceAccountToken": false,
@@ -145,7 +160,10 @@ fn pod(context: &Context, owners: &[OwnerReference], node: &str) -> Value {
 
 async fn create(context: &Context, owners: &[OwnerReference], node: &str) -> Result<(), Error> {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let pod: Pod = serde_json::from_value(pod(context, owners, node))?;
+    let clusters: Api<StorageCluster> = Api::all(context.client.clone());
+    let cluster: Option<StorageCluster> = clusters.get_opt(cluster::NAME).await?;
+    let pull_secrets: Vec<String> = cluster.map(|own| own.spec.image_pull_secrets).unwrap_or_default();
+    let pod: Pod = serde_json::from_value(pod(context, owners, node, &pull_secrets))?;
     match pods.create(&PostParams::default(), &pod).await {
         // Its predecessor is still on its way out.
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
@@ -155,21 +173,26 @@ async fn create(context: &Context, owners: &[OwnerReference], node: &str) -> Res
 
 /// Removes what holds a node back.
 pub(super) async fn remove(context: &Context, node: &str) -> Result<(), Error> {
-    let (client, namespace) = (&context.client, &context.args.namespace);
-    let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let budgets: Api<PodDisruptionBudget> = Api::namespaced(client.clone(), namespace);
-    let (name, params) = (name(node), DeleteParams::default());
-    let removed = [
-        budgets.delete(&name, &params).await.map(|_| ()),
-        pods.delete(&name, &params).await.map(|_| ()),
-    ];
-    for result in removed {
-        match result {
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            other => other?,
-        }
+    delete::<PodDisruptionBudget>(context, node).await?;
+    delete::<Pod>(context, node).await
+}
+
+/// Deletes one of the guard's objects, if it is there.
+async fn delete<K>(context: &Context, node: &str) -> Result<(), Error>
+where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + Debug,
+{
+    let objects: Api<K> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    match objects.delete(&name(node), &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        deleted => deleted.map(drop).map_err(Into::into),
     }
-    Ok(())
+}
+
+/// Whether a guard will never run again.
+pub(super) fn has_ended(guard: &Pod) -> bool {
+    let phase: Option<&str> = guard.status.as_ref().and_then(|status| status.phase.as_deref());
+    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// Keeps autoscalers away from a node, or no longer. What somebody else has written there stays his.

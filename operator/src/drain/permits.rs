@@ -23,8 +23,10 @@ pub(super) struct NodeView {
     pub(super) is_served: bool,
     /// Whether its budget lets its guard be evicted, if it has one.
     pub(super) budget: Option<bool>,
-    /// Whether its guard runs there.
+    /// Whether it has a guard pod.
     pub(super) has_guard: bool,
+    /// Whether that pod has ended for good.
+    pub(super) has_guard_ended: bool,
     /// Whether it has the annotations that keep autoscalers away.
     pub(super) is_kept: bool,
 }

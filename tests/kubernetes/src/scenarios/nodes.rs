@@ -6,8 +6,9 @@ use anyhow::{Result, ensure};
 use cairn_tests::{Tool, wait};
 
 use super::faults::{all_is_well, node_of, takes_pods};
+use super::installation::NAMESPACE;
 use super::recorders::Recorders;
-use super::typing::calmly;
+use super::typing::{calmly, typed};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -27,12 +28,34 @@ pub(crate) fn drain(cluster: &Cluster, node: &str, timeout: &str) -> Tool {
     drain.timeout(PATIENCE)
 }
 
+/// Ends a node's guard pod, as a graceful shutdown does, and waits for the next one.
+fn end_guard(cluster: &Cluster, node: &str) -> Result<()> {
+    let guard: String = format!("-n {NAMESPACE} pod/cairn-guard-{node}");
+    let running = |other_than: &str| {
+        calmly("the guard runs", PATIENCE, || {
+            let state: String = typed(
+                cluster,
+                &format!("get {guard} -o jsonpath={{.metadata.uid}},{{.status.phase}}"),
+            )?;
+            ensure!(state.ends_with(",Running") && state != other_than, "it is {state}");
+            Ok(state)
+        })
+    };
+    let before: String = running("")?;
+    typed(
+        cluster,
+        &format!(r#"patch {guard} --type=merge -p {{"spec":{{"activeDeadlineSeconds":1}}}}"#),
+    )?;
+    running(&before).map(drop)
+}
+
 /// The second of two drains waits until the first node is back, and no pod notices either.
 pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     // Nodes that share no volume may be away together, and a new machine shares none.
     let [first, second] = &wait::until("two nodes share a volume", PATIENCE, || {
         super::volumes::majority(cluster)
     })?;
+    end_guard(cluster, second)?;
     drain(cluster, first, "180s").ok()?;
     let refused = drain(cluster, second, REFUSAL_S).run()?;
     let words = refused.text();
