@@ -42,8 +42,8 @@ pub const DEVICE_BYTES_MIN: u64 = SEGMENTS_START_DEFAULT + SEGMENT_COUNT_MIN as 
 /// A disk has so many segments unless they would be shorter than may be: collection works in whole segments.
 const SEGMENT_COUNT_WANTED: u64 = 64;
 
-/// A disk does not grow beyond so many segments, each of which is read at a start.
-const SEGMENT_COUNT_GROWN_MAX: u32 = 1 << 20;
+/// A disk with the short segments of a small one does not grow beyond so many, since each is read at a start.
+const SHORT_SEGMENTS_MAX: u32 = 1 << 16;
 
 /// Whether a device exceeds the disk on it by more than a hundredth. Less may be another layer's metadata at its end.
 pub const fn has_grown(disk_size: u64, device_size: u64) -> bool {
@@ -219,7 +219,8 @@ impl Superblock {
     pub fn grown(self, device_size: u64) -> Option<Self> {
         let space: u64 = second_copy_offset(device_size).checked_sub(self.geometry.segments_start)?;
         let segment_count: u32 = u32::try_from(space / self.geometry.segment_size).ok()?;
-        let can_grow: bool = self.regions == 1 && segment_count <= SEGMENT_COUNT_GROWN_MAX;
+        let can_grow: bool = self.regions == 1
+            && (self.geometry.segment_size >= SEGMENT_SIZE_DEFAULT || segment_count <= SHORT_SEGMENTS_MAX);
         (can_grow && has_grown(self.device_size, device_size)).then_some(Self {
             device_size,
             geometry: Geometry {

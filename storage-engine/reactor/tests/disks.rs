@@ -229,6 +229,10 @@ fn a_disk_grows_with_its_file_and_either_superblock_says_so() {
     let after = grown_to(2 * DISK_SIZE);
     assert!(after.geometry.segment_count >= 2 * before.geometry.segment_count);
     assert_eq!(disk::inspect(&path).unwrap(), after);
+    file.set_len(1 << 40).unwrap();
+    let refusal: String = disk::open(&path, None).unwrap().grow().unwrap_err().to_string();
+    assert!(refusal.contains("format it again"), "{refusal}");
+    file.set_len(2 * DISK_SIZE).unwrap();
     file.write_all_at(&[0xff; 512], 0).unwrap();
     assert_eq!(disk::inspect(&path).unwrap(), after);
 }

@@ -29,7 +29,6 @@ struct Reader {
     node: String,
     pod: String,
     may_stop_engine: bool,
-    has_stopped_engine: bool,
 }
 
 /// Lets the export end, by closing its input, once all of the image has arrived.
@@ -73,7 +72,7 @@ pub(super) fn run(kubectl: &Kubectl, global: &GlobalArgs, args: &DiskExportArgs)
     let is_json: bool = Output(global.output).is_json();
     let words: Vec<String> = words(args, &format!("/{path}"), volume, is_json);
     outlive_interrupts();
-    let mut reader: Reader = Reader::start(kubectl, node, args.stop_engine)?;
+    let reader: Reader = Reader::start(kubectl, node, args.stop_engine)?;
     let (status, result): (ExitStatus, Option<Value>) = reader.export(&words, image.as_mut())?;
     let code: u8 = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
     match (image, result) {
@@ -178,7 +177,6 @@ impl Reader {
             node: node.to_owned(),
             pod: created.trim().to_owned(),
             may_stop_engine,
-            has_stopped_engine: false,
         };
         let wait: [&str; 5] = ["wait", "pod", &reader.pod, "--for=condition=Ready", "--timeout=5m"];
         if reader.kubectl.run(&wait).is_err() {
@@ -193,7 +191,7 @@ impl Reader {
     }
 
     /// How the export ended, and its JSON result if it came to the end of an image.
-    fn export(&mut self, words: &[String], image: Option<&mut Image>) -> Result<(ExitStatus, Option<Value>), CliError> {
+    fn export(&self, words: &[String], image: Option<&mut Image>) -> Result<(ExitStatus, Option<Value>), CliError> {
         let mut exec: Child = self
             .kubectl
             .command(&["exec", "--quiet", "--stdin", &self.pod, "--"])
@@ -230,7 +228,7 @@ impl Reader {
     }
 
     /// Passes the export's messages on, but for its result, and stops the engine when it waits for the disk.
-    fn listen(&mut self, messages: impl Read, arrival: &Mutex<Arrival>) -> Option<Value> {
+    fn listen(&self, messages: impl Read, arrival: &Mutex<Arrival>) -> Option<Value> {
         let mut result: Option<Value> = None;
         let mut lines = BufReader::new(messages).lines().map_while(Result::ok);
         while let Some(line) = lines.next() {
@@ -243,7 +241,6 @@ impl Reader {
             }
             remark(&line);
             if self.may_stop_engine && line.starts_with(WAITING) {
-                self.has_stopped_engine = true;
                 self.restart_engine();
             }
         }
@@ -272,7 +269,8 @@ impl Drop for Reader {
         if let Err(error) = self.kubectl.run(&["delete", "pod", &self.pod, "--timeout=1m"]) {
             remark(&format!("warning: delete the pod {}: {}", self.pod, error.what));
         }
-        if self.has_stopped_engine {
+        // Also if the disk was free: the engine may have started meanwhile, and found it in use.
+        if self.may_stop_engine {
             self.restart_engine();
         }
     }

@@ -112,15 +112,11 @@ fn look(backend: &dyn DiskBackend, config: &DiskConfig) -> DiskView {
 }
 
 /// Works on a disk's superblock in a thread that is left behind if the disk hangs.
-fn unless_hung(work: impl FnOnce() -> Result<DiskLabel, DiskError> + Send + 'static) -> Result<DiskLabel, DiskError> {
+fn unless_hung<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, DiskError> {
     let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || sender.send(work()));
-    receiver.recv_timeout(INSPECT_PATIENCE).unwrap_or_else(|_| {
-        Err(DiskError(format!(
-            "it does not answer within {} s",
-            INSPECT_PATIENCE.as_secs()
-        )))
-    })
+    std::thread::spawn(move || sender.send(work()).is_ok());
+    let silent = |_| DiskError(format!("it does not answer within {} s", INSPECT_PATIENCE.as_secs()));
+    receiver.recv_timeout(INSPECT_PATIENCE).map_err(silent)
 }
 
 fn view_of(config: &DiskConfig, inspected: Result<DiskLabel, DiskError>) -> DiskView {
@@ -153,7 +149,7 @@ impl DiskSet {
         for config in configs {
             // One after the other: of two paths to one disk, the first gets it.
             let (backend, path): (Arc<dyn DiskBackend>, PathBuf) = (Arc::clone(&backend), config.path.clone());
-            slots.extend(view_of(config, unless_hung(move || backend.inspect(&path))).regions());
+            slots.extend(view_of(config, unless_hung(move || backend.inspect(&path)).flatten()).regions());
         }
         Self {
             backend,
@@ -347,10 +343,8 @@ impl DiskSet {
             };
             // The state is set first: the thread may report its recovery before this call returns.
             self.set(label.disk, DiskState::Recovering, None);
-            if label.regions == 1 {
-                self.grow(&view.config, label);
-            }
-            match self.backend.start(&view.config, label, observer_of(label.disk)) {
+            let start = |()| self.backend.start(&view.config, label, observer_of(label.disk));
+            match self.grow(&view.config, label).and_then(start) {
                 Ok(thread) => {
                     if let Some(slot) = self.slots().iter_mut().find(|slot| slot.id() == Some(label.disk)) {
                         slot.thread = Some(thread);
@@ -373,11 +367,14 @@ impl DiskSet {
         }
     }
 
-    /// A disk that cannot grow serves with the size that it has.
-    fn grow(&self, config: &DiskConfig, label: &DiskLabel) {
+    /// A disk that cannot grow serves with the size that it has. The error is that of one that hangs.
+    fn grow(&self, config: &DiskConfig, label: &DiskLabel) -> Result<(), DiskError> {
+        if label.regions > 1 {
+            return Ok(());
+        }
         let (backend, path, before): (Arc<dyn DiskBackend>, PathBuf, DiskLabel) =
             (self.backend(), config.path.clone(), label.clone());
-        match unless_hung(move || backend.grow(&path, &before)) {
+        match unless_hung(move || backend.grow(&path, &before))? {
             Ok(grown) if grown == *label => {}
             Ok(grown) => {
                 tracing::info!(disk = %label.disk, from = label.size_bytes, to = grown.size_bytes, "the disk has grown");
@@ -385,6 +382,7 @@ impl DiskSet {
             }
             Err(error) => tracing::warn!(disk = %label.disk, %error, "the disk cannot grow with its device"),
         }
+        Ok(())
     }
 
     fn set(&self, disk: DiskId, state: DiskState, thread: Option<Arc<dyn DiskThread>>) {
