@@ -36,18 +36,9 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         })?;
         cluster.engines[..3].iter().try_for_each(Engine::pause)?;
         cluster.engines[survivor].start()?;
-        // Calls to frozen engines hold the founder up, perhaps for longer than the command waits. It goes on by itself.
-        let salvaged: Result<()> = wait::until("the salvage is begun", PATIENCE * 3, || {
-            let ran = cluster
-                .cairn_to(&[survivor])
-                .args(["cluster", "salvage", "--yes"])
-                .run()?;
-            let is_begun: bool = ["does not run yet", "needs no salvage"]
-                .iter()
-                .any(|words| ran.text().contains(words));
-            ensure!(ran.code == Some(0) || is_begun, "{}", ran.text());
-            Ok(())
-        });
+        cluster.engines[survivor].wait_healthy(PATIENCE)?;
+        let salvage = cluster.cairn_to(&[survivor]).args(["cluster", "salvage", "--yes"]);
+        let salvaged: Result<()> = salvage.ok().map(drop);
         cluster.engines[..3].iter().try_for_each(Engine::resume)?;
         salvaged?;
         wait::until("the volume is found where it is now", PATIENCE, || {

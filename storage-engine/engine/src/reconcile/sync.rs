@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
-use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase};
+use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase, salvage};
 use tonic::{Request, Status};
 
 use super::addresses::PeerBook;
@@ -85,6 +85,20 @@ impl Task {
         if let Err(problem) = super::refound::follow(engine).await {
             self.problem(&problem);
         }
+        // The founder of a salvaged meta group needs nobody, and calls to lost nodes would hold it up until they time out.
+        let mut view = engine.meta.watch_view();
+        let founds = async {
+            let founds = view.wait_for(|view| salvage::founding(view, engine.node()).is_some());
+            founds.await.is_ok()
+        };
+        tokio::select! {
+            biased;
+            true = founds => engine.meta.publish_leader(),
+            () = self.follow_cluster(engine) => {}
+        }
+    }
+
+    async fn follow_cluster(&mut self, engine: &Arc<Engine>) {
         let made = init::ensure_meta_group(engine).await;
         if let Err(status) = &made {
             self.problem(status.message());
