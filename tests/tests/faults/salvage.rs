@@ -245,7 +245,6 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
         // Each engine has the catalogue once it has made its replica. An orderly stop then writes it.
         cluster.create_volume(VOLUME, 4 << 20)?;
         scene::healthy(cluster)?;
-        cluster.cairn().args(["volume", "delete", VOLUME]).ok()?;
         for engine in &mut cluster.engines {
             engine.terminate(PATIENCE)?;
         }
@@ -254,6 +253,13 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
             cluster.engines[engine].wait_healthy(PATIENCE)?;
             cluster.cairn_to(&[engine]).args(["cluster", "salvage", "--yes"]).ok()?;
             create_on(cluster, engine, "own", byte)?;
+            if engine == 2 {
+                cluster
+                    .cairn_to(&[engine])
+                    .args(["volume", "salvage", VOLUME, "--yes"])
+                    .ok()?;
+                Client::connect(&cluster.engines[engine].nbd_tcp(), VOLUME)?.write(0, &[byte; 4096])?;
+            }
             cluster.engines[engine].terminate(PATIENCE)?;
         }
         [0, 2]
@@ -267,6 +273,17 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
             cluster.engines[engine].wait_ready(PATIENCE)?;
             ensure!(Client::connect(&cluster.engines[engine].nbd_tcp(), "own")?.read(0, 4096)?[0] == byte);
         }
+        // The other side's replica is no quorum of this side's volume, and no client of this side reaches it.
+        cluster
+            .cairn_to(&[0])
+            .args(["volume", "salvage", VOLUME, "--yes"])
+            .ok()?;
+        Client::connect(&cluster.engines[0].nbd_tcp(), VOLUME)?.write(0, &[1; 4096])?;
+        ensure!(Client::connect(&cluster.engines[2].nbd_tcp(), VOLUME)?.read(0, 4096)?[0] == 2);
+        wait::until("a link is refused", PATIENCE, || {
+            let refuses = |engine: &Engine| engine.log().contains("another cluster");
+            cluster.engines.iter().any(refuses).then_some(()).context("not yet")
+        })?;
         Ok(())
     })
 }

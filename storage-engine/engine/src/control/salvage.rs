@@ -39,9 +39,10 @@ pub(super) async fn volume(
         .cloned()
         .collect();
     let question = api::GetRemainsRequest {
+        // It tells the replicas of another salvage from those of this one.
+        with_catalogue: true,
         with_replicas: true,
         volume_id: group.get(),
-        ..Default::default()
     };
     let found: Vec<Remains> = remains::gather(engine, nodes, question).await?.replicas;
     let chosen: &Remains = salvage::choose(&catalogue, volume, &found, from).map_err(Status::failed_precondition)?;

@@ -146,7 +146,8 @@ fn judge(engine: &Engine, hello: &Hello, identity: Option<&Identity>) -> Result<
         return Err(HelloCode::WrongVersion);
     }
     match engine.cluster() {
-        Some(cluster) if cluster == hello.cluster => {}
+        // Another salvage has the same volumes on the same replicas, which its clients must not reach.
+        Some(cluster) if cluster == hello.cluster && !engine.is_rival_node(hello.from_node) => {}
         Some(_) => return Err(HelloCode::WrongCluster),
         // While a cluster is being made, engines that are members already knock at those that are not yet.
         None => return Err(HelloCode::DiskNotReady),

@@ -243,7 +243,8 @@ pub(crate) async fn catch_up(engine: &Engine, address: &str, count: u64) {
                  `cairn runbook RivalSalvages`"
             );
         }
-        engine.note_rival(address);
+        let node: Option<&NodeRecord> = copy.nodes.values().find(|node| node.control_address == address);
+        engine.note_rival(address, node.map(|node| node.id));
     } else if copy.supersedes(&engine.meta.view()) {
         tracing::warn!(
             from = address,

@@ -8,7 +8,7 @@ pub mod openings;
 mod planning;
 pub(crate) mod rules;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -118,6 +118,8 @@ pub struct Engine {
     askers: Mutex<Vec<String>>,
     /// The control address of an engine from another salvage, and when it was last met.
     rival: Mutex<Option<(String, std::time::Instant)>>,
+    /// All such nodes that were met. One that is wiped comes back with another id.
+    rival_nodes: Mutex<BTreeSet<NodeId>>,
     identity: Mutex<Identity>,
     /// Saves it.
     files: FileWorker,
@@ -167,6 +169,7 @@ impl Engine {
             gateways: Mutex::default(),
             askers: Mutex::default(),
             rival: Mutex::default(),
+            rival_nodes: Mutex::default(),
             identity: Mutex::new(identity),
             files: FileWorker::start(),
             draining: AtomicBool::new(false),
@@ -214,9 +217,21 @@ impl Engine {
     }
 
     /// Notes that the engine at this address is from another salvage of the cluster.
-    pub(crate) fn note_rival(&self, address: &str) {
+    pub(crate) fn note_rival(&self, address: &str, node: Option<NodeId>) {
+        self.rival_nodes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(node);
         *self.rival.lock().unwrap_or_else(PoisonError::into_inner) =
             Some((address.to_owned(), std::time::Instant::now()));
+    }
+
+    /// Whether the node was found to be from another salvage of the cluster.
+    pub(crate) fn is_rival_node(&self, node: NodeId) -> bool {
+        self.rival_nodes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains(&node)
     }
 
     /// The address of such an engine, if one was met lately.
