@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool};
+use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 use serde_json::Value;
 
 use crate::maintenance::{cairn, nodes, refused, until};
@@ -183,9 +183,21 @@ fn work_is_cancelled_while_its_destination_is_dead() -> Result<()> {
         cairn(cluster, "volume create one --size 8MiB --replicas 1 --near c")?;
         cairn(cluster, "volume replicas one --count 3 --no-wait")?;
         cluster.engines[0].kill()?;
-        cairn(cluster, "volume replicas one --count 1")?;
+        wait::until("the count is 1 again", PATIENCE, || {
+            let volume: Value = cluster.volume("one")?;
+            // If it died between the two promotions, it is one of two voters, and has to return.
+            if volume["health"] == "unavailable" {
+                cluster.start_engines()?;
+            }
+            cairn(cluster, "volume replicas one --count 1 --no-wait")?;
+            let has_one: bool = volume["replicas"]
+                .as_array()
+                .is_some_and(|replicas| replicas.len() == 1);
+            ensure!(has_one && volume["health"] == "healthy", "{volume}");
+            Ok(())
+        })?;
         until_healthy_on(cluster, "one", "c")?;
-        cluster.engines[0].start()?;
+        cluster.start_engines()?;
         cluster.wait_ready()?;
 
         let content: Vec<u8> = filled(cluster, 24)?;

@@ -167,7 +167,7 @@ pub(super) const IGNORED: [&str; 2] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 48),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 51),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(986)).needs(&[Need::Clients]),
