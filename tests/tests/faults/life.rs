@@ -138,7 +138,7 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
 
 #[test]
 fn full_disks_grow_in_place_when_their_engines_restart() -> Result<()> {
-    const MIB: usize = 1 << 20;
+    const MIB: u32 = 1 << 20;
     let small = ClusterOptions {
         disk_bytes: 130 << 20,
         ..options(1, None)
@@ -146,9 +146,10 @@ fn full_disks_grow_in_place_when_their_engines_restart() -> Result<()> {
     with_fresh(&small, |cluster| {
         cairn(cluster, "volume create v --size 200MiB --replicas 1")?;
         let connect = |cluster: &Cluster| Client::connect(&cluster.engines[0].nbd_tcp(), "v");
-        let fill = |client: &mut Client, piece: usize| client.write((piece * MIB) as u64, &vec![piece as u8; MIB]);
+        let offset = |piece: u8| u64::from(piece) * u64::from(MIB);
+        let fill = |client: &mut Client, piece: u8| client.write(offset(piece), &vec![piece; MIB as usize]);
         let mut client: Client = connect(cluster)?;
-        let fitted: usize = (0..200).take_while(|piece| fill(&mut client, *piece).is_ok()).count();
+        let fitted: u8 = (0..200).find(|piece| fill(&mut client, *piece).is_err()).unwrap_or(200);
         ensure!(fitted < 130, "{fitted} MiB fitted");
         drop(client);
         let (disk, path): (String, PathBuf) = (cluster.disk_id(0)?, cluster.dir().join("a.disk"));
@@ -163,8 +164,8 @@ fn full_disks_grow_in_place_when_their_engines_restart() -> Result<()> {
             let mut client: Client = connect(cluster)?;
             (fitted..200).try_for_each(|piece| fill(&mut client, piece))?;
             for piece in 0..200 {
-                let found = client.read((piece * MIB) as u64, MIB as u32)?;
-                ensure!(found == vec![piece as u8; MIB], "MiB {piece} has changed");
+                let found = client.read(offset(piece), MIB)?;
+                ensure!(found == vec![piece; MIB as usize], "MiB {piece} has changed");
             }
         }
         Ok(())
