@@ -30,6 +30,7 @@ pub mod prometheus;
 pub mod s3;
 pub mod samples;
 pub mod small;
+pub mod stalls;
 pub mod stopwatch;
 pub mod trace;
 pub mod verify;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::freezer::Freezer;
 use cairn_tests::load::{Load, Outcome};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, stalls, wait};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -76,10 +76,11 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         scene::progresses(&load)?;
         status_says(cluster, &["DiskFailed", "unresponsive", "VolumesDegraded"])?;
         // Through the engine whose member of the meta group hangs.
-        cluster
-            .cairn_to(&[0])
-            .args(["snapshot", "create", VOLUME, "--name", "s"])
-            .ok()?;
+        stalls::ok(|| {
+            cluster
+                .cairn_to(&[0])
+                .args(["snapshot", "create", VOLUME, "--name", "s"])
+        })?;
         let spare: usize = cluster.add_engine(&options())?;
         scene::healthy(cluster)?;
         ensure!(cluster.volume(VOLUME)?["replicas"].to_string().contains("\"d\""));
@@ -111,7 +112,7 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
             "--near",
             "a",
         ];
-        cluster.cairn().args(create).ok()?;
+        stalls::ok(|| cluster.cairn().args(create))?;
         let mut client: Client = Client::connect(&cluster.engines[GATEWAY].nbd_tcp(), "one")?;
         client.write(0, &[1; 4096])?;
         freezer.freeze()?;
@@ -140,18 +141,16 @@ fn a_data_directory_that_hangs_is_reported_and_stops_nothing() -> Result<()> {
         freezer.freeze()?;
         // Each of these has engine a write there: its audit log, its catalogue, and who has opened which disk.
         for name in ["one", "two", "three", "four"] {
-            cluster
-                .cairn_to(&[0])
-                .args(["snapshot", "create", VOLUME, "--name", name])
-                .ok()?;
+            stalls::ok(|| {
+                cluster
+                    .cairn_to(&[0])
+                    .args(["snapshot", "create", VOLUME, "--name", name])
+            })?;
         }
         cluster.engines[1].kill()?;
         cluster.start_engines()?;
         cluster.wait_ready()?;
-        cluster
-            .cairn_to(&[0])
-            .args(["volume", "create", "w", "--size", "4MiB"])
-            .ok()?;
+        stalls::ok(|| cluster.cairn_to(&[0]).args(["volume", "create", "w", "--size", "4MiB"]))?;
         health_is(cluster, "w", "healthy")?;
         status_says(cluster, &["CatalogueUnwritten"])?;
         scene::progresses(&load)?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 
 use crate::scene::{self, GATEWAY, PATIENCE};
 
@@ -19,22 +19,11 @@ fn options(engines: usize, lost_after_s: Option<u64>) -> ClusterOptions {
 }
 
 fn cairn(cluster: &Cluster, words: &str) -> Result<String> {
-    Ok(cluster
-        .cairn()
-        .args(words.split(' '))
-        .args(["--timeout", "60s"])
-        .ok()?
-        .stdout)
+    Ok(stalls::ok(|| cluster.cairn().args(words.split(' ')).args(["--timeout", "60s"]))?.stdout)
 }
 
 fn refused(cluster: &Cluster, words: &str, expected: &str) -> Result<()> {
-    let ran = cluster.cairn().args(words.split(' ')).run()?;
-    ensure!(
-        ran.code != Some(0) && ran.text().contains(expected),
-        "{words}: {}",
-        ran.text()
-    );
-    Ok(())
+    stalls::refused(expected, || cluster.cairn().args(words.split(' '))).map(drop)
 }
 
 fn until_said(cluster: &Cluster, words: &str, holds: impl Fn(&str) -> bool) -> Result<()> {

@@ -4,27 +4,18 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Plan};
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
 
 pub(crate) fn cairn(cluster: &Cluster, line: &str) -> Result<Value> {
-    let command = cluster
-        .cairn_to(&[GATEWAY])
-        .args(line.split(' '))
-        .args(["-o", "json", "--timeout", "3m"]);
-    command.timeout(4 * PATIENCE).ok()?.json()
+    let command = || cluster.cairn_to(&[GATEWAY]).args(line.split(' '));
+    stalls::ok(|| command().args(["-o", "json", "--timeout", "3m"]).timeout(4 * PATIENCE))?.json()
 }
 
 pub(crate) fn refused(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
-    let ran = cluster.cairn_to(&[GATEWAY]).args(line.split(' ')).run()?;
-    ensure!(
-        ran.code != Some(0) && ran.text().contains(words),
-        "{line}: {}",
-        ran.text()
-    );
-    Ok(())
+    stalls::refused(words, || cluster.cairn_to(&[GATEWAY]).args(line.split(' '))).map(drop)
 }
 
 /// Waits until a command's answer is as expected.

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
+use cairn_tests::command::Ran;
+use cairn_tests::{Cluster, ClusterOptions, Tool, stalls, wait};
 use serde_json::Value;
 
 use crate::maintenance::{cairn, nodes, refused, until};
@@ -132,10 +133,7 @@ fn work_that_lacks_the_space_is_refused_and_a_pool_move_is_taken_back() -> Resul
         refused(cluster, "volume clone v k", "copies up to 40 MiB")?;
         refused(cluster, "volume move v --pool cold", "has 40 MiB free")?;
         ensure!(nodes(&cluster.volume("v")?) == "abc");
-        let created = cluster
-            .cairn()
-            .args(["volume", "create", "large", "--size", "1GiB"])
-            .ok()?;
+        let created = stalls::ok(|| cluster.cairn().args(["volume", "create", "large", "--size", "1GiB"]))?;
         ensure!(created.stderr.contains("can be written"), "{}", created.text());
 
         // One that fits is accepted, and taken back without a node of that pool. On a very busy machine it has arrived by then.
@@ -205,10 +203,8 @@ fn work_is_cancelled_while_its_destination_is_dead() -> Result<()> {
         let (old, new): (String, String) = (cluster.disk_id(0)?, cluster.disk_id(3)?);
         cairn(cluster, &format!("disk replace {old} {new}"))?;
         cluster.engines[3].kill()?;
-        let cancel = cluster
-            .cairn_to(&[GATEWAY])
-            .args(["disk", "replace", &old, "--cancel", "--timeout", "50s"])
-            .run()?;
+        let words: [&str; 6] = ["disk", "replace", &old, "--cancel", "--timeout", "50s"];
+        let cancel: Ran = stalls::answer(|| cluster.cairn_to(&[GATEWAY]).args(words), |_| false)?;
         // On a very busy machine the engine dies only when the replacement is over.
         ensure!(
             cancel.stdout.contains("stays in service") || cancel.stderr.contains("was replaced by"),

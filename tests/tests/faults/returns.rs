@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, wait};
+use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, wait};
 
 use crate::scene::{self, PATIENCE};
 
@@ -37,8 +37,8 @@ fn an_old_quorum_that_has_forgotten_the_survivor_joins_it_and_corrects_its_catal
         cluster.engines[..3].iter().try_for_each(Engine::pause)?;
         cluster.engines[survivor].start()?;
         cluster.engines[survivor].wait_healthy(PATIENCE)?;
-        let salvage = cluster.cairn_to(&[survivor]).args(["cluster", "salvage", "--yes"]);
-        let salvaged: Result<()> = salvage.ok().map(drop);
+        let salvage = || cluster.cairn_to(&[survivor]).args(["cluster", "salvage", "--yes"]);
+        let salvaged: Result<()> = stalls::ok(salvage).map(drop);
         cluster.engines[..3].iter().try_for_each(Engine::resume)?;
         salvaged?;
         wait::until("the volume is found where it is now", PATIENCE, || {

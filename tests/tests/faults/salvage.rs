@@ -6,7 +6,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Engine, verify, wait};
+use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, verify, wait};
 use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
@@ -51,7 +51,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
             &["cluster", "salvage", "--yes"][..],
             &["volume", "salvage", "data", "--yes"],
         ] {
-            let ran: Ran = cluster.run(refused)?;
+            let ran: Ran = stalls::refused("has a quorum", || cluster.cairn().args(refused))?;
             ensure!(
                 ran.code == Some(1) && ran.stderr.contains("has a quorum"),
                 "{}",
@@ -62,14 +62,14 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         cluster.engines[0].kill()?;
         scene::progresses(&load)?;
         cluster.engines[1].kill()?;
-        let unconfirmed: Ran = cluster.run(&["cluster", "salvage"])?;
+        let unconfirmed: Ran = stalls::refused("are lost", || cluster.cairn().args(["cluster", "salvage"]))?;
         ensure!(
             unconfirmed.code == Some(6) && unconfirmed.stderr.contains("are lost"),
             "{}",
             unconfirmed.text()
         );
         for command in printed("Salvage after a permanent quorum loss")? {
-            cluster.cairn_to(&[GATEWAY]).args(command).ok()?;
+            stalls::ok(|| cluster.cairn_to(&[GATEWAY]).args(&command))?;
         }
         let mut outcome: Outcome = load.stop()?;
         ensure!(outcome.failure.is_some(), "the client from before is not fenced");
@@ -100,10 +100,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
         let mut outcome: Outcome = scene::stop_clean(load)?;
         // The new members have all of it.
         cluster.engines[GATEWAY].kill()?;
-        cluster
-            .cairn()
-            .args(["snapshot", "create", "data", "--name", "after"])
-            .ok()?;
+        stalls::ok(|| cluster.cairn().args(["snapshot", "create", "data", "--name", "after"]))?;
         read_back(cluster, 3, &mut outcome.ledger)
     })
 }
@@ -122,10 +119,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         };
         cluster.engines[0].kill()?;
         write(cluster, GATEWAY, 1)?;
-        cluster
-            .cairn()
-            .args(["snapshot", "create", VOLUME, "--name", "s"])
-            .ok()?;
+        stalls::ok(|| cluster.cairn().args(["snapshot", "create", VOLUME, "--name", "s"]))?;
         write(cluster, GATEWAY, 1)?;
         cluster.start_engines()?;
         scene::healthy(cluster)?;
@@ -133,19 +127,21 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         ensure!(read(cluster, GATEWAY, "v@s")? == 1);
         cluster.engines[GATEWAY].terminate(PATIENCE)?;
         write(cluster, 0, 2)?;
-        cluster
-            .cairn()
-            .args(["volume", "create", "lost", "--size", "4MiB", "--replicas", "1"])
-            .ok()?;
+        stalls::ok(|| {
+            cluster
+                .cairn()
+                .args(["volume", "create", "lost", "--size", "4MiB", "--replicas", "1"])
+        })?;
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         cluster.engines[GATEWAY].start()?;
         cluster.engines[GATEWAY].wait_healthy(PATIENCE)?;
         ensure!(read(cluster, GATEWAY, "v@s")? == 1, "a snapshot needs no quorum");
-        cluster.cairn().args(["cluster", "salvage", "--yes"]).ok()?;
-        cluster
-            .cairn()
-            .args(["volume", "salvage", VOLUME, "--from", "c", "--yes"])
-            .ok()?;
+        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
+        stalls::ok(|| {
+            cluster
+                .cairn()
+                .args(["volume", "salvage", VOLUME, "--from", "c", "--yes"])
+        })?;
         ensure!(read(cluster, GATEWAY, VOLUME)? == 1);
         write(cluster, GATEWAY, 3)?;
         cluster.start_engines()?;
@@ -157,10 +153,11 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         meta_members(cluster, 3)?;
         cluster.engines[GATEWAY].kill()?;
         ensure!(read(cluster, 0, VOLUME)? == 3 && read(cluster, 1, "v@s")? == 1);
-        cluster
-            .cairn()
-            .args(["volume", "create", "new", "--size", "4MiB", "--replicas", "1"])
-            .ok()?;
+        stalls::ok(|| {
+            cluster
+                .cairn()
+                .args(["volume", "create", "new", "--size", "4MiB", "--replicas", "1"])
+        })?;
         Ok(())
     })
 }
@@ -184,14 +181,11 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
             "--near",
             "d",
         ];
-        cluster.cairn().args(create).ok()?;
+        stalls::ok(|| cluster.cairn().args(create))?;
         Client::connect(&cluster.engines[outsider].nbd_tcp(), VOLUME)?.write(0, &[7; 4096])?;
         (0..3).try_for_each(|engine| cluster.engines[engine].kill())?;
-        cluster.cairn().args(["cluster", "salvage", "--yes"]).ok()?;
-        cluster
-            .cairn()
-            .args(["snapshot", "create", VOLUME, "--name", "s"])
-            .ok()?;
+        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
+        stalls::ok(|| cluster.cairn().args(["snapshot", "create", VOLUME, "--name", "s"]))?;
         // The new log alone has the catalogue.
         cluster.engines[outsider].kill()?;
         std::fs::remove_dir_all(cluster.engines[outsider].config.data_dir.join("catalogue"))?;
@@ -215,7 +209,7 @@ fn create_on(cluster: &Cluster, engine: usize, name: &str, byte: u8) -> Result<(
         "--near",
         near,
     ];
-    cluster.cairn_to(&[engine]).args(create).ok()?;
+    stalls::ok(|| cluster.cairn_to(&[engine]).args(create))?;
     Client::connect(&cluster.engines[engine].nbd_tcp(), name)?.write(0, &[byte; 4096])
 }
 
@@ -231,7 +225,7 @@ fn a_node_that_joined_while_the_founder_was_away_is_asked_too() -> Result<()> {
         (0..2).try_for_each(|engine| cluster.engines[engine].kill())?;
         cluster.engines[2].start()?;
         cluster.engines[2].wait_healthy(PATIENCE)?;
-        cluster.cairn_to(&[late]).args(["cluster", "salvage", "--yes"]).ok()?;
+        stalls::ok(|| cluster.cairn_to(&[late]).args(["cluster", "salvage", "--yes"]))?;
         wait::until("the volume serves through the other node", PATIENCE, || {
             ensure!(Client::connect(&cluster.engines[2].nbd_tcp(), "late")?.read(0, 4096)?[0] == 5);
             Ok(())
@@ -251,13 +245,10 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
         for (engine, byte) in [(0, 1), (2, 2)] {
             cluster.engines[engine].start()?;
             cluster.engines[engine].wait_healthy(PATIENCE)?;
-            cluster.cairn_to(&[engine]).args(["cluster", "salvage", "--yes"]).ok()?;
+            stalls::ok(|| cluster.cairn_to(&[engine]).args(["cluster", "salvage", "--yes"]))?;
             create_on(cluster, engine, "own", byte)?;
             if engine == 2 {
-                cluster
-                    .cairn_to(&[engine])
-                    .args(["volume", "salvage", VOLUME, "--yes"])
-                    .ok()?;
+                stalls::ok(|| cluster.cairn_to(&[engine]).args(["volume", "salvage", VOLUME, "--yes"]))?;
                 Client::connect(&cluster.engines[engine].nbd_tcp(), VOLUME)?.write(0, &[byte; 4096])?;
             }
             cluster.engines[engine].terminate(PATIENCE)?;
@@ -274,10 +265,7 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
             ensure!(Client::connect(&cluster.engines[engine].nbd_tcp(), "own")?.read(0, 4096)?[0] == byte);
         }
         // The other side's replica is no quorum of this side's volume, and no client of this side reaches it.
-        cluster
-            .cairn_to(&[0])
-            .args(["volume", "salvage", VOLUME, "--yes"])
-            .ok()?;
+        stalls::ok(|| cluster.cairn_to(&[0]).args(["volume", "salvage", VOLUME, "--yes"]))?;
         Client::connect(&cluster.engines[0].nbd_tcp(), VOLUME)?.write(0, &[1; 4096])?;
         ensure!(Client::connect(&cluster.engines[2].nbd_tcp(), VOLUME)?.read(0, 4096)?[0] == 2);
         wait::until("a link is refused", PATIENCE, || {
