@@ -55,12 +55,13 @@ fn a_retired_node_stays_out_until_it_is_added() -> Result<()> {
             ensure!(cluster.engines[3].log().contains("was retired, and stays out"));
             Ok(())
         })?;
-        ensure!(cairn(cluster, "status")?.contains("3 nodes"));
+        until_said(cluster, "status", |said| said.contains("3 nodes"))?;
         cairn(
             cluster,
             &format!("cluster add {}", cluster.engines[3].control_address()),
         )?;
         until_said(cluster, "status", |said| said.contains("4 nodes"))?;
+        scene::in_service(cluster)?;
         cairn(cluster, "volume create w --size 8MiB --replicas 1 --near d")?;
         ensure!(cluster.volume("w")?["replicas"][0]["node"] == "d");
         Ok(())
@@ -102,6 +103,7 @@ fn a_disk_changes_its_pool_is_removed_under_load_and_comes_back_larger() -> Resu
         )?;
         refused(cluster, &format!("disk add {second} --pool fast"), "cairn disk move")?;
         cairn(cluster, &format!("disk move {second} --pool fast"))?;
+        until_said(cluster, "disk pools", |said| said.contains("fast"))?;
         cairn(cluster, "volume create f --size 8MiB --replicas 1 --pool fast")?;
         refused(cluster, &format!("disk move {second} --pool default"), "volume 'f'")?;
         cairn(cluster, "volume delete f")?;

@@ -93,6 +93,7 @@ fn a_volume_keeps_its_pool_whatever_becomes_of_its_disks() -> Result<()> {
 
         // With five nodes the meta group has five members, although the balance is off, and bears the loss of two.
         until(cluster, "cluster status", |status| members(status) == "abcde")?;
+        scene::settled(cluster, &[0, 1, 2, 3, 4])?;
         cluster.engines[0].kill()?;
         cluster.engines[1].kill()?;
         cairn(cluster, "snapshot create v --name s").map(drop)
@@ -156,6 +157,7 @@ fn a_clone_that_is_not_flattened_is_rebuilt_with_its_source() -> Result<()> {
             cluster.engines[index].start()?;
         }
         cluster.wait_ready()?;
+        scene::in_service(cluster)?;
         let content: Vec<u8> = filled(cluster, 16)?;
         cairn(cluster, "volume clone v k")?;
         cluster.add_engine(&options())?;
@@ -165,6 +167,8 @@ fn a_clone_that_is_not_flattened_is_rebuilt_with_its_source() -> Result<()> {
         cluster.engines[0].kill()?;
         until_healthy_on(cluster, "v", "bcd")?;
         until_healthy_on(cluster, "k", "bcd")?;
+        // The meta group may stop with b, and c then reads by its own copy of the catalogue.
+        scene::in_step(cluster, &[1, 2, 3])?;
         cluster.engines[1].kill()?;
         ensure!(read(cluster, "k")? == content, "the clone differs from its source");
         Ok(())

@@ -61,6 +61,7 @@ fn both_sides_tell_of_two_salvages_that_meet() -> Result<()> {
         // Each engine has the catalogue once it has made its replica, and writes it when it stops.
         cluster.create_volume(scene::VOLUME, 4 << 20)?;
         scene::healthy(cluster)?;
+        scene::in_step(cluster, &[0, 1, 2])?;
         for engine in &mut cluster.engines {
             engine.terminate(PATIENCE)?;
         }

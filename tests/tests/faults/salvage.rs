@@ -58,6 +58,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
                 ran.text()
             );
         }
+        scene::in_step(cluster, &[0, 1, 2])?;
         // From here on c has acknowledged all that the client is told of.
         cluster.engines[0].kill()?;
         scene::progresses(&load)?;
@@ -78,7 +79,11 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
             verify::expect_clean(&verify::region(&cluster.engines[engine].nbd_tcp(), "data", ledger)?.mismatches)
         };
         read_back(cluster, GATEWAY, &mut outcome.ledger)?;
-        ensure!(cluster.volume("data")?["health"] == "degraded");
+        wait::until("the volume is degraded", PATIENCE, || {
+            let volume: Value = cluster.volume("data")?;
+            ensure!(volume["health"] == "degraded", "{volume}");
+            Ok(())
+        })?;
         let load: Load = Load::start(
             &cluster.engines[GATEWAY].nbd_tcp(),
             "data",
@@ -97,6 +102,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
             Ok(())
         })?;
         meta_members(cluster, 3)?;
+        scene::settled(cluster, &[2, 3, 4])?;
         let mut outcome: Outcome = scene::stop_clean(load)?;
         // The new members have all of it.
         cluster.engines[GATEWAY].kill()?;
@@ -123,6 +129,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         write(cluster, GATEWAY, 1)?;
         cluster.start_engines()?;
         scene::healthy(cluster)?;
+        scene::in_step(cluster, &[0, 1, 2])?;
         // An orderly stop writes the catalogue, in which the snapshot is only moments old.
         ensure!(read(cluster, GATEWAY, "v@s")? == 1);
         cluster.engines[GATEWAY].terminate(PATIENCE)?;
@@ -151,6 +158,7 @@ fn an_old_quorum_that_returns_serves_nothing_of_its_own_history() -> Result<()> 
         );
         scene::healthy(cluster)?;
         meta_members(cluster, 3)?;
+        scene::settled(cluster, &[0, 1, 2])?;
         cluster.engines[GATEWAY].kill()?;
         ensure!(read(cluster, 0, VOLUME)? == 3 && read(cluster, 1, "v@s")? == 1);
         stalls::ok(|| {
@@ -183,6 +191,7 @@ fn a_meta_group_without_any_member_is_refounded_from_a_copy_and_the_disks() -> R
         ];
         stalls::ok(|| cluster.cairn().args(create))?;
         Client::connect(&cluster.engines[outsider].nbd_tcp(), VOLUME)?.write(0, &[7; 4096])?;
+        scene::in_step(cluster, &[0, 1, 2, outsider])?;
         (0..3).try_for_each(|engine| cluster.engines[engine].kill())?;
         stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
         stalls::ok(|| cluster.cairn().args(["snapshot", "create", VOLUME, "--name", "s"]))?;
@@ -239,6 +248,7 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
         // Each engine has the catalogue once it has made its replica. An orderly stop then writes it.
         cluster.create_volume(VOLUME, 4 << 20)?;
         scene::healthy(cluster)?;
+        scene::in_step(cluster, &[0, 1, 2])?;
         for engine in &mut cluster.engines {
             engine.terminate(PATIENCE)?;
         }

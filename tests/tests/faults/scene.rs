@@ -5,9 +5,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::config::Config;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
+use cairn_tests::metrics::Page;
 use cairn_tests::{Cluster, ClusterOptions, Engine, Stopwatch, verify, wait};
+use serde_json::Value;
 
 /// The volume of every test.
 pub(crate) const VOLUME: &str = "v";
@@ -74,6 +77,49 @@ pub(crate) fn healthy(cluster: &Cluster) -> Result<()> {
             .filter(|replica| replica["lag"].as_u64().is_none_or(|lag| lag > 1000))
             .count();
         ensure!(behind == 0, "{behind} replicas are behind: {volume}");
+        Ok(())
+    })
+}
+
+/// Waits until each of these engines has all that any of them knows now in its own copy of the catalogue. An answer does not show that:
+/// it comes from the meta leader's copy.
+pub(crate) fn in_step(cluster: &Cluster, engines: &[usize]) -> Result<()> {
+    let revision = |engine: usize| -> Result<f64> {
+        let config: &Config = &cluster.engines[engine].config;
+        let page: Page = Page::fetch(config.at(config.metrics))?;
+        page.sum("cairn_meta_applied_index").context("no revision")
+    };
+    let mut latest: f64 = 0.0;
+    for engine in engines {
+        latest = latest.max(revision(*engine)?);
+    }
+    wait::until("the engines have the same catalogue", PATIENCE, || {
+        for engine in engines {
+            let own: f64 = revision(*engine)?;
+            ensure!(own >= latest, "engine {engine} has revision {own} of {latest}");
+        }
+        Ok(())
+    })
+}
+
+/// Waits until no group changes its members, and these engines know that.
+pub(crate) fn settled(cluster: &Cluster, engines: &[usize]) -> Result<()> {
+    wait::until("no replica comes or goes", PATIENCE, || {
+        let health: Value = cluster.json(&["node", "list"])?;
+        ensure!(health["no_leader"].is_null() && health["moves"] == 0, "{health}");
+        Ok(())
+    })?;
+    in_step(cluster, engines)
+}
+
+/// Waits until every disk takes replicas. One that was given up while its engine was away does so only after the planner's next look.
+pub(crate) fn in_service(cluster: &Cluster) -> Result<()> {
+    wait::until("every disk is in service", PATIENCE, || {
+        let listed: Value = cluster.json(&["disk", "list"])?;
+        for disk in listed["disks"].as_array().context("no disks")? {
+            let is_ok: bool = disk["state"].as_str().is_some_and(|state| state.starts_with("ok"));
+            ensure!(is_ok && disk["given_up"].is_null(), "{disk}");
+        }
         Ok(())
     })
 }
