@@ -118,8 +118,15 @@ fn a_volume_whose_only_disk_hangs_is_unavailable_until_it_answers() -> Result<()
         freezer.freeze()?;
         let writer = std::thread::spawn(move || client.write(0, &[2; 4096]));
         health_is(cluster, "one", "unavailable")?;
+        // Before that the disk counts as sound, and the volume below would be made.
+        wait::until("the disk is known to hang", PATIENCE, || {
+            let disks: String = cluster.json(&["disk", "list"])?.to_string();
+            ensure!(disks.contains("unresponsive"), "{disks}");
+            Ok(())
+        })?;
         for words in [
-            "volume create three --size 4MiB",
+            // A node that misses a probe is given a replica on trust, unless it is the near one.
+            "volume create three --size 4MiB --near a",
             "snapshot create one --name s --timeout 8s",
         ] {
             wait::until("the disk is named", PATIENCE, || {
