@@ -4,13 +4,15 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{scratch_dir, with_fresh};
 use cairn_tests::command::{Ran, system};
+use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine, Tool, wait};
+use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(180);
 const BLOCK: usize = 4096;
@@ -42,6 +44,33 @@ fn replicas_of(cluster: &Cluster, volume: &str) -> Result<Vec<u64>> {
     Ok(replicas.filter_map(|replica| replica["replica_id"].as_u64()).collect())
 }
 
+fn checkpoints(engine: &Engine) -> Result<f64> {
+    let page: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
+    page.sum("cairn_checkpoints_total").context("no count of checkpoints")
+}
+
+/// Writes a block of `v`, and then to `w` until a checkpoint of this engine has it. After that only the page of `v` locates the block.
+fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
+    Client::connect(&engine.nbd_tcp(), "v")?.write(0, &[1; BLOCK])?;
+    // The other two replicas may have acknowledged it.
+    wait::until("every replica has the block", PATIENCE, || {
+        let shown: Value = cluster.volume("v")?;
+        let replicas: &[Value] = shown["replicas"].as_array().context("no replicas")?;
+        ensure!(replicas.iter().all(|replica| replica["lag"] == 0), "{shown}");
+        Ok(())
+    })?;
+    let before: f64 = checkpoints(engine)?;
+    let mut client: Client = Client::connect(&engine.nbd_tcp(), "w")?;
+    (0..16).try_for_each(|_| client.write(0, &vec![2; MIB as usize]))?;
+    // The first of them may have begun before the block was written.
+    let start: Instant = Instant::now();
+    while checkpoints(engine)? < before + 2.0 {
+        ensure!(start.elapsed() < PATIENCE, "no two checkpoints were made");
+        client.write(0, &vec![2; MIB as usize])?;
+    }
+    client.disconnect()
+}
+
 #[test]
 fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> {
     let options: ClusterOptions = ClusterOptions {
@@ -54,11 +83,7 @@ fn a_replica_with_a_lost_page_is_rebuilt_and_its_disk_serves_on() -> Result<()> 
         cluster.create_volume("w", 4 << 20)?;
         let harmed: usize = 1;
         let before: [Vec<u64>; 2] = [replicas_of(cluster, "v")?, replicas_of(cluster, "w")?];
-        // Enough for checkpoints, after which only the page of `v` locates its block.
-        Client::connect(&cluster.engines[harmed].nbd_tcp(), "v")?.write(0, &[1; BLOCK])?;
-        let mut client: Client = Client::connect(&cluster.engines[harmed].nbd_tcp(), "w")?;
-        (0..16).try_for_each(|_| client.write(0, &vec![2; MIB as usize]))?;
-        client.disconnect()?;
+        write_and_checkpoint(cluster, &cluster.engines[harmed])?;
         cluster.engines[harmed].terminate(PATIENCE)?;
         let key: Vec<u8> = [cluster.volume("v")?["volume_id"].as_u64().context("no id")?, 0, 0]
             .map(u64::to_le_bytes)

@@ -189,9 +189,10 @@ fn a_salvaged_volume_is_exported_with_its_later_writes() -> Result<()> {
         |cluster| {
             cluster.create_volume("v", MIB as u64)?;
             let (address, mut content) = (cluster.engines[0].nbd_tcp(), vec![0; MIB]);
+            // From here on a has all that is acknowledged.
+            cluster.engines[2].kill()?;
             put(&mut Client::connect(&address, "v")?, &mut content, 0, b'a')?;
             cluster.engines[1].kill()?;
-            cluster.engines[2].kill()?;
             let patience: Duration = Duration::from_secs(120);
             for words in [
                 "cluster salvage --yes",
