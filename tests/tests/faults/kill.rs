@@ -19,7 +19,7 @@ fn the_leader_dies_and_the_client_only_waits() -> Result<()> {
         let stopwatch: Stopwatch = Stopwatch::with_disk(cluster.dir())?;
         let load = scene::load_through_gateway(cluster)?;
         scene::run_for(1);
-        let leader = cluster.leader(VOLUME)?;
+        let leader = scene::other_leader(cluster, &load)?;
         let at = Instant::now();
         cluster.engines[leader].kill()?;
         scene::progresses(&load)?;

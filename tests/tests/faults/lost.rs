@@ -122,7 +122,7 @@ fn a_new_machine_takes_the_name_and_the_replicas_of_one_that_is_gone() -> Result
             .iter()
             .try_for_each(|name| cluster.create_volume(name, OTHERS_BYTES))?;
         let load = scene::load_through_gateway(cluster)?;
-        let lost = 1 - cluster.leader(VOLUME)?;
+        let lost = 1 - scene::other_leader(cluster, &load)?;
         let (name, id) = (cluster.engines[lost].config.name.clone(), node_id(cluster, lost)?);
         let remove = || cluster.cairn().args(["cluster", "remove", &name]).run();
         let refused = remove()?;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::{Cluster, with_fresh};
 use cairn_tests::load::Plan;
 use cairn_tests::metrics::Page;
-use cairn_tests::{ClusterOptions, Stopwatch};
+use cairn_tests::{ClusterOptions, Stopwatch, wait};
 
 use crate::scene::{self, GATEWAY, VOLUME};
 
@@ -22,27 +22,40 @@ fn replicas_away(cluster: &Cluster, leader: usize) -> Result<f64> {
     away.context("the leader's engine tells of no replicas")
 }
 
+/// Waits until the leader among these engines says that so many replicas are away.
+fn until_away(cluster: &Cluster, engines: &[usize], count: f64) -> Result<()> {
+    wait::until(
+        &format!("{count} replicas are said to be away"),
+        scene::PATIENCE,
+        || {
+            let told: Vec<f64> = engines
+                .iter()
+                .filter_map(|engine| replicas_away(cluster, *engine).ok())
+                .collect();
+            ensure!(told == [count], "the engines say {told:?}");
+            Ok(())
+        },
+    )
+}
+
 #[test]
 fn a_stopped_follower_holds_nobody_up_and_catches_up() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         let stopwatch: Stopwatch = Stopwatch::with_disk(cluster.dir())?;
         let load = scene::load_through_gateway(cluster)?;
-        let leader = cluster.leader(VOLUME)?;
+        let leader = scene::other_leader(cluster, &load)?;
         let follower = (0..3)
             .find(|index| *index != leader && *index != GATEWAY)
             .context("no follower")?;
         let at = Instant::now();
         cluster.engines[follower].pause()?;
         scene::run_for(5);
-        let away = replicas_away(cluster, leader)?;
+        // A leader whose disk stalls hands over.
+        until_away(cluster, &[leader, GATEWAY], 1.0)?;
         let until = Instant::now();
         cluster.engines[follower].resume()?;
         scene::healthy(cluster)?;
-        let away_after = replicas_away(cluster, cluster.leader(VOLUME)?)?;
-        ensure!(
-            (away, away_after) == (1.0, 0.0),
-            "{away} replicas are said to be away while one is stopped, {away_after} afterwards"
-        );
+        until_away(cluster, &[0, 1, 2], 0.0)?;
         let outcome = scene::stop_clean(load)?;
         let stall = outcome.samples.longest_wait_by(&stopwatch, at, until);
         eprintln!(

@@ -61,7 +61,7 @@ fn a_lost_disk_is_replaced_by_a_new_engines_and_then_another_member_may_go() -> 
     let options = options(&[GATEWAY]);
     with_fresh(&options, |cluster| {
         let load = scene::load_with(cluster, plan())?;
-        let lost = cluster.leader(VOLUME)?;
+        let lost = scene::other_leader(cluster, &load)?;
         let left = 1 - lost;
         let old = cluster.disk_id(lost)?;
         cluster.engines[lost].kill()?;

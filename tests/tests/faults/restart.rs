@@ -18,7 +18,7 @@ fn engines_restart_in_turn_and_the_client_sees_no_error() -> Result<()> {
     with_fresh(&scene::options(), |cluster| {
         let stopwatch: Stopwatch = Stopwatch::with_disk(cluster.dir())?;
         let load = scene::load_through_gateway(cluster)?;
-        let first = cluster.leader(VOLUME)?;
+        let first = scene::other_leader(cluster, &load)?;
         for index in [first, 1 - first] {
             let at = Instant::now();
             let (status, took) = scene::terminate(&mut cluster.engines[index], &stopwatch)?;

@@ -4,7 +4,7 @@ use std::process::ExitStatus;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cairn_tests::config::Config;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome, Plan};
@@ -22,6 +22,8 @@ pub(crate) const GATEWAY: usize = 2;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// The longest that an engine may take to end.
 const END_MAX: Duration = Duration::from_secs(10);
+/// How often the gateway is stopped so that another engine leads.
+const DEPOSITIONS_MAX: usize = 5;
 
 /// Three engines with room for a load of some 10 seconds.
 pub(crate) fn options() -> ClusterOptions {
@@ -59,6 +61,23 @@ pub(crate) fn load_with(cluster: &Cluster, plan: Plan) -> Result<Load> {
     )?;
     progresses(&load)?;
     Ok(load)
+}
+
+/// The engine that leads the volume under this load, which is not the gateway. A leader whose disk stalls for a second may have handed
+/// over to the gateway, which is then stopped until the others have held an election.
+pub(crate) fn other_leader(cluster: &Cluster, load: &Load) -> Result<usize> {
+    for _ in 0..DEPOSITIONS_MAX {
+        let leader: usize = cluster.leader(VOLUME)?;
+        if leader != GATEWAY {
+            return Ok(leader);
+        }
+        cluster.engines[GATEWAY].pause()?;
+        run_for(4);
+        cluster.engines[GATEWAY].resume()?;
+        progresses(load)?;
+        healthy(cluster)?;
+    }
+    bail!("the gateway keeps leading the volume")
 }
 
 /// Waits until some hundred more requests have been answered.
