@@ -55,7 +55,7 @@ fn write_and_checkpoint(cluster: &Cluster, engine: &Engine) -> Result<()> {
     // The other two replicas may have acknowledged it.
     wait::until("every replica has the block", PATIENCE, || {
         let shown: Value = cluster.volume("v")?;
-        let replicas: &[Value] = shown["replicas"].as_array().context("no replicas")?;
+        let replicas: &Vec<Value> = shown["replicas"].as_array().context("no replicas")?;
         ensure!(replicas.iter().all(|replica| replica["lag"] == 0), "{shown}");
         Ok(())
     })?;
