@@ -65,7 +65,7 @@ struct Running {
     dirty: dirty::Dirty,
     writing: BTreeMap<IoId, Writing>,
     /// Commands that are done when a record is durable.
-    durable_commands: BTreeMap<(GroupId, Ticket), CommandId>,
+    durable_commands: BTreeMap<(GroupId, Ticket), Vec<CommandId>>,
     /// Groups whose creation waits for a frame.
     created: BTreeMap<GroupId, Ticket>,
     hand_over: Option<CommandId>,
@@ -652,14 +652,10 @@ impl Running {
                 self.dirty.insert(number);
             }
             let up_to = (number, Ticket(0))..=(number, ticket);
-            while let Some((due, id)) = self
-                .durable_commands
-                .range(up_to.clone())
-                .next()
-                .map(|(due, id)| (*due, *id))
-            {
-                self.durable_commands.remove(&due);
-                self.shared.end_command(id, Ok(CommandReply::Done));
+            while let Some(due) = self.durable_commands.range(up_to.clone()).next().map(|(due, _)| *due) {
+                for id in self.durable_commands.remove(&due).unwrap_or_default() {
+                    self.shared.end_command(id, Ok(CommandReply::Done));
+                }
             }
         }
     }

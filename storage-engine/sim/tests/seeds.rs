@@ -39,6 +39,20 @@ fn one_seed_is_one_run() {
     }
 }
 
+#[test]
+fn seeds_that_failed_once_hold() {
+    // A repeated request to make a replica was answered while its disk hung, and the replica was gone after a restart.
+    assert_eq!(run(&Scenario::draw(26_124_368), Watch::default()).violation, None);
+    for seed in [
+        // A node registered again after its only disk was lost, died, and was never forgotten.
+        26_123_642,
+        // A newcomer replayed the removal of the replica that was salvaged later, and ignored that leader from then on.
+        26_123_837,
+    ] {
+        assert_eq!(cairn_sim::control_plane::run(seed, false).err(), None, "seed {seed}");
+    }
+}
+
 /// Scenarios that once failed, made smaller. What is drawn from a seed changes; these stay what they are.
 #[test]
 fn what_failed_once_holds() {

@@ -30,6 +30,10 @@
 //! (thesis, section 4.1). That vote is durable like any other. Replicas that it does not know yet have higher ids than all that it
 //! knows: it accepts their messages, and replies to the disk that sent them.
 //!
+//! Until it has applied its own addition, it also accepts messages from replicas that it has seen removed. A salvage can bring a removed
+//! replica back as the leader, and only that leader can send the entry that says so. No other removed replica knows of the newcomer,
+//! since a change is proposed only after the previous one has been applied.
+//!
 //! # A removed replica
 //! It is recognised as a non-member whose id is not above the highest known. Replicas that have applied the removal drop its messages,
 //! so it can neither win nor disrupt an election, and pre-vote keeps its term from rising. It still answers replicas that have *not*
@@ -145,7 +149,7 @@ impl Group {
     }
 
     /// Whether a message of `replica`, from `disk`, is to be taken: a member's from its own disk, or one of a replica
-    /// that became a member in a part of the log that is not applied here.
+    /// that may have become a member in a part of the log that is not applied here.
     pub(super) fn hears(&mut self, replica: ReplicaId, disk: DiskId) -> bool {
         if self.salvaging.is_some() {
             return false;
@@ -153,7 +157,8 @@ impl Group {
         if let Some(member) = self.member(replica) {
             return member.disk == disk;
         }
-        if replica <= self.membership.replica_last {
+        let last: ReplicaId = self.membership.replica_last;
+        if replica <= last && self.replica <= last {
             return false;
         }
         if self.strangers.len() >= STRANGERS_MAX && !self.strangers.contains_key(&replica) {

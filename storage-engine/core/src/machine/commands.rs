@@ -12,7 +12,7 @@ use crate::disk::{Origin, Shared};
 use crate::event::{ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Handing, Report};
 use crate::gateway::Gateway;
 use crate::group::{BASE, Group, Recovered};
-use crate::log::Record;
+use crate::log::{Record, Ticket};
 use crate::map::BlockMap;
 
 /// Groups that one disk may hold: what the memory of their bookkeeping is sized for.
@@ -201,7 +201,7 @@ impl Running {
             return self.shared.end_command(id, Err(CommandError::Refused(problem)));
         }
         if self.groups.contains_key(&number) {
-            return self.shared.end_command(id, Ok(CommandReply::Done));
+            return self.end_repeated(id, number);
         }
         self.drop_lost(number);
         match Group::start(Recovered::empty(spec.clone(), replica), true, &self.shared) {
@@ -213,7 +213,7 @@ impl Running {
                     index: LogIndex(BASE),
                     term: Term(BASE),
                 });
-                self.durable_commands.insert((number, ticket), id);
+                self.durable_commands.entry((number, ticket)).or_default().push(id);
                 self.created.insert(number, ticket);
                 if group
                     .spec
@@ -227,6 +227,17 @@ impl Running {
                 self.dirty.insert(number);
             }
             Err(error) => self.shared.end_command(id, Err(error)),
+        }
+    }
+
+    /// Answers a repeated creation or drop, but not before the first one is durable: the disk may hang, which is why it is repeated.
+    fn end_repeated(&mut self, id: CommandId, number: GroupId) {
+        let pending = self
+            .durable_commands
+            .range_mut((number, Ticket(0))..=(number, Ticket(u64::MAX)));
+        match pending.last() {
+            Some((_, waiting)) => waiting.push(id),
+            None => self.shared.end_command(id, Ok(CommandReply::Done)),
         }
     }
 
@@ -275,15 +286,15 @@ impl Running {
 
     fn drop_group(&mut self, id: CommandId, number: GroupId) {
         if let Some(ticket) = self.drop_lost(number) {
-            self.durable_commands.insert((number, ticket), id);
+            self.durable_commands.entry((number, ticket)).or_default().push(id);
             return;
         }
         let Some(group) = self.give_up(number) else {
-            return self.shared.end_command(id, Ok(CommandReply::Done));
+            return self.end_repeated(id, number);
         };
         self.dropped.insert(number, group.replica);
         let ticket = self.shared.log.push(Record::GroupDropped(number));
-        self.durable_commands.insert((number, ticket), id);
+        self.durable_commands.entry((number, ticket)).or_default().push(id);
     }
 
     /// A replica begins anew with the state that is offered to it, which has no room beside its own.

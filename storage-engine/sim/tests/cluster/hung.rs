@@ -1,7 +1,10 @@
 //! Disks that hang or are slow for good, and leaders that reach only some nodes: the volume goes on, and leadership comes to rest.
 
-use cairn_api::ids::{GroupId, Term};
+use std::time::Duration;
+
+use cairn_api::ids::{GroupId, ReplicaId, Term};
 use cairn_core::Core;
+use cairn_core::event::{Command, CommandId, CommandReply, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
 use cairn_sim::workload::Workload;
 
@@ -197,5 +200,30 @@ fn a_holder_that_hears_nothing_loses_the_volume() {
         scene.load.open(&mut scene.cluster, 0);
         scene.worst_stall(7 * SECOND);
         assert!(scene.load.history.acknowledged > before, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_repeated_creation_or_drop_is_not_answered_before_it_is_durable() {
+    let mut cluster: Cluster = Cluster::new(Setup::new(1));
+    cluster.await_recovery();
+    let spec: GroupSpec = cluster.spec(VOLUME, 400, 3);
+    let replica: ReplicaId = spec.members[0].replica;
+    for command in [Command::CreateGroup { spec, replica }, Command::DropGroup(VOLUME)] {
+        cluster.hang_disk(0, 2 * SECOND, false);
+        let asked: [CommandId; 2] = [0, 1].map(|_| cluster.start_command(0, command.clone()));
+        cluster.run(Duration::from_secs(1));
+        assert!(
+            asked
+                .iter()
+                .all(|id| !cluster.nodes[0].command_replies.contains_key(id))
+        );
+        cluster.run(Duration::from_secs(2));
+        for id in asked {
+            assert_eq!(
+                cluster.nodes[0].command_replies.remove(&id),
+                Some(Ok(CommandReply::Done))
+            );
+        }
     }
 }

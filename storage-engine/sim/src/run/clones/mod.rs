@@ -255,6 +255,23 @@ impl ScenarioRun<'_> {
         }
     }
 
+    /// A disk that hung until the end has not made its replica, although the clone is whole and nothing drives it any more.
+    fn make_late_replicas(&mut self, clone: &mut Clone) {
+        let is_complete = |run: &mut Self| {
+            run.make_clone(clone);
+            let mut nodes = clone
+                .spec
+                .members
+                .iter()
+                .map(|member| run.cluster.number_of(member.disk));
+            nodes.all(|node| clone.made.contains(&node) || !run.cluster.nodes[node].is_running())
+        };
+        assert!(
+            self.run_until(WHOLE_WITHIN, is_complete),
+            "[liveness] a replica of a clone is not made within {WHOLE_WITHIN:?} of the healing of everything"
+        );
+    }
+
     /// Reads every clone, and every snapshot of one, through some node, and compares the replicas.
     pub(super) fn check_clones(&mut self, volume: usize) {
         let Some(mut state) = self.clones[volume].take() else {
@@ -262,6 +279,7 @@ impl ScenarioRun<'_> {
         };
         if let Some(family) = &mut state.family {
             for clone in &mut family.clones {
+                self.make_late_replicas(clone);
                 let level = self.cluster.quiesce(&clone.spec);
                 self.heed();
                 for node in level {
