@@ -13,6 +13,7 @@ use cairn_api::ids::{DiskId, NodeId};
 use super::{Planner, Proposal};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, PlacementCommand};
+use crate::former::Fate;
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::names::some_of;
@@ -36,6 +37,7 @@ impl Planner {
         proposals.extend(emptied(catalogue, seen));
         let silent = seen.nodes.iter().filter(|report| report.disks.is_err());
         let silent: BTreeSet<NodeId> = silent.map(|report| report.node).collect();
+        proposals.extend(left_behind(catalogue, seen, &silent));
         self.findings.outage = outage(catalogue, &silent).filter(|_| !mutated!(OutageIsLoss));
         self.connected_since = self
             .findings
@@ -143,6 +145,27 @@ fn emptied(catalogue: &Catalogue, seen: &Observation) -> Vec<Proposal> {
             .all(|other| is_empty(&other))
     };
     leaving.clone().filter(is_due).map(removal).collect()
+}
+
+/// Forgets the nodes that registered again after their last disk was lost, and then went silent: no disk is left to be declared lost.
+fn left_behind(catalogue: &Catalogue, seen: &Observation, silent: &BTreeSet<NodeId>) -> Vec<Proposal> {
+    let is_left = |node: &&NodeRecord| {
+        let is_heard: bool = seen
+            .verdicts
+            .get(&node.id)
+            .is_some_and(|verdict| verdict.silent.is_zero());
+        let is_empty: bool = node.disks.iter().all(|disk| catalogue.is_removed(disk.id));
+        silent.contains(&node.id) && !is_heard && is_empty && catalogue.is_gone(node)
+    };
+    let forget = |node: &NodeRecord| {
+        let noted = catalogue.former_nodes().find(|former| former.id == node.id);
+        let fate: Fate = noted.map_or(Fate::Lost, |former| former.fate);
+        (
+            PlacementCommand::SetFate { node: node.id, fate }.into(),
+            "a node whose disks are lost is silent",
+        )
+    };
+    catalogue.nodes.values().filter(is_left).map(forget).collect()
 }
 
 /// For how long the node may be away. Renewals do not add up: a program that goes on asking for a dead node must not keep it from being replaced.

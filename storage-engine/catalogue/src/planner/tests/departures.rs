@@ -42,6 +42,19 @@ fn only_a_retired_node_is_kept_from_registering_again() {
 }
 
 #[test]
+fn a_node_that_registers_without_a_disk_in_service_and_dies_is_forgotten() {
+    let mut scene = Scene::new(3, &[]);
+    scene.run(Command::RegisterNode(record(4)));
+    scene.run(Command::GiveUpDisk(disk(4)));
+    scene.run(Command::RegisterNode(record(4)));
+    assert!(scene.catalogue.nodes.contains_key(&node(4)));
+    scene.silence(&[4]);
+    scene.look(1);
+    assert!(!scene.catalogue.nodes.contains_key(&node(4)));
+    assert_eq!(scene.catalogue.former_nodes().next().unwrap().fate, Fate::Lost);
+}
+
+#[test]
 fn a_leaving_disk_is_emptied_before_it_is_taken_out_and_never_kept_again() {
     let mut scene = Scene::new(4, &[&[1, 2, 3], &[3]]);
     scene.made();
