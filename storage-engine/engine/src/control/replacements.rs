@@ -189,11 +189,13 @@ async fn check(
     check_release(engine, catalogue, old, new)?;
     let source = ask_disk(engine, catalogue, old).await;
     let survey = survey::survey(engine, catalogue, None).await;
-    let concerned = catalogue.volumes.values().filter(|volume| !volume.deleting);
-    let concerned: Vec<&VolumeRecord> = concerned
-        .filter(|volume| volume.member_changes.is_on(&volume.members(), old))
+    let living = catalogue.volumes.values().filter(|volume| !volume.deleting);
+    // The replacement also waits for the replicas that are leaving the disk already.
+    let mut concerned: Vec<&VolumeRecord> = living
+        .filter(|volume| volume.member_changes.has_on(&volume.members(), old))
         .collect();
     check_majorities(catalogue, &concerned, &survey)?;
+    concerned.retain(|volume| volume.member_changes.is_on(&volume.members(), old));
     let is_beside = |volume: &&&VolumeRecord| {
         volume
             .member_changes

@@ -162,6 +162,12 @@ async fn a_dead_engines_disk_is_replaced_by_a_new_engines_and_is_emptied_when_it
 async fn what_could_not_succeed_now_is_refused_and_the_way_out_named() {
     let mut bench = Bench::three().await;
     bench.create(0, "v", 1 << 20).await.unwrap();
+    // A replica that is not recorded as created would be created again after its loss.
+    until("all replicas are recorded as created", async || {
+        let volume = bench.volume(0, "v").await;
+        volume.is_ok_and(|volume| volume.replicas.iter().all(|replica| replica.created))
+    })
+    .await;
     let new_replica = bench.add(0).await;
     let (old, new) = (bench.disk_id(&bench.disk(2)), bench.disk_id(&bench.disk(new_replica)));
     let nobody = bench
