@@ -25,6 +25,8 @@ const SHELL: u16 = 2000;
 const MEMORY_MIB: &str = "CAIRN_GUEST_MIB";
 /// How long the guest may take to come up. It takes ten seconds when nothing else runs.
 const START_LIMIT: Duration = Duration::from_secs(120);
+/// How often a guest that dies while it boots is started again.
+const REBOOTS_MAX: usize = 2;
 /// How long a command may run.
 const COMMAND_LIMIT: Duration = Duration::from_secs(120);
 
@@ -109,15 +111,26 @@ impl Machine {
             console,
             forwards,
         };
-        wait::until("the virtual machine is up", START_LIMIT, || {
-            ensure!(
-                machine.child.try_wait()?.is_none(),
-                "QEMU has ended: {}",
-                machine.console()
-            );
-            machine.run("true").map(|_| ())
-        })?;
+        // A kernel that patches its own code on one emulated CPU now and then traps on the other, before anything of Cairn runs.
+        for _ in 0..REBOOTS_MAX {
+            if machine.comes_up()? {
+                return Ok(machine);
+            }
+            eprintln!("the virtual machine has ended while booting: {}", machine.console());
+            machine.child = command.spawn().context("cannot run QEMU")?;
+        }
+        ensure!(machine.comes_up()?, "QEMU has ended: {}", machine.console());
         Ok(machine)
+    }
+
+    /// Waits until the guest answers, or QEMU has ended.
+    fn comes_up(&mut self) -> Result<bool> {
+        wait::until("the virtual machine is up", START_LIMIT, || {
+            match self.child.try_wait()? {
+                Some(_) => Ok(false),
+                None => self.run("true").map(|_| true),
+            }
+        })
     }
 
     /// This machine's port that leads to the guest's.

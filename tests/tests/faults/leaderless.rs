@@ -4,16 +4,14 @@ use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::{ClusterOptions, wait};
 
-use crate::scene::PATIENCE;
+use crate::scene::{self, PATIENCE};
 
 #[test]
 fn looking_needs_no_meta_leader_and_a_change_names_the_missing_members() -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         cluster.create_volume("v", 8 << 20)?;
         cluster.json(&["snapshot", "create", "v", "--name", "s"])?;
-        wait::until("c knows the snapshot", PATIENCE, || {
-            cluster.cairn_to(&[2]).args(["snapshot", "show", "v", "s"]).ok()
-        })?;
+        scene::settled(cluster, &[0, 1, 2])?;
         cluster.engines[0].kill()?;
         cluster.engines[1].kill()?;
         wait::until("c knows of no leader", PATIENCE, || {
