@@ -1,6 +1,7 @@
 //! Finds the PVCs that a schedule selects, and the PVC and PV manifests from which another cluster can recreate them.
 
 use anyhow::Result;
+use cairn_api::claims::MIGRATION_PREFIX;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, ListParams};
@@ -47,6 +48,10 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
         .spec
         .as_ref()
         .filter(|spec| spec.claim_ref.as_ref().is_some_and(|bound| bound.uid == claim.uid()))?;
+    // Half a copy would count as the latest backup of the claim that takes its volume over.
+    if claim.name_any().starts_with(MIGRATION_PREFIX) {
+        return None;
+    }
     let source = spec.csi.as_ref().filter(|source| source.driver == DRIVER)?;
     let class: &str = spec.storage_class_name.as_deref().unwrap_or_default();
     let mut annotations = claim.annotations().clone();
@@ -80,4 +85,23 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
         since: volume.creation_timestamp()?.0,
         objects,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+
+    #[test]
+    fn the_temporary_claim_of_a_migration_is_not_backed_up() {
+        let volume: PersistentVolume = from_value(json!({
+            "metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"claimRef": {"uid": "u"}, "csi": {"driver": DRIVER, "volumeHandle": "v"}},
+        }))
+        .unwrap();
+        let claim = |name: &str| from_value(json!({"metadata": {"name": name, "uid": "u"}})).unwrap();
+        assert!(describe(&claim("data"), &volume).is_some());
+        assert!(describe(&claim("cairn-migrate-1234"), &volume).is_none());
+    }
 }

@@ -1,5 +1,6 @@
 //! Lists a schedule's PVCs, and lists, creates and deletes their `VolumeSnapshot`s.
 
+use cairn_api::claims::MIGRATION_PREFIX;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -46,7 +47,7 @@ pub(super) async fn find(context: &Context, namespace: &str, selector: &LabelSel
                 source.is_some_and(|source| source.driver == DRIVER)
             }),
         };
-        if is_ours && claim.metadata.deletion_timestamp.is_none() {
+        if is_ours && !claim.name_any().starts_with(MIGRATION_PREFIX) && claim.metadata.deletion_timestamp.is_none() {
             found.push(Claim {
                 name: claim.name_any(),
                 uid: claim.uid().unwrap_or_default(),

@@ -4,6 +4,7 @@
 //! volume label whose value is the size at that time. The next size is a function of that size, so one report causes one expansion, however
 //! often it is read.
 
+use cairn_api::claims::manifest_warning;
 use cairn_api::control::Volume;
 use cairn_api::units::ByteSize;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -67,12 +68,12 @@ pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) ->
             "Growing",
             format!("{full}; trying again: {error}"),
         ),
-        Ok(()) => Finding::new(
-            ABOUT,
-            State::Underway,
-            "Growing",
-            format!("{full}, and grows to {}", ByteSize(bytes)),
-        ),
+        Ok(()) => {
+            let has = |key: &str| claim.labels().contains_key(key) || claim.annotations().contains_key(key);
+            let warning: String = manifest_warning("size", has).map_or_else(String::new, |text| format!(". {text}"));
+            let message: String = format!("{full}, and grows to {}{warning}", ByteSize(bytes));
+            Finding::new(ABOUT, State::Underway, "Growing", message)
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 pub mod agent;
 pub mod block;
+pub mod claims;
 pub mod client;
 #[cfg(feature = "grpc")]
 pub mod control;

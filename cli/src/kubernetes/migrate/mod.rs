@@ -101,6 +101,9 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
     }
     let users: Vec<Value> = session.users(&claim)?;
     plan::check(&claim, &session.require("storageclass", &args.class)?, &users)?;
+    if let Some(warning) = plan::manifest_warning(&claim) {
+        session.say(&warning);
+    }
     view.pods = users.iter().map(|pod| name(pod).to_owned()).collect();
     view.old_volume = Some(text(&claim["spec"]["volumeName"]).to_owned());
     if args.dry_run {
@@ -178,7 +181,7 @@ fn finish(session: &Session, switch: &Switch, view: MigrationView) -> Result<Mig
         })?;
     fence::wake(session, &switch.owners);
     session.say(&format!(
-        "migrated; the old data stays in PersistentVolume {}",
+        "migrated, with the reclaim policy Retain; the old data stays in PersistentVolume {}",
         switch.old_volume
     ));
     Ok(MigrationView {

@@ -1,5 +1,6 @@
 //! Checks whether a PVC can be migrated, and builds the temporary PVC and the final one.
 
+use cairn_api::claims::{self, MIGRATION_PREFIX};
 use serde_json::{Map, Value, json};
 
 use crate::args::MigrateArgs;
@@ -11,7 +12,7 @@ pub(super) const ORIGIN: &str = "cairn.storage/migrated-from";
 
 /// Of the claim that is copied to, and of the pod that copies. It cannot be that of anything of the user's.
 pub(super) fn temporary_name(claim: &Value) -> String {
-    format!("cairn-migrate-{}", text(&claim["metadata"]["uid"]))
+    format!("{MIGRATION_PREFIX}{}", text(&claim["metadata"]["uid"]))
 }
 
 fn has_mode(claim: &Value, mode: &str) -> bool {
@@ -89,6 +90,14 @@ pub(super) fn check(claim: &Value, class: &Value, users: &[Value]) -> Result<(),
         );
     }
     users.iter().try_for_each(|pod| owner(pod).map(drop))
+}
+
+/// What to change in Git, if a deployment tool applies the claim.
+pub(super) fn manifest_warning(claim: &Value) -> Option<String> {
+    let metadata: &Value = &claim["metadata"];
+    claims::manifest_warning("storageClassName", |key| {
+        !metadata["labels"][key].is_null() || !metadata["annotations"][key].is_null()
+    })
 }
 
 pub(super) fn temporary(claim: &Value, args: &MigrateArgs) -> Value {

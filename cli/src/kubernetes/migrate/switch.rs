@@ -17,21 +17,20 @@ pub(super) struct Switch {
     pub(super) owners: Vec<String>,
     temporary: String,
     successor: Value,
-    /// What the new volume gets in the end: `Retain` if either it or the old one had that.
+    /// What the new volume gets in the end. It is `Retain`, because a forced apply of the old manifest deletes the claim; an earlier
+    /// release may have recorded `Delete`.
     reclaim: String,
 }
 
 impl Switch {
     pub(super) fn prepare(session: &Session, claim: &Value, owners: Vec<String>) -> Result<Self, CliError> {
         let temporary: Value = session.require("pvc", &plan::temporary_name(claim))?;
-        let [old, new] = [claim, &temporary].map(|claim| session.require("pv", text(&claim["spec"]["volumeName"])));
-        let is_retained: bool = [old?, new?].iter().any(|volume| volume["spec"][RECLAIM] == "Retain");
         Ok(Self {
             old_volume: text(&claim["spec"]["volumeName"]).to_owned(),
             owners,
             temporary: name(&temporary).to_owned(),
             successor: plan::successor(claim, &temporary),
-            reclaim: if is_retained { "Retain" } else { "Delete" }.to_owned(),
+            reclaim: "Retain".to_owned(),
         })
     }
 

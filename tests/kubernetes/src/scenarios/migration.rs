@@ -55,8 +55,12 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     )?;
     let volume: String = get(cluster, "pvc/data-mover-0", "{.spec.volumeName}")?;
     shell(cluster, &format!("kubectl cairn volume show {volume}")).ok()?;
-    // The claim has kept its owner, and the volume goes with it.
+    // The claim has kept its owner, and goes with it. The volume stays until somebody asks for its deletion.
     delete(cluster, "migration")?;
+    await_fields(cluster, &format!("pv/{volume}"), "{.status.phase}", "Released")?;
+    shell(cluster, &format!("kubectl cairn volume show {volume}")).ok()?;
+    let reclaim: &str = r#"{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}"#;
+    kubectl(cluster, &["patch", "pv", &volume, "-p", reclaim])?;
     kubectl(
         cluster,
         &["wait", "--for=delete", "--timeout=100s", &format!("pv/{volume}")],
