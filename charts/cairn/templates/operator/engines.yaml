@@ -34,4 +34,15 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:
 subjects:
   - {kind: ServiceAccount, name: cairn-engine, namespace: {{ .Release.Namespace }}}
   - {kind: ServiceAccount, name: cairn-csi-node, namespace: {{ .Release.Namespace }}}
+---
+# All other pods run as a fixed user, which OpenShift's default constraint refuses.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: cairn-nonroot
+  labels:
+    {{- include "cairn.labels" $this | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:openshift:scc:nonroot-v2"}
+subjects:
+  - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: "system:serviceaccounts:{{ .Release.Namespace }}"}
 {{- end }}
