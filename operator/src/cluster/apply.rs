@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::build::Built;
 use super::dereference::ObservedCluster;
-use super::formation::Formation;
+use super::formation::{self, Formation};
 use super::replacement::Replacement;
 use super::{MANAGER, NAME, upgrade};
 use crate::certificate_renewal;
@@ -22,6 +22,8 @@ use crate::crds::StorageNode;
 
 /// An election among engines that run takes about a second; what takes longer is tried again.
 const FOUNDING_TIME_MAX: Duration = Duration::from_secs(20);
+/// An engine waits five seconds for a device that hangs.
+const REJOINING_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// What the report is made from.
 pub(super) struct Applied {
@@ -46,6 +48,7 @@ pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Buil
     let engines: DaemonSet = context.apply(MANAGER, &built.engines).await?;
     built.placement.release(context).await?;
     show_nodes(context, seen).await?;
+    rejoin(context, seen).await;
     let refusal = form(context, seen, &built.formation).await.err();
     let replacement = upgrade::step(context, seen, &built.engines, built.replacement).await?;
     Ok(Applied {
@@ -56,6 +59,20 @@ pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Buil
         replacement,
         without_certificate,
     })
+}
+
+/// Lets reinstalled nodes find their identity. Most engines that are asked are new instead, and refuse.
+async fn rejoin(context: &Context, seen: &ObservedCluster) {
+    let Some(id) = &seen.known_id else { return };
+    for address in formation::rejoining(&seen.answers, seen.cluster.as_ref()) {
+        let engines = context
+            .certificates
+            .engines(vec![address.to_owned()], REJOINING_TIME_MAX);
+        match joining::rejoin(&engines, id, address).await {
+            Ok(()) => tracing::info!(address, "a reinstalled node has taken its identity from its disks"),
+            Err(refusal) => tracing::debug!(address, ?refusal, "an engine does not rejoin"),
+        }
+    }
 }
 
 /// Takes the step towards one cluster.

@@ -50,7 +50,7 @@ pub(super) fn next(
             format!("cluster {id} is there, and none of its engines answers yet")
         } else {
             format!(
-                "cluster {id} was founded here, and the engines that answer do not belong to it: start the nodes that do. If its data is to be given up, delete this object and make it anew"
+                "cluster {id} was founded here, and the engines that answer do not belong to it and have none of its disks: start the nodes that do. If its data is to be given up, delete this object and make it anew"
             )
         };
         return Formation::Wait {
@@ -71,6 +71,16 @@ pub(super) fn next(
         };
     }
     Formation::Found(with_disks.into_iter().map(|(address, _)| address.clone()).collect())
+}
+
+/// The addresses of the engines that are to look for their identity on their disks. They may be reinstalled nodes, without which the
+/// cluster has no quorum to ask.
+pub(super) fn rejoining<'a>(answers: &'a [(String, NodeInfo)], cluster: Option<&ClusterStatus>) -> Vec<&'a str> {
+    let is_leaderless: bool = cluster.is_none_or(|cluster| cluster.meta_leader.is_empty());
+    let outside = answers
+        .iter()
+        .filter(|(_, node)| is_leaderless && node.cluster_id.is_empty());
+    outside.map(|(address, _)| address.as_str()).collect()
 }
 
 /// What a cluster that was founded needs: the rest of its members told, or newcomers added.
@@ -168,6 +178,16 @@ mod tests {
     fn no_second_cluster_is_founded_beside_one_that_is_silent() {
         let strangers = [engine("x", "", true), engine("y", "", true), engine("z", "", true)];
         assert_eq!(reason(&next(3, Some("c1"), &strangers, None)), "ClusterSilent");
+    }
+
+    #[test]
+    fn engines_look_at_their_disks_only_while_the_cluster_cannot_be_asked() {
+        let answers = [engine("a", "c1", true), engine("x", "", false)];
+        assert_eq!(rejoining(&answers, None), ["x:7400"]);
+        let mut there: ClusterStatus = cluster(&["a", "x"]);
+        assert_eq!(rejoining(&answers, Some(&there)), ["x:7400"]);
+        "a".clone_into(&mut there.meta_leader);
+        assert!(rejoining(&answers, Some(&there)).is_empty());
     }
 
     #[test]

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 /// How long a node must be gone from Kubernetes with its engine silent. A kubelet that registers anew makes its Node within seconds.
 const ABSENCE_MIN: Duration = Duration::from_secs(60);
+/// How long another engine must run under its name. A reinstalled node gets its identity back within seconds.
+const SUCCESSION_MIN: Duration = Duration::from_secs(20);
 /// After a longer time without a look it is not known what happened meanwhile. A leader that lost its lease for a moment goes on where it was.
 const PAUSE_MAX: Duration = Duration::from_secs(45);
 
@@ -37,7 +39,7 @@ impl Absences {
     }
 
     fn gone_at(&mut self, members: &[MemberView], now: Instant) -> Vec<String> {
-        let is_absent = |member: &&MemberView| !member.is_reachable && !member.has_node;
+        let is_absent = |member: &&MemberView| !member.is_reachable && (!member.has_node || member.is_succeeded);
         if self.looked.is_some_and(|looked| now.duration_since(looked) > PAUSE_MAX) {
             self.since.clear();
         }
@@ -47,10 +49,14 @@ impl Absences {
         for member in members.iter().filter(is_absent) {
             self.since.entry(member.id.clone()).or_insert(now);
         }
-        let is_long = |since: &Instant| now.duration_since(*since) >= ABSENCE_MIN;
         let gone = members.iter().filter(|member| !member.is_reachable).filter(|member| {
-            let is_absent = self.since.get(&member.id).is_some_and(is_long);
-            is_absent || member.is_succeeded || (member.is_retired && !member.has_node)
+            let patience: Duration = if member.is_succeeded {
+                SUCCESSION_MIN
+            } else {
+                ABSENCE_MIN
+            };
+            let is_long = |since: &Instant| now.duration_since(*since) >= patience;
+            self.since.get(&member.id).is_some_and(is_long) || (member.is_retired && !member.has_node)
         });
         gone.map(|member| member.id.clone()).collect()
     }
@@ -90,9 +96,13 @@ mod tests {
             absences.gone_at(&[member(true, false, false)], at(200)).is_empty(),
             "its engine lives"
         );
-        assert_eq!(absences.gone_at(&[member(false, true, true)], at(201)), ["a"]);
         assert!(
-            absences.gone_at(&[member(true, true, true)], at(202)).is_empty(),
+            absences.gone_at(&[member(false, true, true)], at(201)).is_empty(),
+            "it may be reinstalled"
+        );
+        assert_eq!(absences.gone_at(&[member(false, true, true)], at(221)), ["a"]);
+        assert!(
+            absences.gone_at(&[member(true, true, true)], at(222)).is_empty(),
             "both live"
         );
         let retired = |has_node| {
@@ -101,7 +111,7 @@ mod tests {
                 ..member(false, has_node, false)
             }]
         };
-        assert!(absences.gone_at(&retired(true), at(203)).is_empty());
-        assert_eq!(absences.gone_at(&retired(false), at(204)), ["a"]);
+        assert!(absences.gone_at(&retired(true), at(223)).is_empty());
+        assert_eq!(absences.gone_at(&retired(false), at(224)), ["a"]);
     }
 }

@@ -69,6 +69,22 @@ pub async fn tell(engines: &Engines, cluster: &control::ClusterStatus, address: 
     Ok(node)
 }
 
+/// Tells a reinstalled engine to take its identity from its disks, for a cluster that cannot be asked.
+///
+/// # Errors
+/// If its devices are not the disks of one node of that cluster, or it does not answer.
+pub async fn rejoin(engines: &Engines, cluster_id: &str, address: &str) -> Result<(), Failure> {
+    let request = control::JoinClusterRequest {
+        cluster_id: cluster_id.to_owned(),
+        addresses: Vec::new(),
+    };
+    engines
+        .ask(address, "the engine cannot rejoin its cluster", async move |client| {
+            client.join_cluster(request.clone()).await.map(|_| ())
+        })
+        .await
+}
+
 /// Waits until the cluster knows the newcomers and they answer.
 ///
 /// # Errors

@@ -46,7 +46,7 @@ pub(crate) struct Options {
     /// Only backups.
     #[arg(long, conflicts_with = "upkeep_only")]
     backups_only: bool,
-    /// Only a salvage, after two of three nodes are destroyed. No other run has it, since it ends the cluster.
+    /// Only disasters: all nodes are reinstalled at once, and a salvage after two of three nodes are destroyed. No other run has it, since it ends the cluster.
     #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only"])]
     salvage_only: bool,
     /// Leaves the cluster up.

@@ -3,17 +3,24 @@
 //! The request gives the cluster's id and the addresses of some members. The engine fetches the catalogue and stores it *before* it claims
 //! its disks. From then on it can find the cluster after any restart, and register its addresses and disks ([`super::sync`]). It starts
 //! without replicas, and gets them later, for example when volumes are created or disks are replaced.
+//!
+//! # Reinstalled nodes
+//! An engine that has lost its data directory may still have the disks of the node that it was ([`former_node`]). It takes that node's
+//! identity if the catalogue has it under the engine's name. After all nodes were reinstalled, nobody has a catalogue until a quorum of
+//! the meta group's disks is open again. So a request without addresses lets the disks alone decide. Either way, the disks are then added
+//! like any others, which checks them against copies and rollbacks ([`super::openings`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::ClusterId;
+use cairn_api::ids::{ClusterId, NodeId};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Catalogue, Command, DiskRecord, NodeRecord, decide};
 use tonic::{Request, Status};
 
 use super::init;
+use crate::devices::{Device, Own};
 use crate::disks::{DiskState, DiskView};
 use crate::identity::Identity;
 use crate::meta::group::MetaError;
@@ -37,9 +44,19 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
             )));
         }
         Some(_) => readmit(engine, request, id).await?,
+        None if request.addresses.is_empty() => {
+            let node: NodeId = former_node(engine, id).await.ok_or_else(|| {
+                Status::failed_precondition(format!(
+                    "engine '{}' was given no address of cluster {id}, and its devices are not the disks of one node of that cluster",
+                    engine.config.name
+                ))
+            })?;
+            take_identity(engine, node)?;
+            tokio::task::block_in_place(|| init::claim(engine, id))?;
+        }
         None => {
             let catalogue = first_answer(engine, request, id).await?;
-            come_back(engine, &catalogue)?;
+            come_back(engine, &catalogue, id).await?;
             check_newcomer(engine, &catalogue)?;
             engine.meta.keep_copy(catalogue);
             engine.meta.fence().await;
@@ -105,23 +122,45 @@ async fn first_answer(
     )))
 }
 
-/// An engine that has lost its data directory and its disks is still the node it was, if it has that node's name and
-/// listens where that node did: nobody else can. Without this its name would be taken, by itself.
-fn come_back(engine: &Engine, catalogue: &Catalogue) -> Result<(), Status> {
-    let identity = engine.identity();
+/// An engine that has lost its data directory is still the node of its name, if it listens where that node did or has its disks: nobody
+/// else can. Without this its name would be taken, by itself.
+async fn come_back(engine: &Engine, catalogue: &Catalogue, cluster: ClusterId) -> Result<(), Status> {
     let known = catalogue.node_by_name(&engine.config.name);
-    let is_own = |node: &&NodeRecord| node.control_address == engine.addresses.control && node.id != identity.node;
-    let Some(node) = known.filter(is_own) else {
+    let Some(node) = known.filter(|node| node.id != engine.node()) else {
         return Ok(());
     };
-    tracing::info!(node = %node.id, name = node.name, "this engine is a node that the cluster knows, and lost all it had");
+    if node.control_address == engine.addresses.control || former_node(engine, cluster).await == Some(node.id) {
+        take_identity(engine, node.id)?;
+    }
+    Ok(())
+}
+
+fn take_identity(engine: &Engine, node: NodeId) -> Result<(), Status> {
+    tracing::info!(%node, "this engine has lost its data directory, and is a node of the cluster");
     let identity = Identity {
-        node: node.id,
-        ..identity
+        node,
+        ..engine.identity()
     };
     engine
         .set_identity(identity)
         .map_err(|error| Status::internal(error.to_string()))
+}
+
+/// The node of the cluster whose disks are among this machine's devices, if there is exactly one.
+async fn former_node(engine: &Engine, cluster: ClusterId) -> Option<NodeId> {
+    let own = Own {
+        identity: engine.identity(),
+        disks: Vec::new(),
+    };
+    let devices: Vec<Device> = engine.scout.look(engine.disks.backend(), &own).await.ok()?;
+    only_owner(&devices, cluster)
+}
+
+fn only_owner(devices: &[Device], cluster: ClusterId) -> Option<NodeId> {
+    let labels = devices.iter().filter_map(|device| device.label.as_ref());
+    let mut owners = labels.filter(|label| label.cluster == cluster).map(|label| label.node);
+    let first: NodeId = owners.next()?;
+    owners.all(|other| other == first).then_some(first)
 }
 
 /// What the cluster would refuse later is refused before anything is claimed.
@@ -152,4 +191,36 @@ fn disk_record(view: &DiskView) -> Option<DiskRecord> {
         size_bytes: if view.is_gateway() { 0 } else { label.size_bytes },
         pool: pool_or_default(view.config.pool.clone()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::ids::DiskId;
+
+    use super::*;
+    use crate::disks::DiskLabel;
+
+    #[test]
+    fn only_disks_of_one_node_of_the_cluster_give_an_identity() {
+        let owner = |disks: &[(u8, u8)]| {
+            let device = |(cluster, node): &(u8, u8)| Device {
+                label: Some(DiskLabel {
+                    regions: 1,
+                    disk: DiskId::random(),
+                    cluster: ClusterId::from_bytes([*cluster; 16]),
+                    node: NodeId::from_bytes([*node; 16]),
+                    size_bytes: 1 << 30,
+                }),
+                ..Device::default()
+            };
+            let devices: Vec<Device> = disks.iter().map(device).chain([Device::default()]).collect();
+            only_owner(&devices, ClusterId::from_bytes([1; 16]))
+        };
+        assert_eq!(
+            owner(&[(7, 9), (1, 2), (0, 0), (1, 2)]),
+            Some(NodeId::from_bytes([2; 16]))
+        );
+        assert_eq!(owner(&[(1, 2), (1, 3)]), None);
+        assert_eq!(owner(&[(7, 2)]), None);
+    }
 }

@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     PowerOn,
     /// Put a new machine of the same name in the place of one that is switched off: with blank disks, and nothing that the old one kept
     Renew,
+    /// Write a new system image to a node that is switched off: it keeps its disks, and nothing else
+    Reinstall,
     /// Give a node that is switched off another address
     Move,
     /// Pull a node's network cable
@@ -44,6 +46,7 @@ impl Cluster {
             Fault::PowerOff => self.power_off(target),
             Fault::PowerOn => self.power_on(target),
             Fault::Renew => self.renew(target),
+            Fault::Reinstall => self.reinstall(target),
             Fault::Move => self.give_address(target),
             Fault::Unplug => self.set_port(target, "down"),
             Fault::Plug => self.set_port(target, "up"),
@@ -67,7 +70,7 @@ impl Cluster {
     }
 
     /// Its images stay: a registry would have them.
-    fn renew(&self, node: &str) -> Result<()> {
+    fn reinstall(&self, node: &str) -> Result<()> {
         let node = self.plan.node(node)?;
         ensure!(
             self.off(&node.name()).exists(),
@@ -81,7 +84,12 @@ impl Cluster {
                 other => other?,
             }
         }
-        for disk in &node.disks {
+        Ok(())
+    }
+
+    fn renew(&self, node: &str) -> Result<()> {
+        self.reinstall(node)?;
+        for disk in &self.plan.node(node)?.disks {
             let device = PathBuf::from("/dev").join(&disk.device);
             Tool::new(system("blkdiscard")).arg("--force").arg(device).ok()?;
         }

@@ -14,6 +14,7 @@ pub(crate) mod newcomer;
 pub(crate) mod nodes;
 pub(crate) mod plugin;
 pub(crate) mod recorders;
+mod reinstallation;
 pub(crate) mod report;
 pub(crate) mod salvage;
 pub(crate) mod snapshots;

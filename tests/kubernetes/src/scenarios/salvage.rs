@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::faults::node_of;
 use super::plugin::shell;
 use super::recorders::{Recorders, uptime_ms};
+use super::reinstallation;
 use super::typing::{get, kubectl};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
@@ -88,6 +89,7 @@ fn export(cluster: &Cluster, node: &str) -> Result<()> {
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let recorders: Recorders = Recorders::start(cluster)?;
+    reinstallation::prove(cluster, &recorders)?;
     let survivor: String = node_of(cluster, POD)?;
     let lost: Vec<String> = cluster.nodes().into_iter().filter(|node| *node != survivor).collect();
     cluster.inflict(Fault::PowerOff, &lost[0])?;
