@@ -8,6 +8,7 @@ mod kills;
 #[path = "../watch/label.rs"]
 mod label;
 mod locks;
+mod overlap;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;
 mod refusals;

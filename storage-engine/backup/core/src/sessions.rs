@@ -128,6 +128,12 @@ impl Repository {
         Ok(())
     }
 
+    /// A volume's unfinished backups that have neither begun nor stored a pack within the look's limit.
+    pub fn stalled(&self, volume: &str, look: Look) -> Result<Vec<BackupId>> {
+        let idle: Vec<Session> = self.idle_sessions(Some(volume), look)?;
+        Ok(idle.into_iter().map(|session| session.id).collect())
+    }
+
     /// Those of a volume, or of all, that have stored no pack for the look's limit.
     pub(crate) fn idle_sessions(&self, volume: Option<&str>, look: Look) -> Result<Vec<Session>> {
         let mut idle: Vec<Session> = Vec::new();

@@ -244,14 +244,14 @@ impl Cluster {
             let source = Snapshots::new(
                 self,
                 snapshot,
-                base.as_ref().map_or("", |(_, base)| &base.name),
+                base.as_ref().map(|(_, base)| base),
                 progress,
                 order.bytes_per_s,
             );
             match repository.back_up(&request, &source, &mut || random().map(Id)) {
                 Ok(made) => break made,
                 // Another backup of the volume has ended meanwhile, and deleted the base.
-                Err(_) if base.as_ref().is_some_and(|(_, base)| self.is_gone(repository, base)) => {}
+                Err(_) if base.as_ref().is_some_and(|(_, base)| self.is_gone(base)) => {}
                 Err(error) => return Err(error),
             }
         };
@@ -267,9 +267,8 @@ impl Cluster {
         Ok(made)
     }
 
-    fn is_gone(&self, repository: &Repository, snapshot: &api::Snapshot) -> bool {
-        self.snapshots(repository, &snapshot.volume)
-            .is_ok_and(|all| all.iter().all(|other| other.snapshot_id != snapshot.snapshot_id))
+    fn is_gone(&self, snapshot: &api::Snapshot) -> bool {
+        matches!(self.persist(|| self.confirm(snapshot)), Err(Error::Conflict(_)))
     }
 
     /// The newest earlier snapshot that has a backup.

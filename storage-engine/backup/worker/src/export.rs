@@ -37,16 +37,18 @@ const REPLY_TIME_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Export {
     cluster: Cluster,
+    snapshot: api::Snapshot,
     name: String,
     bytes_per_s: Option<u64>,
     connection: Mutex<Option<Connection>>,
 }
 
 impl Export {
-    pub(crate) fn new(cluster: &Cluster, name: String, bytes_per_s: Option<u64>) -> Arc<Self> {
+    pub(crate) fn new(cluster: &Cluster, snapshot: &api::Snapshot, bytes_per_s: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
             cluster: cluster.clone(),
-            name,
+            snapshot: snapshot.clone(),
+            name: format!("{}@{}", snapshot.volume, snapshot.name),
             bytes_per_s,
             connection: Mutex::default(),
         })
@@ -70,7 +72,7 @@ impl Export {
     /// Of the leader, which does the reading. In doubt it is not.
     fn is_disk_idle(&self) -> bool {
         let request = api::GetVolumeRequest {
-            name: self.name.split('@').next().unwrap_or_default().to_owned(),
+            name: self.snapshot.volume.clone(),
         };
         let volume: Result<api::Volume> = self.cluster.call_once("cannot show the volume", async |client| {
             client.get_volume(request.clone()).await
@@ -94,6 +96,8 @@ impl Export {
                     let entered = self.cluster.runtime.block_on(async {
                         tokio::time::timeout(REPLY_TIME_MAX, nbd::enter(&mut stream, &self.name)).await?
                     });
+                    // Also if it is refused: nobody need wait for a snapshot that was deleted.
+                    self.cluster.confirm(&self.snapshot)?;
                     entered
                         .map(|()| Connection {
                             stream: BufReader::with_capacity(128 << 10, stream),

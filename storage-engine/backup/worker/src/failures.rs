@@ -29,6 +29,10 @@ impl Cluster {
     }
 
     fn relabel(&self, repository: &Repository, snapshot: &api::Snapshot, stage: Stage) -> Result<()> {
+        if stage == Stage::Failed {
+            // Its name may be that of another worker's snapshot by now.
+            self.confirm(snapshot)?;
+        }
         let kind: &str = if snapshot.together_id == 0 { "backup" } else { "group" };
         let label: String = format!("{LABELS}{kind}-{:.8}", repository.key().id().to_string());
         let (name, doing): (&String, String) = (&snapshot.volume, format!("cannot label volume '{}'", snapshot.volume));

@@ -1,14 +1,21 @@
 //! The snapshots that backups read, named `backup-REPOSITORY-NAME` with both parts hashed. The snapshot of a volume's newest backup is kept
 //! as the base of the next one.
+//!
+//! Engines serve a snapshot by its name, and a name can be given to a new snapshot while a backup reads the old one. An id is never used
+//! again. So if the name still has its id *after* a connection or a read, that was to the right snapshot.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_backup_core::format::{BackupId, Id, RepositoryKey};
-use cairn_backup_core::{Repository, Result};
+use cairn_backup_core::{Error, Repository, Result};
 
 use crate::cluster::{Cluster, if_found};
-use crate::target::{IDLE_MAX, Target};
+use crate::target::{IDLE_MAX, Target, look};
+
+/// A backup that has begun or stored a pack within so long counts as running, and keeps its snapshot.
+const STALL_MAX: Duration = Duration::from_secs(3600);
 
 fn prefix(key: &RepositoryKey) -> String {
     format!("backup-{:.8}-", key.id().to_string())
@@ -39,6 +46,29 @@ impl Cluster {
             snapshot.snapshot_id,
             snapshot.index
         )
+    }
+
+    /// Fails with [`Error::Conflict`] if a snapshot was deleted, whether or not another has its name now. Asks once.
+    pub(crate) fn confirm(&self, snapshot: &api::Snapshot) -> Result<()> {
+        let request = api::ListSnapshotsRequest {
+            volume: snapshot.volume.clone(),
+            name: snapshot.name.clone(),
+            without_space: true,
+        };
+        let path: String = format!("{}@{}", snapshot.volume, snapshot.name);
+        let listed: Option<api::ListSnapshotsReply> = if_found(
+            self.call_once(&format!("cannot look up snapshot {path}"), async |client| {
+                client.list_snapshots(request.clone()).await
+            }),
+        )?;
+        let is_same =
+            |now: &api::Snapshot| (now.volume_id, now.snapshot_id) == (snapshot.volume_id, snapshot.snapshot_id);
+        if listed.is_some_and(|listed| listed.snapshots.iter().any(is_same)) {
+            return Ok(());
+        }
+        Err(Error::Conflict(format!(
+            "snapshot {path} was deleted while it was backed up, so nothing was saved: start the backup again"
+        )))
     }
 
     /// Those of a volume for this repository that can be read, the newest first.
@@ -121,19 +151,33 @@ impl Cluster {
         committed.extend(repository.missing(Some(&newest.volume))?.keys().map(name));
         let mut earlier: Vec<api::Snapshot> = self.snapshots(repository, &newest.volume)?;
         earlier.retain(|snapshot| snapshot.index < newest.index);
-        surplus(newest, &earlier, &committed, &unfinished)
+        let mut running: BTreeSet<String> = BTreeSet::new();
+        let mut doomed: Vec<&api::Snapshot> = surplus(newest, &earlier, [&committed, &unfinished, &running]);
+        // Only now, since a look writes to the store.
+        if doomed.iter().any(|snapshot| !committed.contains(&snapshot.name)) {
+            let stalled: Vec<BackupId> = repository.stalled(&newest.volume, look(STALL_MAX)?)?;
+            let sessions: Vec<BackupId> = repository.unfinished(&newest.volume)?;
+            running.extend(sessions.iter().filter(|id| !stalled.contains(id)).map(name));
+            // These may be about to open their sessions.
+            let young = earlier.iter().filter(|snapshot| {
+                !unfinished.contains(&snapshot.name)
+                    && snapshot.created_unix_s.abs_diff(newest.created_unix_s) < STALL_MAX.as_secs()
+            });
+            running.extend(young.map(|snapshot| snapshot.name.clone()));
+            doomed = surplus(newest, &earlier, [&committed, &unfinished, &running]);
+        }
+        doomed
             .into_iter()
             .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))
     }
 }
 
-/// Of `earlier`, which has the newest first. Workers that were killed look like those that run, so two of them stay: the last one, and the
-/// first, which may be a long backup that later ones must not keep from ending.
+/// Of `earlier`, which has the newest first. Those of running backups stay. A slow worker looks like one that was killed, so two more stay:
+/// the last one, and the first, which may be a long backup that later ones must not keep from ending.
 fn surplus<'a>(
     newest: &api::Snapshot,
     earlier: &'a [api::Snapshot],
-    committed: &BTreeSet<String>,
-    unfinished: &BTreeSet<String>,
+    [committed, unfinished, running]: [&BTreeSet<String>; 3],
 ) -> Vec<&'a api::Snapshot> {
     let (mut wanted, mut is_overtaken): (Vec<&String>, bool) = (Vec::new(), false);
     for snapshot in earlier {
@@ -151,7 +195,8 @@ fn surplus<'a>(
         if committed.contains(&snapshot.name) {
             return std::mem::take(&mut is_base);
         }
-        let is_wanted: bool = [wanted.first(), wanted.last()].contains(&Some(&&snapshot.name));
+        let is_wanted: bool =
+            running.contains(&snapshot.name) || [wanted.first(), wanted.last()].contains(&Some(&&snapshot.name));
         is_base |= is_wanted;
         is_wanted
     };
@@ -162,7 +207,7 @@ fn surplus<'a>(
 mod tests {
     use super::*;
 
-    /// A letter for each snapshot, the newest first and two days apart: committed, unfinished, or without a session. A dot goes.
+    /// A letter for each snapshot, the newest first and two days apart: committed, unfinished, running, or without a session. A dot goes.
     fn pruned(states: &str) -> String {
         let snapshot = |place: usize| api::Snapshot {
             name: place.to_string(),
@@ -170,13 +215,13 @@ mod tests {
             ..Default::default()
         };
         let all: Vec<api::Snapshot> = (0..states.len()).map(snapshot).collect();
-        let [committed, unfinished]: [BTreeSet<String>; 2] = ['c', 'u'].map(|state| {
+        let states_of: [BTreeSet<String>; 3] = ['c', 'u', 'r'].map(|state| {
             states
                 .match_indices(state)
                 .map(|(place, _)| place.to_string())
                 .collect()
         });
-        let gone: Vec<&api::Snapshot> = surplus(&all[0], &all[1..], &committed, &unfinished);
+        let gone: Vec<&api::Snapshot> = surplus(&all[0], &all[1..], states_of.each_ref());
         let show = |(state, snapshot)| if gone.contains(&snapshot) { '.' } else { state };
         states.chars().zip(&all).map(show).collect()
     }
@@ -184,8 +229,8 @@ mod tests {
     #[test]
     fn killed_workers_leave_few_snapshots_and_a_wrong_clock_takes_none() {
         assert_eq!(
-            ["ncc", "ccc", "nuuuuuc", "cnc", "ccnc"].map(pruned),
-            ["nc.", "c..", "nu...uc", "cnc", "c..."]
+            ["ncc", "ccc", "nuuuuuc", "cnc", "ccnc", "nuurcruuc"].map(pruned),
+            ["nc.", "c..", "nu...uc", "cnc", "c...", "nu.rcr.uc"]
         );
     }
 }

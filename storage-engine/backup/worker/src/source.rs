@@ -17,9 +17,9 @@ use crate::export::Export;
 pub(crate) struct Snapshots<'a> {
     cluster: &'a Cluster,
     snapshot: &'a api::Snapshot,
-    /// Empty for none.
-    base: &'a str,
-    exports: [Arc<Export>; 2],
+    base: Option<&'a api::Snapshot>,
+    export: Arc<Export>,
+    base_export: Option<Arc<Export>>,
     progress: Progress<'a>,
     changed_bytes: Cell<u64>,
     bytes_per_s: Option<u64>,
@@ -31,17 +31,16 @@ impl<'a> Snapshots<'a> {
     pub(crate) fn new(
         cluster: &'a Cluster,
         snapshot: &'a api::Snapshot,
-        base: &'a str,
+        base: Option<&'a api::Snapshot>,
         progress: Progress<'a>,
         bytes_per_s: Option<u64>,
     ) -> Self {
-        let exports: [Arc<Export>; 2] =
-            [base, &snapshot.name].map(|name| Export::new(cluster, format!("{}@{name}", snapshot.volume), bytes_per_s));
         Self {
             cluster,
             snapshot,
             base,
-            exports,
+            export: Export::new(cluster, snapshot, bytes_per_s),
+            base_export: base.map(|base| Export::new(cluster, base, bytes_per_s)),
             progress,
             changed_bytes: Cell::new(0),
             bytes_per_s,
@@ -52,11 +51,11 @@ impl<'a> Snapshots<'a> {
     fn difference(&self, is_since_base: bool, first: u64) -> impl Iterator<Item = Result<Change>> {
         let request = api::DiffSnapshotsRequest {
             volume: self.snapshot.volume.clone(),
-            from: if is_since_base {
-                self.base.to_owned()
-            } else {
-                String::new()
-            },
+            from: self
+                .base
+                .filter(|_| is_since_base)
+                .map(|base| base.name.clone())
+                .unwrap_or_default(),
             to: self.snapshot.name.clone(),
             first_byte: (first * BLOCK_BYTES).min(self.snapshot.size_bytes),
         };
@@ -66,7 +65,17 @@ impl<'a> Snapshots<'a> {
             stream: None,
             part: Vec::new().into_iter(),
         };
-        std::iter::from_fn(move || self.cluster.persist(|| difference.next(self.cluster)).transpose())
+        let confirm = move || self.confirm_once(is_since_base);
+        std::iter::from_fn(move || {
+            self.cluster
+                .persist(|| difference.next(self.cluster, &confirm))
+                .transpose()
+        })
+    }
+
+    fn confirm_once(&self, is_since_base: bool) -> Result<()> {
+        let mut used = std::iter::once(self.snapshot).chain(self.base.filter(|_| is_since_base));
+        used.try_for_each(|snapshot| self.cluster.confirm(snapshot))
     }
 }
 
@@ -90,7 +99,15 @@ impl Source for Snapshots<'_> {
             self.due
                 .set(Instant::now() + Duration::from_micros(bytes * 1_000_000 / rate.max(1)));
         }
-        self.exports[usize::from(side == Side::New)].begin(runs)
+        match (side, &self.base_export) {
+            (Side::New, _) => self.export.begin(runs),
+            (Side::Base, Some(export)) => export.begin(runs),
+            (Side::Base, None) => Pending::new(|| Ok(Bytes::new())),
+        }
+    }
+
+    fn confirm(&self, is_since_base: bool) -> Result<()> {
+        self.cluster.persist(|| self.confirm_once(is_since_base))
     }
 
     fn progress(&self, changed_bytes: u64) {
@@ -111,15 +128,18 @@ struct Difference {
 }
 
 impl Difference {
-    fn next(&mut self, cluster: &Cluster) -> Result<Option<Change>> {
+    fn next(&mut self, cluster: &Cluster, confirm: &dyn Fn() -> Result<()>) -> Result<Option<Change>> {
         while self.part.len() == 0 && self.request.first_byte < self.size_bytes {
             let doing: String = format!("cannot tell what has changed in volume '{}'", self.request.volume);
             let mut stream = match self.stream.take() {
                 Some(stream) => stream,
-                // The snapshots are there: an engine that has just started may say otherwise, by an old catalogue.
-                None => cluster
-                    .call_once(&doing, async |client| client.diff_snapshots(self.request.clone()).await)
-                    .map_err(|error| Error::Unavailable(error.to_string()))?,
+                None => {
+                    let opened: Result<Streaming<api::DiffSnapshotsReply>> =
+                        cluster.call_once(&doing, async |client| client.diff_snapshots(self.request.clone()).await);
+                    confirm()?;
+                    // The snapshots are there: an engine that has just started may say otherwise, by an old catalogue.
+                    opened.map_err(|error| Error::Unavailable(error.to_string()))?
+                }
             };
             let broken = |why: &str| Error::Unavailable(format!("{doing}: {why}"));
             let reply = cluster

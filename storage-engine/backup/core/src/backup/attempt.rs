@@ -113,6 +113,7 @@ impl<'a> Attempt<'a> {
         let mut manifest: Manifest = self.describe(&packer, layers, &survey);
         manifest.pack_bytes = self.repository.measure(self.id, &manifest)?;
         let agrees: bool = Mutation::NoSample.is_on() || survey.agrees_with(self.repository, source)?;
+        source.confirm(is_incremental)?;
         Ok(agrees.then_some(manifest))
     }
 

@@ -33,6 +33,8 @@ pub trait Source {
     fn changes(&self, is_since_base: bool, first: u64) -> Changes<'_>;
     /// The data of these runs, one behind the other.
     fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes>;
+    /// Fails unless all that was read so far came from the snapshots that the backup began with.
+    fn confirm(&self, is_since_base: bool) -> Result<()>;
     /// So many bytes of the changes are done.
     fn progress(&self, changed_bytes: u64);
 }

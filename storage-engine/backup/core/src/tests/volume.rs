@@ -92,6 +92,10 @@ impl Source for Pair<'_> {
         Pending::new(|| Ok(data.into()))
     }
 
+    fn confirm(&self, _: bool) -> Result<()> {
+        Ok(())
+    }
+
     fn progress(&self, _: u64) {}
 }
 

@@ -70,7 +70,7 @@ impl Cluster {
     fn digest(&self, repository: &Repository, volume: &str) -> Result<Digest> {
         let snapshot: api::Snapshot = self.cut(&[volume.to_owned()], "restored")?.remove(0);
         let (source, mut digest) = (
-            Snapshots::new(self, &snapshot, "", &|_, _, _| {}, None),
+            Snapshots::new(self, &snapshot, None, &|_, _, _| {}, None),
             Digest::default(),
         );
         for change in source.changes(false, 0) {
