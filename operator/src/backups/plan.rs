@@ -131,26 +131,15 @@ impl Plan {
     }
 
     /// Those that nothing asks to keep. Of a group, nothing goes before the next instant is whole.
+    ///
+    /// A note of damage may be wrong, so it never shortens a backup's term. Nor does such a backup take the place of a good one.
     pub(super) fn expired<'a>(&self, all: &'a [Listed]) -> Vec<&'a BackupId> {
         if self.schedule.spec.together && !self.lacking(all).is_empty() {
             return Vec::new();
         }
-        let dated = |backup: &&Listed| ScheduledSnapshot {
-            name: backup.id.name.clone(),
-            claim: String::new(),
-            at: time(backup.id.created_unix_s).0,
-            is_good: !backup.is_damaged,
-            problem: None,
-        };
         let mut expired: Vec<&BackupId> = Vec::new();
         for backups in self.own(all).chunk_by(|one, next| one.id.volume == next.id.volume) {
-            let dates: Vec<ScheduledSnapshot> = backups.iter().map(dated).collect();
-            let names: BTreeSet<&String> = self
-                .calendar
-                .expired(dates.iter().collect(), &self.schedule.spec.keep, self.now)
-                .into_iter()
-                .map(|gone| &gone.name)
-                .collect();
+            let names: BTreeSet<String> = &self.beyond_keep(backups, true) & &self.beyond_keep(backups, false);
             let spared: [Option<&BackupId>; 2] =
                 [false, true].map(|verified| self.newest(all, &backups[0].id.volume, verified));
             expired.extend(
@@ -161,6 +150,22 @@ impl Plan {
             );
         }
         expired
+    }
+
+    /// The names of those backups of one volume that `keep` does not ask for.
+    fn beyond_keep(&self, backups: &[&Listed], counts_damaged: bool) -> BTreeSet<String> {
+        let dated = |backup: &&Listed| ScheduledSnapshot {
+            name: backup.id.name.clone(),
+            claim: String::new(),
+            at: time(backup.id.created_unix_s).0,
+            is_good: counts_damaged || !backup.is_damaged,
+            problem: None,
+        };
+        let dates: Vec<ScheduledSnapshot> = backups.iter().map(dated).collect();
+        let gone: Vec<&ScheduledSnapshot> =
+            self.calendar
+                .expired(dates.iter().collect(), &self.schedule.spec.keep, self.now);
+        gone.into_iter().map(|gone| gone.name.clone()).collect()
     }
 }
 
@@ -225,6 +230,14 @@ mod tests {
             (plan("here", 4).lacking(&all).len(), plan("here", 4).expired(&all).len()),
             (1, 0)
         );
+    }
+
+    #[test]
+    fn backups_that_are_noted_as_damaged_stay_for_their_term() {
+        let (mut plan, mut all): (Plan, Vec<Listed>) = (plan("here", 6), backups("a", 6));
+        (plan.schedule.spec.together, plan.schedule.spec.keep.daily) = (false, 4);
+        all[1..6].iter_mut().for_each(|backup| backup.is_damaged = true);
+        assert_eq!(days(&plan.expired(&all)), [1, 2]);
     }
 
     #[test]
