@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::{Error, Result, if_intact};
-use crate::format::{BackupId, Generation, Id, Manifest, Origin};
+use crate::format::{BackupId, Generation, Id, Manifest, Origin, TOMBSTONE};
 use crate::repository::{Repository, folder};
 use crate::store::{Object, Span};
 
@@ -53,14 +53,29 @@ impl Repository {
         self.scan("deleted/", |object: Object| Id::parse(object.key.rsplit('/').next()?))
     }
 
-    pub(crate) fn write_receipt(&self, id: &BackupId, manifest: &Manifest) -> Result<()> {
+    /// Asks for the object itself, not for a listing. One bad answer does not make it absent.
+    pub(crate) fn has_manifest(&self, id: &BackupId) -> Result<bool> {
+        let start = || {
+            self.store
+                .read(&id.manifest(), Span::At(0, TOMBSTONE.len() as u64))
+                .wait()
+        };
+        Ok(match start()? {
+            None => start()?,
+            found => found,
+        }
+        .is_some_and(|bytes| bytes != TOMBSTONE))
+    }
+
+    /// False if the manifest is not there any more.
+    pub(crate) fn write_receipt(&self, id: &BackupId, manifest: &Manifest) -> Result<bool> {
         let key: String = receipt(id, &Origin::of(&manifest.subject));
         self.create_record(&key, &Generation::needed_by(manifest), None)?;
-        // It may have been deleted and collected meanwhile, and would then be missing for good.
-        if self.store.read(&id.manifest(), Span::At(0, 1)).wait()?.is_none() {
-            self.delete_unless_locked(&key)?;
+        if self.has_manifest(id)? {
+            return Ok(true);
         }
-        Ok(())
+        // It may have been deleted and collected meanwhile, and would then be missing for good.
+        self.delete_unless_locked(&key).map(|_| false)
     }
 
     /// Writes the receipts that earlier releases and killed workers have not.
@@ -71,7 +86,7 @@ impl Repository {
                 match self.write_receipt(id, &manifest) {
                     // A store that is full has to be collected all the more.
                     Err(Error::Failed(_)) => break,
-                    written => written?,
+                    written => written.map(drop)?,
                 }
             }
         }

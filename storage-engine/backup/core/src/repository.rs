@@ -81,7 +81,11 @@ impl Repository {
     /// What a backup consists of.
     pub fn manifest(&self, id: &BackupId) -> Result<Manifest> {
         let key: String = id.manifest();
-        twice(|| self.record(&key).wait()?.ok_or_else(|| Error::missing(&key)))
+        twice(|| self.read_manifest(&key))
+    }
+
+    pub(crate) fn read_manifest(&self, key: &str) -> Result<Manifest> {
+        self.record(key).wait()?.ok_or_else(|| Error::missing(key))
     }
 
     /// False if it is locked, as every new object is in a bucket with a default retention.

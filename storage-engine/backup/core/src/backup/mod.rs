@@ -1,5 +1,5 @@
 //! Creates a backup: writes packs and layers, sees that all it needs is there, verifies a sample, sets object locks, and commits by
-//! creating the manifest.
+//! creating the manifest. That is read back before anybody is told of success.
 //!
 //! If the snapshot of an earlier backup still exists, the backup is incremental. Changed blocks are read from both snapshots, equal ones
 //! are not stored, and the digest is updated from the difference. An attempt that finds a fault in the data that it reuses is abandoned,
@@ -12,7 +12,7 @@ mod plan;
 mod source;
 mod survey;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_intact, twice};
 use crate::format::{BackupId, Generation, HEADER, Id, Manifest, Subject, check_name};
 use crate::headers::copies;
 use crate::mutation::Mutation;
@@ -101,7 +101,8 @@ impl Repository {
                     .map(|()| manifest)
             };
             match attempt.store(source).and_then(|stored| stored.map(locked).transpose()) {
-                Ok(Some(manifest)) => return self.commit(Committed { id, manifest, warnings }),
+                Ok(Some(manifest)) if self.commit(&id, &manifest)? => return Ok(Committed { id, manifest, warnings }),
+                Ok(Some(_)) => warnings.push("a manifest was changed on its way to the store".to_owned()),
                 Ok(None) => {
                     warnings.push("blocks differ that the volume did not report as changed".to_owned());
                     // Another sample might miss them.
@@ -142,16 +143,29 @@ impl Repository {
         pipelined(keys.map(|key| ((), self.store.lock(&key, until + step))), AHEAD).try_for_each(|((), locked)| locked)
     }
 
-    fn commit(&self, backup: Committed) -> Result<Committed> {
-        let Committed { id, manifest, .. } = &backup;
-        if !self.create_record(
-            &id.manifest(),
-            manifest,
-            Some(manifest.locked_until_unix_s).filter(|until| *until > 0),
-        )? {
-            return Err(given_up(id));
+    /// False if the manifest arrived damaged, and was taken back. The session must not try again: a collector may have seen it end.
+    fn commit(&self, id: &BackupId, manifest: &Manifest) -> Result<bool> {
+        let key: String = id.manifest();
+        let lock: Option<u64> = Some(manifest.locked_until_unix_s).filter(|until| *until > 0);
+        // What the store holds decides, not what it answers.
+        if_intact(self.create_record(&key, manifest, lock))?;
+        if if_intact(twice(|| self.read_manifest(&key)))?.is_none() {
+            if self.is_given_up(id)? {
+                return Err(given_up(id));
+            }
+            if !self.has_manifest(id)? {
+                return Err(lost(id));
+            }
+            return self.store.delete(&key).wait().map(|()| false).map_err(|error| match error {
+                Error::Unavailable(_) => error,
+                error => Error::Failed(format!(
+                    "the manifest of backup {id} was changed on its way to the store, and cannot be removed ({error}): delete that backup, and make it again"
+                )),
+            });
         }
-        self.write_receipt(id, manifest)?;
+        if !self.write_receipt(id, manifest)? {
+            return Err(lost(id));
+        }
         for earlier in self
             .unfinished(&id.volume)
             .into_iter()
@@ -161,12 +175,18 @@ impl Repository {
             // It only spares collection the wait.
             let _ = self.give_up(&earlier);
         }
-        Ok(backup)
+        Ok(true)
     }
 }
 
 fn given_up(id: &BackupId) -> Error {
     Error::Conflict(format!(
         "backup {id} was given up meanwhile, by a collection or by another worker that made it: ask for it again"
+    ))
+}
+
+fn lost(id: &BackupId) -> Error {
+    Error::Unavailable(format!(
+        "backup {id} was not saved: the store acknowledged its manifest, and does not have it"
     ))
 }

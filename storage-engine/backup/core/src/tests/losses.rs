@@ -48,6 +48,28 @@ fn a_pack_that_never_reaches_the_store_is_noticed() {
 }
 
 #[test]
+fn a_manifest_that_never_reaches_the_store_is_no_success() {
+    let mut scene = Scene::new();
+    scene.world.state().losing = ("backups/", usize::MAX);
+    assert!(matches!(scene.back_up(), Err(Error::Unavailable(words)) if words.contains("not saved")));
+    scene.world.state().losing = ("", 0);
+    let made: Committed = scene.back_up().unwrap();
+    assert!(scene.holds_volume(&made) && made.manifest.figures.resumed_bytes > 0);
+}
+
+#[test]
+fn a_manifest_that_changes_on_its_way_is_taken_back() {
+    let mut scene = Scene::new();
+    scene.world.state().flipping = ("backups/", 1);
+    let made: Committed = scene.back_up().unwrap();
+    assert_eq!(
+        (made.warnings.len(), scene.repository.backups(None)),
+        (1, Ok([made.id.clone()].into()))
+    );
+    assert!(scene.collect().freed_bytes > 0 && scene.holds_volume(&made));
+}
+
+#[test]
 fn a_verification_notes_all_damage() {
     let mut scene = Scene::new();
     let keys: [String; 3] = small_packs(&mut scene);

@@ -37,6 +37,8 @@ pub(super) struct State {
     pub(super) default_lock: u64,
     /// Writes of keys that begin so are acknowledged and lost, so many times.
     pub(super) losing: (&'static str, usize),
+    /// Writes of keys that begin so arrive with a wrong bit, so many times.
+    pub(super) flipping: (&'static str, usize),
     /// Reads of keys that begin so find nothing, so many times.
     pub(super) spoiling: (&'static str, usize),
     pub(super) running: Vec<usize>,
@@ -59,6 +61,10 @@ impl State {
         match write {
             Write::Create(name, ..) if self.objects.contains_key(&name) => return Ok(false),
             Write::Create(name, ..) if strikes(&mut self.losing, &name) => {}
+            Write::Create(name, content, lock) if content != TOMBSTONE && strikes(&mut self.flipping, &name) => {
+                self.objects
+                    .insert(name, ([&[content[0] ^ 1], &content[1..]].concat().into(), lock));
+            }
             Write::Create(name, content, lock) => {
                 if name.starts_with("backups/") && content != TOMBSTONE {
                     let manifest: Manifest = serde_json::from_slice(&key().open(&name, &content)?).unwrap();
@@ -124,6 +130,7 @@ impl World {
             written: BTreeMap::new(),
             default_lock: 0,
             losing: ("", 0),
+            flipping: ("", 0),
             spoiling: ("", 0),
             running: Vec::new(),
             lives: BTreeMap::new(),

@@ -54,18 +54,20 @@ impl Objects {
         self.compares.get_or_try_init(trial).await.copied()
     }
 
-    /// Fails if the object that `call` has created holds something else.
+    /// Fails if the object that `call` has created holds something else, or is not there.
     pub(super) async fn confirm(&self, key: &str, call: &Call, reply: &Reply) -> Result<()> {
         let is_sure: bool = key.starts_with(FOLDER) || call.body.is_empty() || is_acknowledged(call, reply);
         if is_sure || self.compares_checksums().await? {
             return Ok(());
         }
-        match self.read(key, Span::Whole).await? {
-            Some(stored) if stored != call.body => Err(Error::Damaged {
-                key: key.to_owned(),
-                how: "was changed on its way to the store",
-            }),
-            _ => Ok(()),
-        }
+        let how: &str = match self.read(key, Span::Whole).await? {
+            Some(stored) if stored == call.body => return Ok(()),
+            Some(_) => "was changed on its way to the store",
+            None => "was acknowledged by the store, and is not there",
+        };
+        Err(Error::Damaged {
+            key: key.to_owned(),
+            how,
+        })
     }
 }

@@ -218,13 +218,16 @@ fn a_store_that_compares_nothing_is_read_back() {
     let careless: Behaviour = |objects, mut request| {
         spoil_first_pack(&mut request);
         request.headers.remove("content-md5");
+        objects.remove("lost");
         sound(objects, request)
     };
     with(careless, |store| {
-        assert!(matches!(
-            store.create("packs/0", pack(), None).wait(),
-            Err(Error::Damaged { .. })
-        ));
+        for key in ["packs/0", "lost"] {
+            assert!(
+                matches!(store.create(key, pack(), None).wait(), Err(Error::Damaged { .. })),
+                "{key}"
+            );
+        }
         assert_eq!(store.create("packs/1", pack(), None).wait(), Ok(true));
         assert_eq!(store.compares_checksums(), Ok(false));
     });
