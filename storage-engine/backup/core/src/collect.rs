@@ -25,6 +25,7 @@ use crate::error::{Error, Result};
 use crate::evidence::Evidence;
 use crate::format::{BackupId, Generation, Id, ObjectId, Origin};
 use crate::mutation::Mutation;
+use crate::notes::note;
 use crate::receipts::{deletion, receipt};
 use crate::repository::Repository;
 use crate::sightings::Look;
@@ -196,6 +197,8 @@ impl Repository {
 
     /// Deletes notes of verification and damage that are about nothing any more.
     fn drop_notes(&self) -> Result<()> {
+        // No manifest is damaged, or the collection would not have come here.
+        self.delete_all(self.noted_manifests()?.iter().map(|id| note(&id.manifest())))?;
         let notes: BTreeSet<(Id, u64, String)> = self.verifications(None)?;
         let backups = self.backups(None)?.into_iter().chain(self.receipts(None)?.into_keys());
         let mut kept: BTreeSet<Id> = backups.map(|id| id.session).collect();
@@ -211,6 +214,6 @@ impl Repository {
             return Ok(());
         }
         self.pardon(&mut damaged)?;
-        self.delete_all(damaged.keys().map(|key| format!("damaged/{key}")))
+        self.delete_all(damaged.keys().map(|key| note(&key)))
     }
 }

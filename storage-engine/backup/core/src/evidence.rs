@@ -64,6 +64,11 @@ impl Repository {
         let (backups, mut listed): (BTreeSet<BackupId>, BTreeSet<Id>) = (self.backups(None)?, BTreeSet::new());
         let reads = backups.iter().map(|id| (id, self.record::<Manifest>(&id.manifest())));
         for (id, read) in pipelined(reads, MANIFESTS_AHEAD) {
+            let read: Result<Option<Manifest>> = match read {
+                // Once more, which notes the damage.
+                Err(Error::Damaged { .. }) => self.manifest(id).map(Some),
+                read => read,
+            };
             match read.map_err(|error| unreadable(id, error))? {
                 Some(manifest) => {
                     condemned.spare(&manifest);

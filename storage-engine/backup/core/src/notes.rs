@@ -18,7 +18,7 @@ use crate::store::Object;
 /// What is wrong with the top layer of a backup whose digest does not match.
 pub(crate) const WRONG_DIGEST: &str = "describes other content than was backed up";
 
-fn note(key: &str) -> String {
+pub(crate) fn note(key: &str) -> String {
     format!("damaged/{key}")
 }
 
@@ -69,6 +69,13 @@ impl Repository {
         Ok(Generation {
             packs: below("damaged/packs/"),
             layers: below("damaged/layers/"),
+        })
+    }
+
+    /// The backups whose manifests were once found damaged. Such a note only has the list read the manifest.
+    pub(crate) fn noted_manifests(&self) -> Result<BTreeSet<BackupId>> {
+        self.scan("damaged/backups/", |object: Object| {
+            BackupId::parse(object.key.strip_prefix("damaged/")?)
         })
     }
 

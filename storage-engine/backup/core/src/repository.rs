@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result, if_intact, twice};
 use crate::format::{BackupId, Footer, Generation, Id, Manifest, ObjectId, RepositoryKey, TOMBSTONE};
+use crate::notes::note;
 use crate::store::{AHEAD, OBJECT_BYTES_MAX, Object, Pending, Span, Store, pipelined};
 
 /// See the module.
@@ -25,7 +26,7 @@ pub struct Listed {
     pub id: BackupId,
     /// When all of it was last read and found right.
     pub verified_unix_s: Option<u64>,
-    /// Whether it needs an object that was found damaged.
+    /// Whether its manifest, or an object that it needs, was found damaged.
     pub is_damaged: bool,
 }
 
@@ -58,7 +59,7 @@ impl Repository {
         self.check_presence().map(|()| found)
     }
 
-    /// The same, with what is known of their health. Manifests are read only while something is damaged.
+    /// The same, with what is known of their health. A manifest is read only if it has a note or no receipt, or while data is damaged.
     pub fn list(&self, volume: Option<&str>) -> Result<Vec<Listed>> {
         let verified: BTreeMap<Id, u64> = self
             .verifications(volume)?
@@ -66,9 +67,12 @@ impl Repository {
             .map(|(session, at, _)| (session, at))
             .collect();
         let damaged: Generation = self.damaged()?;
+        let mut trusted: BTreeSet<BackupId> = self.receipts(volume)?.into_keys().collect();
+        trusted = &trusted - &self.noted_manifests()?;
         let describe = |id: BackupId| {
+            let is_doubtful: bool = !damaged.is_empty() || !trusted.contains(&id);
             let is_damaged: bool =
-                !damaged.is_empty() && if_intact(self.manifest(&id))?.is_none_or(|manifest| damaged.touches(&manifest));
+                is_doubtful && if_intact(self.manifest(&id))?.is_none_or(|manifest| damaged.touches(&manifest));
             Ok(Listed {
                 verified_unix_s: verified.get(&id.session).copied().filter(|_| !is_damaged),
                 is_damaged,
@@ -78,10 +82,15 @@ impl Repository {
         self.backups(volume)?.into_iter().map(describe).collect()
     }
 
-    /// What a backup consists of.
+    /// What a backup consists of. A manifest that is damaged is noted.
     pub fn manifest(&self, id: &BackupId) -> Result<Manifest> {
         let key: String = id.manifest();
-        twice(|| self.read_manifest(&key))
+        twice(|| self.read_manifest(&key)).inspect_err(|error| {
+            if *error == Error::altered(&key) {
+                // Who may only read learns of the damage all the same.
+                let _ = self.store.create(&note(&key), Bytes::new(), None).wait();
+            }
+        })
     }
 
     pub(crate) fn read_manifest(&self, key: &str) -> Result<Manifest> {

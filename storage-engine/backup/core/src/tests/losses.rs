@@ -70,6 +70,27 @@ fn a_manifest_that_changes_on_its_way_is_taken_back() {
 }
 
 #[test]
+fn a_damaged_manifest_shows_in_the_list() {
+    let finders: [fn(&Scene); 3] = [
+        |scene| drop(scene.take("receipts/")),
+        |scene| assert!(scene.repository.collect(scene.world.collection(0, false)).is_err()),
+        |scene| assert_eq!(scene.repository.scrub(0, 1).unwrap().len(), 1),
+    ];
+    for find in finders {
+        let mut scene = Scene::new();
+        let key: String = scene.back_up().unwrap().id.manifest();
+        let intact: Objects = scene.take(&key);
+        scene.put_back([(key, (Bytes::from("something else"), 0))].into());
+        find(&scene);
+        assert!(scene.repository.list(None).unwrap()[0].is_damaged);
+        scene.put_back(intact);
+        assert!(!scene.repository.list(None).unwrap()[0].is_damaged);
+        scene.collect();
+        assert_eq!(scene.count("damaged/"), 0);
+    }
+}
+
+#[test]
 fn a_verification_notes_all_damage() {
     let mut scene = Scene::new();
     let keys: [String; 3] = small_packs(&mut scene);
