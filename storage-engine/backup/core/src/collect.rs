@@ -26,7 +26,7 @@ use crate::evidence::Evidence;
 use crate::format::{BackupId, Generation, Id, ObjectId, Origin};
 use crate::mutation::Mutation;
 use crate::notes::note;
-use crate::receipts::{deletion, receipt};
+use crate::receipts::{deletion, receipt, unless_refused};
 use crate::repository::Repository;
 use crate::sightings::Look;
 use crate::store::{AHEAD, Object, pipelined};
@@ -71,7 +71,9 @@ impl Repository {
     pub fn collect(&self, collection: Collection) -> Result<Collected> {
         let mut report = Collected::default();
         self.keep_header()?;
-        self.write_receipts()?;
+        // A store that is full has to be collected all the more.
+        unless_refused(self.write_receipts())?;
+        self.revoke_deletions()?;
         self.end_abandoned(collection, &mut report)?;
         for id in self.missing(None)?.into_keys() {
             match collection.forgets_missing {

@@ -12,7 +12,7 @@ use crate::format::{BackupId, Generation, Id, Manifest, ObjectId, TOMBSTONE};
 use crate::mutation::Mutation;
 use crate::receipts::{deletion, receipt};
 use crate::repository::Repository;
-use crate::store::{AHEAD, MANIFESTS_AHEAD, Object, pipelined};
+use crate::store::{AHEAD, MANIFESTS_AHEAD, Object, Span, pipelined};
 
 /// What was written up to so long after a stray counts as older: a copy of a repository has its objects in any order.
 const STRAY_MARGIN_S: u64 = 86_400;
@@ -61,7 +61,8 @@ impl Repository {
                     .map_err(|error| unreadable(&id, error))?;
             }
         }
-        let (backups, mut listed): (BTreeSet<BackupId>, BTreeSet<Id>) = (self.backups(None)?, BTreeSet::new());
+        let (mut backups, mut listed): (BTreeSet<BackupId>, BTreeSet<Id>) = (self.backups(None)?, BTreeSet::new());
+        backups.append(&mut self.unlisted(&backups)?);
         let reads = backups.iter().map(|id| (id, self.record::<Manifest>(&id.manifest())));
         for (id, read) in pipelined(reads, MANIFESTS_AHEAD) {
             let read: Result<Option<Manifest>> = match read {
@@ -81,6 +82,20 @@ impl Repository {
             }
         }
         Ok(listed)
+    }
+
+    /// The backups with a receipt whose manifests are not listed, and are there when they are asked for.
+    fn unlisted(&self, listed: &BTreeSet<BackupId>) -> Result<BTreeSet<BackupId>> {
+        let others = self.receipts(None)?.into_keys().filter(|id| !listed.contains(id));
+        let reads = others.map(|id| {
+            let read = self.store.read(&id.manifest(), Span::At(0, TOMBSTONE.len() as u64));
+            (id, read)
+        });
+        let mut found: BTreeSet<BackupId> = BTreeSet::new();
+        for (id, read) in pipelined(reads, AHEAD) {
+            found.extend(read?.filter(|start| start != TOMBSTONE).map(|_| id));
+        }
+        Ok(found)
     }
 
     pub(crate) fn spare_held(&self, condemned: &mut Generation) -> Result<()> {

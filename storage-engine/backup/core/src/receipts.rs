@@ -2,9 +2,11 @@
 //!
 //! A *receipt* is written after a commit, in another folder than the manifest, and names all that the backup needs. A *deletion record* is
 //! written before a manifest is deleted. A backup with a receipt, no manifest and no deletion record is *missing*, and
-//! keeps its data. A manifest that is there counts for more than a deletion record, since the deletion may have been refused.
+//! keeps its data. A manifest that is there counts for more than a deletion record, since the deletion may have been refused, or the
+//! manifest put back. A collector that sees both revokes the record.
 //!
-//! Earlier releases write neither. A collection writes the receipts of their backups, and what they delete afterwards counts as missing.
+//! Earlier releases write neither. The receipts of their backups are written by each collection, and before each deletion record, since
+//! that releases objects which they may share. What those releases delete afterwards counts as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +42,14 @@ fn parse(key: &str) -> Option<(BackupId, Origin)> {
 /// The key of a deletion record.
 pub(crate) fn deletion(session: Id) -> String {
     format!("deleted/{session}")
+}
+
+/// For writes that a store which is full or read-only may refuse.
+pub(crate) fn unless_refused(written: Result<()>) -> Result<()> {
+    match written {
+        Err(Error::Failed(_)) => Ok(()),
+        written => written,
+    }
 }
 
 impl Repository {
@@ -83,11 +93,23 @@ impl Repository {
         let known: BTreeMap<BackupId, Origin> = self.receipts(None)?;
         for id in self.backups(None)?.iter().filter(|id| !known.contains_key(id)) {
             if let Some(manifest) = if_intact(self.manifest(id))? {
-                match self.write_receipt(id, &manifest) {
-                    // A store that is full has to be collected all the more.
-                    Err(Error::Failed(_)) => break,
-                    written => written.map(drop)?,
-                }
+                self.write_receipt(id, &manifest)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the deletion records of backups that are there, which would release their data as soon as the store hides them.
+    ///
+    /// The deletion may be in progress. So both sides write the record again when the manifest is gone, and one of them is the later.
+    pub(crate) fn revoke_deletions(&self) -> Result<()> {
+        let deleted: BTreeSet<Id> = self.deletions()?;
+        if deleted.is_empty() {
+            return Ok(());
+        }
+        for id in self.backups(None)?.iter().filter(|id| deleted.contains(&id.session)) {
+            if self.has_manifest(id)? && self.delete_unless_locked(&deletion(id.session))? && !self.has_manifest(id)? {
+                self.record_deletion(id.session)?;
             }
         }
         Ok(())
@@ -120,14 +142,16 @@ impl Repository {
     pub fn delete(&self, id: &BackupId) -> Result<()> {
         // First, or the session would seem to be open again.
         self.store.delete(&id.key("sessions")).wait()?;
-        let is_recorded: bool = match self.record_deletion(id.session) {
+        let record = || self.write_receipts().and_then(|()| self.record_deletion(id.session));
+        let is_recorded: bool = match record() {
             // A store that is full may have room once the manifest is gone.
             Err(Error::Failed(_)) => false,
             written => written.map(|()| true)?,
         };
         match self.store.delete(&id.manifest()).wait() {
-            Ok(()) if is_recorded => Ok(()),
-            Ok(()) => self.record_deletion(id.session),
+            // A collector may have revoked it. If a full store refuses this, the first one is still there, or the backup missing.
+            Ok(()) if is_recorded => unless_refused(self.record_deletion(id.session)),
+            Ok(()) => record(),
             // It may have happened.
             Err(error @ Error::Unavailable(_)) => Err(error),
             Err(refusal) => {

@@ -99,7 +99,7 @@ impl Store for Directory {
             return self.cannot_lock();
         }
         let (is_pack, is_header): (bool, bool) = (key.starts_with("packs/"), key == HEADER);
-        let may_free: bool = is_below(key, &["generations/", "backups/", "deleted/"]);
+        let may_free: bool = is_below(key, &["generations/", "backups/", "receipts/", "deleted/"]);
         self.run(key, move |root, path| {
             for folder in FOLDERS.iter().filter(|_| is_header) {
                 made(fs::create_dir(root.join(folder)))?;

@@ -90,6 +90,36 @@ fn no_empty_folder_costs_a_backup() {
 }
 
 #[test]
+fn a_deletion_releases_nothing_of_an_unchanged_backup_of_an_earlier_release() {
+    let mut scene = Scene::new();
+    let [one, two]: [Committed; 2] = [scene.back_up().unwrap(), scene.back_up().unwrap()];
+    scene.collect();
+    make_old(&scene);
+    scene.repository.delete(&one.id).unwrap();
+    let away: Objects = scene.take("backups/");
+    scene.collect();
+    scene.put_back(away);
+    assert!(scene.is_whole(&two));
+}
+
+#[test]
+fn a_deletion_record_beside_a_manifest_releases_nothing() {
+    let mut scene = Scene::new();
+    let made: Committed = scene.back_up().unwrap();
+    scene.repository.record_deletion(made.id.session).unwrap();
+    scene.world.state().unlisted = Some("backups/");
+    scene.collect();
+    assert!(scene.is_whole(&made) && scene.count("receipts/") == 1);
+
+    scene.world.state().unlisted = None;
+    scene.collect();
+    let away: Objects = scene.take("backups/");
+    assert_eq!(scene.collect().missing.len(), 1, "the record was not revoked");
+    scene.put_back(away);
+    assert!(scene.is_whole(&made));
+}
+
+#[test]
 fn what_an_earlier_release_condemned_by_an_empty_listing_stays() {
     let (scene, made) = three();
     make_old(&scene);

@@ -41,6 +41,8 @@ pub(super) struct State {
     pub(super) flipping: (&'static str, usize),
     /// Reads of keys that begin so find nothing, so many times.
     pub(super) spoiling: (&'static str, usize),
+    /// Listings of this folder are empty.
+    pub(super) unlisted: Option<&'static str>,
     pub(super) running: Vec<usize>,
     /// Of each client, how many more requests it makes before it dies.
     pub(super) lives: BTreeMap<usize, u64>,
@@ -132,6 +134,7 @@ impl World {
             losing: ("", 0),
             flipping: ("", 0),
             spoiling: ("", 0),
+            unlisted: None,
             running: Vec::new(),
             lives: BTreeMap::new(),
             violations: Vec::new(),
@@ -266,6 +269,7 @@ impl Store for Client {
                 .objects
                 .range(from..)
                 .take_while(|(key, _)| key.starts_with(folder))
+                .filter(|(key, _)| state.unlisted.is_none_or(|hidden| !key.starts_with(hidden)))
                 .take(12);
             let page: Vec<Object> = page
                 .map(|(key, (content, _))| Object {
