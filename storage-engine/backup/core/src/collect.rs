@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::error::{Error, Result};
-use crate::evidence::Evidence;
+use crate::evidence::{Evidence, Live};
 use crate::format::{BackupId, Generation, Id, ObjectId, Origin};
 use crate::mutation::Mutation;
 use crate::notes::note;
@@ -90,9 +90,14 @@ impl Repository {
         // After the objects, whose session is then open or has ended. A session never looks whether its own objects are condemned.
         let open: BTreeSet<Id> = self.sessions(None)?.0.iter().map(|open| open.id.session).collect();
         let mut left: Generation = unused.clone();
+        // An empty listing does not show that the objects of a deleted backup are gone.
+        let is_credible: bool = collection.forgets_missing || !left.packs.is_empty() && !left.layers.is_empty();
         unused.retain(|object| !open.contains(&object.0));
         let all: Option<Generation> = collection.forgets_missing.then(|| unused.clone());
-        let listed: BTreeSet<Id> = self.spare_listed(&mut unused)?;
+        let Live {
+            sessions: listed,
+            writers,
+        } = self.spare_listed(&mut unused)?;
         deleted.retain(|session| !listed.contains(session));
         all.map_or(Ok(()), |all| self.forget_strays(&all, &listed))?;
         self.spare_held(&mut unused)?;
@@ -101,7 +106,12 @@ impl Repository {
         for generation in self.generations()? {
             self.finish(generation, &evidence, &mut left, &mut report)?;
         }
-        self.drop_deletions(&deleted, &left)?;
+        let kept: BTreeSet<Id> = if is_credible {
+            &left.sessions() | &writers
+        } else {
+            deleted.clone()
+        };
+        self.drop_deletions(&deleted, kept)?;
         self.drop_notes()?;
         self.drop_sightings()?;
         report.holds = self.holds()?.keys().map(ToString::to_string).collect();
@@ -185,9 +195,8 @@ impl Repository {
         self.delete_unless_locked(&format!("generations/{id}")).map(drop)
     }
 
-    /// Deletes the receipts of deleted backups, and then their deletion records, unless one of their objects is `left`.
-    fn drop_deletions(&self, deleted: &BTreeSet<Id>, left: &Generation) -> Result<()> {
-        let mut kept: BTreeSet<Id> = left.sessions();
+    /// Deletes the receipts of deleted backups, and then the deletion records that are not to be `kept` for objects that may be left.
+    fn drop_deletions(&self, deleted: &BTreeSet<Id>, mut kept: BTreeSet<Id>) -> Result<()> {
         let receipts: BTreeMap<BackupId, Origin> = self.receipts(None)?;
         for (id, origin) in receipts.iter().filter(|(id, _)| deleted.contains(&id.session)) {
             if !self.delete_unless_locked(&receipt(id, origin))? {

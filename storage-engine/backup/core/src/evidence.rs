@@ -17,6 +17,15 @@ use crate::store::{AHEAD, MANIFESTS_AHEAD, Object, Span, pipelined};
 /// What was written up to so long after a stray counts as older: a copy of a repository has its objects in any order.
 const STRAY_MARGIN_S: u64 = 86_400;
 
+/// The backups whose manifests were read.
+#[derive(Default)]
+pub(crate) struct Live {
+    /// Their sessions.
+    pub(crate) sessions: BTreeSet<Id>,
+    /// The sessions that have written what they need.
+    pub(crate) writers: BTreeSet<Id>,
+}
+
 /// What releases objects.
 pub(crate) struct Evidence {
     ended: BTreeSet<Id>,
@@ -47,13 +56,13 @@ fn unreadable(id: &BackupId, error: Error) -> Error {
 impl Repository {
     /// Takes out what a backup or a restore needs.
     pub(crate) fn pardon(&self, condemned: &mut Generation) -> Result<()> {
-        let listed: BTreeSet<Id> = self.spare_listed(condemned)?;
+        let listed: BTreeSet<Id> = self.spare_listed(condemned)?.sessions;
         self.spare_held(condemned)?;
         self.spare_missing(condemned, &listed)
     }
 
-    /// Takes out what manifests name, and returns the sessions of these. One that cannot be read may need anything.
-    pub(crate) fn spare_listed(&self, condemned: &mut Generation) -> Result<BTreeSet<Id>> {
+    /// Takes out what manifests name. One that cannot be read may need anything.
+    pub(crate) fn spare_listed(&self, condemned: &mut Generation) -> Result<Live> {
         for id in self.tombstones()? {
             if !self.is_given_up(&id)? {
                 self.record::<Manifest>(&id.manifest())
@@ -61,7 +70,7 @@ impl Repository {
                     .map_err(|error| unreadable(&id, error))?;
             }
         }
-        let (mut backups, mut listed): (BTreeSet<BackupId>, BTreeSet<Id>) = (self.backups(None)?, BTreeSet::new());
+        let (mut backups, mut live): (BTreeSet<BackupId>, Live) = (self.backups(None)?, Live::default());
         backups.append(&mut self.unlisted(&backups)?);
         let reads = backups.iter().map(|id| (id, self.record::<Manifest>(&id.manifest())));
         for (id, read) in pipelined(reads, MANIFESTS_AHEAD) {
@@ -73,7 +82,9 @@ impl Repository {
             match read.map_err(|error| unreadable(id, error))? {
                 Some(manifest) => {
                     condemned.spare(&manifest);
-                    listed.insert(id.session);
+                    live.sessions.insert(id.session);
+                    live.writers
+                        .extend(manifest.pack_ids().chain(manifest.layer_ids()).map(|object| object.0));
                 }
                 None if self.backups(Some(&id.volume))?.contains(id) => {
                     return Err(unreadable(id, Error::missing(&id.manifest())));
@@ -81,7 +92,7 @@ impl Repository {
                 None => {}
             }
         }
-        Ok(listed)
+        Ok(live)
     }
 
     /// The backups with a receipt whose manifests are not listed, and are there when they are asked for.

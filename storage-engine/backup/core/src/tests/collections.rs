@@ -120,6 +120,33 @@ fn a_deletion_record_beside_a_manifest_releases_nothing() {
 }
 
 #[test]
+fn a_deletion_stays_on_record_while_its_objects_are_hidden() {
+    for (hidden, deleted) in [(0, 3), (1, 3), (2, 1)] {
+        let (scene, made) = three();
+        made[..deleted]
+            .iter()
+            .for_each(|made| scene.repository.delete(&made.id).unwrap());
+        let own = |kind: &str| format!("{kind}/{}/", made[0].id.session);
+        let folders: [Vec<String>; 3] = [
+            vec!["packs/".to_owned()],
+            vec!["packs/".to_owned(), "layers/".to_owned()],
+            vec![own("packs"), own("layers")],
+        ];
+        let away: Objects = folders[hidden].iter().flat_map(|folder| scene.take(folder)).collect();
+        scene.collect();
+        scene.put_back(away);
+        made[deleted..]
+            .iter()
+            .for_each(|made| scene.repository.delete(&made.id).unwrap());
+        assert_eq!(
+            (scene.collect().unaccounted_bytes, scene.count("packs/")),
+            (0, 0),
+            "{hidden}"
+        );
+    }
+}
+
+#[test]
 fn what_an_earlier_release_condemned_by_an_empty_listing_stays() {
     let (scene, made) = three();
     make_old(&scene);
@@ -198,7 +225,10 @@ fn what_an_earlier_release_deleted_goes_when_a_person_says_so() {
         scene.repository.delete(&later.id).unwrap();
         assert!(scene.collect().freed_bytes > 0, "later garbage is collected meanwhile");
         assert_eq!(forget_missing(&scene).freed_bytes, report.unaccounted_bytes);
-        assert_eq!((scene.collect(), scene.count("deleted/")), (Collected::default(), 0));
+        assert_eq!(scene.collect(), Collected::default());
+        // Nothing is listed now, and only a person can say that this is true.
+        forget_missing(&scene);
+        assert_eq!(scene.count("deleted/"), 0);
     }
 }
 

@@ -161,6 +161,10 @@ impl Run {
             needed.extend(Generation::needed_by(manifest).sessions().into_iter().map(deletion));
             needed.extend([receipt(&id, &Origin::of(&manifest.subject)), deletion(id.session)]);
         }
+        // Records wait for a listing that is not empty.
+        if state.manifests.values().all(|manifest| manifest.packs.is_empty()) {
+            needed.extend(state.objects.keys().filter(|key| key.starts_with("deleted/")).cloned());
+        }
         let left = state.objects.keys().filter(|key| {
             key.contains('/') && !key.starts_with("backups/") && !key.starts_with("keys/") && !needed.contains(*key)
         });
