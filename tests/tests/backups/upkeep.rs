@@ -85,6 +85,13 @@ fn hidden_manifests_and_a_lost_header_or_key_cost_no_backup() -> Result<()> {
         );
         fs::rename(path("away"), path("nas/backups"))?;
 
+        let mut header: Value = serde_json::from_slice(&fs::read(path("nas/cairn.json"))?)?;
+        header["id"] = "0".repeat(32).into();
+        fs::write(path("nas/cairn.json"), header.to_string())?;
+        json(cluster, "list nas")?;
+        fs::remove_dir_all(path("nas/keys"))?;
+        add("wrong-id", "key")?;
+
         let lose_headers = || fs::remove_file(path("nas/cairn.json")).and(fs::remove_dir_all(path("nas/keys")));
         lose_headers()?;
         add("by-file", "key")?;

@@ -1,6 +1,8 @@
 //! The header, which holds the repository's key under a recovery key, and its copies in `keys/`: one for each recovery key.
 //!
 //! Any of them shows that the repository is there, and opens it. If all are lost, whoever has the repository's key writes a new one.
+//!
+//! A header with another id is that of another repository, unless a copy with the right id has its wrapped key: then it is damaged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,6 +40,27 @@ pub(crate) fn copies(store: &dyn Store) -> Result<BTreeSet<String>> {
         Ok(())
     })?;
     Ok(keys)
+}
+
+/// The header's copies that can be read.
+fn read_copies(store: &dyn Store) -> Result<Vec<Header>> {
+    let mut headers: Vec<Header> = Vec::new();
+    for key in copies(store)? {
+        let bytes: Option<Bytes> = store.read(&key, Span::Whole).wait()?;
+        headers.extend(bytes.and_then(|bytes| Header::parse(&bytes)));
+    }
+    headers.retain(|header| header.version == u32::from(VERSION));
+    Ok(headers)
+}
+
+/// The header of the repository with this id, or the copy that stands in for it. `None` if it is not that one which is there.
+fn own_header(store: &dyn Store, id: Id) -> Result<Option<Header>> {
+    let main: Option<Header> = read(store, HEADER)?;
+    if main.as_ref().is_some_and(|main| main.id == id) {
+        return Ok(main);
+    }
+    let stands_in = |copy: &Header| copy.id == id && main.as_ref().is_none_or(|main| main.wraps_like(copy));
+    Ok(read_copies(store)?.into_iter().find(stands_in))
 }
 
 fn any_header(store: &dyn Store) -> Result<Option<Header>> {
@@ -95,10 +118,10 @@ impl Repository {
         Ok(Self { store, key })
     }
 
-    /// Opens the one that has this key, even without a header: then the key must open one of its objects.
+    /// Opens the one that has this key, even without a header that says so: then the key must open one of its objects.
     pub fn identify(store: Arc<dyn Store>, key: RepositoryKey) -> Result<Self> {
         let repository = Self { store, key };
-        if Self::is_at(&*repository.store)? || !repository.opens_an_object()? {
+        if own_header(&*repository.store, repository.key.id())?.is_none() && !repository.opens_an_object()? {
             repository.check_presence()?;
         }
         Ok(repository)
@@ -121,9 +144,10 @@ impl Repository {
 
     /// A folder that has lost its mount looks like a repository without backups.
     pub fn check_presence(&self) -> Result<()> {
-        if header(&*self.store)?.id == self.key.id() {
+        if own_header(&*self.store, self.key.id())?.is_some() {
             return Ok(());
         }
+        header(&*self.store)?;
         Err(Error::Conflict(format!(
             "another repository is at {} now: add the target again, with the recovery key of that one",
             self.store.location()
@@ -135,10 +159,23 @@ impl Repository {
         Ok(unwrap_key(&*self.store, recovery)?.is_some_and(|key| key.id() == self.key.id()))
     }
 
-    /// Lets a recovery key open it, beside those that do.
+    /// Lets a recovery key open it, beside those that do. A header with a wrong id is corrected.
     pub fn add_recovery_key(&self, recovery: &RecoveryKey) -> Result<()> {
         self.write_copy(&Header::new(&self.key, recovery)?)?;
-        self.keep_header()
+        if let Some(mut wrong) = read(&*self.store, HEADER)?.filter(|header| header.id != self.key.id()) {
+            // It may be the only way to another repository's key.
+            self.write_copy(&wrong)?;
+            wrong.id = self.key.id();
+            self.write_copy(&wrong)?;
+        }
+        self.keep_header()?;
+        match self.is_opened_by(recovery)? {
+            true => Ok(()),
+            false => Err(Error::Failed(format!(
+                "the recovery key was not added: {} acknowledged it, and does not have it; try again",
+                self.store.location()
+            ))),
+        }
     }
 
     fn write_copy(&self, header: &Header) -> Result<()> {
@@ -166,8 +203,13 @@ impl Repository {
     }
 
     fn replace_header(&self) -> Result<()> {
-        let bytes: Bytes = header(&*self.store)?.encode()?;
-        if !self.store.create(HEADER, bytes.clone(), None).wait()? && read(&*self.store, HEADER)?.is_none() {
+        let Some(own) = own_header(&*self.store, self.key.id())? else {
+            return Ok(());
+        };
+        let bytes: Bytes = own.encode()?;
+        let is_damaged = |header: Header| header.id != own.id && header.wraps_like(&own);
+        if !self.store.create(HEADER, bytes.clone(), None).wait()? && read(&*self.store, HEADER)?.is_none_or(is_damaged)
+        {
             self.store.delete(HEADER).wait()?;
             self.store.create(HEADER, bytes, None).wait()?;
         }
@@ -176,13 +218,11 @@ impl Repository {
 }
 
 fn unwrap_key(store: &dyn Store, recovery: &RecoveryKey) -> Result<Option<RepositoryKey>> {
-    let first: Header = header(store)?;
-    if let Some(key) = first.key(recovery) {
+    if let Some(key) = header(store)?.key(recovery) {
         return Ok(Some(key));
     }
-    for copy in copies(store)? {
-        let own: Option<Header> = read(store, &copy)?.filter(|header| header.id == first.id);
-        if let Some(key) = own.and_then(|header| header.key(recovery)) {
+    for key in read_copies(store)?.iter().filter_map(|copy| copy.key(recovery)) {
+        if own_header(store, key.id())?.is_some() {
             return Ok(Some(key));
         }
     }

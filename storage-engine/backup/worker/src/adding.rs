@@ -52,11 +52,10 @@ fn kept_or_new(kept: Option<Kept>, keeper: &dyn KeyKeeper, key: &RepositoryKey) 
     keeper.write(&new.to_file(key)?).map(|()| new)
 }
 
-/// Opens a repository that has lost its header by a key from elsewhere, and gives it a new one if the store takes it.
+/// Opens a repository whose headers are lost or damaged by a key from elsewhere, and gives it a new one if the store takes it.
 fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>) -> Result<Option<Repository>> {
-    if Repository::is_at(&**store)? {
-        return Ok(None);
-    }
+    // If the known target finds its header, then it is the recovery key that is wrong.
+    let known: Option<&Target> = known.filter(|known| Repository::open(Arc::clone(store), known.key.clone()).is_err());
     let mut keys = key.iter().chain(known.map(|known| &known.key));
     keys.find_map(|key| Repository::identify(Arc::clone(store), key.clone()).ok())
         .map(|repository| repository.add_recovery_key(recovery).map(|()| repository))
@@ -90,9 +89,9 @@ impl Target {
                     ))
                 }));
             };
-            let repository: Repository = match rescue(&store, &kept, known)? {
-                Some(rescued) => rescued,
-                None => found.and_then(|_| Repository::recover(Arc::clone(&store), &kept.0))?,
+            let repository: Repository = match found.and_then(|_| Repository::recover(Arc::clone(&store), &kept.0)) {
+                Ok(repository) => repository,
+                Err(refusal) => rescue(&store, &kept, known)?.ok_or(refusal)?,
             };
             (repository, probe(&*store))
         };

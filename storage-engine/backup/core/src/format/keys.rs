@@ -222,7 +222,7 @@ impl Digest {
 }
 
 /// `cairn.json`.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Header {
     format: String,
     pub(crate) version: u32,
@@ -253,6 +253,11 @@ impl Header {
 
     pub(crate) fn key(&self, recovery: &RecoveryKey) -> Option<RepositoryKey> {
         recovery.unwrap_key(self.id, &self.wrapped_key)
+    }
+
+    /// Whether they differ in nothing but the id. Those of two repositories never do.
+    pub(crate) fn wraps_like(&self, other: &Self) -> bool {
+        self.wrapped_key == other.wrapped_key
     }
 
     pub(crate) fn encode(&self) -> Result<Bytes> {

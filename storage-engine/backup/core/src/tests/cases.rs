@@ -5,7 +5,9 @@ use cairn_history::rng::Rng;
 
 use super::scene::{Objects, Scene};
 use crate::backup::Committed;
-use crate::format::{BLOCK_BYTES, BackupId, HEADER, Id, Manifest, ObjectId, PackUse, RecoveryKey, RepositoryKey};
+use crate::format::{
+    BLOCK_BYTES, BackupId, HEADER, Header, Id, Manifest, ObjectId, PackUse, RecoveryKey, RepositoryKey,
+};
 use crate::mutation::{Mutation, SEEDED};
 use crate::store::OBJECT_BYTES_MAX;
 use crate::{Error, Repository, Result};
@@ -196,6 +198,42 @@ fn a_repository_opens_without_its_header() {
     assert_eq!(found.is_opened_by(&second), Ok(false));
     found.add_recovery_key(&second).unwrap();
     assert!(opens(&first) && opens(&second) && scene.count(HEADER) == 1);
+}
+
+#[test]
+fn a_header_with_a_wrong_id_is_repaired_and_that_of_another_repository_is_not() {
+    let mut scene = Scene::new();
+    scene.back_up().unwrap();
+    let ([first, second], store) = ([2, 3].map(|byte| RecoveryKey::new([byte; 32])), &scene.repository.store);
+    let key = || scene.repository.key().clone();
+    scene.repository.add_recovery_key(&second).unwrap();
+    let intact: Objects = scene.take(HEADER);
+    let set = |header: &Header| scene.put_back([(HEADER.to_owned(), (header.encode().unwrap(), 0))].into());
+    let mut damaged: Header = Header::new(&key(), &first).unwrap();
+    damaged.id.0[0] ^= 0x10;
+
+    set(&damaged);
+    assert!(
+        [&first, &second]
+            .iter()
+            .all(|recovery| Repository::recover(store.clone(), recovery).is_ok())
+    );
+    scene.collect();
+    assert_eq!(scene.take(HEADER), intact);
+
+    set(&Header::new(&RepositoryKey::new([9; 32]), &first).unwrap());
+    assert!(matches!(scene.repository.keep_header(), Err(Error::Conflict(_))));
+    assert_eq!(scene.repository.is_opened_by(&second), Ok(false));
+
+    // As the last release left it.
+    set(&damaged);
+    scene.take("keys/");
+    assert!(scene.repository.check_presence().is_err());
+    Repository::identify(store.clone(), key())
+        .unwrap()
+        .add_recovery_key(&second)
+        .unwrap();
+    assert_eq!(scene.take(HEADER), intact);
 }
 
 /// Three eighths of it, which is more than an object holds before it is compressed.
