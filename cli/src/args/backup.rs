@@ -84,7 +84,7 @@ pub enum BackupCommand {
         /// The backup
         #[arg(value_name = "TARGET/VOLUME[@NAME]")]
         path: BackupPath,
-        /// If no @NAME is given, delete all backups of the volume
+        /// Delete all backups of the volume, or with @NAME all that have this name
         #[arg(long)]
         force: bool,
         /// Skip garbage collection; a later `cairn backup collect` frees the space

@@ -3,14 +3,14 @@
 //! Their id is `TARGET/VOLUME@NAME`, which is valid in every cluster that has the target. A backup is ready once it is committed, and a
 //! volume restored from it is usable immediately.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Manifest, Order, Repository, Targets, restore};
+use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Hold, Manifest, Order, Repository, Targets, restore};
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
@@ -162,11 +162,13 @@ impl Backups {
             .await?;
         let (size_bytes, created_unix_s): (u64, u64) = (snapshot.size_bytes, snapshot.created_unix_s);
         let copy = self.job(&path, move |cluster, repository, path| {
-            if path.find(repository).is_err() {
+            let found: Result<BackupId, Error> = path.find(repository);
+            if let Err(Error::NotFound(_)) = found {
                 let made = cluster.copy(repository, &order, &snapshot, &|_, _, _| {})?;
                 tracing::info!(backup = %path, figures = ?made.manifest.figures, warnings = ?made.warnings, "made");
+                return Ok(());
             }
-            Ok(())
+            found.map(drop)
         });
         Ok(told(
             &path,
@@ -191,15 +193,10 @@ impl Backups {
                 .iter()
                 .filter(is_meant)
                 .try_for_each(|id| repository.give_up(id))?;
-            // Backups of several volumes are not deleted for one snapshot.
-            if let Err(ambiguous @ Error::Conflict(_)) = path.find(repository) {
-                return Err(ambiguous);
+            match repository.to_delete(volume, &path.narrow(&Filter::default()), false) {
+                Err(Error::NotFound(_)) => {}
+                meant => meant?.iter().try_for_each(|id| repository.delete(id))?,
             }
-            let listed: BTreeSet<BackupId> = repository.backups(Some(volume))?;
-            listed
-                .iter()
-                .filter(is_meant)
-                .try_for_each(|id| repository.delete(id))?;
             cluster.forget(repository, volume, name)
         })
         .await

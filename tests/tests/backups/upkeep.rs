@@ -83,6 +83,9 @@ fn hidden_manifests_and_a_lost_header_or_key_cost_no_backup() -> Result<()> {
             report["freed_bytes"] == 0 && report["missing"][0] == "data@one",
             "{report}"
         );
+        for words in ["create data --to nas --name one", "restore nas/data@one new"] {
+            refused(backup(cluster, words), 4, &["data@one", "is missing"])?;
+        }
         fs::rename(path("away"), path("nas/backups"))?;
 
         let mut header: Value = serde_json::from_slice(&fs::read(path("nas/cairn.json"))?)?;

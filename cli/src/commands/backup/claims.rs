@@ -146,7 +146,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter) -> Result<V
         names.insert([&origin.cluster, &id.volume, &id.name]);
     }
     let mut found: Vec<Found> = Vec::new();
-    for ((_, (cluster, _)), backups) in volumes {
+    for ((_, (cluster, volume_id)), backups) in volumes {
         for id in backups.into_iter().rev() {
             let manifest: Manifest = match repository.manifest(id) {
                 Err(error @ Error::Damaged { .. }) => {
@@ -172,6 +172,15 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter) -> Result<V
                     ));
                 }
                 continue;
+            }
+            if is_meant && filter.name.is_some() {
+                // The name may mean more than this one.
+                let own = Filter {
+                    cluster: Some(cluster.to_owned()),
+                    volume_id: Some(volume_id),
+                    ..filter.clone()
+                };
+                repository.choose(&id.volume, &own)?;
             }
             found.extend(is_meant.then(|| Found {
                 id: id.clone(),

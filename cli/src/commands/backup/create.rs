@@ -73,6 +73,7 @@ fn free_name(repository: &Repository, volumes: &[String]) -> Result<String, Erro
                 .unfinished(volume)?
                 .into_iter()
                 .chain(repository.backups(Some(volume))?)
+                .chain(repository.missing(Some(volume))?.into_keys())
                 .map(|id| id.name),
         );
     }

@@ -1,44 +1,14 @@
 //! `cairn backup delete` and `collect`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_backup::{BackupId, BackupPath, Candidate, Cluster, Error, Filter, IDLE_MAX, Origin, Repository};
+use cairn_backup::{BackupId, BackupPath, Cluster, Filter, IDLE_MAX, Repository};
 
 use super::job::{Job, told};
 use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::Waiting;
 use crate::views::CollectedView;
-
-/// The backups that a path means, missing ones included. They must be of one cluster, and with a name of one volume.
-fn meant(repository: &Repository, path: &BackupPath, filter: &Filter) -> Result<Vec<BackupId>, Error> {
-    let (volume, filter): (&str, Filter) = (path.named_volume()?, path.narrow(filter));
-    let mut all: Vec<Candidate> = repository.candidates(Some(volume), &filter)?;
-    for (id, origin) in repository.missing(Some(volume))? {
-        if filter.admits(&id, Some(&origin)) {
-            all.push(Candidate {
-                id,
-                origin: Some(origin),
-            });
-        }
-    }
-    if all.is_empty() {
-        return repository.choose(volume, &filter).map(|id| vec![id]);
-    }
-    let describe = |origin: &Origin| match path.name {
-        Some(_) => format!("volume id {} of cluster {}", origin.volume_id, origin.cluster),
-        None => format!("cluster {}", origin.cluster),
-    };
-    let owners: BTreeSet<String> = all.iter().filter_map(|one| one.origin.as_ref().map(describe)).collect();
-    if owners.len() > 1 {
-        return Err(Error::Conflict(format!(
-            "{path} matches backups of {}, so nothing is deleted: choose with --cluster or --before",
-            Vec::from_iter(owners).join(" and ")
-        )));
-    }
-    Ok(all.into_iter().map(|one| one.id).collect())
-}
 
 pub(super) fn delete(
     job: &Job<'_>,
@@ -48,7 +18,10 @@ pub(super) fn delete(
     collects: bool,
 ) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
-    let meant: Vec<BackupId> = meant(&repository, path, filter).map_err(told)?;
+    let meant: Vec<BackupId> = path
+        .named_volume()
+        .and_then(|volume| repository.to_delete(volume, &path.narrow(filter), is_forced))
+        .map_err(told)?;
     if path.name.is_none() && !is_forced {
         return Err(CliError::new(
             Kind::Refused,

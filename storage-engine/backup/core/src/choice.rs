@@ -1,6 +1,7 @@
-//! Finds the backup that somebody means. Where backups of several volumes match, none is chosen.
+//! Finds the backup that somebody means. Where backups of several volumes match, or one name has several instants, none is chosen. Nor is
+//! a missing backup passed over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Manifest, Origin};
@@ -63,6 +64,18 @@ fn order_by_snapshot(candidates: &mut [Candidate]) {
     }
 }
 
+/// Of backups with one name. Workers that race may commit one snapshot twice, and then either will do.
+fn check_one_instant(namesakes: &[Candidate], remedy: &str) -> Result<()> {
+    let instants: BTreeSet<&Option<Origin>> = namesakes.iter().map(|namesake| &namesake.origin).collect();
+    match namesakes.first().filter(|_| instants.len() > 1) {
+        None => Ok(()),
+        Some(Candidate { id, .. }) => Err(Error::Conflict(format!(
+            "{} backups of different instants are called {id}: `cairn backup list` shows their times; {remedy}",
+            instants.len()
+        ))),
+    }
+}
+
 impl Repository {
     /// The backups of a volume name, or of all, by that name and the oldest first.
     pub fn candidates(&self, volume: Option<&str>, filter: &Filter) -> Result<Vec<Candidate>> {
@@ -92,7 +105,8 @@ impl Repository {
         Ok(candidates)
     }
 
-    /// The newest backup that matches. [`Error::Conflict`] if backups of several volumes do, or if a newer one is missing.
+    /// The newest backup that matches. [`Error::Conflict`] if backups of several volumes do, if a name means several instants, or if
+    /// the one that is meant may be missing.
     pub fn choose(&self, volume: &str, filter: &Filter) -> Result<BackupId> {
         let candidates: Vec<Candidate> = self.candidates(Some(volume), filter)?;
         let newest: BTreeMap<(&str, u64), &BackupId> = candidates
@@ -110,19 +124,61 @@ impl Repository {
                 newest.iter().map(describe).collect::<Vec<String>>().join(", ")
             )));
         }
-        let Some(chosen) = candidates.last() else {
+        let chosen: Option<&Candidate> = candidates.last();
+        if let Some(rival) = self.missing_rival(volume, chosen, filter)? {
+            let place: String = self.store.location();
+            return Err(Error::Conflict(match chosen.filter(|_| filter.name.is_none()) {
+                Some(chosen) => format!(
+                    "backup {rival} may be the newest, but its manifest is missing at {place}: bring that back, or name another backup, such as {}",
+                    chosen.id
+                ),
+                None => format!(
+                    "backup {rival} was made, but its manifest is missing at {place}: bring that back, delete that backup, or use another name"
+                ),
+            }));
+        }
+        if filter.name.is_some() {
+            check_one_instant(&candidates, "choose with --before")?;
+        }
+        chosen
+            .map(|chosen| chosen.id.clone())
+            .ok_or_else(|| self.no_such_backup(volume, filter))
+    }
+
+    /// The backups that a deletion means, missing ones included. They must be of one cluster. With a name they must be of one volume, and
+    /// unless `takes_all` of one instant.
+    pub fn to_delete(&self, volume: &str, filter: &Filter, takes_all: bool) -> Result<Vec<BackupId>> {
+        let mut all: Vec<Candidate> = self.candidates(Some(volume), filter)?;
+        for (id, origin) in self.missing(Some(volume))? {
+            if filter.admits(&id, Some(&origin)) {
+                all.push(Candidate {
+                    id,
+                    origin: Some(origin),
+                });
+            }
+        }
+        let Some(first) = all.first() else {
             return Err(self.no_such_backup(volume, filter));
         };
-        if filter.name.is_none()
-            && let Some(rival) = self.missing_rival(chosen, filter)?
-        {
+        let describe = |origin: &Origin| match filter.name {
+            Some(_) => format!("volume id {} of cluster {}", origin.volume_id, origin.cluster),
+            None => format!("cluster {}", origin.cluster),
+        };
+        let owners: BTreeSet<String> = all.iter().filter_map(|one| one.origin.as_ref().map(describe)).collect();
+        if owners.len() > 1 {
+            let path: String = filter
+                .name
+                .as_ref()
+                .map_or_else(|| volume.to_owned(), |_| first.id.to_string());
             return Err(Error::Conflict(format!(
-                "backup {rival} may be the newest, but its manifest is missing at {}: bring that back, or name another backup, such as {}",
-                self.store.location(),
-                chosen.id
+                "{path} matches backups of {}, so nothing is deleted: choose with --cluster or --before",
+                Vec::from_iter(owners).join(" and ")
             )));
         }
-        Ok(chosen.id.clone())
+        if filter.name.is_some() && !takes_all {
+            check_one_instant(&all, "choose with --before, or delete all of them with --force")?;
+        }
+        Ok(all.into_iter().map(|one| one.id).collect())
     }
 
     /// The backup of that name, or the volume's newest.
@@ -135,14 +191,16 @@ impl Repository {
     }
 
     /// A missing backup that would have been chosen instead, or would have made the choice ambiguous.
-    fn missing_rival(&self, chosen: &Candidate, filter: &Filter) -> Result<Option<BackupId>> {
-        let is_older = |origin: &Origin| {
-            let own: Option<&Origin> = chosen.origin.as_ref();
-            own.is_some_and(|own| own.volume() == origin.volume() && origin <= own)
+    fn missing_rival(&self, volume: &str, chosen: Option<&Candidate>, filter: &Filter) -> Result<Option<BackupId>> {
+        let own: Option<&Origin> = chosen.and_then(|chosen| chosen.origin.as_ref());
+        let is_harmless = |origin: &Origin| {
+            own.is_some_and(|own| {
+                origin == own || filter.name.is_none() && own.volume() == origin.volume() && origin < own
+            })
         };
-        let mut missing = self.missing(Some(&chosen.id.volume))?.into_iter();
+        let mut missing = self.missing(Some(volume))?.into_iter();
         Ok(missing
-            .rfind(|(id, origin)| filter.admits(id, Some(origin)) && !is_older(origin))
+            .rfind(|(id, origin)| filter.admits(id, Some(origin)) && !is_harmless(origin))
             .map(|(id, _)| id))
     }
 

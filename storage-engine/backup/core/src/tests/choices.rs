@@ -66,3 +66,43 @@ fn the_newest_is_that_of_the_last_snapshot_and_is_not_passed_over() {
     scene.repository.delete(&newest).unwrap();
     assert_eq!(scene.repository.find("data", None), Ok(resumed));
 }
+
+#[test]
+fn a_name_does_not_pass_over_a_missing_backup() {
+    for other in [None, Some(("lab", 1, 9)), Some(("prod", 1, 9))] {
+        let scene = Scene::new();
+        scene.take(&back_up(&scene, "monday", ("prod", 1, 5)).manifest());
+        if let Some(origin) = other {
+            back_up(&scene, "monday", origin);
+        }
+        let found = scene.repository.find("data", Some("monday"));
+        assert!(
+            matches!(&found, Err(Error::Conflict(words)) if words.contains("missing")),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn a_name_of_two_instants_is_neither_chosen_nor_deleted() {
+    let scene = Scene::new();
+    let mut monday = Filter {
+        name: Some("monday".to_owned()),
+        ..Filter::default()
+    };
+    let deleted = |filter: &Filter, takes_all: bool| {
+        scene
+            .repository
+            .to_delete("data", filter, takes_all)
+            .ok()
+            .map(|all| all.len())
+    };
+    for (snapshot, is_clear) in [(5, true), (5, true), (6, false)] {
+        back_up(&scene, "monday", ("prod", 1, snapshot));
+        assert_eq!(scene.repository.choose("data", &monday).is_ok(), is_clear);
+        assert_eq!(deleted(&monday, false).is_some(), is_clear);
+    }
+    assert_eq!(deleted(&monday, true), Some(3));
+    monday.before_unix_s = Some(6);
+    assert_eq!(deleted(&monday, false), Some(2));
+}
