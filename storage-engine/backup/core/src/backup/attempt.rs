@@ -109,7 +109,8 @@ impl<'a> Attempt<'a> {
         };
         copy(plan, source, &mut packer)?;
         let layers: Vec<Layer> = packer.layer.finish(if is_incremental { &earlier } else { &[] })?;
-        let survey = Survey::of(self.repository, self.id, &layers)?;
+        let turn: u64 = self.base.as_ref().map_or(0, |base| base.next_sample_block);
+        let survey = Survey::of(self.repository, self.id, &layers, turn)?;
         let mut manifest: Manifest = self.describe(&packer, layers, &survey);
         manifest.pack_bytes = self.repository.measure(self.id, &manifest)?;
         let agrees: bool = Mutation::NoSample.is_on() || survey.agrees_with(self.repository, source)?;
@@ -144,6 +145,7 @@ impl<'a> Attempt<'a> {
             layers,
             packs,
             pack_bytes,
+            next_sample_block: survey.next_turn,
         }
     }
 

@@ -1,5 +1,7 @@
 //! Checks a backup before its commit, through the same layers that a restore reads. It lists the packs that the backup needs, and compares
 //! a sample of the blocks that it did not copy with the volume. The sample can reveal unreported changes and corrupt older packs.
+//!
+//! Part of the sample is random. The other part goes on where that of the base ended, so a row of backups reads all that it inherits.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +14,22 @@ use crate::format::{BLOCK, BLOCK_BYTES, BackupId, CHUNK_BLOCKS, Extent, Layer, O
 use crate::layers::View;
 use crate::repository::Repository;
 
-/// Extents that are compared, and chunks whose holes are: at most 12 MiB.
+/// Random extents that are compared, extents in their turn, and chunks whose holes are: at most 28 MiB.
 const EXTENTS: usize = 32;
+const EXTENTS_IN_TURN: usize = 64;
 const CHUNKS: usize = 16;
 
 pub(super) struct Survey {
     /// How many blocks of each pack are needed, and where the last frame with any ends.
     pub(super) packs: BTreeMap<ObjectId, (u64, u32)>,
+    /// The block at which the next backup's turn begins.
+    pub(super) next_turn: u64,
     extents: Vec<Extent>,
     holes: Vec<Run>,
 }
 
 impl Survey {
-    pub(super) fn of(repository: &Repository, id: &BackupId, layers: &[Layer]) -> Result<Self> {
+    pub(super) fn of(repository: &Repository, id: &BackupId, layers: &[Layer], turn: u64) -> Result<Self> {
         let mut random = blake3::Hasher::new().update(&id.session.0).finalize_xof();
         let mut draw = || {
             let mut bytes: [u8; 8] = [0; 8];
@@ -38,6 +43,8 @@ impl Survey {
         // Those with the lowest lots.
         let mut sample: BTreeMap<u64, Extent> = BTreeMap::new();
         let mut packs: BTreeMap<ObjectId, (u64, u32)> = BTreeMap::new();
+        // With the first one of the next turn.
+        let mut in_turn: Vec<Extent> = Vec::new();
         let mut view = View::new(repository, layers);
         while let Some(extents) = view.next()? {
             for (frame, extent) in extents
@@ -50,14 +57,24 @@ impl Survey {
                 if let Some(mask) = holes.get_mut(&extent.run.chunk()) {
                     *mask &= !extent.run.mask();
                 }
-                if frame.pack.0 != id.session && sample.insert(draw(), extent).is_none() && sample.len() > EXTENTS {
+                if frame.pack.0 == id.session {
+                    continue;
+                }
+                if extent.run.block >= turn && in_turn.len() <= EXTENTS_IN_TURN {
+                    in_turn.push(extent);
+                } else if sample.insert(draw(), extent).is_none() && sample.len() > EXTENTS {
                     sample.pop_last();
                 }
             }
         }
         Ok(Self {
             packs,
-            extents: sample.into_values().collect(),
+            next_turn: in_turn.get(EXTENTS_IN_TURN).map_or(0, |next| next.run.block),
+            extents: in_turn
+                .into_iter()
+                .take(EXTENTS_IN_TURN)
+                .chain(sample.into_values())
+                .collect(),
             holes: holes.into_iter().flat_map(|(chunk, mask)| runs(chunk, mask)).collect(),
         })
     }

@@ -81,6 +81,9 @@ pub struct Manifest {
     /// How long each was at the commit. Earlier releases do not say.
     #[serde(default)]
     pub(crate) pack_bytes: Vec<u64>,
+    /// Where the sample of the next backup goes on.
+    #[serde(default)]
+    pub(crate) next_sample_block: u64,
 }
 
 impl Manifest {

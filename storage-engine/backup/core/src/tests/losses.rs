@@ -36,6 +36,18 @@ fn no_backup_builds_on_a_pack_that_is_gone_or_cut_short() {
     }
 }
 
+/// The volume has 256 extents, which are four turns. What the store holds differs from the volume in one of them.
+#[test]
+fn a_row_of_backups_compares_all_that_it_inherits() {
+    for block in [1, 127, 129, 255, 383, 511] {
+        let mut scene = Scene::new();
+        (0..256).for_each(|even: usize| scene.volume.write(even * 2..even * 2 + 1, 0));
+        scene.back_up().unwrap();
+        scene.volume.values[block] = 9999;
+        assert!((0..4).any(|_| !scene.back_up().unwrap().warnings.is_empty()), "{block}");
+    }
+}
+
 #[test]
 fn a_pack_that_never_reaches_the_store_is_noticed() {
     let mut scene = Scene::new();
