@@ -65,7 +65,7 @@ fn made_before(cluster: &Cluster, repository: &Repository, path: &BackupPath) ->
             manifest.subject.cluster
         )));
     }
-    repository.check_objects(&id, &manifest).map(|()| id)
+    repository.check_restorable(&id, &manifest).map(|()| id)
 }
 
 /// What is done with a backup.
@@ -126,7 +126,7 @@ impl Backups {
         self.ask(path, |_, repository, path| {
             let id: BackupId = path.find(repository)?;
             let manifest: Manifest = repository.manifest(&id)?;
-            match repository.check_notes(&manifest) {
+            match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
                     "backup {path} is damaged: {error}; bring back a copy of that, or take another backup"
                 ))),

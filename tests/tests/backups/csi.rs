@@ -1,7 +1,7 @@
 //! Snapshots that are backups, as the sidecars ask for them: of an encrypted volume, and when one is damaged.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -50,6 +50,15 @@ fn await_no_hold(cluster: &Cluster) -> Result<()> {
     })
 }
 
+/// No volume is made while a pack is away, though nobody has noted that.
+fn refuses_without(cluster: &Cluster, pack: &Path, restore: impl Fn(&str) -> Code) -> Result<()> {
+    let away: PathBuf = cluster.dir().join("away");
+    fs::rename(pack, &away)?;
+    ensure!(restore("broken") == Code::InvalidArgument && cluster.volume("broken").is_err());
+    fs::rename(away, pack)?;
+    json(cluster, &format!("verify {HANDLE}")).map(drop)
+}
+
 #[test]
 fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
@@ -96,7 +105,10 @@ fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     }
 
     await_no_hold(cluster)?;
-    fs::remove_dir_all(cluster.dir().join("nas/packs"))?;
+    let pack: PathBuf = files(&cluster.dir().join("nas/packs")).remove(0);
+    refuses_without(cluster, &pack, restore)?;
+    // This shows only when it is read.
+    fs::write(&pack, vec![0; fs::read(&pack)?.len()])?;
     ensure!(restore("broken") == Code::Ok && read(cluster, "broken").is_err());
     wait::until("the damage is noted", PATIENCE, || {
         (restore("broken") == Code::InvalidArgument)

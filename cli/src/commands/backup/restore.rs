@@ -81,10 +81,7 @@ pub(super) fn create(
     let manifest = repository.manifest(id).map_err(told)?;
     // Nobody would see the restore fail.
     if args.no_wait {
-        repository
-            .check_objects(id, &manifest)
-            .and_then(|()| repository.check_notes(&manifest))
-            .map_err(told)?;
+        repository.check_restorable(id, &manifest).map_err(told)?;
     }
     let like: CreateVolumeRequest = Cluster::volume_for(id, &manifest, new);
     let (hold, warning): (Hold, Option<String>) = hold(repository, id).map_err(told)?;

@@ -88,7 +88,7 @@ impl Repository {
     }
 
     /// Fails if an object of a backup is noted as damaged, and still is.
-    pub fn check_notes(&self, manifest: &Manifest) -> Result<()> {
+    pub(crate) fn check_notes(&self, manifest: &Manifest) -> Result<()> {
         self.noted(manifest)?.iter().try_for_each(|key| self.recheck(key))
     }
 

@@ -11,12 +11,13 @@ use crate::store::{AHEAD, Object, Span, pipelined};
 const FOLDERS_MAX: usize = 4;
 
 impl Repository {
-    /// Fails if an object that a backup needs is missing, cut short or archived, and notes all such.
-    pub fn check_objects(&self, id: &BackupId, manifest: &Manifest) -> Result<()> {
-        self.measure(id, manifest).map(drop)
+    /// Fails if an object that a backup needs is missing, cut short or archived, or was noted as damaged and still is.
+    pub fn check_restorable(&self, id: &BackupId, manifest: &Manifest) -> Result<()> {
+        self.measure(id, manifest)?;
+        self.check_notes(manifest)
     }
 
-    /// The same, and returns the lengths of the packs.
+    /// The lengths of a backup's packs. Fails if an object is missing, cut short or archived, and notes all such.
     pub(crate) fn measure(&self, id: &BackupId, manifest: &Manifest) -> Result<Vec<u64>> {
         let known = manifest.pack_bytes.iter().copied().chain(std::iter::repeat(1));
         let mut packs: Vec<(ObjectId, u64)> = manifest.pack_ids().zip(known).collect();

@@ -99,8 +99,7 @@ impl Cluster {
     fn existing(&self, repository: &Repository, volume: &str, name: &str) -> Result<Made> {
         let id: BackupId = repository.find(volume, Some(name))?;
         let manifest: Manifest = repository.manifest(&id)?;
-        repository.check_objects(&id, &manifest)?;
-        repository.check_notes(&manifest)?;
+        repository.check_restorable(&id, &manifest)?;
         // That run may have been killed right after its commit.
         let snapshots: Vec<api::Snapshot> = self.snapshots(repository, volume)?;
         let own = snapshots
