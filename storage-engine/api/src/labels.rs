@@ -1,6 +1,9 @@
-//! Labels of volumes that several programs know.
+//! Labels of volumes, and other names, that several programs know.
 
 /// NAMESPACE/NAME of the claim that has the volume, or had it last.
 pub const CLAIM: &str = "cairn.storage/claim";
 /// The Unix time in seconds since when no claim wants the volume.
 pub const ORPHANED: &str = "cairn.storage/orphaned";
+
+/// The holder of a drain request whose node is emptied before other nodes that retire.
+pub const EVICTING_HOLDER: &str = "evict";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::ids::NodeId;
+use cairn_api::labels::EVICTING_HOLDER;
 
 /// What a node may fail together with. Nodes without a zone are in one zone; so with racks, within a zone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -40,6 +41,13 @@ impl Drain {
     /// Whether it leaves for good.
     pub fn retires(&self) -> bool {
         self.requests.values().any(|request| request.retires)
+    }
+
+    /// Whether somebody waits to delete it, so that it is emptied before other nodes that retire.
+    pub fn is_awaited(&self) -> bool {
+        self.requests
+            .get(EVICTING_HOLDER)
+            .is_some_and(|request| request.retires)
     }
 }
 

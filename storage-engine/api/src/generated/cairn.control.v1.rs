@@ -1430,6 +1430,9 @@ pub struct NodeHealth {
     /// it is emptied, because it leaves for good
     #[prost(bool, tag = "12")]
     pub retiring: bool,
+    /// replicas that are lost here or have to leave, and that no disk can take. 0 from earlier releases
+    #[prost(uint32, tag = "13")]
+    pub unplaced: u32,
 }
 /// A sentence about a volume.
 #[derive(serde::Serialize)]
@@ -1447,9 +1450,11 @@ pub struct DrainNodeRequest {
     /// its name or id
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// who asks, such as "cli", "drain" or "upgrade": 1 to 63 of a-z, 0-9 and '-'. The permit lasts while any holder has it
+    /// who asks, such as "cli", "drain" or "upgrade": 1 to 63 of a-z, 0-9 and '-'. The permit lasts while any holder has it.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
+    /// Of several nodes that retire, one that "evict" retires is emptied first
+    ///
     /// it leaves for good: all its replicas move first, not only those that a majority needs
     #[prost(bool, tag = "3")]
     pub retire: bool,

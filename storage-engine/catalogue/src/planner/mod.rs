@@ -73,6 +73,8 @@ pub struct Findings {
     pub outage: Option<String>,
     /// Groups that are not as they should be and cannot be helped now, with the reason.
     pub waiting: BTreeMap<GroupId, String>,
+    /// For each node, the replicas that are lost there or have to leave it, and that no disk can take.
+    pub unplaced: BTreeMap<NodeId, u32>,
     /// Moves that were begun for the balance.
     pub balance_moves: u64,
     /// Nothing moves, and the balance has found nothing to move.

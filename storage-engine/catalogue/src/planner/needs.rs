@@ -3,6 +3,9 @@
 //! A group changes one member at a time. Groups are ordered by the urgency of the reason; among equals the meta group comes first, then
 //! those with the fewest live replicas.
 //!
+//! When several nodes retire and places are scarce, a node only becomes empty if all groups leave the same one first. So there is one
+//! order for all of them: a node that somebody waits to delete, then the others by id.
+//!
 //! If a lost replica returns while its replacement is being rebuilt, both continue, and the first to be up to date stays. The old one
 //! fetches only what was written while it was offline, and the race makes it unnecessary to estimate which is cheaper.
 
@@ -147,8 +150,26 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
         .iter()
         .filter_map(|member| Some((need(member)?, *member)))
         .collect();
-    needs.sort_by_key(|(need, _)| *need);
+    needs.sort_by_key(|(need, member)| {
+        let turn: Option<(bool, NodeId)> =
+            (*need == Need::Retire).then(|| (!is_awaited(catalogue, member), member.node));
+        (*need, turn)
+    });
     needs
+}
+
+fn is_awaited(catalogue: &Catalogue, member: &Member) -> bool {
+    let node = catalogue.nodes.get(&member.node);
+    node.is_some_and(|node| node.drain.is_awaited())
+}
+
+/// Whether a replica that cannot stay where it is would move if there were one more node.
+fn lacks_place<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> bool {
+    let needs_source: bool = group.volume.is_some_and(|volume| volume.reads_from().is_some());
+    matches!(need, Need::Lost | Need::Retire | Need::Drain)
+        && !needs_source
+        && targets.seen.leader(group).is_some()
+        && place_for(targets, group, need, member).is_err()
 }
 
 /// Whether the replica shares its node, which a disk replacement allows for want of others, or breaks a strict spread.
@@ -216,6 +237,7 @@ impl Planner {
             .filter(|own| self.contested.contains(own))
             .collect();
         self.findings.waiting.clear();
+        self.findings.unplaced.clear();
         let mut proposals: Vec<Proposal> = Vec::new();
         let mut needy: Vec<(Group<'_>, Vec<(Need, Member)>)> = Vec::new();
         for group in catalogue.groups() {
@@ -236,7 +258,9 @@ impl Planner {
                 .members
                 .iter()
                 .filter(|member| seen.trouble(group, member).is_none());
-            (needs[0].0, group.volume.is_some(), live.count())
+            let (need, member) = needs[0];
+            let can_wait: bool = need != Need::Retire || !is_awaited(catalogue, &member);
+            (need, can_wait, group.volume.is_some(), live.count())
         });
         for (group, needs) in needy {
             for (need, member) in needs {
@@ -249,6 +273,9 @@ impl Planner {
                     Err(why) => {
                         let text: String = unmet(catalogue, group.id, need, &member, &why);
                         self.findings.waiting.entry(group.id).or_insert(text);
+                        if lacks_place(targets, &group, need, &member) {
+                            *self.findings.unplaced.entry(member.node).or_default() += 1;
+                        }
                     }
                 }
             }

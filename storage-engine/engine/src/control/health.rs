@@ -76,6 +76,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
             holders: node.drain.requests.keys().cloned().collect(),
             permitted: node.drain.is_permitted,
             retiring: node.drain.retires(),
+            unplaced: found.unplaced.get(&node.id).copied().unwrap_or(0),
         }
     };
     let moves: u32 = count(catalogue.moves().count() + catalogue.departing().count());

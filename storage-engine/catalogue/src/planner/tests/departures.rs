@@ -153,3 +153,48 @@ fn a_cancelled_replacement_leaves_all_regions_as_they_were() {
         }
     }
 }
+
+fn retire(scene: &mut Scene, number: u8, holder: &str) {
+    scene.run(MaintenanceCommand::SetDrain {
+        node: node(number),
+        holder: holder.to_owned(),
+        request: Some(DrainRequest {
+            retires: true,
+            valid_s: 60,
+        }),
+    });
+}
+
+#[test]
+fn with_one_new_node_one_retiring_node_becomes_empty_and_the_awaited_one_first() {
+    for (awaited, emptied) in [(None, 1), (Some(2), 2), (Some(3), 3)] {
+        let mut scene = Scene::new(4, &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]);
+        scene.made();
+        (1..=3).for_each(|number| retire(&mut scene, number, "retire"));
+        if let Some(number) = awaited {
+            retire(&mut scene, number, cairn_api::labels::EVICTING_HOLDER);
+        }
+        scene.settle();
+        assert_eq!(scene.catalogue.groups_on(disk(emptied)).count(), 0, "{awaited:?}");
+        // Three volumes and the meta group.
+        let left = (1..=3).filter(|number| *number != emptied);
+        let expected: Vec<_> = left.map(|number| (node(number), 4)).collect();
+        assert_eq!(Vec::from_iter(scene.planner.findings().unplaced.clone()), expected);
+    }
+}
+
+#[test]
+fn a_replica_is_unplaced_only_while_a_node_would_help() {
+    let mut scene = Scene::new(3, &[&[1, 2, 3]]);
+    scene.made();
+    retire(&mut scene, 3, "retire");
+    scene.silence(&[1, 2]);
+    scene.look(1);
+    assert!(!scene.waiting().is_empty() && scene.planner.findings().unplaced.is_empty());
+    scene.silence(&[]);
+    scene.look(1);
+    assert_eq!(scene.planner.findings().unplaced[&node(3)], 2);
+    scene.run(Command::RegisterNode(record(4)));
+    scene.look(1);
+    assert!(scene.planner.findings().unplaced.is_empty());
+}
