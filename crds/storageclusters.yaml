@@ -127,12 +127,13 @@ spec:
                   description: Labels of the nodes that run an engine. The default is all nodes. Every node whose pods use volumes needs an engine, even without disks. A running engine stays until no volume needs its node.
                   type: object
                 replaceableNodes:
-                  description: Nodes that never return from a drain, as in a managed node pool that is upgraded by replacing machines. Cordoning such a node moves all replicas off it. A node matches if it has all labels of one entry; `[{}]` matches all nodes.
+                  description: Nodes that never return from a drain, as in a managed node pool that is upgraded by replacing machines. Cordoning such a node moves all replicas off it. A node matches if it has all labels of one entry; `[{}]` matches all nodes, and `[]` none. If unset, nodes with the node pool label of a known provider match, such as GKE, EKS, AKS or Karpenter.
                   items:
                     additionalProperties:
                       type: string
                     type: object
                   maxItems: 64
+                  nullable: true
                   type: array
                 resources:
                   description: Resource requests and limits of each engine.
@@ -193,7 +194,7 @@ spec:
                   type: string
                 conditions:
                   default: []
-                  description: "Ready: volumes can be created and used. EnginesRunning: each node has a running engine. Founded: the engines\nhave formed a cluster. UpToDate: all engines run with the desired image and settings. Placed: engines run on the\nselected nodes. SelfHealing: nothing blocks the rebuild or placement of replicas."
+                  description: "Ready: volumes can be created and used. EnginesRunning: each node has a running engine. Founded: the engines\nhave formed a cluster. UpToDate: all engines run with the desired image and settings. Placed: engines run on the\nselected nodes. SelfHealing: nothing blocks the rebuild or placement of replicas. Protected: no drain or node\npool upgrade is known to endanger a volume."
                   items:
                     properties:
                       lastTransitionTime:

@@ -38,6 +38,8 @@ pub(crate) struct Context {
     pub(crate) asked_first: std::sync::Mutex<String>,
     /// What was last decided about each node that is to leave, for its StorageNode.
     pub(crate) leaving: Mutex<BTreeMap<String, Finding>>,
+    /// What was last found about risks from leaving nodes, for the StorageCluster.
+    pub(crate) protection: Mutex<Option<Finding>>,
     recorder: Recorder,
 }
 
@@ -54,6 +56,7 @@ impl Context {
             stopping: Mutex::new(()),
             asked_first: std::sync::Mutex::default(),
             leaving: Mutex::default(),
+            protection: Mutex::default(),
             client,
             watching,
             args,

@@ -8,6 +8,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use cairn_api::control::{self as api, Drain, Health, NodeHealth};
+use cairn_api::labels::EVICTING_HOLDER;
 use cairn_client::{Engines, Failure, Kind};
 use futures::future::select_ok;
 use tonic::{Code, Response};
@@ -99,6 +100,8 @@ pub(crate) enum Holder {
     Drain,
     /// It leaves for good.
     Retire,
+    /// Beside `Retire`: its drain has begun, so it is emptied before others.
+    Evict,
     /// Its engine is replaced.
     Upgrade,
 }
@@ -108,6 +111,7 @@ impl Holder {
         match self {
             Self::Drain => "drain",
             Self::Retire => "retire",
+            Self::Evict => EVICTING_HOLDER,
             Self::Upgrade => "upgrade",
         }
     }
@@ -129,7 +133,7 @@ impl Heard {
         let request = api::DrainNodeRequest {
             node: node.node_id.clone(),
             holder: holder.name().to_owned(),
-            retire: holder == Holder::Retire,
+            retire: matches!(holder, Holder::Retire | Holder::Evict),
             valid_s: 0,
             // The node goes whether or not there is room: what can move should, and the rest waits for new nodes.
             check_room: false,

@@ -1,5 +1,6 @@
 //! The operator's Prometheus endpoint, `/metrics`. Only the leading replica exports metrics about objects.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,33 +16,34 @@ const NOTHING: &str = "# EOF\n";
 
 type Page = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// What there is to tell, while this replica leads.
+/// What there is to tell while this replica leads, by the controller that tells it.
 #[derive(Clone, Default)]
-pub(crate) struct Metrics(Arc<Mutex<Option<Page>>>);
+pub(crate) struct Metrics(Arc<Mutex<BTreeMap<&'static str, Page>>>);
 
 /// Ends the telling when it is dropped: another replica knows better from then on.
-pub(crate) struct Telling<'a>(&'a Metrics);
+pub(crate) struct Telling<'a>(&'a Metrics, &'static str);
 
 impl Drop for Telling<'_> {
     fn drop(&mut self) {
-        *self.0.page() = None;
+        self.0.pages().remove(self.1);
     }
 }
 
 impl Metrics {
-    fn page(&self) -> MutexGuard<'_, Option<Page>> {
+    fn pages(&self) -> MutexGuard<'_, BTreeMap<&'static str, Page>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers with this from now on.
-    pub(crate) fn tell(&self, page: impl Fn() -> String + Send + Sync + 'static) -> Telling<'_> {
-        *self.page() = Some(Arc::new(page));
-        Telling(self)
+    /// Answers with this from now on, beside the pages of other controllers.
+    pub(crate) fn tell(&self, who: &'static str, page: impl Fn() -> String + Send + Sync + 'static) -> Telling<'_> {
+        self.pages().insert(who, Arc::new(page));
+        Telling(self, who)
     }
 
     pub(crate) fn text(&self) -> String {
-        let page: Option<Page> = self.page().clone();
-        page.map_or_else(|| NOTHING.to_owned(), |page| page())
+        let pages: Vec<Page> = self.pages().values().cloned().collect();
+        let texts = pages.iter().map(|page| page().trim_end_matches(NOTHING).to_owned());
+        texts.collect::<String>() + NOTHING
     }
 }
 
@@ -73,9 +75,10 @@ mod tests {
     #[test]
     fn a_replica_that_leads_no_more_tells_nothing() {
         let metrics = Metrics::default();
-        let telling: Telling<'_> = metrics.tell(|| "page".to_owned());
-        assert_eq!(metrics.text(), "page");
-        drop(telling);
+        let telling: Telling<'_> = metrics.tell("a", || format!("a 1\n{NOTHING}"));
+        let other: Telling<'_> = metrics.tell("b", || format!("b 2\n{NOTHING}"));
+        assert_eq!(metrics.text(), "a 1\nb 2\n# EOF\n");
+        drop((telling, other));
         assert_eq!(metrics.text(), NOTHING);
     }
 }

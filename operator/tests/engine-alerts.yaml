@@ -75,3 +75,20 @@ tests:
       - {series: 'cairn_snapshot_schedule_due_timestamp_seconds{schedule="weekly"}', values: 604800x4000}
     promql_expr_test:
       - {eval_time: 66h, expr: *fired, exp_samples: []}
+
+  - name: a pool waits three minutes for new nodes, and later for good; a guard never starts; a node will expire
+    interval: 1m
+    input_series:
+      - {series: cairn_meta_is_leader, values: 1x60}
+      - {series: cairn_volumes_at_risk, values: 2x3 0x15 2x40}
+      - {series: 'cairn_node_unguarded{node="a"}', values: _x30 1x30}
+      - {series: 'cairn_node_expires{node="a"}', values: _x30 1x30}
+    promql_expr_test:
+      - {eval_time: 24m, expr: *fired, exp_samples: []}
+      - {eval_time: 34m, expr: *fired, exp_samples: [{labels: '{alertname="CairnVolumesAtRisk"}', value: 1}]}
+      - eval_time: 45m
+        expr: *fired
+        exp_samples:
+          - {labels: '{alertname="CairnVolumesAtRisk"}', value: 1}
+          - {labels: '{alertname="CairnGuardNotRunning"}', value: 1}
+          - {labels: '{alertname="CairnNodesExpire"}', value: 1}

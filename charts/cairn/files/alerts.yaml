@@ -77,6 +77,21 @@ groups:
         for: "10m"
         labels: {"severity":"warning"}
         annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook CatalogueUnwritten` says what to do.","summary":"An engine cannot write the catalogue to its data directory."}
+      - alert: "CairnVolumesAtRisk"
+        expr: "max(cairn_volumes_at_risk) > 0"
+        for: "5m"
+        labels: {"severity":"critical"}
+        annotations: {"description":"{{ $value }} volumes. `cairn runbook VolumesAtRisk` says what to do.","summary":"Cordoned or leaving nodes hold a quorum of a volume's replicas, and the replicas are not being moved away."}
+      - alert: "CairnGuardNotRunning"
+        expr: "max by (node) (cairn_node_unguarded) > 0"
+        for: "5m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Node {{ $labels.node }}. `cairn runbook GuardNotRunning` says what to do.","summary":"A node with replicas has no running guard pod, so nothing blocks its drain."}
+      - alert: "CairnNodesExpire"
+        expr: "max by (node) (cairn_node_expires) > 0"
+        for: "15m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Node {{ $labels.node }}. `cairn runbook NodesExpire` says what to do.","summary":"Karpenter will delete a node with replicas at a fixed time, whether or not they have moved."}
       - alert: "CairnSnapshotsOverdue"
         expr: "time() - cairn_snapshot_schedule_due_timestamp_seconds > 120"
         for: "1h"

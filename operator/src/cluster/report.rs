@@ -36,6 +36,7 @@ pub(super) async fn report(
     findings.insert(0, ready);
     findings.push(applied.placed.clone());
     findings.extend(seen.health().map(volumes::healing));
+    findings.extend(context.protection.lock().await.clone());
     let status = StorageClusterStatus {
         observed_generation: object.metadata.generation.unwrap_or_default(),
         cluster_id: cluster_id(seen).or_else(|| old.cluster_id.clone()),

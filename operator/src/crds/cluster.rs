@@ -54,10 +54,11 @@ pub(crate) struct StorageClusterSpec {
     pub(crate) tolerations: Vec<Toleration>,
     /// Nodes that never return from a drain, as in a managed node pool that is upgraded by replacing machines.
     /// Cordoning such a node moves all replicas off it. A node matches if it has all labels of one entry; `[{}]`
-    /// matches all nodes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// matches all nodes, and `[]` none. If unset, nodes with the node pool label of a known provider match, such as
+    /// GKE, EKS, AKS or Karpenter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
-    pub(crate) replaceable_nodes: Vec<BTreeMap<String, String>>,
+    pub(crate) replaceable_nodes: Option<Vec<BTreeMap<String, String>>>,
     /// Resource requests and limits of each engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resources: Option<ResourceRequirements>,
@@ -136,7 +137,7 @@ impl Default for StorageClusterSpec {
             image_pull_secrets: Vec::new(),
             node_selector: BTreeMap::new(),
             tolerations: Vec::new(),
-            replaceable_nodes: Vec::new(),
+            replaceable_nodes: None,
             resources: None,
             log_level: log_level_default(),
             encryption: None,
@@ -166,7 +167,8 @@ pub(crate) struct StorageClusterStatus {
     pub(crate) version: String,
     /// Ready: volumes can be created and used. EnginesRunning: each node has a running engine. Founded: the engines
     /// have formed a cluster. UpToDate: all engines run with the desired image and settings. Placed: engines run on the
-    /// selected nodes. SelfHealing: nothing blocks the rebuild or placement of replicas.
+    /// selected nodes. SelfHealing: nothing blocks the rebuild or placement of replicas. Protected: no drain or node
+    /// pool upgrade is known to endanger a volume.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub(crate) conditions: Vec<Condition>,

@@ -22,7 +22,6 @@ use serde_json::Value;
 pub(crate) use backup::{
     Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, BackupTarget, BackupTargetStatus, Frequency,
 };
-#[cfg(test)]
 pub(crate) use cluster::StorageClusterSpec;
 #[cfg(test)]
 pub(crate) use cluster::Vault;

@@ -8,30 +8,44 @@
 //! | [`signs`] | which node is leaving, and whether permanently | a request for drain approval, so the engines move what must move |
 //! | [`domains`] | which nodes can fail together | the engines spread replicas over zones and racks |
 //! | [`permits`], or [`legacy`] | which node may go offline | [`pdb`]: a guard pod on each node with replicas, evictable once approved |
+//! | [`turns`], with [`detector`] | which of several leaving nodes goes first | the others step back |
+//! | [`placeholder`] | whether a replica has no place | a pending pod, for which an autoscaler adds a node |
+//! | [`risks`] | what cannot be protected | the condition `Protected`, and metrics for alerts |
 //! | [`losses`] | which node is permanently lost | the engines declare its disks lost and rebuild its replicas elsewhere |
 //!
 //! A PodDisruptionBudget blocks only clients that use the eviction API: `kubectl drain`, the autoscaler, managed upgrades. It is no
 //! guarantee, because some of them time out after an hour. A node that is removed regardless is handled like any other loss.
 
+mod detector;
 mod domains;
+mod idle;
 mod legacy;
+mod locations;
 mod losses;
 mod observe;
 mod pdb;
 mod permits;
+mod placeholder;
 mod readmission;
 mod report;
+mod risks;
 mod signs;
+mod turns;
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
 
 use cairn_api::control::RemoveNodeRequest;
 use tokio::sync::Mutex;
 
 use self::domains::Domains;
+use self::idle::Maker;
+use self::locations::Locations;
 pub(crate) use self::losses::Absences;
 use self::observe::ObservedNodes;
+use self::risks::Risks;
+use self::turns::Turn;
 use crate::conditions::State;
 use crate::context::{Context, Error};
 
@@ -40,12 +54,25 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// The same while a drain waits.
 const WAITING_PAUSE: Duration = Duration::from_secs(2);
 
+/// What is kept from one look to the next.
+#[derive(Default)]
+struct Memory {
+    domains: Domains,
+    locations: Locations,
+    risks: Risks,
+    /// The risks, for Prometheus.
+    page: Arc<std::sync::Mutex<String>>,
+}
+
 /// Runs until it is dropped. What was seen of `absences` outlives that.
 pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     let mut absences = absences.lock().await;
-    let mut domains = Domains::default();
+    let mut memory: Memory = Memory::default();
+    let page = Arc::clone(&memory.page);
+    let page = move || page.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let _telling = context.metrics.tell("drains", page);
     loop {
-        if let Err(error) = look(&context, &mut absences, &mut domains).await {
+        if let Err(error) = look(&context, &mut absences, &mut memory).await {
             tracing::warn!(%error, "nodes that leave could not be looked after; trying again");
         }
         let waits: bool = context
@@ -58,7 +85,7 @@ pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     }
 }
 
-async fn look(context: &Context, absences: &mut Absences, domains: &mut Domains) -> Result<(), Error> {
+async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -> Result<(), Error> {
     let _stopping = context.stopping.lock().await;
     let Some(seen) = observe::observe(context).await? else {
         return Ok(());
@@ -72,19 +99,33 @@ async fn look(context: &Context, absences: &mut Absences, domains: &mut Domains)
     for node in &seen.left_over {
         pdb::remove(context, node).await?;
     }
+    let mut turns: BTreeMap<String, Turn> = BTreeMap::new();
     let verdicts = match (&seen.heard.health, &seen.earlier) {
         (Some(health), _) => {
             readmission::readmit(context, &seen, health).await;
-            domains.tell(context, &seen.heard, health, &seen.objects).await;
-            permits::ask(context, &seen.heard, health, &seen.nodes).await
+            memory.domains.tell(context, &seen.heard, health, &seen.objects).await;
+            memory
+                .locations
+                .refresh(context, &seen.heard, health, &seen.nodes)
+                .await;
+            memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
+            memory.risks.note_expiry(&seen.signs.expiring, health);
+            turns = turns::decide(&seen.nodes, health, &memory.locations);
+            permits::ask(context, &seen.heard, health, &seen.nodes, &turns).await
         }
         (None, Some(cluster)) => legacy::decide(cluster, &seen.nodes),
         (None, None) => return Ok(()),
     };
-    pdb::apply(context, &seen.nodes, &verdicts).await?;
+    memory.risks.note_guards(&seen.nodes, &verdicts, Instant::now());
+    *memory.page.lock().unwrap_or_else(PoisonError::into_inner) = memory.risks.metrics();
+    *context.protection.lock().await = Some(memory.risks.finding());
+    let maker: Maker<'_> = Maker::new(context, &seen.signs.spec.image_pull_secrets).await?;
+    pdb::apply(&maker, &seen.nodes, &verdicts).await?;
     if let Some(health) = &seen.heard.health {
-        permits::give_back(context, &seen.heard, health, &seen.nodes).await;
+        permits::give_back(context, &seen.heard, health, &seen.nodes, &turns).await;
+        placeholder::apply(&maker, &seen, health).await?;
     }
+    detector::apply(&maker, &seen.nodes, &verdicts).await?;
     report::report(context, &seen.nodes, &verdicts).await
 }
 

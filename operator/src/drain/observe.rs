@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
+use super::idle::{self, COMPONENT, DETECTOR, GUARD, PLACEHOLDER, Phase};
 use super::losses::MemberView;
 use super::pdb;
 use super::permits::NodeView;
@@ -32,6 +33,8 @@ pub(super) struct ObservedNodes {
     pub(super) members: Vec<MemberView>,
     /// Names of nodes that are gone while budgets of theirs are there.
     pub(super) left_over: Vec<String>,
+    pub(super) signs: Signs,
+    pub(super) placeholder: Option<Pod>,
 }
 
 /// Looks. `None` while there is no cluster that answers.
@@ -54,10 +57,8 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         .map(|node| (node.name_any(), node))
         .collect();
     let members = members(context, known(&heard, earlier.as_ref()), &nodes, &pods).await;
-    let guards = ListParams::default().labels(budgets::LABEL);
-    let own: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let guard_of = |pod: Pod| Some((budgets::node_of(&pod)?, pod));
-    let guards: BTreeMap<String, Pod> = own.list(&guards).await?.into_iter().filter_map(guard_of).collect();
+    let idle: Vec<Pod> = idle::all(context).await?;
+    let [guards, detectors] = [GUARD, DETECTOR].map(|component| by_node(&idle, component));
     let budgets = budgets::all(context).await?;
     let budgets: BTreeMap<String, bool> = budgets
         .iter()
@@ -74,17 +75,24 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         .map(|pod| pod.node.as_str())
         .collect();
     let signs = Signs::read(context, &nodes, heard.health.as_ref()).await?;
-    let views = nodes.iter().map(|(name, node)| NodeView {
-        name: name.clone(),
-        leaves: signs.leaves(node),
-        is_served: running.contains(name.as_str()),
-        budget: budgets.get(name).copied(),
-        has_guard: guards.contains_key(name),
-        has_guard_ended: guards.get(name).is_some_and(pdb::has_ended),
-        is_kept: pdb::is_kept(node),
+    let views = nodes.iter().map(|(name, node)| {
+        let (leaves, cause) = signs.leaves(node).unzip();
+        NodeView {
+            name: name.clone(),
+            leaves,
+            cause: cause.unwrap_or_default(),
+            is_managed: signs.is_managed(node),
+            is_served: running.contains(name.as_str()),
+            budget: budgets.get(name).copied(),
+            guard: Phase::of(guards.get(name).copied()),
+            detector: Phase::of(detectors.get(name).copied()),
+            is_kept: pdb::is_kept(node),
+        }
     });
     Ok(Some(ObservedNodes {
         nodes: views.collect(),
+        placeholder: idle.iter().find(|pod| is_of(pod, PLACEHOLDER)).cloned(),
+        signs,
         objects: nodes,
         pods,
         heard,
@@ -92,6 +100,15 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         members,
         left_over,
     }))
+}
+
+fn is_of(pod: &Pod, component: &str) -> bool {
+    pod.labels().get(COMPONENT).is_some_and(|own| own == component)
+}
+
+fn by_node<'a>(pods: &'a [Pod], component: &str) -> BTreeMap<String, &'a Pod> {
+    let pods = pods.iter().filter(|pod| is_of(pod, component));
+    pods.filter_map(|pod| Some((budgets::node_of(pod)?, pod))).collect()
 }
 
 /// The members of the cluster that are not given up yet, by name, as the engines see them.

@@ -4,12 +4,17 @@
 //! - Every poll requests it again, which renews and re-evaluates it: if another node fails before the guard is evicted, the PDB blocks
 //!   again.
 //! - It is requested for an empty node too, so that no replica is placed there.
+//! - The only node of a cluster can never get one, and its drain evicts the operator before that could react. Its PDB is always open,
+//!   unless the node may be deleted afterwards.
 
 use std::collections::BTreeMap;
 
 use cairn_api::control::{Drain, Health, NodeHealth};
 use cairn_client::Failure;
 
+use super::idle::Phase;
+use super::signs::Cause;
+use super::turns::Turn;
 use crate::context::Context;
 use crate::health::{self, Heard, Holder};
 
@@ -19,14 +24,16 @@ pub(super) struct NodeView {
     pub(super) name: String,
     /// How somebody wants it to go, if anybody does.
     pub(super) leaves: Option<Holder>,
+    /// What says so.
+    pub(super) cause: Cause,
+    /// Whether a program may delete it after a drain.
+    pub(super) is_managed: bool,
     /// Whether its engine runs, and was not told to stop.
     pub(super) is_served: bool,
     /// Whether its budget lets its guard be evicted, if it has one.
     pub(super) budget: Option<bool>,
-    /// Whether it has a guard pod.
-    pub(super) has_guard: bool,
-    /// Whether that pod has ended for good.
-    pub(super) has_guard_ended: bool,
+    pub(super) guard: Phase,
+    pub(super) detector: Phase,
     /// Whether it has the annotations that keep autoscalers away.
     pub(super) is_kept: bool,
 }
@@ -40,10 +47,19 @@ pub(super) enum Verdict {
     Held,
     /// It may go now.
     Permitted,
+    /// It is the only node, and may restart whenever somebody wants it to.
+    Alone,
     /// It leaves for good, and still has replicas: what the engines say of them.
     Emptying(String),
     /// It has to wait, for this reason.
     Refused(String),
+}
+
+impl Verdict {
+    /// Whether a drain has to wait.
+    pub(super) const fn blocks(&self) -> bool {
+        !matches!(self, Self::Free | Self::Permitted | Self::Alone)
+    }
 }
 
 /// Asks for the permits of the nodes that are to leave, and says what follows for each node.
@@ -52,39 +68,83 @@ pub(super) async fn ask(
     heard: &Heard,
     health: &Health,
     nodes: &[NodeView],
+    turns: &BTreeMap<String, Turn>,
 ) -> BTreeMap<String, Verdict> {
     let mut verdicts: BTreeMap<String, Verdict> = BTreeMap::new();
-    // Who was let go before there were permits gets the first.
+    // Who was let go before there were permits gets the first. After it, the engines hear first of those that are being drained.
     let mut nodes: Vec<&NodeView> = nodes.iter().collect();
-    nodes.sort_by_key(|node| node.budget != Some(true));
+    nodes.sort_by_key(|node| (node.budget != Some(true), node.detector != Phase::Absent));
     for node in nodes {
         let Some(member) = health::node(health, &node.name) else {
             verdicts.insert(node.name.clone(), Verdict::Free);
             continue;
         };
+        let turn: Option<&Turn> = turns.get(&node.name);
+        if let Some(verdict) = without_asking(node, member, health, turn) {
+            verdicts.insert(node.name.clone(), verdict);
+            continue;
+        }
         let answer: Option<Result<Drain, Failure>> = match node.leaves {
             Some(holder) => Some(heard.drain(context, member, holder).await),
             None => None,
         };
+        if turn == Some(&Turn::First)
+            && !Holder::Evict.has_asked(member)
+            && let Err(error) = heard.drain(context, member, Holder::Evict).await
+        {
+            tracing::warn!(node = node.name, %error, "a drained node is not emptied first yet");
+        }
         verdicts.insert(node.name.clone(), verdict(node, member, answer));
     }
     verdicts
 }
 
+fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: Option<&Turn>) -> Option<Verdict> {
+    if let Some(Turn::After(first)) = turn {
+        let why: String = format!("{first} is being drained, and goes first");
+        return Some(match node.leaves {
+            _ if member.replicas == 0 => Verdict::Free,
+            Some(Holder::Retire) => Verdict::Emptying(why),
+            _ => Verdict::Refused(why),
+        });
+    }
+    let is_alone: bool = health.nodes.iter().all(|other| other.gone || other.name == node.name);
+    let returns: bool = node.leaves != Some(Holder::Retire) && (!node.is_managed || node.cause == Cause::Wish);
+    (is_alone && returns).then_some(Verdict::Alone)
+}
+
 /// Gives back what is not wanted any more. The budgets have been written.
-pub(super) async fn give_back(context: &Context, heard: &Heard, health: &Health, nodes: &[NodeView]) {
+pub(super) async fn give_back(
+    context: &Context,
+    heard: &Heard,
+    health: &Health,
+    nodes: &[NodeView],
+    turns: &BTreeMap<String, Turn>,
+) {
     for node in nodes {
         let Some(member) = health::node(health, &node.name) else {
             continue;
         };
-        // One that was drained before it was to retire may be restarting under that permit.
-        if node.leaves.is_none() {
-            heard.give_back(context, member, Holder::Drain).await;
-        }
-        if node.leaves != Some(Holder::Retire) {
-            heard.give_back(context, member, Holder::Retire).await;
+        for holder in unwanted(node, member, turns.get(&node.name)) {
+            heard.give_back(context, member, holder).await;
         }
     }
+}
+
+fn unwanted(node: &NodeView, member: &NodeHealth, turn: Option<&Turn>) -> Vec<Holder> {
+    let steps_back: bool = matches!(turn, Some(Turn::After(_)));
+    // Only a guard that is still there after its budget was closed proves that no drain has got through.
+    let is_held: bool = node.budget == Some(false) && node.guard == Phase::Running;
+    let yields: bool = steps_back && node.leaves == Some(Holder::Drain) && member.permitted && is_held;
+    let all: [(Holder, bool); 3] = [
+        // One that was drained before it was to retire may be restarting under that permit.
+        (Holder::Drain, node.leaves.is_none() || yields),
+        (Holder::Evict, turn != Some(&Turn::First)),
+        (Holder::Retire, node.leaves != Some(Holder::Retire) || steps_back),
+    ];
+    all.into_iter()
+        .filter_map(|(holder, is)| is.then_some(holder))
+        .collect()
 }
 
 fn verdict(node: &NodeView, member: &NodeHealth, answer: Option<Result<Drain, Failure>>) -> Verdict {
@@ -140,6 +200,60 @@ mod tests {
                 ..NodeView::default()
             };
             assert_eq!(verdict(&node, &member, answer), expected, "{node:?}");
+        }
+    }
+
+    #[test]
+    fn a_permit_is_yielded_only_after_the_budget_was_seen_closed() {
+        let member: NodeHealth = NodeHealth {
+            permitted: true,
+            ..NodeHealth::default()
+        };
+        for (is_open, guard, expected) in [
+            (true, Phase::Running, false),
+            (false, Phase::Absent, false),
+            (false, Phase::Running, true),
+        ] {
+            let node: NodeView = NodeView {
+                leaves: Some(Holder::Drain),
+                budget: Some(is_open),
+                guard,
+                ..NodeView::default()
+            };
+            let given: Vec<Holder> = unwanted(&node, &member, Some(&Turn::After("b".to_owned())));
+            assert_eq!(given.contains(&Holder::Drain), expected, "{node:?}");
+            assert!(!unwanted(&node, &member, None).contains(&Holder::Drain));
+        }
+    }
+
+    #[test]
+    fn the_only_node_may_be_drained_unless_it_may_be_deleted() {
+        let (drain, retire) = (Some(Holder::Drain), Some(Holder::Retire));
+        for (names, leaves, cause, is_managed, expected) in [
+            ("a", None, Cause::Cordon, false, true),
+            ("a", drain, Cause::Cordon, false, true),
+            ("ab", drain, Cause::Cordon, false, false),
+            ("a", retire, Cause::Wish, false, false),
+            ("a", None, Cause::Cordon, true, false),
+            ("a", drain, Cause::Wish, true, true),
+        ] {
+            let member = |name: char| NodeHealth {
+                name: name.into(),
+                ..NodeHealth::default()
+            };
+            let health: Health = Health {
+                nodes: names.chars().map(member).collect(),
+                ..Health::default()
+            };
+            let node: NodeView = NodeView {
+                name: "a".to_owned(),
+                leaves,
+                cause,
+                is_managed,
+                ..NodeView::default()
+            };
+            let verdict: Option<Verdict> = without_asking(&node, &health.nodes[0], &health, None);
+            assert_eq!(verdict == Some(Verdict::Alone), expected, "{names} {node:?}");
         }
     }
 }

@@ -13,10 +13,12 @@ use crate::health::{self, Holder};
 fn is_wanted_back(node: &NodeView, health: &Health) -> bool {
     // The latest comes first.
     let former = health.former_nodes.iter().find(|former| former.name == node.name);
+    let is_ours = |holder: &String| [Holder::Retire, Holder::Evict].iter().any(|own| own.name() == holder);
+    let is_by_operator = |holders: &[String]| !holders.is_empty() && holders.iter().all(is_ours);
     node.is_served
         && node.leaves.is_none()
         && health::node(health, &node.name).is_none()
-        && former.is_some_and(|former| former.fate == "retired" && former.retired_by == [Holder::Retire.name()])
+        && former.is_some_and(|former| former.fate == "retired" && is_by_operator(&former.retired_by))
 }
 
 /// Adds those nodes. One that cannot be added now is tried again at the next look.
@@ -71,7 +73,7 @@ mod tests {
                 },
             )
         };
-        assert!(wanted("retired", &["retire"], None));
+        assert!(wanted("retired", &["retire"], None) && wanted("retired", &["evict", "retire"], None));
         assert!(!wanted("retired", &["retire"], Some(Holder::Retire)));
         assert!(!wanted("retired", &["retire"], Some(Holder::Drain)));
         assert!(!wanted("lost", &[], None));

@@ -40,6 +40,11 @@ fn finding(name: &str, verdict: &Verdict) -> Option<Finding> {
             "MayLeave",
             "may leave: every volume keeps its majority without it".to_owned(),
         ),
+        Verdict::Alone => (
+            State::Good,
+            "MayLeave",
+            "may restart: it is the only node, and its volumes stop meanwhile".to_owned(),
+        ),
         Verdict::Emptying(why) => (
             State::Underway,
             "Emptying",

@@ -2,6 +2,9 @@
 //!
 //! Evacuation starts at the first signal, because not every node manager waits for PDBs indefinitely. Karpenter's drift is the exception:
 //! it marks all nodes of a pool at once, and if all retired, none could receive replicas. Drifted nodes therefore retire one at a time.
+//!
+//! Managed node pools give no signal but the cordon, and delete the node afterwards. So a cordon is for good on a node with a provider's
+//! pool label, unless `replaceableNodes` says otherwise. If that is wrong, replicas move needlessly; the opposite mistake loses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +17,7 @@ use serde_json::Value;
 
 use crate::cluster;
 use crate::context::{Context, Error};
-use crate::crds::{StorageCluster, StorageNode, StorageNodeSpec};
+use crate::crds::{StorageCluster, StorageClusterSpec, StorageNode, StorageNodeSpec};
 use crate::health::Holder;
 
 /// Taints of machines that are about to be deleted, by whoever does it.
@@ -30,12 +33,39 @@ const KARPENTER: &str = "karpenter.sh/nodepool";
 /// The annotation of Cluster API's nodes.
 const CLUSTER_API: &str = "cluster.x-k8s.io/machine";
 
+/// The labels by which providers name a node's pool, the most specific first.
+const POOL_LABELS: [&str; 10] = [
+    KARPENTER,
+    "cloud.google.com/gke-nodepool",
+    "eks.amazonaws.com/nodegroup",
+    "alpha.eksctl.io/nodegroup-name",
+    "kubernetes.azure.com/agentpool",
+    "doks.digitalocean.com/node-pool-id",
+    "lke.linode.com/pool-id",
+    "k8s.scaleway.com/pool-name",
+    "kops.k8s.io/instancegroup",
+    "worker.gardener.cloud/pool",
+];
+
+/// What says that a node leaves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Cause {
+    /// Only a cordon, which may be on a whole pool long before this node's turn.
+    #[default]
+    Cordon,
+    /// Its machine is being deleted, or is the next to be.
+    Machine,
+    /// Somebody has said so in its StorageNode.
+    Wish,
+}
+
 /// What other objects than the Nodes say.
 #[derive(Default)]
 pub(super) struct Signs {
     wishes: BTreeMap<String, StorageNodeSpec>,
-    /// Labels of nodes that never come back from a drain.
-    replaceable: Vec<BTreeMap<String, String>>,
+    pub(super) spec: StorageClusterSpec,
+    /// Nodes that Karpenter deletes at a fixed time, whatever blocks their drain.
+    pub(super) expiring: BTreeSet<String>,
     /// Nodes whose machine is being deleted, or is the next to be.
     ending: BTreeSet<String>,
 }
@@ -62,31 +92,77 @@ impl Signs {
         }
         Ok(Self {
             wishes: shown.into_iter().map(|node| (node.name_any(), node.spec)).collect(),
-            replaceable: cluster
-                .map(|cluster| cluster.spec.replaceable_nodes)
-                .unwrap_or_default(),
+            spec: cluster.map(|cluster| cluster.spec).unwrap_or_default(),
+            expiring: machines.iter().filter_map(expires).collect(),
             ending: ending(&machines, nodes, health),
         })
     }
 
-    /// How a node is to leave, if it is.
-    pub(super) fn leaves(&self, node: &Node) -> Option<Holder> {
+    /// How a node is to leave, if it is, and what says so.
+    pub(super) fn leaves(&self, node: &Node) -> Option<(Holder, Cause)> {
         let name: String = node.name_any();
         let wish: StorageNodeSpec = self.wishes.get(&name).cloned().unwrap_or_default();
-        let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
-        let bears = |key: &str| taints.into_iter().flatten().any(|taint| taint.key == key);
+        if wish.retire {
+            return Some((Holder::Retire, Cause::Wish));
+        }
+        if is_deleted(node) || self.ending.contains(&name) {
+            return Some((Holder::Retire, Cause::Machine));
+        }
+        // A person who announces maintenance knows better than a label that nobody has chosen.
+        let is_back_soon: bool = wish.maintenance && self.spec.replaceable_nodes.is_none();
+        if is_cordoned(node) && (bears(node, OUTDATED) || (self.is_replaceable(node) && !is_back_soon)) {
+            return Some((Holder::Retire, Cause::Cordon));
+        }
+        if wish.maintenance {
+            return Some((Holder::Drain, Cause::Wish));
+        }
+        is_cordoned(node).then_some((Holder::Drain, Cause::Cordon))
+    }
+
+    fn is_replaceable(&self, node: &Node) -> bool {
         let has =
             |labels: &BTreeMap<String, String>| labels.iter().all(|(key, value)| node.labels().get(key) == Some(value));
-        let is_for_good: bool = wish.retire
-            || node.metadata.deletion_timestamp.is_some()
-            || self.ending.contains(&name)
-            || LAST_TAINTS.into_iter().any(bears)
-            || (is_cordoned(node) && (bears(OUTDATED) || self.replaceable.iter().any(has)));
-        if is_for_good {
-            return Some(Holder::Retire);
+        match &self.spec.replaceable_nodes {
+            Some(entries) => entries.iter().any(has),
+            None => pool_label(node).is_some(),
         }
-        (wish.maintenance || is_cordoned(node)).then_some(Holder::Drain)
     }
+
+    /// Whether a program may delete the node after a drain.
+    pub(super) fn is_managed(&self, node: &Node) -> bool {
+        self.is_replaceable(node) || node.annotations().contains_key(CLUSTER_API)
+    }
+}
+
+/// The label that names the node's pool at its provider, with its value.
+pub(super) fn pool_label(node: &Node) -> Option<(&String, &String)> {
+    POOL_LABELS.iter().find_map(|key| node.labels().get_key_value(*key))
+}
+
+/// Whether a taint marks a node that is to be deleted.
+pub(super) fn marks_the_end(key: &str) -> bool {
+    key == OUTDATED || LAST_TAINTS.contains(&key)
+}
+
+/// Whether a drain of the node may have begun.
+pub(super) fn is_closed(node: &Node) -> bool {
+    is_cordoned(node) || is_deleted(node)
+}
+
+fn is_deleted(node: &Node) -> bool {
+    node.metadata.deletion_timestamp.is_some() || LAST_TAINTS.iter().any(|key| bears(node, key))
+}
+
+fn bears(node: &Node, key: &str) -> bool {
+    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
+    taints.into_iter().flatten().any(|taint| taint.key == key)
+}
+
+/// The node of a NodeClaim that expires, and whose drain is then cut short. Without `expireAfter`, it expires after 30 days.
+fn expires(claim: &DynamicObject) -> Option<String> {
+    let spec: &Value = &claim.data["spec"];
+    let node: &str = claim.data["status"]["nodeName"].as_str()?;
+    (spec["expireAfter"] != "Never" && spec["terminationGracePeriod"].is_string()).then(|| node.to_owned())
 }
 
 fn is_cordoned(node: &Node) -> bool {
@@ -144,10 +220,7 @@ mod tests {
 
     #[test]
     fn a_cordon_is_for_good_only_where_something_says_so() {
-        let signs = Signs {
-            replaceable: vec![BTreeMap::from([("pool".to_owned(), "cloud".to_owned())])],
-            ..Signs::default()
-        };
+        let signs: Signs = with_setting(&json!([{"pool": "cloud"}]));
         for (pool, is_cordoned, taint, expected) in [
             ("cloud", false, "other", None),
             ("metal", true, "other", Some(Holder::Drain)),
@@ -158,7 +231,51 @@ mod tests {
         ] {
             let spec = json!({"unschedulable": is_cordoned, "taints": [{"key": taint, "effect": "NoSchedule"}]});
             let node = json!({"metadata": {"name": "a", "labels": {"pool": pool}}, "spec": spec});
-            assert_eq!(signs.leaves(&from_value(node.clone()).unwrap()), expected, "{node}");
+            let leaves: Option<(Holder, Cause)> = signs.leaves(&from_value(node.clone()).unwrap());
+            assert_eq!(leaves.map(|(holder, _)| holder), expected, "{node}");
+        }
+    }
+
+    fn with_setting(replaceable: &Value) -> Signs {
+        Signs {
+            spec: from_value(json!({"replaceableNodes": replaceable})).unwrap(),
+            ..Signs::default()
+        }
+    }
+
+    #[test]
+    fn a_providers_pool_is_replaceable_unless_somebody_says_otherwise() {
+        let gke: &str = "cloud.google.com/gke-nodepool";
+        for (setting, label, maintenance, expected) in [
+            (json!(null), gke, false, Holder::Retire),
+            (json!(null), "eks.amazonaws.com/nodegroup", false, Holder::Retire),
+            (json!(null), "kubernetes.azure.com/agentpool", false, Holder::Retire),
+            (json!(null), "pool", false, Holder::Drain),
+            (json!(null), gke, true, Holder::Drain),
+            (json!([]), gke, false, Holder::Drain),
+            (json!([{gke: "other"}]), gke, false, Holder::Drain),
+            (json!([{gke: "a"}]), gke, true, Holder::Retire),
+        ] {
+            let mut signs: Signs = with_setting(&setting);
+            let wish: StorageNodeSpec = from_value(json!({"maintenance": maintenance})).unwrap();
+            signs.wishes.insert("n".to_owned(), wish);
+            let node: Value =
+                json!({"metadata": {"name": "n", "labels": {label: "a"}}, "spec": {"unschedulable": true}});
+            let (holder, _) = signs.leaves(&from_value(node).unwrap()).unwrap();
+            assert_eq!(holder, expected, "{setting} {label} {maintenance}");
+        }
+    }
+
+    #[test]
+    fn only_a_claim_with_both_limits_expires_by_force() {
+        for (spec, expected) in [
+            (json!({"expireAfter": "720h", "terminationGracePeriod": "24h"}), true),
+            (json!({"terminationGracePeriod": "24h"}), true),
+            (json!({"expireAfter": "Never", "terminationGracePeriod": "24h"}), false),
+            (json!({"expireAfter": "720h"}), false),
+        ] {
+            let claim: Value = json!({"metadata": {}, "spec": spec, "status": {"nodeName": "a"}});
+            assert_eq!(expires(&from_value(claim).unwrap()).is_some(), expected, "{spec}");
         }
     }
 

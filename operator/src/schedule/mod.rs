@@ -44,7 +44,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let schedules = Api::<SnapshotSchedule>::all(context.watching.clone());
     let controller = Controller::new(schedules, watcher::Config::default());
     let (port, store) = (context.metrics.clone(), controller.store());
-    let _telling = port.tell(move || metrics::text(&store.state()));
+    let _telling = port.tell("schedules", move || metrics::text(&store.state()));
     controller
         .run(reconcile, on_error, context)
         .for_each(async |_| ())

@@ -1,0 +1,54 @@
+//! Tells a node that is being drained from one that is only cordoned.
+//!
+//! An eviction that a PDB refuses leaves no trace in the API. So each guard has a second idle pod beside it, the drain detector, which
+//! has no PDB. A drain evicts it at once, and it is not replaced while the node leaves: a leaving node without one is being drained.
+//! It has to be there before the cordon, because `kubectl drain` lists a node's pods only once.
+//!
+//! This decides only whose turn it is ([`super::turns`]). A wrong answer can delay a drain, and approves none.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::Api;
+use serde_json::{Value, json};
+
+use super::idle::{self, DETECTOR, Maker, Phase};
+use super::permits::{NodeView, Verdict};
+use super::signs::{self, Cause};
+use crate::context::{Context, Error};
+
+/// Creates and deletes the detectors of all nodes.
+pub(super) async fn apply(
+    maker: &Maker<'_>,
+    nodes: &[NodeView],
+    verdicts: &BTreeMap<String, Verdict>,
+) -> Result<(), Error> {
+    for node in nodes {
+        let is_unwanted: bool = match verdicts.get(&node.name) {
+            // An emptied node that still waits for its drain may have to take replicas back.
+            Some(Verdict::Free) => node.leaves.is_none() || node.cause != Cause::Cordon,
+            Some(Verdict::Held) if node.detector == Phase::Absent => {
+                create(maker, &node.name).await?;
+                false
+            }
+            Some(Verdict::Held) => node.detector == Phase::Ended,
+            _ => false,
+        };
+        if is_unwanted && node.detector != Phase::Absent {
+            idle::delete::<Pod>(maker.context, &idle::name(DETECTOR, &node.name)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn create(maker: &Maker<'_>, name: &str) -> Result<(), Error> {
+    let context: &Context = maker.context;
+    // The Nodes were listed before the pods: a drain may have begun in between, and evicted the one that is missed.
+    let node: Option<Node> = Api::all(context.client.clone()).get_opt(name).await?;
+    if node.is_none_or(|node| signs::is_closed(&node)) {
+        return Ok(());
+    }
+    let mut pod: Value = maker.pod_on(DETECTOR, name);
+    pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] = json!("true");
+    maker.create(pod).await
+}

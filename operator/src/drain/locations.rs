@@ -1,0 +1,107 @@
+//! Which nodes hold the replicas of each volume. It takes a list of all volumes, so it is read only while it can matter, and seldom.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use cairn_api::control::{ClusterStatus, Health, Volume};
+use cairn_client::joining;
+
+use super::permits::NodeView;
+use crate::context::Context;
+use crate::health::{self, Heard};
+
+/// How long an answer is used.
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// A volume, or the meta group.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Group {
+    /// Empty for the meta group.
+    pub(super) name: String,
+    /// `None` for the meta group, which any disk can hold.
+    pub(super) pool: Option<String>,
+    /// The node of each replica.
+    pub(super) nodes: Vec<String>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Locations {
+    pub(super) groups: Vec<Group>,
+    /// The pools in which each node has a disk.
+    pub(super) pools: BTreeMap<String, BTreeSet<String>>,
+    pub(super) read: Option<Instant>,
+}
+
+impl Locations {
+    /// Reads them again if that is due. If the engines do not answer, the last answer stays.
+    pub(super) async fn refresh(&mut self, context: &Context, heard: &Heard, health: &Health, nodes: &[NodeView]) {
+        let leaving = nodes.iter().filter(|node| node.leaves.is_some());
+        let leaving: usize = leaving.filter_map(|node| health::node(health, &node.name)).count();
+        // One node holds a quorum only of unreplicated volumes, which move unless they wait.
+        if leaving == 0 || (leaving == 1 && health.waiting.is_empty()) {
+            *self = Self::default();
+        } else if self.read.is_none_or(|read| read.elapsed() >= AGE_MAX) {
+            match joining::cluster(&heard.engines(context)).await {
+                Ok(cluster) => *self = Self::of(&cluster),
+                Err(error) => tracing::warn!(%error, "the replicas of leaving nodes could not be listed"),
+            }
+            self.read = Some(Instant::now());
+        }
+    }
+
+    fn of(cluster: &ClusterStatus) -> Self {
+        let present = cluster.nodes.iter().filter(|node| !node.gone);
+        let present: BTreeMap<&str, _> = present
+            .filter_map(|node| node.spec.as_ref())
+            .map(|spec| (spec.node_id.as_str(), spec))
+            .collect();
+        // A node that is gone has no name here, since its successor may have the same.
+        let name_of = |id: &str| present.get(id).map(|spec| spec.name.clone()).unwrap_or_default();
+        let members = cluster.nodes.iter().filter_map(|node| node.spec.as_ref());
+        let members = members.filter(|spec| spec.meta_member);
+        let meta: Group = Group {
+            nodes: members.map(|spec| name_of(&spec.node_id)).collect(),
+            ..Group::default()
+        };
+        let volume = |volume: &Volume| Group {
+            name: volume.name.clone(),
+            pool: Some(volume.pool.clone()),
+            nodes: volume.replicas.iter().map(|own| name_of(&own.node_id)).collect(),
+        };
+        let volumes = cluster.volumes.iter().filter(|volume| volume.health != "deleting");
+        let pools = present.values().map(|spec| {
+            let disks = spec.disks.iter().filter(|disk| disk.size_bytes > 0);
+            (spec.name.clone(), disks.map(|disk| disk.pool.clone()).collect())
+        });
+        Self {
+            groups: volumes.map(volume).chain([meta]).collect(),
+            pools: pools.collect(),
+            read: None,
+        }
+    }
+
+    /// Whether the node has a disk for the group, and none of its replicas. Free space is not looked at.
+    pub(super) fn could_take(&self, node: &str, group: &Group) -> bool {
+        let mut pools = self.pools.get(node).into_iter().flatten();
+        group.nodes.iter().all(|own| own != node) && pools.any(|pool| group.pool.as_ref().is_none_or(|own| own == pool))
+    }
+}
+
+#[cfg(test)]
+impl Locations {
+    /// Nodes have names of one letter, and each volume is named by its nodes.
+    pub(super) fn sample(nodes: &str, volumes: &[&str]) -> Self {
+        let group = |name: &&str| Group {
+            name: (*name).to_owned(),
+            pool: Some("default".to_owned()),
+            nodes: name.chars().map(String::from).collect(),
+        };
+        let pools = nodes.chars().map(|node| (node.into(), ["default".to_owned()].into()));
+        Self {
+            groups: volumes.iter().map(group).collect(),
+            pools: pools.collect(),
+            read: None,
+        }
+    }
+}
