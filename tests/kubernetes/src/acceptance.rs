@@ -11,11 +11,12 @@ use cairn_support::progress;
 use clap::Args;
 
 use crate::cluster::Cluster;
+use crate::scenarios::node_pool::{MACHINES, NodePool};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::{
-    NODES, alerts, backups, begin, claims, end, faults, image_for_nodes, installation, migration, mistakes, nodes,
-    plugin, salvage, snapshots, upkeep, watch,
+    NODES, alerts, backups, begin, claims, drains, end, faults, image_for_nodes, installation, migration, mistakes,
+    nodes, plugin, pool_upgrades, salvage, snapshots, upkeep, watch,
 };
 use crate::soak;
 
@@ -28,7 +29,7 @@ pub(crate) struct Options {
     /// How many nodes lose their power, one after the other. The middle one of their times is told.
     #[arg(long, default_value_t = 5, default_value_if("short", "true", "1"))]
     rounds: usize,
-    /// How many nodes are emptied and replaced by a new machine, one after the other.
+    /// How many nodes are emptied and replaced by a new machine, one after the other. Also in rolling upgrades of a node pool.
     #[arg(long, default_value_t = NODES, default_value_if("short", "true", "1"), value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES)))]
     replaced: u8,
     /// The form that a landing must pass: one power loss, and one node replaced.
@@ -49,32 +50,69 @@ pub(crate) struct Options {
     /// Only disasters: all nodes are reinstalled at once, and a salvage after two of three nodes are destroyed. No other run has it, since it ends the cluster.
     #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only"])]
     salvage_only: bool,
-    /// Leaves the cluster up.
+    /// Only node pools: the providers' upgrades, and drains of cordoned, dead and single nodes. `--short` leaves them out.
+    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only"])]
+    pools_only: bool,
+    /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
 }
 
-/// Runs everything on a cluster of its own in `dir`.
-pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
-    let nodes: u8 = if options.salvage_only { salvage::NODES } else { NODES };
-    let cluster = begin(dir, nodes, image_for_nodes(options.image.as_deref())?)?;
-    let mut report = Report::default();
-    let result = if options.salvage_only {
-        prove_salvage(&cluster)
+/// What is done on one cluster.
+type Part = fn(&Cluster, &Options, &mut Report) -> Result<()>;
+
+/// The parts that the options ask for, each with its number of nodes.
+fn parts(options: &Options) -> Vec<(u8, Part)> {
+    let single: Part = |cluster, _, _| progress::during("the only node drained", |_| drains::prove_single(cluster));
+    let pools: [(u8, Part); 2] = [(MACHINES, prove_pools), (1, single)];
+    if options.salvage_only {
+        vec![(salvage::NODES, |cluster, _, _| prove_salvage(cluster))]
+    } else if options.pools_only {
+        pools.into()
+    } else if options.short || options.upkeep_only || options.backups_only {
+        vec![(NODES, prove)]
     } else {
-        prove(&cluster, options, &mut report)
-    };
-    report.print();
-    if let Some(path) = &options.json {
-        report.write(path)?;
+        [&pools[..], &[(NODES, prove)]].concat()
     }
-    end(&cluster, dir, options.keep, result.is_err())?;
-    result?;
-    ensure!(
-        report.is_clean(),
-        "records were lost, or pods saw errors: see the table"
-    );
+}
+
+/// Runs everything on clusters of its own in `dir`, one after the other.
+pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
+    let image: PathBuf = image_for_nodes(options.image.as_deref())?;
+    let mut report = Report::default();
+    let parts: Vec<(u8, Part)> = parts(options);
+    for (number, (nodes, part)) in (1..).zip(&parts) {
+        let cluster: Cluster = begin(dir, *nodes, image.clone())?;
+        let result: Result<()> = part(&cluster, options, &mut report);
+        let is_last: bool = number == parts.len() || result.is_err() || !report.is_clean();
+        if is_last {
+            report.print();
+            if let Some(path) = &options.json {
+                report.write(path)?;
+            }
+        }
+        end(&cluster, dir, options.keep && is_last, result.is_err())?;
+        result?;
+        ensure!(
+            report.is_clean(),
+            "records were lost, or pods saw errors: see the table"
+        );
+    }
     Ok(())
+}
+
+fn prove_pools(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
+    let mut pool: NodePool<'_> = NodePool::new(cluster)?;
+    progress::during("helm install", |_| installation::install(cluster, &[]))?;
+    let recorders: Recorders = progress::during("four recorders", |_| Recorders::start(cluster))?;
+    let result: Result<()> = (|| {
+        progress::during("a volume with one replica", |_| recorders.add_single(cluster))?;
+        pool_upgrades::prove(&mut pool, &recorders, options.replaced.into(), report)?;
+        drains::prove(&mut pool, &recorders)?;
+        progress::during("all records are read", |_| recorders.read_again(cluster))
+    })();
+    recorders.count(&mut report.counts);
+    result
 }
 
 fn prove_salvage(cluster: &Cluster) -> Result<()> {

@@ -95,6 +95,19 @@ fn start(cluster: &Cluster, program: &std::path::Path) -> Result<Prometheus> {
     Prometheus::of_jobs(program, &cluster.commands().join("prometheus"), &rules, &jobs, true)
 }
 
+/// Waits until an alert fires, in a Prometheus that is started for the pods as they are now.
+pub(crate) fn await_firing(cluster: &Cluster, id: &str) -> Result<()> {
+    let program = apt::of_prometheus("prometheus")?;
+    cluster.within(|| {
+        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || start(cluster, &program))?;
+        patiently(&format!("the alert {id} fires"), || {
+            let firing: BTreeSet<String> = prometheus.alerts("firing", "3s")?;
+            ensure!(firing.contains(id), "{firing:?} do");
+            Ok(())
+        })
+    })
+}
+
 /// While the recorders run.
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let program = apt::of_prometheus("prometheus")?;

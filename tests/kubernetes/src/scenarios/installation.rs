@@ -51,7 +51,11 @@ pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) ->
             .kubectl()
             .args(["get", "storagepool", "default", "-o", ready])
             .ok()?;
-        let nodes = cluster.nodes().len();
+        let nodes: usize = cluster
+            .nodes()
+            .iter()
+            .filter(|node| !cluster.off(node).exists())
+            .count();
         ensure!(pool.stdout == format!("True {nodes}"), "it says {:?}", pool.stdout);
         Ok(())
     })?;

@@ -30,6 +30,8 @@ pub(crate) struct Report {
     pub(crate) drain_stall_ms: u64,
     /// The longest write while all engines were replaced, that of its own node included.
     pub(crate) upgrade_stall_ms: u64,
+    /// Providers' sequences for upgrading a node pool that ran to their end, with the chart's default values.
+    pub(crate) pool_upgrades: usize,
     pub(crate) counts: Counts,
 }
 
@@ -82,6 +84,10 @@ impl Report {
                 .filter(|(_, ms)| *ms > 0)
                 .map(|(what, ms)| vec![what, format!("{ms} ms"), "1000 ms".to_owned()]),
         );
+        if self.pool_upgrades > 0 {
+            let count: String = self.pool_upgrades.to_string();
+            cells.push(vec!["node pools upgraded".to_owned(), count, String::new()]);
+        }
         let counts = [
             (
                 format!("records lost, of {}", self.counts.records),
@@ -106,6 +112,7 @@ impl Report {
             "nodes_replaced": self.nodes_replaced,
             "drain_stall_ms": self.drain_stall_ms,
             "upgrade_stall_ms": self.upgrade_stall_ms,
+            "pool_upgrades": self.pool_upgrades,
             "records": self.counts.records,
             "records_lost": self.counts.records_lost,
             "io_errors": self.counts.io_errors,

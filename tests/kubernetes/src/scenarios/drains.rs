@@ -1,0 +1,112 @@
+//! Drains of nodes that no provider manages, under circumstances in which a guard alone is not enough.
+
+use anyhow::{Context, Result, ensure};
+use cairn_support::progress;
+
+use super::installation::{self, NAMESPACE};
+use super::node_pool::NodePool;
+use super::recorders::Recorders;
+use super::typing::{await_fields, patiently, typed};
+use super::{alerts, faults, nodes};
+use crate::cluster::Cluster;
+use crate::cluster::faults::Fault;
+
+const MAY_LEAVE: &str = r#"{.status.conditions[?(@.type=="MayLeave")].status}"#;
+
+pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()> {
+    let old: Vec<String> = pool.nodes.clone();
+    pool.label(None)?;
+    // For evicted pods, and for the replicas of the dead node.
+    pool.grow(1)?;
+    progress::during("a guard that cannot be made is reported", |_| {
+        refuse_guard(pool, &old[0])
+    })?;
+    progress::during("three nodes cordoned, and the last one drained", |_| {
+        drain_last(pool, &old)?;
+        recorders.await_all()?;
+        faults::all_is_well(pool.cluster)
+    })?;
+    progress::during("a dead node drained", |_| {
+        drain_dead(pool, &old)?;
+        recorders.await_all()?;
+        faults::all_is_well(pool.cluster)
+    })
+}
+
+fn refuse_guard(pool: &NodePool<'_>, node: &str) -> Result<()> {
+    let own = |line: &str| typed(pool.cluster, &format!("-n {NAMESPACE} {line}"));
+    // The alert's Prometheus needs the new node's pods.
+    own("rollout status daemonset/cairn-engine")?;
+    own("rollout status daemonset/cairn-csi-node")?;
+    own("create quota no-pods --hard=pods=0")?;
+    own(&format!("delete pod cairn-guard-{node}"))?;
+    pool.await_protection("GuardNotRunning")?;
+    alerts::await_firing(pool.cluster, "GuardNotRunning")?;
+    own("delete quota no-pods")?;
+    pool.await_protection("NoKnownRisk")
+}
+
+/// The first node has the approval, and nobody drains it.
+fn drain_last(pool: &NodePool<'_>, old: &[String]) -> Result<()> {
+    let cluster: &Cluster = pool.cluster;
+    pool.cordon(&old[..1])?;
+    await_fields(cluster, &format!("storagenode/{}", old[0]), MAY_LEAVE, "True")?;
+    pool.cordon(old)?;
+    pool.await_protection("VolumesAtRisk")?;
+    alerts::await_firing(cluster, "VolumesAtRisk")?;
+    nodes::drain(cluster, &old[2], "180s").ok()?;
+    let refused = nodes::drain(cluster, &old[0], "10s").run()?;
+    ensure!(
+        refused.code != Some(0) && refused.text().contains("disruption budget"),
+        "two nodes of a volume were drained: {}",
+        refused.text()
+    );
+    typed(cluster, &format!("uncordon {}", old.join(" ")))?;
+    pool.await_protection("NoKnownRisk")
+}
+
+/// As Cluster API does before it replaces a machine that has failed. The guard is not ready by then.
+fn drain_dead(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    let cluster: &Cluster = pool.cluster;
+    let replicas: Vec<Vec<String>> = pool.replicas()?;
+    let is_spared = |node: &&String| replicas.iter().all(|own| own[..] != [(*node).clone()]);
+    let node: &String = old[1..].iter().find(is_spared).context("each has a volume to itself")?;
+    let guard = |path: &str, expected: &str| {
+        patiently(&format!("the guard's {path} is {expected}"), || {
+            let line: String = format!("get -n {NAMESPACE} pod/cairn-guard-{node} -o jsonpath={path}");
+            let found: String = typed(cluster, &line)?;
+            ensure!(found == expected, "it is {found}");
+            Ok(())
+        })
+    };
+    let ready: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
+    guard(ready, "True")?;
+    cluster.inflict(Fault::PowerOff, node)?;
+    guard(ready, "False")?;
+    patiently("the dead node is drained", || {
+        nodes::drain(cluster, node, "20s")
+            .arg("--skip-wait-for-delete-timeout=1")
+            .ok()
+    })?;
+    typed(cluster, &format!("delete node {node}"))?;
+    pool.nodes.retain(|own| own != node);
+    patiently("its replicas are rebuilt", || {
+        let is_left: bool = pool.replicas()?.iter().flatten().any(|own| own == node);
+        ensure!(!is_left, "some are not");
+        Ok(())
+    })
+}
+
+/// The drain evicts the operator too, which has nowhere else to go.
+pub(crate) fn prove_single(cluster: &Cluster) -> Result<()> {
+    let node: &String = &cluster.nodes()[0];
+    installation::install(cluster, &["cluster.spec.members=1"])?;
+    typed(cluster, &format!("get -n {NAMESPACE} pdb/cairn-guard-{node}"))?;
+    nodes::drain(cluster, node, "180s").ok()?;
+    typed(cluster, &format!("uncordon {node}"))?;
+    typed(
+        cluster,
+        &format!("rollout status -n {NAMESPACE} deployment/cairn-operator"),
+    )?;
+    installation::await_ready(cluster)
+}

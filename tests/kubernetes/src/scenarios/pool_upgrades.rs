@@ -1,0 +1,195 @@
+//! What providers do to upgrade a node pool, step by step as their manuals describe it, to a chart with default values.
+//!
+//! No provider's program runs here. Their time limits are not played either: each wait lasts as long as the test's patience.
+
+use anyhow::{Result, ensure};
+use cairn_support::progress;
+use serde_json::{Value, json};
+
+use super::installation::NAMESPACE;
+use super::node_pool::{NodePool, SIZE};
+use super::recorders::Recorders;
+use super::report::Report;
+use super::typing::{apply, kubectl, patiently, typed};
+use super::{alerts, faults, nodes};
+
+const GKE: &str = "cloud.google.com/gke-nodepool";
+const OUTDATED: &str = "node.cluster.x-k8s.io/outdated-revision";
+/// As much of Karpenter's kind as the operator reads.
+const NODE_CLAIMS: &str = "apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: nodeclaims.karpenter.sh}
+spec:
+  group: karpenter.sh
+  scope: Cluster
+  names: {kind: NodeClaim, plural: nodeclaims}
+  versions:
+    - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+";
+
+/// Replaces the old nodes that it is given.
+type Sequence = fn(&mut NodePool<'_>, &[String]) -> Result<()>;
+
+/// Each with its pool label, and whether it goes from node to node, so that it may be cut short.
+const ALL: [(&str, Option<&str>, bool, Sequence); 6] = [
+    ("GKE, blue-green", Some(GKE), false, blue_green),
+    ("EKS", Some("eks.amazonaws.com/nodegroup"), false, eks),
+    (
+        "Karpenter, drift and expiry",
+        Some("karpenter.sh/nodepool"),
+        false,
+        karpenter,
+    ),
+    ("GKE, surge", Some(GKE), true, surge),
+    ("AKS", Some("kubernetes.azure.com/agentpool"), true, aks),
+    ("Cluster API", None, true, cluster_api),
+];
+
+/// Runs all sequences. Those that go from node to node end after `replaced` nodes.
+pub(crate) fn prove(
+    pool: &mut NodePool<'_>,
+    recorders: &Recorders,
+    replaced: usize,
+    report: &mut Report,
+) -> Result<()> {
+    for (provider, label, is_rolling, sequence) in ALL {
+        let old: Vec<String> = pool.nodes[..if is_rolling { replaced.min(SIZE) } else { SIZE }].to_vec();
+        progress::during(&format!("a node pool upgraded: {provider}"), |_| {
+            pool.label(label)?;
+            sequence(pool, &old)?;
+            recorders.await_all()?;
+            faults::all_is_well(pool.cluster)?;
+            pool.await_protection("NoKnownRisk")
+        })?;
+        report.pool_upgrades += 1;
+    }
+    Ok(())
+}
+
+/// A second pool is made, and the whole first one is cordoned. Drains that are refused do not hold the upgrade up: after the soak time,
+/// all old nodes are deleted together.
+fn blue_green(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    pool.grow(SIZE)?;
+    pool.cordon(old)?;
+    for node in old {
+        nodes::drain(pool.cluster, node, "5s").run()?;
+    }
+    pool.await_emptied(old, 0)?;
+    pool.delete(old)
+}
+
+/// In one zone, two nodes are added. All old ones are cordoned, and drained in a random order: here the worst, which begins with the
+/// node whose replicas the new nodes cannot take.
+fn eks(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    pool.grow(2)?;
+    pool.cordon(old)?;
+    let last: Vec<String> = pool.await_emptied(old, 1)?;
+    pool.drain(&last[0])?;
+    pool.delete(&last)?;
+    pool.grow(1)?;
+    for node in old.iter().filter(|node| **node != last[0]) {
+        pool.drain(node)?;
+        pool.delete(std::slice::from_ref(node))?;
+    }
+    Ok(())
+}
+
+/// A node is added for each that is drained and deleted.
+fn surge(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    for node in old {
+        pool.grow(1)?;
+        pool.drain(node)?;
+        pool.delete(std::slice::from_ref(node))?;
+    }
+    Ok(())
+}
+
+/// One extra node is added. Each old one is drained and gets a new image under its name; then the extra node goes.
+fn aks(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    pool.grow(1)?;
+    let extra: Vec<String> = pool.nodes[SIZE..].to_vec();
+    for node in old {
+        pool.drain(node)?;
+        pool.reimage(node)?;
+    }
+    pool.drain(&extra[0])?;
+    pool.delete(&extra)
+}
+
+/// The old nodes are tainted together, and replaced one by one. Their Machines are in another cluster.
+fn cluster_api(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    let names: String = old.join(" ");
+    typed(
+        pool.cluster,
+        &format!("taint nodes {names} {OUTDATED}:PreferNoSchedule"),
+    )?;
+    surge(pool, old)
+}
+
+/// Machines are made only for pending pods. A drifted node is left alone while it is annotated; those that expire are tainted regardless.
+fn karpenter(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    let cluster = pool.cluster;
+    let (drifted, expired): (&[String], &[String]) = old.split_at(1);
+    let claim = |spec: Value, conditions: Value| {
+        let claim: Value = json!({
+            "apiVersion": "karpenter.sh/v1", "kind": "NodeClaim", "metadata": {"name": "oldest"}, "spec": spec,
+            "status": {"nodeName": drifted[0], "conditions": conditions},
+        });
+        apply(cluster, "node-claim", &claim.to_string())
+    };
+    let taint = |nodes: &[String]| {
+        let names: String = nodes.join(" ");
+        typed(
+            cluster,
+            &format!("taint nodes {names} karpenter.sh/disrupted:NoSchedule"),
+        )
+    };
+    apply(cluster, "node-claims", NODE_CLAIMS)?;
+    claim(
+        json!({"expireAfter": "720h", "terminationGracePeriod": "1h"}),
+        json!([]),
+    )?;
+    pool.await_protection("NodesExpire")?;
+    alerts::await_firing(cluster, "NodesExpire")?;
+    claim(
+        json!({"expireAfter": "720h"}),
+        json!([{"type": "Drifted", "status": "True"}]),
+    )?;
+    let mut served: String = provision(pool, "")?;
+    pool.await_emptied(drifted, 0)?;
+    taint(drifted)?;
+    pool.drain(&drifted[0])?;
+    pool.delete(drifted)?;
+    typed(cluster, "delete nodeclaim oldest")?;
+    taint(expired)?;
+    pool.await_protection("VolumesAtRisk")?;
+    for _ in expired {
+        served = provision(pool, &served)?;
+    }
+    expired.iter().try_for_each(|node| pool.drain(node))?;
+    pool.delete(expired)?;
+    patiently("no further machine is asked for", || {
+        let left: String = placeholder(pool, "{.metadata.name}")?;
+        ensure!(left.is_empty(), "there is {left}");
+        Ok(())
+    })
+}
+
+/// Adds a machine once a pod asks for one of this pool, other than the pod with the UID `served`. Returns that pod's UID.
+fn provision(pool: &mut NodePool<'_>, served: &str) -> Result<String> {
+    let path: &str = r#"{.spec.nodeSelector.karpenter\.sh/nodepool} {.status.conditions[?(@.type=="PodScheduled")].reason} {.metadata.uid}"#;
+    let uid: String = patiently("a pending pod asks for a machine", || {
+        let found: String = placeholder(pool, path)?;
+        let uid: &str = found.strip_prefix("storage Unschedulable ").unwrap_or(served);
+        ensure!(uid != served, "the placeholder is '{found}'");
+        Ok(uid.to_owned())
+    })?;
+    pool.grow(1)?;
+    Ok(uid)
+}
+
+fn placeholder(pool: &NodePool<'_>, path: &str) -> Result<String> {
+    let output: String = format!("--output=jsonpath={path}");
+    let pod: [&str; 4] = ["get", "pod/cairn-placeholder", "--ignore-not-found", &output];
+    kubectl(pool.cluster, &[&pod[..], &["-n", NAMESPACE]].concat())
+}
