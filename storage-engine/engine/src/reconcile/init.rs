@@ -143,6 +143,12 @@ pub async fn init(engine: &Arc<Engine>, request: &api::InitClusterRequest) -> Re
             engine.config.name, plan.id
         )));
     }
+    if engine.probation.is_on() {
+        return Err(Status::failed_precondition(format!(
+            "engine '{}' was reinstalled, and its cluster is on its disks: add them again with a StoragePool or `cairn disk add`",
+            engine.config.name
+        )));
+    }
     check_own(engine, &plan)?;
     check_repeated(engine, &plan)?;
     // What an engine has kept of a cluster that it did not come to join does not count.

@@ -7,8 +7,8 @@
 //! # Reinstalled nodes
 //! An engine that has lost its data directory may still have the disks of the node that it was ([`former_node`]). It takes that node's
 //! identity if the catalogue has it under the engine's name. After all nodes were reinstalled, nobody has a catalogue until a quorum of
-//! the meta group's disks is open again. So a request without addresses lets the disks alone decide. Either way, the disks are then added
-//! like any others, which checks them against copies and rollbacks ([`super::openings`]).
+//! the meta group's disks is open again. So a request without addresses lets the disks alone decide, until a catalogue is there to
+//! [`confirm`] it. Either way, the disks are then added like any others, which checks them against copies and rollbacks ([`super::openings`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +51,8 @@ pub async fn join(engine: &Arc<Engine>, request: &api::JoinClusterRequest) -> Re
                     engine.config.name
                 ))
             })?;
+            tokio::task::block_in_place(|| engine.probation.begin())
+                .map_err(|error| Status::internal(format!("the data directory cannot be written: {error}")))?;
             take_identity(engine, node)?;
             tokio::task::block_in_place(|| init::claim(engine, id))?;
         }
@@ -139,11 +141,39 @@ fn take_identity(engine: &Engine, node: NodeId) -> Result<(), Status> {
     tracing::info!(%node, "this engine has lost its data directory, and is a node of the cluster");
     let identity = Identity {
         node,
+        // Whether it had a replica of the meta group or not, it must never make an empty one.
+        meta_made: true,
         ..engine.identity()
     };
     engine
         .set_identity(identity)
         .map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Whether the engine may speak for its node. An identity that came from the disks alone is first compared with the catalogue.
+pub(super) async fn confirm(engine: &Arc<Engine>) -> bool {
+    if !engine.probation.is_on() {
+        return true;
+    }
+    let view: Arc<Catalogue> = engine.meta.view();
+    let name: Option<String> = match view.nodes.get(&engine.node()) {
+        Some(node) => Some(node.name.clone()),
+        // Only a current catalogue shows that the node was forgotten.
+        None if engine.meta.has_leader() => match route::current_catalogue(engine).await {
+            Ok(current) => current.nodes.get(&engine.node()).map(|node| node.name.clone()),
+            Err(_) => return false,
+        },
+        None => return false,
+    };
+    let is_own: bool = name.is_none_or(|name| name == engine.config.name);
+    let noted: std::io::Result<()> = tokio::task::block_in_place(|| match is_own {
+        true => engine.probation.confirm(),
+        false => engine.probation.disown(),
+    });
+    if let Err(error) = &noted {
+        tracing::warn!(%error, "the verdict on this engine's identity cannot be stored yet");
+    }
+    is_own && noted.is_ok()
 }
 
 /// The node of the cluster whose disks are among this machine's devices, if there is exactly one.

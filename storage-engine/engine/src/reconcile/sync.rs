@@ -121,8 +121,10 @@ impl Task {
             }
         }
         self.book.publish(engine).await;
-        self.register(engine).await;
-        self.replicas(engine).await;
+        if super::join::confirm(engine).await {
+            self.register(engine).await;
+            self.replicas(engine).await;
+        }
         engine.openings.write_again();
         self.passes = self.passes.wrapping_add(1);
         if engine.meta.is_leader() && self.passes.is_multiple_of(GREETING_PASSES) {

@@ -6,6 +6,7 @@ pub(crate) mod clients;
 mod observer;
 pub mod openings;
 mod planning;
+mod probation;
 pub(crate) mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,6 +107,8 @@ pub struct Engine {
     pub(crate) snapshot_attempts: SnapshotAttempts,
     /// Wakes the background task that brings this engine in line with the catalogue.
     pub wake: Notify,
+    /// Whether the identity is in doubt.
+    pub probation: probation::Probation,
     /// The catalogue's revision that the gateways here were told of.
     pub heard: AtomicU64,
     /// One initialisation at a time.
@@ -140,6 +143,7 @@ impl Engine {
     ) -> Self {
         Self {
             openings: Openings::load(&config.data_dir),
+            probation: probation::Probation::load(&config.data_dir),
             keys: Keyring::new(config.encryption.as_ref()),
             encrypting: tokio::sync::Mutex::new(()),
             snapshot_attempts: SnapshotAttempts::default(),

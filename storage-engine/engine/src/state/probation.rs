@@ -1,0 +1,91 @@
+//! An identity that was taken from the machine's disks, and that no catalogue has confirmed yet.
+//!
+//! The disks may have been moved here from a node that still exists. So until a catalogue shows that the identity is not that of a node
+//! with another name, the engine neither registers nor founds a cluster. If it is, the engine gives the identity up and exits, and its next
+//! start is that of a new node. A file in the data directory keeps the state across restarts.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::Notify;
+
+use crate::files::replace_file;
+
+const FILE: &str = "unconfirmed";
+/// What says who the engine is, in the order of removal: the identity would come back from either kind of disk.
+const IDENTITY_FILES: [&str; 4] = ["disks.toml", "gateway.disk", "node.toml", FILE];
+
+/// Whether the identity is still in doubt.
+pub struct Probation {
+    data_dir: PathBuf,
+    is_on: AtomicBool,
+    /// Notified when the identity was given up.
+    pub disowned: Notify,
+}
+
+impl Probation {
+    pub(crate) fn load(data_dir: &Path) -> Self {
+        Self {
+            data_dir: data_dir.to_owned(),
+            is_on: AtomicBool::new(data_dir.join(FILE).exists()),
+            disowned: Notify::new(),
+        }
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Acquire)
+    }
+
+    /// To be called before the identity is taken.
+    pub(crate) fn begin(&self) -> std::io::Result<()> {
+        self.is_on.store(true, Ordering::Release);
+        replace_file(&self.data_dir.join(FILE), "")
+    }
+
+    pub(crate) fn confirm(&self) -> std::io::Result<()> {
+        self.remove(FILE)?;
+        self.is_on.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// The probation stays on for what is left of this process.
+    pub(crate) fn disown(&self) -> std::io::Result<()> {
+        IDENTITY_FILES.iter().try_for_each(|file| self.remove(file))?;
+        self.disowned.notify_one();
+        Ok(())
+    }
+
+    fn remove(&self, file: &str) -> std::io::Result<()> {
+        match std::fs::remove_file(self.data_dir.join(file)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disks::gateway;
+    use crate::identity::{self, Identity};
+
+    #[test]
+    fn doubt_outlives_a_restart_and_a_wrong_identity_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir: &Path = directory.path();
+        Probation::load(data_dir).begin().unwrap();
+        assert!(Probation::load(data_dir).is_on());
+        Probation::load(data_dir).confirm().unwrap();
+        let probation: Probation = Probation::load(data_dir);
+        assert!(!probation.is_on());
+
+        probation.begin().unwrap();
+        let taken: Identity = identity::choose(None, &[]).unwrap().0;
+        identity::save(data_dir, &taken).unwrap();
+        std::fs::write(gateway::path(data_dir), "").unwrap();
+        probation.disown().unwrap();
+        assert!(probation.is_on());
+        assert_eq!(std::fs::read_dir(data_dir).unwrap().count(), 0);
+    }
+}
