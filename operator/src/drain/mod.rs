@@ -60,6 +60,7 @@ struct Memory {
     domains: Domains,
     locations: Locations,
     risks: Risks,
+    asked: Option<placeholder::Request>,
     /// The risks, for Prometheus.
     page: Arc<std::sync::Mutex<String>>,
 }
@@ -123,7 +124,7 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     pdb::apply(&maker, &seen.nodes, &verdicts).await?;
     if let Some(health) = &seen.heard.health {
         permits::give_back(context, &seen.heard, health, &seen.nodes, &turns).await;
-        placeholder::apply(&maker, &seen, health).await?;
+        placeholder::apply(&maker, &seen, health, &mut memory.asked).await?;
     }
     detector::apply(&maker, &seen.nodes, &verdicts).await?;
     report::report(context, &seen.nodes, &verdicts).await

@@ -103,8 +103,9 @@ fn without_asking(node: &NodeView, member: &NodeHealth, health: &Health, turn: O
     if let Some(Turn::After(first)) = turn {
         let why: String = format!("{first} is being drained, and goes first");
         return Some(match node.leaves {
-            _ if member.replicas == 0 => Verdict::Free,
+            // It is about to take replicas, so it needs a guard even while it is empty.
             Some(Holder::Retire) => Verdict::Emptying(why),
+            _ if member.replicas == 0 => Verdict::Free,
             _ => Verdict::Refused(why),
         });
     }
@@ -140,7 +141,10 @@ fn unwanted(node: &NodeView, member: &NodeHealth, turn: Option<&Turn>) -> Vec<Ho
         // One that was drained before it was to retire may be restarting under that permit.
         (Holder::Drain, node.leaves.is_none() || yields),
         (Holder::Evict, turn != Some(&Turn::First)),
-        (Holder::Retire, node.leaves != Some(Holder::Retire) || steps_back),
+        (
+            Holder::Retire,
+            node.leaves != Some(Holder::Retire) || steps_back && is_held,
+        ),
     ];
     all.into_iter()
         .filter_map(|(holder, is)| is.then_some(holder))
@@ -223,6 +227,28 @@ mod tests {
             let given: Vec<Holder> = unwanted(&node, &member, Some(&Turn::After("b".to_owned())));
             assert_eq!(given.contains(&Holder::Drain), expected, "{node:?}");
             assert!(!unwanted(&node, &member, None).contains(&Holder::Drain));
+        }
+    }
+
+    #[test]
+    fn a_retiring_node_takes_replicas_again_only_behind_a_guard() {
+        let (member, turn): (NodeHealth, Turn) = (NodeHealth::default(), Turn::After("b".to_owned()));
+        for (budget, guard, expected) in [(None, Phase::Absent, false), (Some(false), Phase::Running, true)] {
+            let node: NodeView = NodeView {
+                leaves: Some(Holder::Retire),
+                budget,
+                guard,
+                ..NodeView::default()
+            };
+            assert!(
+                without_asking(&node, &member, &Health::default(), Some(&turn))
+                    .unwrap()
+                    .blocks()
+            );
+            assert_eq!(
+                unwanted(&node, &member, Some(&turn)).contains(&Holder::Retire),
+                expected
+            );
         }
     }
 

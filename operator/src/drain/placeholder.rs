@@ -1,8 +1,9 @@
 //! Asks Karpenter or the cluster autoscaler for a machine while a replica has no place.
 //!
 //! Both create machines for pending pods, and know nothing of disks. The placeholder is a pod that fits only a node of the same node
-//! pool that has no guard, and so no replica. It stays on the new node until that has a guard, and only then can ask for another one. A
-//! machine that Cairn cannot use, for want of a disk for example, is therefore the last that is created.
+//! pool that has no guard, and so no replica. It stays on the new node until that has a guard, and asks for another one only if the
+//! number of replicas without a place has changed. A machine that does not help, for want of a disk or in the wrong zone, is therefore the
+//! last that is created.
 //!
 //! Existing nodes are ruled out by anti-affinity, because Karpenter ignores pods that select by host name.
 
@@ -27,8 +28,22 @@ const PASSING: [&str; 3] = [
     "cairn.storage/",
 ];
 
+/// The last request for a machine, while as many replicas have no place as when it was made.
+#[derive(Clone, Copy)]
+pub(super) struct Request {
+    unplaced: u32,
+    has_machine: bool,
+}
+
 /// Creates, replaces or deletes the placeholder.
-pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, health: &Health) -> Result<(), Error> {
+pub(super) async fn apply(
+    maker: &Maker<'_>,
+    seen: &ObservedNodes,
+    health: &Health,
+    asked: &mut Option<Request>,
+) -> Result<(), Error> {
+    let unplaced: u32 = health.nodes.iter().map(|member| member.unplaced).sum();
+    asked.take_if(|request| request.unplaced != unplaced);
     let needy: Option<&NodeHealth> = health.nodes.iter().find(|member| member.unplaced > 0);
     let wanted: Option<Value> = needy.and_then(|needy| {
         // The Node of a lost replica may be gone: then any storage node is the model.
@@ -44,19 +59,27 @@ pub(super) async fn apply(maker: &Maker<'_>, seen: &ObservedNodes, health: &Heal
         let on: Option<&String> = spec.and_then(|spec| spec.node_name.as_ref());
         let mut guarded = seen.nodes.iter().filter(|node| node.guard != Phase::Absent);
         let selector: Value = json!(spec.and_then(|spec| spec.node_selector.as_ref()));
+        let has_machine: bool = guarded.any(|node| Some(&node.name) == on);
+        if let Some(request) = asked {
+            request.has_machine |= has_machine;
+        }
         let is_done: bool = wanted.is_none_or(|wanted| wanted["nodeSelector"] != selector)
-            || guarded.any(|node| Some(&node.name) == on)
+            || has_machine
             || Phase::of(Some(pod)) == Phase::Ended;
         if is_done && pod.metadata.deletion_timestamp.is_none() {
             idle::delete::<Pod>(maker.context, NAME).await?;
         }
-    } else if let Some(wanted) = wanted {
+    } else if let Some(wanted) = wanted.filter(|_| asked.is_none_or(|request| !request.has_machine)) {
         let mut pod: Value = maker.pod(PLACEHOLDER, NAME);
         for (field, value) in wanted.as_object().into_iter().flatten() {
             pod["spec"][field] = value.clone();
         }
         tracing::info!("a replica has no place: asking for a node");
         maker.create(pod).await?;
+        *asked = Some(Request {
+            unplaced,
+            has_machine: false,
+        });
     }
     Ok(())
 }
