@@ -11,10 +11,15 @@ use super::{alerts, faults, nodes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
+const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
 const MAY_LEAVE: &str = r#"{.status.conditions[?(@.type=="MayLeave")].status}"#;
 
 pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()> {
     let old: Vec<String> = pool.nodes.clone();
+    // Chosen now: an unreplicated volume leaves its node at a cordon, and comes back later.
+    let replicas: Vec<Vec<String>> = pool.replicas()?;
+    let is_spared = |node: &&String| replicas.iter().all(|own| own[..] != [(*node).clone()]);
+    let mortal: &String = old[1..].iter().find(is_spared).context("each has a volume to itself")?;
     pool.label(None)?;
     // For evicted pods, and for the replicas of the dead node.
     pool.grow(1)?;
@@ -27,7 +32,7 @@ pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()
         faults::all_is_well(pool.cluster)
     })?;
     progress::during("a dead node drained", |_| {
-        drain_dead(pool, &old)?;
+        drain_dead(pool, mortal)?;
         recorders.await_all()?;
         faults::all_is_well(pool.cluster)
     })
@@ -35,10 +40,11 @@ pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()
 
 fn refuse_guard(pool: &NodePool<'_>, node: &str) -> Result<()> {
     let own = |line: &str| typed(pool.cluster, &format!("-n {NAMESPACE} {line}"));
-    // The alert's Prometheus needs the new node's pods.
-    own("rollout status daemonset/cairn-engine")?;
-    own("rollout status daemonset/cairn-csi-node")?;
+    // The new node needs its pods first.
+    let newest: &String = pool.nodes.last().context("there is no node")?;
+    await_fields(pool.cluster, &format!("storagenode/{newest}"), READY, "True")?;
     own("create quota no-pods --hard=pods=0")?;
+    own("wait quota/no-pods --for=jsonpath={.status.hard.pods}=0")?;
     own(&format!("delete pod cairn-guard-{node}"))?;
     pool.await_protection("GuardNotRunning")?;
     alerts::await_firing(pool.cluster, "GuardNotRunning")?;
@@ -66,11 +72,8 @@ fn drain_last(pool: &NodePool<'_>, old: &[String]) -> Result<()> {
 }
 
 /// As Cluster API does before it replaces a machine that has failed. The guard is not ready by then.
-fn drain_dead(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+fn drain_dead(pool: &mut NodePool<'_>, node: &str) -> Result<()> {
     let cluster: &Cluster = pool.cluster;
-    let replicas: Vec<Vec<String>> = pool.replicas()?;
-    let is_spared = |node: &&String| replicas.iter().all(|own| own[..] != [(*node).clone()]);
-    let node: &String = old[1..].iter().find(is_spared).context("each has a volume to itself")?;
     let guard = |path: &str, expected: &str| {
         patiently(&format!("the guard's {path} is {expected}"), || {
             let line: String = format!("get -n {NAMESPACE} pod/cairn-guard-{node} -o jsonpath={path}");
@@ -79,10 +82,9 @@ fn drain_dead(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
             Ok(())
         })
     };
-    let ready: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
-    guard(ready, "True")?;
+    guard(READY, "True")?;
     cluster.inflict(Fault::PowerOff, node)?;
-    guard(ready, "False")?;
+    guard(READY, "False")?;
     patiently("the dead node is drained", || {
         nodes::drain(cluster, node, "20s")
             .arg("--skip-wait-for-delete-timeout=1")
