@@ -11,8 +11,10 @@ const MIB: u64 = 1 << 20;
 /// What is written to each mebibyte of a source, from its beginning on.
 const PIECE: usize = 256 << 10;
 const PIECES: u64 = 24;
-/// Slow enough that a clone of that is not whole for some ten seconds.
-const SLOWLY: &str = "512KiB";
+/// The lowest rate: a clone of that is not whole for a minute and a half.
+const SLOWLY: &str = "64KiB";
+/// Fast enough for a few seconds.
+const BRISKLY: &str = "2MiB";
 
 fn piece(seed: u64) -> Vec<u8> {
     let words = (0..PIECE as u64 / 8).map(|word| (seed << 32 | word).wrapping_mul(0x9E37_79B9_7F4A_7C15));
@@ -86,6 +88,14 @@ fn restart_all(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_ready()
 }
 
+/// Cuts the power once more, and lets clones become whole afterwards.
+fn hasten(cluster: &mut Cluster) -> Result<()> {
+    for engine in &mut cluster.engines {
+        engine.config.flatten_rate = Some(BRISKLY);
+    }
+    restart_all(cluster)
+}
+
 /// Volumes and snapshots that the catalogue knows, those included that nobody is shown.
 fn known(cluster: &Cluster) -> Result<(f64, f64)> {
     let config = &cluster.engines[0].config;
@@ -139,11 +149,17 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
             "there is no volume 'data'",
         )?;
         cluster.create_volume("data", 4 * MIB)?;
-        ensure!(known(cluster)?.0 == 4.0, "the source is dropped while a clone needs it");
+        // The metrics are of one engine's own catalogue, which may lag.
+        wait::until("the source is kept for its clones", Duration::from_secs(60), || {
+            let volumes: f64 = known(cluster)?.0;
+            ensure!(volumes == 4.0, "the catalogue knows {volumes} volumes");
+            Ok(())
+        })?;
         restart_all(cluster)?;
         ensure!(!is_whole(cluster, "copy")?, "nothing would be tested");
         check_pieces(cluster, &[1], "copy", 100)?;
         check_pieces(cluster, &[2], "larger", 900)?;
+        hasten(cluster)?;
         await_whole(cluster, "copy")?;
         await_whole(cluster, "larger")?;
         wait::until("nothing is kept for clones", Duration::from_secs(20), || {
@@ -205,6 +221,7 @@ fn a_clone_of_an_encrypted_volume_keeps_its_key_when_that_of_its_source_is_erase
         for volume in ["copy", "again"] {
             check_pieces(cluster, &[0, 1, 2], volume, 3000)?;
         }
+        hasten(cluster)?;
         await_whole(cluster, "again")?;
         await_whole(cluster, "copy")?;
         restart_all(cluster)?;
@@ -256,7 +273,7 @@ fn a_snapshot_is_restored_and_a_volume_made_while_a_node_is_away() -> Result<()>
         ensure!(client.read(40 * MIB, 4096)? == [9; 4096], "what was written without it");
         client.disconnect()?;
         cluster.start_engines()?;
-        cluster.wait_ready()?;
+        hasten(cluster)?;
         await_whole(cluster, "restored")?;
         check_pieces(cluster, &[2], "fresh", 300)
     })
