@@ -48,6 +48,9 @@ fn seeds_that_failed_once_hold() {
         26_123_642,
         // A newcomer replayed the removal of the replica that was salvaged later, and ignored that leader from then on.
         26_123_837,
+        // The leader of a lost meta group reported that a learner of its successor had left.
+        27_123_799, // The planner began to balance just after the cluster was judged to be at rest.
+        27_123_916,
     ] {
         assert_eq!(cairn_sim::control_plane::run(seed, false).err(), None, "seed {seed}");
     }

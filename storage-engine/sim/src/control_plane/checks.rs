@@ -275,6 +275,11 @@ impl World {
     pub(super) fn finish(&mut self) {
         self.become_whole();
         self.pass(TICKS_PER_S);
+        // The planner may have been at rest only because it had not seen the last event yet.
+        if self.flaw().is_some() {
+            self.become_whole();
+            self.pass(TICKS_PER_S);
+        }
         let catalogue = self.catalogue();
         for group in Vec::from_iter(
             self.workloads
