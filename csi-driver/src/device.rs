@@ -30,6 +30,7 @@ use crate::kubelet;
 use crate::loops;
 use crate::names;
 use crate::programs;
+use crate::sector::SectorSize;
 
 /// How long a volume is waited for that a living node has not let go. The kubelet asks for two minutes, and then again.
 const HOLDER_PATIENCE: Duration = Duration::from_secs(90);
@@ -233,8 +234,8 @@ impl Devices {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if another node has it still, which is named.
-    pub(crate) async fn open(&self, volume: &str, is_reader: bool) -> Result<Device, Status> {
-        let opened = self.take(volume, is_reader).await;
+    pub(crate) async fn open(&self, volume: &str, is_reader: bool, sector_size: SectorSize) -> Result<Device, Status> {
+        let opened = self.take(volume, is_reader, sector_size).await;
         if opened.as_ref().is_err_and(kubelet::is_final)
             && let Err(error) = self.close(volume).await
         {
@@ -243,7 +244,7 @@ impl Devices {
         opened
     }
 
-    async fn take(&self, volume: &str, is_reader: bool) -> Result<Device, Status> {
+    async fn take(&self, volume: &str, is_reader: bool, sector_size: SectorSize) -> Result<Device, Status> {
         let attachment = if is_reader {
             attach::as_reader(&self.engines, volume).await?
         } else {
@@ -257,6 +258,7 @@ impl Devices {
             engines: self.engines.addresses().to_vec(),
             nbd_socket: self.nbd_socket.clone(),
             kind: self.kind,
+            sector_size,
             // Several volumes may be opened in the same millisecond, and one again by another process.
             instance: format!(
                 "{:x}-{:x}-{:016x}",

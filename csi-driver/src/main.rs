@@ -26,6 +26,7 @@ mod node;
 mod programs;
 mod protocol;
 mod registration;
+mod sector;
 mod settings;
 mod topology;
 

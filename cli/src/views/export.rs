@@ -6,9 +6,12 @@ use serde::Serialize;
 use super::table::{Column, layout};
 use super::{NodeView, View, or_nothing};
 
-/// How the kernel's client works best: whole blocks, several connections, and half a minute for a slow answer. With `-persist` it
+/// How the kernel's client works best: several connections, and half a minute for a slow answer. With `-persist` it
 /// fails requests while it connects anew, and so do others once their engine is gone: pods have a client that does not.
-const KERNEL_OPTIONS: &str = "-b 4096 -C 4 -t 30   # as root: a kernel device, for as long as this engine runs";
+const KERNEL_OPTIONS: &str = "-C 4 -t 30   # as root: a kernel device, for as long as this engine runs";
+
+/// The label that the CSI driver gives a volume whose sectors are smaller than a block.
+const SECTOR_LABEL: &str = "cairn.storage/sector-size";
 
 /// How the address of an engine begins that lets nobody in without TLS.
 const ENCRYPTED: &str = "nbds://";
@@ -37,6 +40,9 @@ pub struct ExportListView {
     pub volume: String,
     /// Its capacity.
     pub size_bytes: u64,
+    /// The logical sector size that its content is made for.
+    #[serde(skip)]
+    pub sector_bytes: u32,
     /// The doors: reachable ones first, the leader's before others.
     pub exports: Vec<ExportView>,
 }
@@ -67,6 +73,11 @@ impl ExportListView {
         Self {
             volume: volume.name.clone(),
             size_bytes: volume.size_bytes,
+            sector_bytes: volume
+                .labels
+                .get(SECTOR_LABEL)
+                .and_then(|bytes| bytes.parse().ok())
+                .unwrap_or(4096),
             exports,
         }
     }
@@ -97,8 +108,8 @@ impl ExportListView {
             None => format!("-unix {}", uri.rsplit_once("socket=").map_or("", |(_, path)| path)),
         };
         lines.push(format!(
-            "nbd-client {place} /dev/nbd0 -name {} {KERNEL_OPTIONS}",
-            self.volume
+            "nbd-client {place} /dev/nbd0 -name {} -b {} {KERNEL_OPTIONS}",
+            self.volume, self.sector_bytes
         ));
         lines.push(format!("fio --name=try --ioengine=nbd --uri='{uri}' --rw=randwrite --bs=4k --iodepth=32 --size=64m   # overwrites data"));
         format!("Try:\n  {}", lines.join("\n  "))

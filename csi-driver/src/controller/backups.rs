@@ -18,6 +18,7 @@ use super::jobs::Jobs;
 use super::size::signed;
 use crate::engine::Engines;
 use crate::protocol::csi;
+use crate::sector::{self, SectorSize};
 
 /// The parameter of a snapshot class.
 pub(super) const TARGET: &str = "target";
@@ -121,16 +122,17 @@ impl Backups {
             .map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// A backup that can be restored, and whether its volume was encrypted.
-    pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool), Status> {
+    /// A backup that can be restored, whether its volume was encrypted, and its sector size.
+    pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool, SectorSize), Status> {
         self.ask(path, |_, repository, path| {
             let id: BackupId = path.find(repository)?;
             let manifest: Manifest = repository.manifest(&id)?;
+            let sector_size: SectorSize = SectorSize::of_label(manifest.subject.labels.get(sector::LABEL));
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
                     "backup {path} is damaged: {error}; bring back a copy of that, or take another backup"
                 ))),
-                checked => checked.map(|()| (id, manifest.subject.encrypted)),
+                checked => checked.map(|()| (id, manifest.subject.encrypted, sector_size)),
             }
         })
         .await

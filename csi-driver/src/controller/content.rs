@@ -5,7 +5,7 @@ use std::fmt;
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
 use cairn_backup::{BackupId, BackupPath};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::size::Range;
 use super::snapshots::SnapshotId;
@@ -13,6 +13,7 @@ use super::{ControllerService, backups, required};
 use crate::capability::Use;
 use crate::protocol::csi::VolumeContentSource;
 use crate::protocol::csi::volume_content_source::Type;
+use crate::sector::{self, SectorSize};
 use crate::topology;
 
 /// What a volume is made of.
@@ -31,6 +32,8 @@ pub(super) struct Source {
     pub(super) backup: Option<(BackupPath, BackupId)>,
     /// Whether the volume of that backup was encrypted: then this one is, as a clone would be.
     pub(super) was_encrypted: bool,
+    /// What its content was written for.
+    pub(super) sector_size: SectorSize,
 }
 
 /// Refuses a volume that nobody could ever put anything into.
@@ -64,18 +67,25 @@ impl Source {
         match &source.r#type {
             Some(Type::Snapshot(source)) => {
                 if let Some(path) = backups::path(&source.snapshot_id) {
-                    let (id, was_encrypted) = service.backups.find(&path).await?;
+                    let (id, was_encrypted, sector_size) = service.backups.find(&path).await?;
                     return Ok(Some(Self {
                         name: path.to_string(),
                         size_bytes: id.size_bytes,
                         backup: Some((path, id)),
                         was_encrypted,
+                        sector_size,
                         ..Self::default()
                     }));
                 }
                 let id: SnapshotId = required("snapshot id", &source.snapshot_id)?.parse()?;
                 let snapshot = service.snapshot(&id).await?;
+                let sector_size: SectorSize = match service.engines.volume(&id.volume).await {
+                    // A deleted volume shows no labels, so the class decides.
+                    Err(status) if status.code() == Code::NotFound => SectorSize::default(),
+                    volume => SectorSize::of_label(volume?.labels.get(sector::LABEL)),
+                };
                 Ok(Some(Self {
+                    sector_size,
                     name: id.to_string(),
                     volume: id.volume,
                     snapshot: id.name,
@@ -90,6 +100,7 @@ impl Source {
                     .volume(required("source volume id", &source.volume_id)?)
                     .await?;
                 Ok(Some(Self {
+                    sector_size: SectorSize::of_label(volume.labels.get(sector::LABEL)),
                     nodes: topology::with_data(&volume).cloned().collect(),
                     name: volume.name.clone(),
                     volume: volume.name,

@@ -35,6 +35,7 @@ use crate::names;
 use crate::protocol::csi;
 use crate::protocol::csi::controller_server::Controller;
 use crate::protocol::csi::controller_service_capability::{Rpc, Type, rpc};
+use crate::sector::SECTOR_SIZE;
 use crate::topology;
 use backups::Backups;
 use content::Source;
@@ -89,6 +90,7 @@ impl ControllerService {
         };
         let of = source.clone().unwrap_or_default();
         parameters.encrypted |= of.was_encrypted;
+        parameters.sector_size = parameters.sector_size.min(of.sector_size);
         let wanted = api::CreateVolumeRequest {
             name: names::volume(given),
             size_bytes,
@@ -290,11 +292,14 @@ fn context(parameters: &Parameters) -> HashMap<String, String> {
     let growth = parameters
         .grow_bytes_max
         .map(|bytes| (parameters::GROW_UP_TO.to_owned(), bytes.to_string()));
-    [options]
-        .into_iter()
-        .chain(growth)
-        .filter(|(_, value)| !value.is_empty())
-        .collect()
+    [
+        options,
+        (SECTOR_SIZE.to_owned(), parameters.sector_size.unless_default()),
+    ]
+    .into_iter()
+    .chain(growth)
+    .filter(|(_, value)| !value.is_empty())
+    .collect()
 }
 
 /// As CSI tells of it.

@@ -7,6 +7,7 @@ use super::parameters::{BANDWIDTH_RATE, IOPS_RATE, POOL, Parameters, REPLICAS, S
 use super::{ControllerService, required};
 use crate::engine::{Client, is_of_earlier_release};
 use crate::protocol::csi;
+use crate::sector;
 
 impl ControllerService {
     /// Applies an attributes class. What it does not name stays; what can be refused comes first.
@@ -54,7 +55,9 @@ impl ControllerService {
     /// Gives a new volume what its creation has not. An engine of an earlier release passes over a strict spread without a word.
     pub(super) async fn complete(&self, volume: &api::Volume, parameters: &Parameters) -> Result<(), Status> {
         self.spread(volume, parameters.strict_spread).await?;
-        self.engines.label(volume, &parameters.rates()).await
+        let [iops, bandwidth] = parameters.rates();
+        let sectors: (&str, String) = (sector::LABEL, parameters.sector_size.unless_default());
+        self.engines.label(volume, &[iops, bandwidth, sectors]).await
     }
 
     /// Sets the limits for each GiB anew for the size that a volume has, and returns that.

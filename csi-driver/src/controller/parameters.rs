@@ -8,6 +8,8 @@ use cairn_api::limits::{BURST_MS_DEFAULT, BYTES_PER_S_RANGE, IOPS_RANGE, VolumeL
 use cairn_api::units::ByteSize;
 use tonic::Status;
 
+use crate::sector::{SECTOR_SIZE, SectorSize};
+
 /// Keys of the sidecars' own, which they pass on: names of the claim and the volume, and what they have handled themselves.
 pub(super) const SIDECARS: &str = "csi.storage.k8s.io/";
 /// How many nodes have a copy of each block, unless the class says otherwise.
@@ -30,6 +32,7 @@ pub(crate) struct Parameters {
     pub(crate) strict_spread: bool,
     /// Up to where its claim is enlarged when its filesystem is nearly full.
     pub(crate) grow_bytes_max: Option<u64>,
+    pub(crate) sector_size: SectorSize,
 }
 
 /// For each GiB of a volume.
@@ -51,6 +54,7 @@ impl Default for Parameters {
             is_local: false,
             strict_spread: false,
             grow_bytes_max: None,
+            sector_size: SectorSize::default(),
         }
     }
 }
@@ -79,7 +83,7 @@ struct Parameter {
     take: fn(&mut Parameters, &str) -> Option<()>,
 }
 
-const PARAMETERS: [Parameter; 11] = [
+const PARAMETERS: [Parameter; 12] = [
     Parameter {
         name: POOL,
         rule: "the name of a StoragePool",
@@ -185,6 +189,15 @@ const PARAMETERS: [Parameter; 11] = [
         default: "no growth",
         take: |parameters, value| {
             parameters.grow_bytes_max = Some(more_than_none(bytes(value)?)?);
+            Some(())
+        },
+    },
+    Parameter {
+        name: SECTOR_SIZE,
+        rule: "\"512\" or \"4096\": the device's logical sector size in bytes",
+        default: "\"4096\"",
+        take: |parameters, value| {
+            parameters.sector_size = SectorSize::parse(value)?;
             Some(())
         },
     },
@@ -394,7 +407,7 @@ mod tests {
         assert_eq!(
             read(&[("replica", "3")]).unwrap_err(),
             "the storage class has a parameter 'replica', which does not exist: there are pool, replicas, encrypted, iops, \
-             bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality, spread, growUpTo and csi.storage.k8s.io/fstype"
+             bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality, spread, growUpTo, sectorSize and csi.storage.k8s.io/fstype"
         );
     }
 
@@ -411,6 +424,7 @@ mod tests {
                 "bandwidth is 1 KiB: a volume is limited to 1 MiB to",
             ),
             ("spread", "wide", "it has to be \"best\""),
+            ("sectorSize", "1024", "it has to be \"512\" or \"4096\""),
             ("growUpTo", "much", "it has to be the size"),
             ("pool", "", "it has to be the name of a StoragePool"),
             ("locality", "near", "it has to be \"preferred\", or \"strict\""),

@@ -26,6 +26,7 @@ pub(super) struct LoopDevice {
     early_path: PathBuf,
     path: PathBuf,
     is_read_only: bool,
+    sector_bytes: u32,
     /// The threads that serve the file.
     _session: BackgroundSession,
 }
@@ -53,6 +54,7 @@ impl LoopDevice {
             early_path: folder.join(plan.file_name()),
             path: PathBuf::from("/").join(FOLDER).join(plan.file_name()),
             is_read_only: plan.attachment.is_reader(),
+            sector_bytes: plan.sector_size.bytes(),
             _session: session,
         })
     }
@@ -66,8 +68,9 @@ impl Device for LoopDevice {
     /// The kernel flushes the file and looks for partitions in it before it says that there is a device.
     fn make(&self, keeper: &Keeper) -> Result<()> {
         let mut command = Command::new("losetup");
-        // In blocks of the volume's, without a second copy in memory.
-        command.args(["--find", "--show", "--direct-io=on", "--sector-size=4096"]);
+        // Without a second copy in memory.
+        command.args(["--find", "--show", "--direct-io=on"]);
+        command.arg(format!("--sector-size={}", self.sector_bytes));
         if self.is_read_only {
             command.arg("--read-only");
         }

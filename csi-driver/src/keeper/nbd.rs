@@ -58,8 +58,6 @@ const CONNECTIONS: usize = 1;
 /// Seconds until a request of a dead connection is sent again, and one without an answer tries another connection. More than the 6.5 s
 /// in which another engine takes a volume over.
 const TIMEOUT_S: u64 = 10;
-/// The engine's block, in bytes; it would have to read before it wrote less.
-const BLOCK_BYTES: u64 = 4096;
 /// For so long after a reconnect there may be requests that the last connection has left: the kernel looks at their time once a second.
 const SETTLING_TIME: Duration = Duration::from_secs(TIMEOUT_S + 5);
 /// The pauses after which connections are handed over again, each twice as long as the last one.
@@ -79,6 +77,8 @@ pub(super) struct KernelDevice {
     family: Mutex<Family>,
     /// Repeated in each command, or the kernel refuses it; it also tells whose device one is.
     identifier: String,
+    /// Repeated with each new size, which would reset it otherwise.
+    sector_bytes: u64,
     index: Mutex<Index>,
     growth: Growth,
 }
@@ -121,6 +121,7 @@ impl KernelDevice {
         Ok(Self {
             family: Mutex::new(family),
             identifier: plan.file_name(),
+            sector_bytes: plan.sector_size.bytes().into(),
             index: Mutex::new(index),
             growth: Growth::new()?,
         })
@@ -151,7 +152,7 @@ impl KernelDevice {
         let first = exports.first().ok_or_else(|| io::Error::other("no connection"))?;
         let attributes = attributes
             .u64(attr::SIZE_BYTES, first.size_bytes)
-            .u64(attr::BLOCK_SIZE_BYTES, BLOCK_BYTES)
+            .u64(attr::BLOCK_SIZE_BYTES, self.sector_bytes)
             .u64(attr::SERVER_FLAGS, first.flags.into())
             .u64(attr::CLIENT_FLAGS, 0)
             .u64(attr::TIMEOUT, TIMEOUT_S)
@@ -216,7 +217,7 @@ impl KernelDevice {
             .u32(attr::INDEX, index)
             .text(attr::BACKEND_IDENTIFIER, &self.identifier)
             .u64(attr::SIZE_BYTES, bytes)
-            .u64(attr::BLOCK_SIZE_BYTES, BLOCK_BYTES);
+            .u64(attr::BLOCK_SIZE_BYTES, self.sector_bytes);
         self.call(cmd::RECONFIGURE, &attributes).map(|_| ())
     }
 

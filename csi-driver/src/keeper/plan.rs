@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attach::Attachment;
 use crate::kind::Kind;
+use crate::sector::SectorSize;
 
 const FILE: &str = "plan.json";
 
@@ -22,6 +23,9 @@ pub(crate) struct Plan {
     /// Where the engine takes NBD connections.
     pub(crate) nbd_socket: PathBuf,
     pub(crate) kind: Kind,
+    /// Plans of earlier releases have none.
+    #[serde(default)]
+    pub(crate) sector_size: SectorSize,
     /// Tells this use of the volume from every other, in the names of what the kernel may keep.
     pub(crate) instance: String,
     pub(crate) attachment: Attachment,

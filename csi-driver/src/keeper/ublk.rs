@@ -42,6 +42,7 @@ impl UblkDevice {
         let wanted = DeviceSpec {
             tag: tag(plan),
             size_bytes: plan.attachment.size_bytes,
+            sector_bytes: plan.sector_size.bytes(),
             is_read_only: plan.attachment.is_reader(),
         };
         let own = Arc::clone(&link);

@@ -87,7 +87,15 @@ impl Inline {
             is_read_only: false,
             ..wanted.clone()
         };
-        volume::stage(&self.devices, name, &staging, &written, &parameters.mkfs_options).await?;
+        volume::stage(
+            &self.devices,
+            name,
+            &staging,
+            &written,
+            &parameters.mkfs_options,
+            parameters.sector_size,
+        )
+        .await?;
         volume::publish(&self.devices, name, &staging, target, wanted).await
     }
 

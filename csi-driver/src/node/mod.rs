@@ -29,6 +29,7 @@ use crate::protocol::csi;
 use crate::protocol::csi::node_get_storage_health_response::StorageBackendHealth;
 use crate::protocol::csi::node_server::Node;
 use crate::protocol::csi::node_service_capability::{Rpc, Type, rpc};
+use crate::sector::SectorSize;
 use crate::topology;
 use busy::Busy;
 use ephemeral::Inline;
@@ -160,10 +161,11 @@ impl Node for NodeService {
         let mut wanted = Use::read(request.volume_capability.as_ref())?;
         wanted.is_read_only |= request.publish_context.get(ACCESS).is_some_and(|access| access == READ);
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
+        let sector_size: SectorSize = SectorSize::of_context(&request.volume_context)?;
         self.check_room(&id)?;
         let work = async move {
             let options = request.volume_context.get(MKFS_OPTIONS).map_or("", String::as_str);
-            volume::stage(&devices, &request.volume_id, &staging, &wanted, options).await
+            volume::stage(&devices, &request.volume_id, &staging, &wanted, options, sector_size).await
         };
         self.busy.run(&id, work).await?;
         Ok(Response::new(csi::NodeStageVolumeResponse {}))

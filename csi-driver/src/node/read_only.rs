@@ -19,13 +19,13 @@ pub(super) async fn over(device: &Path) -> Result<PathBuf, Status> {
         return Ok(found);
     }
     let path = device.to_string_lossy();
-    let options = [
-        "--find",
-        "--show",
-        "--read-only",
-        "--direct-io=on",
-        "--sector-size=4096",
-    ];
+    let limit: PathBuf = blocks
+        .join(device.file_name().unwrap_or_default())
+        .join("queue/logical_block_size");
+    let sector_bytes: String =
+        fs::read_to_string(&limit).map_err(|error| Status::internal(format!("{}: {error}", limit.display())))?;
+    let sectors: String = format!("--sector-size={}", sector_bytes.trim());
+    let options = ["--find", "--show", "--read-only", "--direct-io=on", &sectors];
     let made = programs::run("losetup", &[&options[..], &[&*path]].concat()).await?;
     Ok(PathBuf::from(made.trim()))
 }

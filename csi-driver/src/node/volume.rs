@@ -22,6 +22,7 @@ use crate::engine::Engines;
 use crate::kubelet;
 use crate::protocol::csi::VolumeUsage;
 use crate::protocol::csi::volume_usage::Unit;
+use crate::sector::SectorSize;
 
 /// How long a volume's leader may take to serve the size that the volume has.
 const GROWTH_TIME_MAX: Duration = Duration::from_secs(10);
@@ -50,6 +51,7 @@ struct Staging<'a> {
     devices: &'a Devices,
     volume: &'a str,
     path: &'a Path,
+    sector_size: SectorSize,
 }
 
 /// Makes the volume a device, with its filesystem mounted at `staging` if it is to have one. What has none is given one with `mkfs_options`.
@@ -60,12 +62,14 @@ pub(super) async fn stage(
     staging: &Path,
     wanted: &Use,
     mkfs_options: &str,
+    sector_size: SectorSize,
 ) -> Result<(), Status> {
     let mkfs_options = wanted.access.mkfs_options(mkfs_options)?;
     let place = Staging {
         devices,
         volume,
         path: staging,
+        sector_size,
     };
     let staged = place.attach(wanted, &mkfs_options).await;
     match &staged {
@@ -83,11 +87,13 @@ pub(super) async fn stage(
 impl Staging<'_> {
     async fn open(self, is_reader: bool) -> Result<Device, Status> {
         self.devices.begin(self.volume, self.path)?;
-        self.devices.open(self.volume, is_reader).await
+        self.devices.open(self.volume, is_reader, self.sector_size).await
     }
 
     async fn attach(self, wanted: &Use, mkfs_options: &[&str]) -> Result<(), Status> {
-        let Self { devices, volume, path } = self;
+        let Self {
+            devices, volume, path, ..
+        } = self;
         let mut device = match devices.find(volume).await? {
             Some(device) if !device.is_fenced && device.is_reader == wanted.is_read_only => device,
             Some(device) if !device.is_fenced && is_shown(&device.path, path)? => {

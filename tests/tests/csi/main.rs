@@ -14,5 +14,6 @@ mod restarts;
 mod room;
 mod sanity;
 mod secrecy;
+mod sectors;
 mod silence;
 mod traces;

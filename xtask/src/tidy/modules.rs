@@ -75,6 +75,7 @@ const OPERATOR_ROWS: Rows = &[
     &[
         "budgets",
         "certificate_renewal",
+        "changed_blocks",
         "defaults",
         "engines",
         "leader",
@@ -126,7 +127,7 @@ const CLI_ROWS: Rows = &[
 const CSI_DRIVER: &str = "csi-driver/src";
 const CSI_DRIVER_ROWS: Rows = &[
     &[
-        "calls", "crash", "engine", "kind", "loops", "names", "programs", "protocol",
+        "calls", "crash", "engine", "kind", "loops", "names", "programs", "protocol", "sector",
     ],
     &["attach", "capability", "condition", "identity", "settings", "topology"],
     &["controller", "health", "keeper", "kubelet"],

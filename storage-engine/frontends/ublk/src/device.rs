@@ -23,6 +23,8 @@ pub struct DeviceSpec {
     pub tag: u64,
     /// Its size, in whole blocks of 4096.
     pub size_bytes: u64,
+    /// Its logical sector size: 512 or 4096. The physical one is always 4096.
+    pub sector_bytes: u32,
     /// Whether it only can be read.
     pub is_read_only: bool,
 }
@@ -172,7 +174,7 @@ impl Device {
 
 fn add(control: &mut Control, wanted: DeviceSpec) -> io::Result<u32> {
     let id = control.add(&DeviceInfo::new(wanted.tag))?;
-    let parameters = Parameters::new(wanted.size_bytes, wanted.is_read_only);
+    let parameters = Parameters::new(wanted.size_bytes, wanted.sector_bytes, wanted.is_read_only);
     if let Err(error) = control.set_parameters(id, &parameters) {
         // One that has no size yet is of no use to anybody.
         let _ = control.delete(id);

@@ -126,7 +126,7 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    pub(crate) fn new(size_bytes: u64, is_read_only: bool) -> Self {
+    pub(crate) fn new(size_bytes: u64, sector_bytes: u32, is_read_only: bool) -> Self {
         const BASIC_AND_DISCARD: u32 = 3;
         const READ_ONLY: u32 = 1;
         const VOLATILE_CACHE: u32 = 1 << 2;
@@ -134,11 +134,12 @@ impl Parameters {
         /// As much as the engine takes of these at once.
         const TRIM_BYTES_MAX: u32 = 1 << 30;
         let length = u32::try_from(size_of::<Self>()).unwrap_or(0);
+        let logical: u8 = u8::try_from(sector_bytes.trailing_zeros()).unwrap_or(BLOCK_SHIFT);
         Self {
             length,
             types: BASIC_AND_DISCARD,
             attributes: VOLATILE_CACHE | FUA | if is_read_only { READ_ONLY } else { 0 },
-            shifts: [BLOCK_SHIFT; 4],
+            shifts: [logical, BLOCK_SHIFT, BLOCK_SHIFT, BLOCK_SHIFT],
             sectors_max: REQUEST_BYTES_MAX >> SECTOR_SHIFT,
             chunk_sectors: 0,
             sectors: size_bytes >> SECTOR_SHIFT,
@@ -194,6 +195,12 @@ pub(crate) const fn data_offset(tag: u16) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_logical_sector_is_smaller_than_a_block() {
+        assert_eq!(Parameters::new(1 << 20, 512, false).shifts, [9, 12, 12, 12]);
+        assert_eq!(Parameters::new(1 << 20, 4096, false).shifts, [12; 4]);
+    }
 
     #[test]
     fn messages_have_the_kernel_s_layout() {

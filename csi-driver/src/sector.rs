@@ -1,0 +1,67 @@
+//! The logical sector size of a volume's block device.
+//!
+//! Engines store blocks of 4096 bytes and accept requests of any alignment, so this size only concerns the kernel's device. A write of
+//! part of a block is a read-modify-write in the engine's gateway, which locks the block against the other writes of the one client that
+//! has the volume. Concurrent writes to different sectors of a block therefore all stay.
+//!
+//! Nodes find the size in the volume context, which is immutable and needs no request to an engine. The volume's label keeps it for
+//! clones, snapshots and backups, since CSI passes no context of a source. A copy of a volume with small sectors has them too, whatever
+//! its class says: its content may be unusable otherwise.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+/// The class parameter, and the key in a volume's context.
+pub(crate) const SECTOR_SIZE: &str = "sectorSize";
+/// The volume's label.
+pub(crate) const LABEL: &str = "cairn.storage/sector-size";
+
+/// Ordered by size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+pub(crate) enum SectorSize {
+    Small,
+    #[default]
+    Native,
+}
+
+impl SectorSize {
+    pub(crate) const fn bytes(self) -> u32 {
+        match self {
+            Self::Small => 512,
+            Self::Native => 4096,
+        }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        [Self::Small, Self::Native]
+            .into_iter()
+            .find(|size| size.bytes().to_string() == text)
+    }
+
+    /// By the value of a volume's [`LABEL`].
+    pub(crate) fn of_label(value: Option<&String>) -> Self {
+        value.and_then(|text| Self::parse(text)).unwrap_or_default()
+    }
+
+    /// For a label or a context, which leave the default out.
+    pub(crate) fn unless_default(self) -> String {
+        match self {
+            Self::Small => self.bytes().to_string(),
+            Self::Native => String::new(),
+        }
+    }
+
+    /// # Errors
+    /// `INVALID_ARGUMENT` for another size, as a hand-written PersistentVolume may have.
+    pub(crate) fn of_context(context: &HashMap<String, String>) -> Result<Self, Status> {
+        context.get(SECTOR_SIZE).map_or(Ok(Self::Native), |text| {
+            Self::parse(text).ok_or_else(|| {
+                Status::invalid_argument(format!(
+                    "the PersistentVolume's attribute {SECTOR_SIZE} is '{text}': it has to be \"512\" or \"4096\""
+                ))
+            })
+        })
+    }
+}

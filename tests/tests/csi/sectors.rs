@@ -1,0 +1,112 @@
+//! Volumes with sectors of 512 bytes, and their copies.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::thread;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::{Controller, Tool};
+use tokio::runtime::Builder;
+use tonic::transport::Endpoint;
+
+use crate::pod::{Pod, with_node};
+use crate::protocol::csi;
+use crate::protocol::csi::controller_client::ControllerClient;
+use crate::protocol::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
+
+/// Two blocks.
+const SECTORS: u8 = 16;
+
+#[repr(align(4096))]
+struct Sector([u8; 512]);
+
+fn sector_size(device: &Path) -> Result<String> {
+    Ok(Tool::new("blockdev")
+        .arg("--getss")
+        .arg(device)
+        .ok()?
+        .stdout
+        .trim()
+        .to_owned())
+}
+
+/// Each sector from a thread of its own, past the page cache.
+fn write_at_once(device: &Path) -> Result<()> {
+    let file: &File = &File::options()
+        .write(true)
+        .custom_flags(nix::libc::O_DIRECT)
+        .open(device)?;
+    thread::scope(|scope| {
+        let write =
+            |index: u8| scope.spawn(move || file.write_all_at(&Sector([index + 1; 512]).0, u64::from(index) * 512));
+        let writers: Vec<_> = (0..SECTORS).map(write).collect();
+        writers
+            .into_iter()
+            .try_for_each(|writer| Ok(writer.join().ok().context("a writer panicked")??))
+    })
+}
+
+#[test]
+fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
+    with_node(|cluster, node| {
+        let controller = Controller::start(cluster.binaries(), &cluster.engines[0], cluster.dir(), &[])?;
+        let capability: csi::VolumeCapability = Pod::new(node, "any", "")?.capability();
+        let create = |name: &str, size: Option<&str>, source: Option<Type>| -> Result<HashMap<String, String>> {
+            let request = csi::CreateVolumeRequest {
+                name: name.to_owned(),
+                capacity_range: Some(csi::CapacityRange {
+                    required_bytes: 1 << 20,
+                    limit_bytes: 0,
+                }),
+                volume_capabilities: vec![capability.clone()],
+                parameters: size
+                    .map(|size| ("sectorSize".to_owned(), size.to_owned()))
+                    .into_iter()
+                    .collect(),
+                volume_content_source: source.map(|source| csi::VolumeContentSource { r#type: Some(source) }),
+                ..csi::CreateVolumeRequest::default()
+            };
+            let address: String = format!("unix:{}", controller.socket().display());
+            Builder::new_current_thread().enable_all().build()?.block_on(async {
+                let mut client = ControllerClient::new(Endpoint::from_shared(address)?.connect().await?);
+                let made = client.create_volume(request).await?.into_inner();
+                Ok(made.volume.context("no volume")?.volume_context)
+            })
+        };
+        for (name, asked, expected) in [("plain", None, "4096"), ("small", Some("512"), "512")] {
+            let mut pod = Pod::new(node, name, "")?;
+            pod.context = create(name, asked, None)?;
+            pod.start()?;
+            ensure!(sector_size(&pod.path())? == expected, "{name}");
+            ensure!(write_at_once(&pod.path()).is_ok() == asked.is_some(), "{name}");
+            pod.stop()?;
+        }
+        cluster.json(&["snapshot", "create", "small", "--name", "one"])?;
+        let written: Vec<u8> = (1..=SECTORS).flat_map(|value| [value; 512]).collect();
+        for (name, source) in [
+            (
+                "clone",
+                Type::Volume(VolumeSource {
+                    volume_id: "small".to_owned(),
+                }),
+            ),
+            (
+                "restored",
+                Type::Snapshot(SnapshotSource {
+                    snapshot_id: "small@one".to_owned(),
+                }),
+            ),
+        ] {
+            let mut pod = Pod::new(node, name, "")?;
+            pod.context = create(name, None, Some(source))?;
+            pod.reads = true;
+            pod.start()?;
+            ensure!(sector_size(&pod.path())? == "512", "{name}");
+            ensure!(fs::read(pod.path())?.starts_with(&written), "{name} lacks a sector");
+            pod.stop()?;
+        }
+        Ok(())
+    })
+}
