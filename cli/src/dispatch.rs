@@ -68,7 +68,11 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         Command::Preflight(args) => preflight::run(&cli.global, args),
         Command::Migrate(args) => migrate::run(&cli.global, args).await,
         #[cfg(target_os = "linux")]
-        Command::Copy { source, target } => migrate::copy::serve(source, target),
+        Command::Copy {
+            source,
+            target,
+            sector_sizes,
+        } => migrate::copy::run(source, target, *sector_sizes),
         #[cfg(target_os = "linux")]
         Command::Dev(args) => dev::run(&cli.global, args).await,
         #[cfg(target_os = "linux")]

@@ -20,6 +20,12 @@ pub struct MigrateArgs {
     /// Size of the new volumes [default: that of the old ones]
     #[arg(long, value_parser = parse_size)]
     pub size: Option<ByteSize>,
+    /// Use --class even if its sector size differs from that of the old volume
+    #[arg(long)]
+    pub ignore_sector_size: bool,
+    /// An image pull Secret in the PVCs' namespace, for the pod that copies
+    #[arg(long, value_name = "NAME")]
+    pub pull_secret: Vec<String>,
     /// Compare all files again while the pods are stopped, not only those whose inode has changed since the last
     /// comparison
     #[arg(long)]

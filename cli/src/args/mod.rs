@@ -341,6 +341,9 @@ pub enum Command {
         source: PathBuf,
         /// The destination, whose content is replaced.
         target: PathBuf,
+        /// Print the sector sizes of both as JSON, and copy nothing.
+        #[arg(long)]
+        sector_sizes: bool,
     },
     /// Run a whole cluster in one directory of this machine, to try Cairn out
     ///

@@ -1,5 +1,6 @@
 //! The pod that mounts both volumes, and `cairn copy` in it.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Stdio};
 
@@ -8,9 +9,10 @@ use serde_json::{Value, json};
 
 use super::plan;
 use super::protocol::{Pass, Report};
+use super::sectors::{self, Sizes};
 use super::session::Session;
 use crate::error::CliError;
-use crate::kubernetes::kubectl::{Kubectl, cannot_run, is_ready, name, obstacle};
+use crate::kubernetes::kubectl::{Kubectl, cannot_run, is_ready, items, name, obstacle, text};
 use crate::progress::ByteBar;
 
 const COMMAND: [&str; 4] = ["cairn", "copy", "/source", "/target"];
@@ -55,24 +57,90 @@ fn pod(claim: &Value, driver: &Value, users: &[Value]) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": own}, "spec": spec})
 }
 
+/// The same pod with the new volume alone.
+fn without_source(mut pod: Value) -> Value {
+    for list in ["volumes", "containers/0/volumeMounts", "containers/0/volumeDevices"] {
+        if let Some(Value::Array(volumes)) = pod.pointer_mut(&format!("/spec/{list}")) {
+            volumes.retain(|volume| volume["name"] != "source");
+        }
+    }
+    pod
+}
+
+/// The Secrets that are `given`, and those that the pods' specs and the service account in `holders` name.
+fn pull_secrets(given: &[String], holders: &[&Value]) -> Value {
+    let named = holders
+        .iter()
+        .flat_map(|holder| items(&holder["imagePullSecrets"]))
+        .map(|secret| text(&secret["name"]));
+    let names: BTreeSet<&str> = named.chain(given.iter().map(String::as_str)).collect();
+    names.into_iter().map(|name| json!({"name": name})).collect()
+}
+
+/// Creates the temporary claim and the pod, and waits until that runs.
+fn launch(
+    session: &Session,
+    claim: &Value,
+    class: &str,
+    users: &[Value],
+    shape: fn(Value) -> Value,
+) -> Result<(), CliError> {
+    let kubectl: &Kubectl = &session.kubectl;
+    let driver: Value = kubectl.pods_of("csi-node")?.swap_remove(0);
+    // Kubernetes adds the account's Secrets only to a pod that names none. No Secret is copied: tenants could read it.
+    let account: Value = kubectl.get(&["serviceaccount", "default"])?;
+    let mut holders: Vec<&Value> = vec![&driver["spec"], &account];
+    holders.extend(users.iter().map(|pod| &pod["spec"]));
+    let mut pod: Value = shape(pod(claim, &driver, users));
+    pod["spec"]["imagePullSecrets"] = pull_secrets(&session.args.pull_secret, &holders);
+    kubectl.send(&["apply"], &plan::temporary(claim, class, &session.args))?;
+    kubectl.send(&["create"], &pod)?;
+    session.until(&format!("pod {} runs", name(&pod)), || {
+        let pod: Value = kubectl.get(&["pod", name(&pod)])?;
+        if is_ready(&pod) {
+            Ok(true)
+        } else {
+            Err(CliError::failed(obstacle(&pod), ""))
+        }
+    })
+}
+
+/// Of the volumes that the running pod has.
+pub(super) fn sector_sizes(session: &Session, claim: &Value) -> Sizes {
+    sectors::measure(
+        session,
+        &[&plan::temporary_name(claim), "--container=copy"],
+        ["/source", "/target"],
+    )
+}
+
+/// Proves that the pod can start, while the claim's only pod keeps running. Returns the new volume's sector size.
+pub(super) fn rehearse(
+    session: &Session,
+    claim: &Value,
+    class: &str,
+    users: &[Value],
+) -> Result<Option<u32>, CliError> {
+    session.say("starting the pod that copies with the new volume alone, as a test");
+    launch(session, claim, class, users, without_source)?;
+    let [_, new]: Sizes = sector_sizes(session, claim);
+    session.remove("pod", &plan::temporary_name(claim)).map(|()| new)
+}
+
 impl<'a> Copier<'a> {
     /// On the node of the claim's users. The copy of an earlier attempt is built on.
-    pub(super) fn start(session: &'a Session, claim: &Value, users: &[Value]) -> Result<Self, CliError> {
-        let kubectl: &Kubectl = &session.kubectl;
-        let pod: Value = pod(claim, &kubectl.pods_of("csi-node")?[0], users);
+    pub(super) fn start(session: &'a Session, claim: &Value, class: &str, users: &[Value]) -> Result<Self, CliError> {
         session.say("starting the pod that copies");
-        kubectl.send(&["apply"], &plan::temporary(claim, &session.args))?;
-        kubectl.send(&["create"], &pod)?;
-        session.until(&format!("pod {} runs", name(&pod)), || {
-            let pod: Value = kubectl.get(&["pod", name(&pod)])?;
-            if is_ready(&pod) {
-                Ok(true)
-            } else {
-                Err(CliError::failed(obstacle(&pod), ""))
-            }
-        })?;
-        let exec = kubectl
-            .command(&["exec", "--stdin", "--container=copy", name(&pod), "--"])
+        launch(session, claim, class, users, std::convert::identity)?;
+        let exec = session
+            .kubectl
+            .command(&[
+                "exec",
+                "--stdin",
+                "--container=copy",
+                &plan::temporary_name(claim),
+                "--",
+            ])
             .args(COMMAND)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -120,5 +188,27 @@ impl Drop for Copier<'_> {
         // It may have ended already.
         let _ = self.exec.kill();
         let _ = self.exec.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rehearsal_has_the_new_volume_alone() {
+        for mode in ["Block", "Filesystem"] {
+            let claim: Value = json!({"metadata": {"name": "db", "uid": "u"}, "spec": {"volumeMode": mode}});
+            let spec: String = without_source(pod(&claim, &Value::Null, &[]))["spec"].to_string();
+            let count = |name: &str| spec.matches(&format!(r#""name":"{name}""#)).count();
+            assert_eq!((count("source"), count("target")), (0, 2), "{spec}");
+        }
+    }
+
+    #[test]
+    fn each_pull_secret_is_named_once() {
+        let holder: Value = json!({"imagePullSecrets": [{"name": "a"}, {"name": "b"}]});
+        let all: Value = pull_secrets(&["b".to_owned(), "c".to_owned()], &[&holder, &Value::Null]);
+        assert_eq!(all, json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]));
     }
 }

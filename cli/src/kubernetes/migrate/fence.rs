@@ -51,7 +51,7 @@ pub(super) fn raise(session: &Session, claim: &Value) -> Result<Value, CliError>
         });
         session.kubectl.send(&["create"], &object)?;
     }
-    let mut intruder: Value = plan::temporary(claim, &session.args);
+    let mut intruder: Value = plan::temporary(claim, &session.args.class, &session.args);
     intruder["metadata"]["name"] = quoted.clone();
     session.until("new pods are kept from the claim", || {
         Ok(session

@@ -1,6 +1,7 @@
 //! `cairn migrate`: moves a PVC's data to a Cairn volume, by a pre-copy followed by a short cutover.
 //!
-//! 1. A pod beside the PVC's users copies it to a temporary PVC and verifies the copy. A `ReadWriteOncePod` PVC skips this step.
+//! 1. A pod beside the PVC's users copies it to a temporary PVC and verifies the copy. For a `ReadWriteOncePod` PVC it
+//!    only starts once, with the new volume alone. Either way, the [`sectors`] of both volumes are compared first.
 //! 2. A [`fence`] keeps new pods from using the PVC, and its users are evicted. No workload is scaled down: an operator would revert that,
 //!    and a StatefulSet might delete its PVCs.
 //! 3. The remaining changes are copied and verified.
@@ -16,6 +17,7 @@ pub(crate) mod copy;
 mod fence;
 mod plan;
 mod protocol;
+mod sectors;
 mod session;
 mod switch;
 
@@ -32,6 +34,7 @@ use crate::output::Output;
 use crate::views::{MigrationListView, MigrationState, MigrationView};
 use copier::Copier;
 use protocol::Pass;
+use sectors::{Sizes, Verdict};
 use session::Session;
 use switch::Switch;
 
@@ -100,7 +103,18 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
         });
     }
     let users: Vec<Value> = session.users(&claim)?;
-    plan::check(&claim, &session.require("storageclass", &args.class)?, &users)?;
+    let class: Value = session.require("storageclass", &args.class)?;
+    let variants: Vec<Value> = if args.ignore_sector_size {
+        Vec::new()
+    } else {
+        sectors::variants(&class, session.kubectl.list(&["storageclasses"])?)
+    };
+    if !claim["metadata"]["annotations"][plan::ORIGIN].is_null() && class_among(&claim, &variants).is_some() {
+        session.say("migrated already, to the class with its sector size; --ignore-sector-size migrates it again");
+        view.state = MigrationState::Unchanged;
+        return Ok(view);
+    }
+    plan::check(&claim, &class, &users)?;
     if let Some(warning) = plan::manifest_warning(&claim) {
         session.say(&warning);
     }
@@ -110,7 +124,7 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
         return Ok(view);
     }
     let (switch, stopped): (Switch, Instant) =
-        copy_and_commit(session, &claim, &users).map_err(|error| retreat(session, &claim, error))?;
+        copy_and_commit(session, &claim, &users, &variants).map_err(|error| retreat(session, &claim, error))?;
     view = finish(session, &switch, view)?;
     view.downtime_seconds = Some(stopped.elapsed().as_secs());
     // The next claim may be that of the next member of a database.
@@ -122,11 +136,73 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
     Ok(view)
 }
 
+/// The claim's class, if it is one of these.
+fn class_among<'a>(claim: &Value, classes: &'a [Value]) -> Option<&'a str> {
+    classes
+        .iter()
+        .map(name)
+        .find(|class| claim["spec"]["storageClassName"] == *class)
+}
+
+/// The class to use instead, if the sector sizes call for one.
+fn compare(session: &Session, claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<Option<String>, CliError> {
+    if !session.args.ignore_sector_size {
+        match sectors::judge(claim, sizes, variants)? {
+            Verdict::Fits => {}
+            Verdict::Warning(warning) => session.say(&format!("warning: {warning}")),
+            Verdict::Class(class) => return Ok(Some(class)),
+        }
+    }
+    Ok(None)
+}
+
+/// Creates the new volume with the sector size of the old one, while its pods run. Returns its class, and the copier if that can run
+/// beside them.
+fn prepare<'a>(
+    session: &'a Session,
+    claim: &Value,
+    users: &[Value],
+    mut variants: &[Value],
+) -> Result<(String, Option<Copier<'a>>), CliError> {
+    let temporary: String = plan::temporary_name(claim);
+    // An earlier attempt may have chosen already.
+    let earlier: Value = session.kubectl.get(&["pvc", &temporary])?;
+    let mut class: String = class_among(&earlier, variants)
+        .unwrap_or(&session.args.class)
+        .to_owned();
+    loop {
+        let (copier, sizes): (Option<Copier<'a>>, Sizes) = if plan::can_be_shared(claim) {
+            (
+                Some(Copier::start(session, claim, &class, users)?),
+                copier::sector_sizes(session, claim),
+            )
+        } else {
+            let new: Option<u32> = copier::rehearse(session, claim, &class, users)?;
+            (None, [sectors::of_volume_in_use(session, claim, users), new])
+        };
+        // Without variants, the second round is the last.
+        let Some(other) = compare(session, claim, sizes, std::mem::take(&mut variants))? else {
+            return Ok((class, copier));
+        };
+        session.say(&format!(
+            "using class '{other}', which has the sector size of the old volume"
+        ));
+        drop(copier);
+        session.remove("pod", &temporary)?;
+        session.remove("pvc", &temporary)?;
+        class = other;
+    }
+}
+
 /// Also returns since when pods are kept out.
-fn copy_and_commit(session: &Session, claim: &Value, users: &[Value]) -> Result<(Switch, Instant), CliError> {
-    let mut early: Option<Copier<'_>> = None;
-    if plan::can_be_shared(claim) {
-        let copier: &mut Copier<'_> = early.insert(Copier::start(session, claim, users)?);
+fn copy_and_commit(
+    session: &Session,
+    claim: &Value,
+    users: &[Value],
+    variants: &[Value],
+) -> Result<(Switch, Instant), CliError> {
+    let (class, mut early): (String, Option<Copier<'_>>) = prepare(session, claim, users, variants)?;
+    if let Some(copier) = &mut early {
         copier.pass(Pass::Live)?;
         if !plan::is_block(claim) {
             copier.pass(Pass::Live)?;
@@ -135,7 +211,16 @@ fn copy_and_commit(session: &Session, claim: &Value, users: &[Value]) -> Result<
     let stopped = Instant::now();
     let fence: Value = fence::raise(session, claim)?;
     let owners: Vec<String> = fence::evict(session, claim)?;
-    let mut copier: Copier<'_> = early.map_or_else(|| Copier::start(session, claim, &[]), Ok)?;
+    let mut copier: Copier<'_> = match early {
+        Some(copier) => copier,
+        None => {
+            // The evicted pods still say where the rehearsal ran, and with which Secrets.
+            let copier: Copier<'_> = Copier::start(session, claim, &class, users)?;
+            // The old volume may not have been attached anywhere until now.
+            compare(session, claim, copier::sector_sizes(session, claim), &[])?;
+            copier
+        }
+    };
     copier.pass(if session.args.compare_all {
         Pass::LastOfAll
     } else {

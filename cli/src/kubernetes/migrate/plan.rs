@@ -100,7 +100,7 @@ pub(super) fn manifest_warning(claim: &Value) -> Option<String> {
     })
 }
 
-pub(super) fn temporary(claim: &Value, args: &MigrateArgs) -> Value {
+pub(super) fn temporary(claim: &Value, class: &str, args: &MigrateArgs) -> Value {
     let size: Value = args.size.map_or_else(
         || claim["status"]["capacity"]["storage"].clone(),
         |size| size.0.to_string().into(),
@@ -108,7 +108,7 @@ pub(super) fn temporary(claim: &Value, args: &MigrateArgs) -> Value {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": temporary_name(claim)},
         "spec": {
-            "storageClassName": args.class, "resources": {"requests": {"storage": size}},
+            "storageClassName": class, "resources": {"requests": {"storage": size}},
             "accessModes": claim["spec"]["accessModes"], "volumeMode": claim["spec"]["volumeMode"],
         },
     })

@@ -7,10 +7,13 @@ mod tests;
 mod tree;
 
 use std::cell::Cell;
+use std::fs::{self, Metadata};
 use std::io::{self, Write as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use nix::sys::stat::{major, minor};
 use serde_json::json;
 
 use super::protocol::{Pass, Report};
@@ -21,8 +24,31 @@ use tree::Tree;
 /// Is told what is being done, and how many of how many bytes are done.
 type Progress<'a> = &'a dyn Fn(&str, u64, u64);
 
+pub(crate) fn run(source: &Path, target: &Path, only_sector_sizes: bool) -> Result<(), CliError> {
+    if !only_sector_sizes {
+        return serve(source, target);
+    }
+    let sizes: [Option<u32>; 2] = [source, target].map(|path| sector_bytes(Path::new("/sys/dev/block"), path));
+    writeln!(io::stdout(), "{}", json!(sizes)).map_err(|error| CliError::failed(error.to_string(), ""))
+}
+
+/// The logical sector size of a device, or of the one that holds a directory. ZFS, Btrfs and network filesystems name no device.
+fn sector_bytes(devices: &Path, path: &Path) -> Option<u32> {
+    let found: Metadata = fs::metadata(path).ok()?;
+    let number: u64 = if found.file_type().is_block_device() {
+        found.rdev()
+    } else {
+        found.dev()
+    };
+    // A partition has the queue of its disk.
+    ["queue", "../queue"].iter().find_map(|queue| {
+        let limit: String = format!("{}:{}/{queue}/logical_block_size", major(number), minor(number));
+        fs::read_to_string(devices.join(limit)).ok()?.trim().parse().ok()
+    })
+}
+
 /// Makes a pass for each line of the input.
-pub(crate) fn serve(source: &Path, target: &Path) -> Result<(), CliError> {
+fn serve(source: &Path, target: &Path) -> Result<(), CliError> {
     // If nobody listens, the input ends, too.
     let tell = |report: Report| drop(writeln!(io::stdout(), "{}", json!(report)));
     let due: Cell<Instant> = Cell::new(Instant::now());

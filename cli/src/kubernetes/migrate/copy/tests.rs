@@ -92,3 +92,14 @@ fn a_device_stays_thin_and_must_fit() {
     sh(dir.path(), "cmp s t");
     assert!(target.metadata().unwrap().blocks() < 1000);
 }
+
+#[test]
+fn a_directory_on_a_partition_has_the_sector_size_of_its_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(super::sector_bytes(dir.path(), dir.path()), None);
+    sh(
+        dir.path(),
+        "mkdir -p sda/queue sda/sda1; echo 512 >sda/queue/logical_block_size; ln -s sda/sda1 $(stat -c %Hd:%Ld .)",
+    );
+    assert_eq!(super::sector_bytes(dir.path(), dir.path()), Some(512));
+}

@@ -1,0 +1,154 @@
+//! Compares the sector sizes of both volumes, and chooses the StorageClass by the old one.
+//!
+//! A raw device must keep its size: partition tables count in sectors, and XFS does not mount on larger ones than it was made for. Files
+//! are copied into a new filesystem, so only direct I/O in units below the new size would fail. That is a warning.
+
+use serde_json::{Map, Value};
+
+use super::plan;
+use super::session::Session;
+use crate::error::{CliError, Kind};
+use crate::kubernetes::kubectl::{items, name, text};
+
+const PARAMETER: &str = "sectorSize";
+
+/// Of the old and the new volume, in bytes, where known.
+pub(super) type Sizes = [Option<u32>; 2];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Fits,
+    Warning(String),
+    /// This class fits instead.
+    Class(String),
+}
+
+/// The classes that differ from `class` in nothing but the sector size.
+pub(super) fn variants(class: &Value, all: Vec<Value>) -> Vec<Value> {
+    let rest = |class: &Value| {
+        let mut parameters: Map<String, Value> = class["parameters"].as_object().cloned().unwrap_or_default();
+        parameters.remove(PARAMETER);
+        let fields: [&str; 5] = [
+            "provisioner",
+            "volumeBindingMode",
+            "mountOptions",
+            "allowedTopologies",
+            "allowVolumeExpansion",
+        ];
+        (parameters, fields.map(|field| class[field].clone()))
+    };
+    all.into_iter()
+        .filter(|other| of_class(other) != of_class(class) && rest(other) == rest(class))
+        .collect()
+}
+
+fn of_class(class: &Value) -> u32 {
+    text(&class["parameters"][PARAMETER]).parse().unwrap_or(4096)
+}
+
+pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<Verdict, CliError> {
+    let is_block: bool = plan::is_block(claim);
+    let [Some(old), Some(new)] = sizes else {
+        return Ok(if is_block {
+            Verdict::Warning("the sector sizes cannot be read, and were not compared".to_owned())
+        } else {
+            Verdict::Fits
+        });
+    };
+    if old == new || (!is_block && new < old) {
+        return Ok(Verdict::Fits);
+    }
+    let fits = |class: &&Value| of_class(class) == old && claim["spec"]["storageClassName"] != name(class);
+    if let Some(class) = variants.iter().find(fits) {
+        return Ok(Verdict::Class(name(class).to_owned()));
+    }
+    let what: String = format!(
+        "claim '{}' has sectors of {old} bytes, and its new volume of {new}",
+        name(claim)
+    );
+    let remedy: String = format!("give --class a class with {PARAMETER}: \"{old}\"");
+    if is_block {
+        let remedy: String = format!("after --abort, {remedy}, or pass --ignore-sector-size if the content suits both");
+        return Err(CliError::new(Kind::Refused, what, remedy));
+    }
+    Ok(Verdict::Warning(format!(
+        "{what}: if its pods use direct I/O in smaller units, {remedy}"
+    )))
+}
+
+/// Asks `cairn copy` in a pod. That of an earlier release does not know the question.
+pub(super) fn measure(session: &Session, pod: &[&str], paths: [&str; 2]) -> Sizes {
+    let args: Vec<&str> = [&["exec"], pod, &["--", "cairn", "copy", "--sector-sizes"], &paths].concat();
+    let told: String = session.kubectl.run(&args).unwrap_or_default();
+    serde_json::from_str(&told).unwrap_or_default()
+}
+
+/// The sector size of a `ReadWriteOncePod` claim, which no second pod can have: the node plugin beside its pod sees it.
+pub(super) fn of_volume_in_use(session: &Session, claim: &Value, users: &[Value]) -> Option<u32> {
+    let user: &Value = users.iter().find(|pod| pod["status"]["phase"] == "Running")?;
+    let plugins: Vec<Value> = session.kubectl.pods_of("csi-node").ok()?;
+    let plugin: &Value = plugins
+        .iter()
+        .find(|pod| pod["spec"]["nodeName"] == user["spec"]["nodeName"])?;
+    let path: String = published_path(claim, user, plugin)?;
+    let pod: [&str; 4] = [
+        name(plugin),
+        "--container=driver",
+        "--namespace",
+        text(&plugin["metadata"]["namespace"]),
+    ];
+    measure(session, &pod, [&path, &path])[0]
+}
+
+/// Where the kubelet publishes a CSI volume. No other kind can be `ReadWriteOncePod`.
+fn published_path(claim: &Value, user: &Value, plugin: &Value) -> Option<String> {
+    let command: &[Value] = items(&plugin["spec"]["containers"][0]["command"]);
+    let dir: &str = command
+        .iter()
+        .find_map(|word| text(word).strip_prefix("--kubelet-dir="))?;
+    let (pod, volume): (&str, &str) = (text(&user["metadata"]["uid"]), text(&claim["spec"]["volumeName"]));
+    Some(if plan::is_block(claim) {
+        format!("{dir}/plugins/kubernetes.io/csi/volumeDevices/publish/{volume}/{pod}")
+    } else {
+        format!("{dir}/pods/{pod}/volumes/kubernetes.io~csi/{volume}/mount")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kubernetes::kubectl::DRIVER;
+
+    #[test]
+    fn the_class_follows_the_source_or_a_raw_device_is_refused() {
+        let class = |name: &str, parameters: Value| json!({"metadata": {"name": name}, "provisioner": DRIVER, "parameters": parameters});
+        let asked: Value = class("cairn", json!({"encrypted": "true"}));
+        let all: Vec<Value> = vec![
+            asked.clone(),
+            class("plain-512", json!({"sectorSize": "512"})),
+            class("cairn-512", json!({"encrypted": "true", "sectorSize": "512"})),
+        ];
+        let variants: Vec<Value> = variants(&asked, all);
+        let [raw, files] =
+            ["Block", "Filesystem"].map(|mode| json!({"metadata": {"name": "db"}, "spec": {"volumeMode": mode}}));
+        let (larger, smaller): (Sizes, Sizes) = ([Some(512), Some(4096)], [Some(4096), Some(512)]);
+        for claim in [&raw, &files] {
+            assert_eq!(
+                judge(claim, larger, &variants).unwrap(),
+                Verdict::Class("cairn-512".to_owned())
+            );
+            assert_eq!(judge(claim, [Some(512); 2], &variants).unwrap(), Verdict::Fits);
+        }
+        let refused: CliError = judge(&raw, larger, &[]).unwrap_err();
+        assert_eq!(
+            refused.what,
+            "claim 'db' has sectors of 512 bytes, and its new volume of 4096"
+        );
+        assert!(judge(&raw, smaller, &variants).is_err());
+        assert_eq!(judge(&files, smaller, &[]).unwrap(), Verdict::Fits);
+        assert!(matches!(judge(&files, larger, &[]), Ok(Verdict::Warning(_))));
+        assert!(matches!(judge(&raw, [None, Some(4096)], &[]), Ok(Verdict::Warning(_))));
+    }
+}
