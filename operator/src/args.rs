@@ -25,6 +25,9 @@ pub(crate) struct OperatorArgs {
     /// to them are preserved.
     #[arg(long, env = "CAIRN_WISHES")]
     pub(crate) wishes: Option<std::path::PathBuf>,
+    /// The host name of the changed block tracking sidecar. If set, the operator issues its certificate and publishes it.
+    #[arg(long, env = "CAIRN_CHANGED_BLOCKS", value_name = "HOST")]
+    pub(crate) changed_blocks: Option<String>,
 }
 
 /// Where the pod for backups runs, and with what.

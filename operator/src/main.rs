@@ -17,6 +17,7 @@ mod args;
 mod backups;
 mod budgets;
 mod certificate_renewal;
+mod changed_blocks;
 mod cluster;
 mod conditions;
 mod context;

@@ -13,7 +13,8 @@ use crate::args::OperatorArgs;
 use crate::context::{Context, Error};
 use crate::leader::Holder;
 use crate::{
-    certificate_renewal, cluster, defaults, drain, failover, leader, metrics, node, owners, pool, schedule, volume,
+    certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node, owners, pool,
+    schedule, volume,
 };
 
 /// A connection can be dead without a word, such as one that was begun before the node knew the way. Who waits on it for ever leads
@@ -81,6 +82,7 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         () = failover::run(context.clone(), leads.clone()) => {}
         () = control(&context, leads) => {}
         () = refresh(&context) => {}
+        () = changed_blocks::run(&context) => {}
         served = metrics::serve(context.args.metrics, move || told.text()) => served?,
     }
     Ok(())

@@ -57,6 +57,39 @@ fn the_chart_makes_what_is_checked_in() {
     );
 }
 
+/// Argo CD renders without a cluster, and compares each rendering with the last.
+#[test]
+fn the_chart_renders_the_same_twice_with_every_feature() {
+    let apis: String = [
+        "cbt.storage.k8s.io/v1beta1/SnapshotMetadataService",
+        "snapshot.storage.k8s.io/v1",
+        "snapshot.storage.k8s.io/v1/VolumeSnapshotClass",
+        "groupsnapshot.storage.k8s.io/v1/VolumeGroupSnapshotClass",
+        "monitoring.coreos.com/v1/PodMonitor",
+        "monitoring.coreos.com/v1/PrometheusRule",
+        "monitoring.coreos.com/v1/ServiceMonitor",
+        "security.openshift.io/v1",
+    ]
+    .join(",");
+    let values: &str = "preflight.enabled=true,dashboard.enabled=true,csi.attachRequired=true,csi.inlineVolumes=true,\
+        csi.storageCapacity=true,tracing.endpoint=http://collector:4317,imagePullSecrets={registry},backups.authorities=roots";
+    let render = || template(&["--api-versions", &apis, "--set", values]);
+    let Some((first, second)) = render().zip(render()) else {
+        return;
+    };
+    assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stderr));
+    assert!(first.stdout == second.stdout, "two renderings differ");
+    let text: String = String::from_utf8(first.stdout).unwrap();
+    for feature in [
+        "CAIRN_CHANGED_BLOCKS",
+        "cairn-preflight",
+        "cairn-dashboard",
+        "kind: PrometheusRule",
+    ] {
+        assert!(text.contains(feature), "{feature} is not rendered");
+    }
+}
+
 #[test]
 fn pods_go_to_linux_nodes_only() {
     let rendered = std::fs::read_to_string(root().join("charts/rendered.yaml")).unwrap();

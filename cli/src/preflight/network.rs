@@ -3,8 +3,10 @@
 //! The nodes form a ring, sorted by address. Each measures the next two, as a leader has two followers, and waits until as many have
 //! measured it, so the duration does not grow with the cluster. A client sends a greeting, requests the peer's time a few dozen times
 //! (Cristian's algorithm), and then sends data for one second.
+//!
+//! A node on which an engine runs passes, and is not measured: tools such as Argo CD repeat the checks at every sync.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::mpsc::{self, Sender};
 use std::thread;
@@ -35,6 +37,10 @@ pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Che
         .collect();
     let mut listeners: Vec<TcpListener> = match bound {
         Ok(listeners) => listeners,
+        Err(_) if has_engine(ring[0], args.port, patience) => {
+            let found: String = format!("{} to {} are used by Cairn's engine", ports.start(), ports.end());
+            return Ok(vec![Check::new("ports", found)]);
+        }
         Err(found) => {
             return Ok(vec![
                 Check::new("ports", found).fail("stop what listens there, unless it is Cairn: `ss -ltnp` names it"),
@@ -52,6 +58,12 @@ pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Che
     for peer in &ring[1..] {
         match measure(*peer, args.port, deadline) {
             Ok(measured) => checks.extend(judge(*peer, &measured)),
+            Err(_) if has_engine(*peer, args.port, patience) => {
+                checks.push(Check::new(
+                    "network",
+                    format!("to {peer}: not measured, Cairn's engine runs there"),
+                ));
+            }
             Err(error) => checks.push(Check::new("network", format!("to {peer}: {error}")).fail(&format!(
                 "run the check on all nodes at once; allow TCP {} and {} between them; see that their MTUs agree",
                 args.port,
@@ -64,6 +76,27 @@ pub(super) fn checks(args: &PreflightArgs, patience: Duration) -> Result<Vec<Che
         let _ = served.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     }
     Ok(checks)
+}
+
+/// Whether an engine answers on its metrics port, the only one that needs no certificate.
+fn has_engine(host: IpAddr, port: u16, patience: Duration) -> bool {
+    const METRICS_BYTES_MAX: u64 = 64 << 20;
+    let host: IpAddr = if host.is_unspecified() {
+        Ipv4Addr::LOCALHOST.into()
+    } else {
+        host
+    };
+    let patience: Duration = patience.min(SILENCE_MAX);
+    let ask = || -> io::Result<bool> {
+        let mut stream: TcpStream = TcpStream::connect_timeout(&(host, port + 2).into(), patience)?;
+        stream.set_read_timeout(Some(patience))?;
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+        let lines = io::BufReader::new(stream.take(METRICS_BYTES_MAX)).lines();
+        Ok(lines
+            .map_while(Result::ok)
+            .any(|line| line.starts_with("cairn_build_info")))
+    };
+    ask().unwrap_or(false)
 }
 
 /// This node, and those that it measures.

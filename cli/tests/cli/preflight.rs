@@ -1,5 +1,6 @@
 //! `cairn preflight` between addresses of the loopback device.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
 use serde_json::Value;
@@ -41,6 +42,21 @@ fn nodes_measure_each_other_and_name_what_is_closed_or_taken() {
             .to_string()
             .contains("TCP 7400 and 7401")
     );
-    let _other: TcpListener = TcpListener::bind("127.74.0.1:7402").unwrap();
-    assert_eq!(found(1, "", "ports")[0]["result"], "failed");
+    let other: TcpListener = TcpListener::bind("127.74.0.1:7402").unwrap();
+    assert_eq!(found(1, "--timeout 100ms", "ports")[0]["result"], "failed");
+    drop(other);
+
+    for (metric, result) in [("other_build_info", "failed"), ("cairn_build_info", "ok")] {
+        let listener: TcpListener = TcpListener::bind("127.74.0.1:7402").unwrap();
+        let server = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let _ = BufReader::new(&stream)
+                .lines()
+                .find(|line| line.as_ref().unwrap().is_empty());
+            let answer: String = format!("HTTP/1.0 200 OK\r\n\r\n{metric}{{version=\"1\"}} 1\n");
+            stream.write_all(answer.as_bytes()).unwrap();
+        });
+        assert_eq!(found(1, "--timeout 5m", "ports")[0]["result"], result);
+        server.join().unwrap();
+    }
 }

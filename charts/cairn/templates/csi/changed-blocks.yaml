@@ -1,21 +1,6 @@
 {{- if include "cairn.changedBlocks" . }}
 {{- $this := list . "csi-controller" }}
 {{- $name := "cairn-changed-blocks" }}
-{{- $host := printf "%s.%s.svc" $name .Release.Namespace }}
-{{- $tls := (lookup "v1" "Secret" .Release.Namespace $name).data }}
-{{- if not $tls }}
-{{- $authority := genCA $name 3650 }}
-{{- $server := genSignedCert $name nil (list $host) 3650 $authority }}
-{{- $tls = dict "ca.crt" (b64enc $authority.Cert) "tls.crt" (b64enc $server.Cert) "tls.key" (b64enc $server.Key) }}
-{{- end }}
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "cairn.labels" $this | nindent 4 }}
-data: {{ toJson $tls }}
----
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,14 +13,33 @@ spec:
   ports:
     - {name: grpc, port: 7425}
 ---
-apiVersion: cbt.storage.k8s.io/v1beta1
-kind: SnapshotMetadataService
+# The operator issues the sidecar's certificate and writes the SnapshotMetadataService. This role owns both.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
 metadata:
-  name: csi.cairn.storage
+  name: {{ $name }}
   labels:
-    {{- include "cairn.labels" $this | nindent 4 }}
-spec:
-  address: {{ $host }}:7425
-  audience: {{ $host }}
-  caCert: {{ index $tls "ca.crt" }}
+    {{- include "cairn.labels" (list . "operator") | nindent 4 }}
+rules:
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles]
+    resourceNames: [{{ $name }}]
+    verbs: [get]
+  - apiGroups: [cbt.storage.k8s.io]
+    resources: [snapshotmetadataservices]
+    verbs: [create]
+  - apiGroups: [cbt.storage.k8s.io]
+    resources: [snapshotmetadataservices]
+    resourceNames: [csi.cairn.storage]
+    verbs: [get, patch, delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "cairn.labels" (list . "operator") | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}}
+subjects:
+  - {kind: ServiceAccount, name: cairn-operator, namespace: {{ .Release.Namespace }}}
 {{- end }}

@@ -119,7 +119,7 @@ spec:
       volumes:
         {{- if include "cairn.changedBlocks" . }}
         - name: changed-blocks
-          secret: {secretName: cairn-changed-blocks, defaultMode: 0440}
+          secret: {secretName: cairn-snapshot-metadata, defaultMode: 0440}
         {{- end }}
         - name: socket
           emptyDir: {}

@@ -160,7 +160,7 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer]
+    resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer{{ if include "cairn.changedBlocks" . }}, cairn-snapshot-metadata{{ end }}]
     verbs: [get, patch, delete]
   - apiGroups: [""]
     resources: [pods]

@@ -59,6 +59,9 @@ spec:
             - {name: CAIRN_DEPLOYMENT, value: cairn-operator}
             - {name: CAIRN_IMAGE, value: {{ include "cairn.image" . | quote }}}
             - {name: CAIRN_WISHES, value: /etc/cairn/wishes.json}
+            {{- if include "cairn.changedBlocks" . }}
+            - {name: CAIRN_CHANGED_BLOCKS, value: cairn-changed-blocks.{{ .Release.Namespace }}.svc}
+            {{- end }}
             - {name: RUST_LOG, value: {{ .Values.operator.logLevel }}}
           securityContext:
             {{- include "cairn.confined" . | nindent 12 }}

@@ -1,0 +1,96 @@
+//! Issues the certificate of the changed block tracking sidecar, and publishes its CA in the `SnapshotMetadataService`.
+//!
+//! A chart that did this would render differently each time. The CA signs one certificate and its key is discarded, so the sidecar is
+//! nobody to the engines. Every replica runs this, because the CSI controller waits for the Secret: the first one to create it wins, and
+//! each publishes what it reads back.
+//!
+//! Both objects belong to the ClusterRole that permits this, which the chart has only with the feature. They are deleted with it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_tls::{Authority, Issued, Role};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
+use kube::core::{ApiResource, GroupVersionKind};
+use kube::{Resource as _, ResourceExt as _};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Error, RETRY_PAUSE};
+use crate::pki::certificates::{identity, secret};
+
+/// The ClusterRole.
+const OWNER: &str = "cairn-changed-blocks";
+/// Not `cairn-changed-blocks`: earlier charts had that Secret, so Helm deletes it in an upgrade.
+const SECRET: &str = "cairn-snapshot-metadata";
+const DRIVER: &str = "csi.cairn.storage";
+const MANAGER: &str = "cairn-operator-certificates";
+const CA: &str = "ca.crt";
+/// That of the chart's Service.
+const PORT: u16 = 7425;
+/// As long as the CA holds.
+const DAYS: u32 = 3650;
+/// How long a deleted object stays away.
+const PAUSE: Duration = Duration::from_secs(30);
+
+/// Never returns.
+pub(crate) async fn run(context: &Context) {
+    let Some(host) = &context.args.changed_blocks else {
+        return std::future::pending().await;
+    };
+    loop {
+        let pause: Duration = match publish(context, host).await {
+            Ok(()) => PAUSE,
+            Err(error) => {
+                tracing::warn!(%error, "changed block tracking could not be published; trying again");
+                RETRY_PAUSE
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+async fn publish(context: &Context, host: &str) -> Result<(), Error> {
+    let role: ClusterRole = Api::all(context.client.clone()).get(OWNER).await?;
+    let owners: Vec<OwnerReference> = role.owner_ref(&()).into_iter().collect();
+    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    if secrets.get_opt(SECRET).await?.is_none() {
+        let new: Secret = secret(SECRET, issue(host)?, &context.args.namespace, &owners);
+        match secrets.create(&PostParams::default(), &new).await {
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            created => drop(created?),
+        }
+    }
+    let there: Secret = secrets.get(SECRET).await?;
+    let authority: Option<&ByteString> = there.data.as_ref().and_then(|data| data.get(CA));
+    let authority: &ByteString =
+        authority.ok_or_else(|| Error::Secret(format!("secret '{}' has no '{CA}': delete it", there.name_any())))?;
+    let kind = GroupVersionKind::gvk("cbt.storage.k8s.io", "v1beta1", "SnapshotMetadataService");
+    let resource: ApiResource = ApiResource::from_gvk_with_plural(&kind, "snapshotmetadataservices");
+    let service: Value = json!({
+        "apiVersion": resource.api_version, "kind": resource.kind,
+        "metadata": {"name": DRIVER, "ownerReferences": owners},
+        "spec": {"address": format!("{host}:{PORT}"), "audience": host, "caCert": authority},
+    });
+    let services: Api<DynamicObject> = Api::all_with(context.client.clone(), &resource);
+    services
+        .patch(DRIVER, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&service))
+        .await?;
+    Ok(())
+}
+
+fn issue(host: &str) -> Result<BTreeMap<String, ByteString>, Error> {
+    let (authority, _): (Authority, String) = Authority::create(OWNER)?;
+    let issued: Issued = authority.issue_at(&identity(Role::Viewer, OWNER), DAYS, &[host.to_owned()])?;
+    let files: [(&str, &str); 3] = [
+        (CA, authority.certificate()),
+        ("tls.crt", &issued.certificate),
+        ("tls.key", &issued.key),
+    ];
+    Ok(files
+        .map(|(name, text)| (name.to_owned(), ByteString(text.as_bytes().to_vec())))
+        .into())
+}
