@@ -86,23 +86,7 @@ impl Server {
 
     /// A request of the administrator's, by curl.
     pub fn request(&self, method: &str, path: &str) -> Tool {
-        let curl = Tool::new("curl").args([
-            "--silent",
-            "--fail-with-body",
-            "--noproxy",
-            "*",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-        ]);
-        curl.args([
-            "--user",
-            &format!("{KEY_ID}:{SECRET}"),
-            "--header",
-            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
-            "--request",
-            method,
-            &self.url(path),
-        ])
+        request(method, &self.url(path))
     }
 
     /// Makes a bucket.
@@ -118,6 +102,27 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// A request to any S3 server that knows [`KEY_ID`], by curl.
+pub fn request(method: &str, url: &str) -> Tool {
+    let curl = Tool::new("curl").args([
+        "--silent",
+        "--fail-with-body",
+        "--noproxy",
+        "*",
+        "--aws-sigv4",
+        "aws:amz:us-east-1:s3",
+    ]);
+    curl.args([
+        "--user",
+        &format!("{KEY_ID}:{SECRET}"),
+        "--header",
+        "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+        "--request",
+        method,
+        url,
+    ])
 }
 
 /// `cairn` for a user whose configuration and working directory are `home`, and who has the server's credentials.

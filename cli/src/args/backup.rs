@@ -147,11 +147,15 @@ impl ChoiceArgs {
 pub enum TargetCommand {
     /// Test a bucket or a directory, and create or open the repository in it
     ///
-    /// S3 credentials come from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. They are saved with the
-    /// repository's key in ~/.config/cairn/backup-targets. Later commands prefer the variables if they are set.
+    /// Credentials come from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN for s3, from
+    /// GOOGLE_SERVICE_ACCOUNT_KEY for gcs, and from AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN for azure. They are saved
+    /// with the repository's key in ~/.config/cairn/backup-targets. Later commands prefer the variables if they are set,
+    /// unless the target has an --identity.
     #[command(after_help = "Examples:
   cairn backup target add vault s3 s3://backups/prod --region eu-central-1 --recovery-key-file vault.key
   cairn backup target add vault s3 https://s3.example.com/backups --recovery-key-file vault.key
+  cairn backup target add vault gcs gs://backups/prod --identity instance --recovery-key-file vault.key
+  cairn backup target add vault azure https://acme.blob.core.windows.net/backups --recovery-key-file vault.key
   cairn backup target add nas dir /mnt/backups --recovery-key-file nas.key")]
     Add(TargetAddArgs),
     /// Let another recovery key open a target's repository; earlier keys stay valid
@@ -189,8 +193,22 @@ pub enum TargetCommand {
 pub enum StoreKind {
     /// An S3-compatible bucket.
     S3,
+    /// A bucket of Google Cloud Storage.
+    #[value(alias = "gs")]
+    Gcs,
+    /// A container of Azure Blob Storage.
+    Azure,
     /// A directory, such as one on NFS.
     Dir,
+}
+
+/// Kinds of identities.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum IdentityKind {
+    /// The pod's or task's: IRSA, EKS Pod Identity, an ECS task role, or workload identity on GKE and AKS.
+    Workload,
+    /// The virtual machine's, from its metadata service.
+    Instance,
 }
 
 /// Arguments of `cairn backup target add`.
@@ -207,12 +225,15 @@ pub struct TargetAddArgs {
     /// The recovery key: written for a new repository, read for an existing one; keep it outside the cluster
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: PathBuf,
-    /// The bucket's region
+    /// The S3 bucket's region
     #[arg(long, env = "AWS_REGION", hide_env_values = true, default_value = "us-east-1")]
     pub region: String,
     /// The S3 endpoint for an s3:// URL, if it is not AWS
     #[arg(long, value_name = "URL", env = "AWS_ENDPOINT_URL", hide_env_values = true)]
     pub endpoint: Option<String>,
+    /// Get short-lived credentials from the cloud platform, instead of saving a key
+    #[arg(long, value_name = "KIND", ignore_case = true)]
+    pub identity: Option<IdentityKind>,
 }
 
 /// Arguments of `cairn backup create`.

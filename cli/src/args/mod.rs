@@ -18,7 +18,7 @@ pub use access::{
     AuthorityCommand, AuthorityCreateArgs, AuthorityIssueArgs, AuthorityTokenArgs, ContextCommand, ContextUseArgs,
     LoginArgs,
 };
-pub use backup::{BackupCommand, BackupCreateArgs, RestoreArgs, StoreKind, TargetAddArgs, TargetCommand};
+pub use backup::{BackupCommand, BackupCreateArgs, IdentityKind, RestoreArgs, StoreKind, TargetAddArgs, TargetCommand};
 pub use cluster::{AddArgs, ClusterCommand, ClusterSalvageArgs, InitArgs, RemoveArgs};
 pub use dev::{BASE_PORT_DEFAULT, DISK_SIZE_DEFAULT, DevArgs, ENGINES_DEFAULT};
 pub use disk::{

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use cairn_backup::{Added, Bucket, Credentials, Error, KeyKeeper, Location, RecoveryKey, Target};
+use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, RecoveryKey, Target};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::pod::{Pod, blocking};
-use crate::crds::BackupTarget;
+use crate::crds::{BackupTarget, TargetIdentity};
 
 const TARGETS: &str = "cairn-backup-targets";
 const DEFAULT: &str = "cairn-backup";
@@ -34,15 +34,22 @@ impl Given {
         let Some(url) = &wished.spec.url else {
             return Ok(Location::Dir(wished.spec.directory.clone().unwrap_or_default().into()));
         };
-        let credentials = Credentials::find(|key| String::from_utf8(self.value(key)?).ok());
-        let credentials = credentials.with_context(|| {
+        let provider = Provider::of(url);
+        let credentials: Option<Credentials> = match wished.spec.identity {
+            Some(TargetIdentity::Workload) => Some(Identity::Workload.into()),
+            Some(TargetIdentity::Instance) => Some(Identity::Instance.into()),
+            None => Credentials::find(provider, |key| String::from_utf8(self.value(key)?).ok()),
+        };
+        let credentials: Credentials = credentials.with_context(|| {
             format!(
-                "the Secret {} lacks AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY",
-                self.1.name_any()
+                "the Secret {} lacks credentials: give it {}, or give the target an identity",
+                self.1.name_any(),
+                provider.variables()
             )
         })?;
-        Ok(Location::S3(
-            Bucket::parse(url, wished.spec.region.as_deref().unwrap_or("us-east-1"), None)?,
+        let region: &str = wished.spec.region.as_deref().unwrap_or("us-east-1");
+        Ok(Location::Bucket(
+            Bucket::parse(provider, url, region, None)?,
             credentials,
         ))
     }
@@ -140,7 +147,7 @@ impl Kept {
         let (name, secret): (String, &str) = (wished.name_any(), name_of(wished));
         let given: Given = match self.0.get(secret).await {
             Err(kube::Error::Api(status)) if status.code == 404 => bail!(
-                "there is no Secret {secret}: create it in namespace {}, empty if the target is a directory",
+                "there is no Secret {secret}: create it in namespace {}, empty if the target is a directory or has an identity",
                 pod.namespace
             ),
             Err(kube::Error::Api(status)) if status.code == 403 => {

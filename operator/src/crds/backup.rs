@@ -14,7 +14,7 @@ use super::schedule::Keep;
     version = "v1alpha1",
     kind = "BackupTarget",
     category = "cairn",
-    doc = "An S3 bucket or a directory that stores backups. Deleting this object deletes no backup.",
+    doc = "A bucket or a directory that stores backups. Deleting this object deletes no backup.",
     status = "BackupTargetStatus",
     validation = Rule::new("self.metadata.name.size() <= 63").message("the name has at most 63 characters"),
     validation = Rule::new("has(self.spec.url) != has(self.spec.directory)").message("name either the url of a bucket or a directory"),
@@ -26,10 +26,11 @@ use super::schedule::Keep;
 )]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BackupTargetSpec {
-    /// The bucket's URL: `https://HOST/BUCKET/PREFIX`, or `s3://BUCKET/PREFIX` on AWS.
+    /// The bucket's URL: `https://HOST/BUCKET/PREFIX` for any S3 store, `s3://BUCKET/PREFIX` on AWS,
+    /// `gs://BUCKET/PREFIX` on Google Cloud, or `https://ACCOUNT.blob.core.windows.net/CONTAINER/PREFIX` on Azure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) url: Option<String>,
-    /// The bucket's region. The default is us-east-1.
+    /// An S3 bucket's region. The default is us-east-1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) region: Option<String>,
     /// A directory to use instead of a bucket: /backups or a subdirectory of it. The Helm value backups.volume is
@@ -37,15 +38,26 @@ pub(crate) struct BackupTargetSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^/backups(/[A-Za-z0-9_-]+)?$"))]
     pub(crate) directory: Option<String>,
-    /// A Secret in Cairn's namespace, with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for a bucket. Its recoveryKey is
-    /// read for an existing repository, and written for a new one. It must be listed in the Helm value backups.secrets.
-    /// The default is cairn-backup.
+    /// Takes short-lived credentials from the cloud platform instead of the Secret. Workload is the identity of the
+    /// service accounts cairn-backup and cairn-csi-controller, and Instance is that of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) identity: Option<TargetIdentity>,
+    /// A Secret in Cairn's namespace. For a bucket without an identity, it has AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY, or GOOGLE_SERVICE_ACCOUNT_KEY, or AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN. Its
+    /// recoveryKey is read for an existing repository, and written for a new one. It must be listed in the Helm value
+    /// backups.secrets. The default is cairn-backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) secret_name: Option<String>,
     /// The scrub period in days. All stored data is read once per period, a part each day. The default is 30, and 0
     /// disables scrubbing. Storage providers may charge for the reads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scrub_days: Option<u8>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TargetIdentity {
+    Workload,
+    Instance,
 }
 
 /// The observed state.

@@ -21,6 +21,7 @@ use serde_json::Value;
 
 pub(crate) use backup::{
     Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, BackupTarget, BackupTargetStatus, Frequency,
+    TargetIdentity,
 };
 pub(crate) use cluster::StorageClusterSpec;
 #[cfg(test)]

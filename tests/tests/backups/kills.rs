@@ -237,7 +237,7 @@ fn long_jobs_go_on_and_half_a_volume_is_not_copied() -> Result<()> {
             ensure!(scene.kill_at(
                 create,
                 Victim::Worker,
-                |request| changes(request) && request.contains("/packs/") && request.contains("/2?"),
+                |request| changes(request) && request.contains("/packs/") && request.contains("/2 HTTP/"),
                 0
             )?);
             let made: Value = json(scene.cluster, create)?;

@@ -4,6 +4,7 @@
 mod at_once;
 mod csi;
 mod gate;
+mod identities;
 mod kills;
 #[path = "../watch/label.rs"]
 mod label;
@@ -14,5 +15,6 @@ mod protocol;
 mod refusals;
 mod sharing;
 mod stored;
+mod stores;
 mod upkeep;
 mod user;

@@ -33,7 +33,7 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: An S3 bucket or a directory that stores backups. Deleting this object deletes no backup.
+          description: A bucket or a directory that stores backups. Deleting this object deletes no backup.
           properties:
             spec:
               description: Where backups are kept.
@@ -43,8 +43,16 @@ spec:
                   nullable: true
                   pattern: ^/backups(/[A-Za-z0-9_-]+)?$
                   type: string
+                identity:
+                  description: Takes short-lived credentials from the cloud platform instead of the Secret. Workload is the identity of the service accounts cairn-backup and cairn-csi-controller, and Instance is that of the node.
+                  enum:
+                    - Workload
+                    - Instance
+                    - null
+                  nullable: true
+                  type: string
                 region:
-                  description: The bucket's region. The default is us-east-1.
+                  description: An S3 bucket's region. The default is us-east-1.
                   nullable: true
                   type: string
                 scrubDays:
@@ -54,11 +62,11 @@ spec:
                   nullable: true
                   type: integer
                 secretName:
-                  description: A Secret in Cairn's namespace, with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for a bucket. Its recoveryKey is read for an existing repository, and written for a new one. It must be listed in the Helm value backups.secrets. The default is cairn-backup.
+                  description: A Secret in Cairn's namespace. For a bucket without an identity, it has AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or GOOGLE_SERVICE_ACCOUNT_KEY, or AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN. Its recoveryKey is read for an existing repository, and written for a new one. It must be listed in the Helm value backups.secrets. The default is cairn-backup.
                   nullable: true
                   type: string
                 url:
-                  description: "The bucket's URL: `https://HOST/BUCKET/PREFIX`, or `s3://BUCKET/PREFIX` on AWS."
+                  description: "The bucket's URL: `https://HOST/BUCKET/PREFIX` for any S3 store, `s3://BUCKET/PREFIX` on AWS, `gs://BUCKET/PREFIX` on Google Cloud, or `https://ACCOUNT.blob.core.windows.net/CONTAINER/PREFIX` on Azure."
                   nullable: true
                   type: string
               type: object

@@ -1,6 +1,6 @@
 //! What the commands about backups have in common.
 
-use cairn_backup::{Cluster, Credentials, Error, Location, Repository, Target};
+use cairn_backup::{Cluster, Credentials, Error, Location, Provider, Repository, Target};
 use tokio::runtime::Handle;
 
 use super::known::KnownTargets;
@@ -42,7 +42,10 @@ impl<'a> Job<'a> {
             .holder(name)
             .and_then(|holder| holder.load(name))
             .map_err(|error| told(error).with_remedy("`cairn backup target add --help` says how to add one"))?;
-        if let (Location::S3(_, kept), Some(given)) = (&mut target.location, credentials()) {
+        if let Location::Bucket(bucket, kept) = &mut target.location
+            && !kept.is_identity()
+            && let Some(given) = credentials(bucket.provider())
+        {
             *kept = given;
         }
         Ok(target)
@@ -60,8 +63,8 @@ impl<'a> Job<'a> {
 }
 
 /// Those of the environment.
-pub(super) fn credentials() -> Option<Credentials> {
-    Credentials::find(|name| std::env::var(name).ok())
+pub(super) fn credentials(provider: Provider) -> Option<Credentials> {
+    Credentials::find(provider, |name| std::env::var(name).ok())
 }
 
 /// With its exit code.

@@ -5,11 +5,11 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf, absolute};
 
-use cairn_backup::{Added, Bucket, Error, KeyKeeper, Location, Target, check_name};
+use cairn_backup::{Added, Bucket, Credentials, Error, Identity, KeyKeeper, Location, Provider, Target, check_name};
 use cairn_tls::pem;
 
 use super::job::{Job, credentials, told};
-use crate::args::{StoreKind, TargetAddArgs};
+use crate::args::{IdentityKind, StoreKind, TargetAddArgs};
 use crate::contexts;
 use crate::error::{CliError, Kind};
 use crate::output::remark;
@@ -79,23 +79,54 @@ impl KeyKeeper for StandardOutput {
     }
 }
 
+fn bucket(args: &TargetAddArgs, provider: Provider) -> Result<Location, CliError> {
+    let meant: Option<&str> = match Provider::of(&args.place) {
+        Provider::Google if provider != Provider::Google => Some("gcs"),
+        Provider::Azure if provider != Provider::Azure => Some("azure"),
+        _ => None,
+    };
+    if let Some(kind) = meant {
+        return Err(CliError::new(
+            Kind::Usage,
+            format!("the URL of target '{}' is that of another kind of storage", args.name),
+            format!("write {kind} before it"),
+        ));
+    }
+    let bucket = Bucket::parse(provider, &args.place, &args.region, args.endpoint.as_deref()).map_err(told)?;
+    let given: Option<Credentials> = match args.identity {
+        Some(IdentityKind::Workload) => Some(Identity::Workload.into()),
+        Some(IdentityKind::Instance) => Some(Identity::Instance.into()),
+        None => credentials(provider),
+    };
+    let given: Credentials = given.ok_or_else(|| {
+        CliError::new(
+            Kind::Usage,
+            format!("there are no credentials for {bucket}"),
+            format!("set {}, or choose an --identity", provider.variables()),
+        )
+    })?;
+    Ok(Location::Bucket(bucket, given))
+}
+
 fn location(args: &TargetAddArgs) -> Result<Location, CliError> {
     let refuse = |what: String, remedy: &str| CliError::new(Kind::Usage, what, remedy);
-    if args.kind == StoreKind::S3 {
-        let bucket = Bucket::parse(&args.place, &args.region, args.endpoint.as_deref()).map_err(told)?;
-        let given = credentials().ok_or_else(|| {
-            refuse(
-                format!("there are no credentials for {bucket}"),
-                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-            )
-        })?;
-        return Ok(Location::S3(bucket, given));
+    match args.kind {
+        StoreKind::S3 => return bucket(args, Provider::S3),
+        StoreKind::Gcs => return bucket(args, Provider::Google),
+        StoreKind::Azure => return bucket(args, Provider::Azure),
+        StoreKind::Dir if args.identity.is_some() => {
+            return Err(refuse(
+                "a directory needs no identity".to_owned(),
+                "leave out --identity",
+            ));
+        }
+        StoreKind::Dir => {}
     }
     let path: Option<PathBuf> = absolute(&args.place).ok().filter(|_| !args.place.contains("://"));
     let path: PathBuf = path.ok_or_else(|| {
         refuse(
             format!("'{}' is no directory", args.place),
-            "mount it and name the path, or write s3 for a bucket",
+            "mount it and name the path, or write s3, gcs or azure for a bucket",
         )
     })?;
     keep_apart(&args.recovery_key_file, &path)?;

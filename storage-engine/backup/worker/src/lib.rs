@@ -21,7 +21,7 @@ pub use adding::{Added, KeyKeeper};
 pub use cairn_backup_core::collect::Collected;
 pub use cairn_backup_core::format::{BackupId, Figures, Manifest, Origin, RecoveryKey, check_name};
 pub use cairn_backup_core::{Candidate, Error, Filter, Hold, Listed, Repository, Result};
-pub use cairn_backup_store::{Bucket, Credentials, now_unix_s};
+pub use cairn_backup_store::{Bucket, Credentials, Identity, Provider, now_unix_s};
 pub use cluster::{Cluster, Progress};
 pub use create::{KUBERNETES_LABEL, Made, Order};
 pub use path::BackupPath;

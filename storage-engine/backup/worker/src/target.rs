@@ -10,7 +10,7 @@ use std::{fmt, fs};
 use cairn_backup_core::collect::{Collected, Collection};
 use cairn_backup_core::format::{Id, RepositoryKey, check_name};
 use cairn_backup_core::{Error, Look, Repository, Result, Store};
-use cairn_backup_store::{Bucket, Credentials, Directory, S3, Unproven, random};
+use cairn_backup_store::{Bucket, BucketStore, Credentials, Directory, Unproven, random};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -21,8 +21,9 @@ pub const IDLE_MAX: Duration = Duration::from_secs(86_400);
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Location {
-    /// A bucket.
-    S3(Bucket, Credentials),
+    /// A bucket of any provider.
+    #[serde(rename = "s3")]
+    Bucket(Bucket, Credentials),
     /// A directory, by its absolute path.
     Dir(PathBuf),
 }
@@ -30,7 +31,7 @@ pub enum Location {
 impl Location {
     pub(crate) fn open(&self, runtime: &Handle, patience: Duration) -> Result<Arc<dyn Store>> {
         Ok(match self {
-            Self::S3(bucket, credentials) => Arc::new(S3::open(
+            Self::Bucket(bucket, credentials) => Arc::new(BucketStore::open(
                 bucket.clone(),
                 credentials.clone(),
                 patience,
@@ -43,13 +44,13 @@ impl Location {
     /// Refuses one that cannot lock backups.
     pub fn require_locks(&self, runtime: &Handle, patience: Duration) -> Result<()> {
         match self {
-            Self::S3(bucket, credentials)
-                if S3::open(bucket.clone(), credentials.clone(), patience, runtime.clone())?.can_lock()? =>
+            Self::Bucket(bucket, credentials)
+                if BucketStore::open(bucket.clone(), credentials.clone(), patience, runtime.clone())?.can_lock()? =>
             {
                 Ok(())
             }
             _ => Err(Error::Invalid(format!(
-                "{self} cannot lock backups: that needs a bucket that was made with object lock, and the right to see that it was"
+                "{self} cannot lock backups: that needs an S3 bucket that was made with object lock, and the right to see that it was"
             ))),
         }
     }
@@ -58,7 +59,7 @@ impl Location {
 impl fmt::Display for Location {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::S3(bucket, _) => bucket.fmt(formatter),
+            Self::Bucket(bucket, _) => bucket.fmt(formatter),
             Self::Dir(path) => path.display().fmt(formatter),
         }
     }

@@ -5,5 +5,13 @@ case "$CARGO_BIN_NAME $*" in
 # The linker makes a Mach-O file's UUID from all of it, with the paths of its objects, which the compiler strips only afterwards.
 "cairn "*"--target "*-apple-darwin\ *) set -- "$@" -C link-arg=-Wl,-S ;;
 esac
+# chrono could ask CoreFoundation for the time zone, and only Apple's SDK has that. Nothing calls it; if something did, the link would fail.
+if [ "${CARGO_PKG_NAME-}" = core-foundation-sys ]; then
+    for word; do
+        shift
+        [ "$word" != 'feature="link"' ] || word='feature="default"'
+        set -- "$@" "$word"
+    done
+fi
 exec "$@" "--remap-path-prefix=$CARGO_HOME=/cargo" "--remap-path-prefix=$CAIRN_WORK=/build" \
     "--remap-path-prefix=$CAIRN_SYSROOT=/rust"

@@ -1,4 +1,4 @@
-//! Parses S3 responses, and turns errors into messages for users.
+//! Parses responses, and turns errors into messages for users.
 
 use bytes::Bytes;
 use cairn_backup_core::{Error, Result};
@@ -17,13 +17,34 @@ pub(super) struct Reply {
     pub(super) body: Bytes,
 }
 
-/// The text of a child.
-pub(super) fn text<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
-    node.children().find(|child| child.has_tag_name(name))?.text()
+pub(super) fn child<'a, 'input>(node: Node<'a, 'input>, name: &str) -> Option<Node<'a, 'input>> {
+    node.children().find(|child| child.has_tag_name(name))
 }
 
+/// The text of a child.
+pub(super) fn text<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
+    child(node, name)?.text()
+}
+
+/// Of a time as S3 writes it, or as HTTP and Azure do.
 pub(super) fn unix_s(time: &str) -> Option<u64> {
-    time.parse::<Timestamp>().ok()?.as_second().try_into().ok()
+    time.parse::<Timestamp>()
+        .or_else(|_| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(time))
+        .ok()?
+        .as_second()
+        .try_into()
+        .ok()
+}
+
+/// Somebody else's words, made fit for a message.
+pub(super) fn one_line(text: &str) -> String {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    words
+        .join(" ")
+        .chars()
+        .filter(|character| !character.is_control())
+        .take(300)
+        .collect()
 }
 
 impl Reply {
@@ -42,32 +63,56 @@ impl Reply {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// Of an error. Azure has it in a header too, which is all that the answer to a HEAD has.
+    pub(super) fn code(&self) -> String {
+        self.header("x-ms-error-code")
+            .map_or_else(|| self.field("Code"), str::to_owned)
+    }
+
     pub(super) const fn is_ok(&self) -> bool {
         self.status / 100 == 2
     }
 
     /// A 404 of a proxy, or about the bucket, says nothing of an object.
     pub(super) fn is_absent(&self) -> bool {
-        self.status == 404 && ["NoSuchKey", "NoSuchVersion"].contains(&self.field("Code").as_str())
+        self.status == 404 && ["NoSuchKey", "NoSuchVersion", "BlobNotFound"].contains(&self.code().as_str())
+    }
+
+    /// Whether a creation is refused because the object exists.
+    pub(super) fn is_taken(&self) -> bool {
+        self.status == 412 || self.status == 409 && self.code() == "BlobAlreadyExists"
+    }
+
+    pub(super) fn is_archived(&self) -> bool {
+        !self.is_ok() && ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"].contains(&self.code().as_str())
     }
 
     /// Whether a body has arrived otherwise than its checksums say.
     pub(super) fn is_mismatch(&self) -> bool {
-        let codes: [&str; 4] = [
+        let codes: [&str; 5] = [
             "BadDigest",
             "InvalidDigest",
+            "Md5Mismatch",
             "XAmzContentChecksumMismatch",
             "XAmzContentSHA256Mismatch",
         ];
-        self.status == 400 && codes.contains(&self.field("Code").as_str())
+        // Azure's emulator has no code for it.
+        self.status == 400 && (codes.contains(&self.code().as_str()) || self.field("Message").contains("contentMD5"))
     }
 
     /// Whether a refusal says that it is for a retention or a legal hold.
     pub(super) fn blames_lock(&self) -> bool {
         let words: String = self.words().to_lowercase();
-        ["object lock", "objectlocked", "worm protected"]
-            .iter()
-            .any(|sign| words.contains(sign))
+        [
+            "object lock",
+            "objectlocked",
+            "worm protected",
+            "retentionpolicynotmet",
+            "objectunderactivehold",
+            "blobimmutabledueto",
+        ]
+        .iter()
+        .any(|sign| words.contains(sign))
     }
 
     /// Whether the same request may succeed later.
@@ -79,18 +124,13 @@ impl Reply {
                 "ConditionalRequestConflict",
                 "OperationAborted",
             ]
-            .contains(&self.field("Code").as_str()),
+            .contains(&self.code().as_str()),
             status => matches!(status, 408 | 429 | 500 | 502..=504),
         }
     }
 
     pub(super) fn words(&self) -> String {
-        let all: String = format!("{} {} {}", self.status, self.field("Code"), self.field("Message"));
-        all.trim()
-            .chars()
-            .filter(|character| !character.is_control())
-            .take(300)
-            .collect()
+        one_line(&format!("{} {} {}", self.status, self.code(), self.field("Message")))
     }
 
     pub(super) fn check_clock(&self, bucket: &Bucket) -> Result<()> {
@@ -112,7 +152,10 @@ impl Reply {
             return Ok(self);
         }
         self.check_clock(bucket)?;
-        let remedy: String = match (self.field("Code").as_str(), self.header("x-amz-bucket-region")) {
+        let remedy: String = match (self.code().as_str(), self.header("x-amz-bucket-region")) {
+            ("AuthenticationFailed" | "InvalidAuthenticationInfo" | "AuthenticationRequired" | "NoAuthenticationInformation", _) => format!("the credentials are wrong or have expired: give others as {}", bucket.provider.variables()),
+            ("ContainerNotFound", _) => "make the container first".to_owned(),
+            ("AuthorizationFailure" | "AuthorizationPermissionMismatch", _) => "see that the credentials are right and have that right, and that the account's firewall admits this machine".to_owned(),
             ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => "the credentials have expired: give new ones as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN".to_owned(),
             ("InvalidAccessKeyId" | "XAdminUserNotFound" | "SignatureDoesNotMatch", _) => "the credentials are wrong or were withdrawn: give others as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
             ("NoSuchBucket", _) => "make the bucket first".to_owned(),
@@ -122,7 +165,8 @@ impl Reply {
             ("AccessDenied", _) => "give the credentials that right".to_owned(),
             _ if self.status == 507 => "the store is full: make room, or delete backups".to_owned(),
             _ if self.status / 100 == 3 => format!("it redirects to {}: give the target that address", self.header("location").and_then(|place| place.split('?').next()).unwrap_or("another place")),
-            ("", _) => "see that the URL is that of an S3 API".to_owned(),
+            _ if self.status == 407 => "the proxy wants a password: write it as http://USER:PASSWORD@HOST:PORT in HTTP_PROXY".to_owned(),
+            ("", _) => format!("see that the URL is that of {}", bucket.provider.api()),
             _ => "see the store's log".to_owned(),
         };
         Err(Error::Failed(format!(

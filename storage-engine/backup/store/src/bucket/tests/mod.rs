@@ -1,8 +1,11 @@
 //! The client against a bucket in memory that has one fault.
 
+mod clouds;
+mod routes;
+
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use cairn_backup_core::{Error, Result, Store};
 use tokio::runtime::Runtime;
 use url::Url;
 
-use super::{Bucket, Credentials, S3, checksum};
+use super::{Bucket, BucketStore, Credentials, Provider, checksum};
 use crate::{Unproven, probe};
 
 /// No test runs out of it.
@@ -21,6 +24,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 struct Request {
     method: String,
+    /// As in the request line.
+    target: String,
     key: String,
     query: BTreeMap<String, String>,
     headers: BTreeMap<String, String>,
@@ -30,7 +35,7 @@ struct Request {
 }
 
 enum Answer {
-    /// A status with any headers behind it, and a body.
+    /// A status with any headers behind it, and a body. To a HEAD, only its length is sent.
     Reply(&'static str, Vec<u8>),
     Silence,
     Hangup,
@@ -73,7 +78,7 @@ fn sound(objects: &mut Objects, request: Request) -> Answer {
         ("PUT", _)
             if headers
                 .get("content-md5")
-                .is_some_and(|sum| *sum != checksum::headers(&body)[0].1) =>
+                .is_some_and(|sum| *sum != checksum::headers(Provider::S3, &body)["content-md5"]) =>
         {
             error("400 Bad", "BadDigest")
         }
@@ -113,7 +118,10 @@ fn serve(mut stream: &TcpStream, shared: &Shared, behaviour: Behaviour) -> io::R
     let Some(words) = head.first().map(|line| line.split(' ').collect::<Vec<&str>>()) else {
         return Ok(());
     };
-    let url = Url::parse(&format!("http://store{}", words[1])).unwrap();
+    let url = Url::parse("http://store")
+        .unwrap()
+        .join(words[1].strip_prefix("/account").unwrap_or(words[1]))
+        .unwrap();
     let pairs = head[1..].iter().filter_map(|line| line.split_once(": "));
     let headers: BTreeMap<String, String> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let mut body: Vec<u8> = vec![
@@ -138,6 +146,7 @@ fn serve(mut stream: &TcpStream, shared: &Shared, behaviour: Behaviour) -> io::R
             objects,
             Request {
                 method,
+                target: words[1].to_owned(),
                 key,
                 query,
                 headers,
@@ -153,35 +162,49 @@ fn serve(mut stream: &TcpStream, shared: &Shared, behaviour: Behaviour) -> io::R
                 "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
                 body.len()
             )?;
-            stream.write_all(&body)
+            stream.write_all(if words[0] == "HEAD" { &[] } else { &body })
         }
         Answer::Silence => reader.read(&mut [0]).map(drop),
         Answer::Hangup => Ok(()),
     }
 }
 
-fn with_patience(patience: Duration, behaviour: Behaviour, test: impl FnOnce(Result<S3>)) {
+fn listen(behaviour: Behaviour) -> SocketAddr {
     let (listener, shared) = (TcpListener::bind("127.0.0.1:0").unwrap(), Shared::default());
-    let bucket = Bucket::parse(
-        &format!("http://{}/bucket", listener.local_addr().unwrap()),
-        "here",
-        None,
-    )
-    .unwrap();
+    let address: SocketAddr = listener.local_addr().unwrap();
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let shared: Shared = Arc::clone(&shared);
             thread::spawn(move || serve(&stream, &shared, behaviour));
         }
     });
-    let (runtime, credentials) = (
-        Runtime::new().unwrap(),
-        Credentials::find(|_| Some("test".to_owned())).unwrap(),
-    );
-    test(S3::open(bucket, credentials, patience, runtime.handle().clone()));
+    address
 }
 
-fn with(behaviour: Behaviour, test: impl FnOnce(S3)) {
+/// A bucket, and a key that is fit for it.
+fn place(provider: Provider, url: &str) -> (Bucket, Credentials) {
+    let key: &str = match provider {
+        Provider::Google => r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#,
+        Provider::S3 | Provider::Azure => "test",
+    };
+    (
+        Bucket::parse(provider, url, "here", None).unwrap(),
+        Credentials::find(provider, |_| Some(key.to_owned())).unwrap(),
+    )
+}
+
+fn with_patience(patience: Duration, behaviour: Behaviour, test: impl FnOnce(Result<BucketStore>)) {
+    let (bucket, credentials) = place(Provider::S3, &format!("http://{}/bucket", listen(behaviour)));
+    let runtime = Runtime::new().unwrap();
+    test(BucketStore::open(
+        bucket,
+        credentials,
+        patience,
+        runtime.handle().clone(),
+    ));
+}
+
+fn with(behaviour: Behaviour, test: impl FnOnce(BucketStore)) {
     with_patience(PATIENCE, behaviour, |store| test(store.unwrap()));
 }
 
@@ -190,7 +213,7 @@ fn pack() -> Bytes {
     (0..=u8::MAX).cycle().take(200_000).collect()
 }
 
-fn keeps_a_pack(store: &S3) {
+fn keeps_a_pack(store: &BucketStore) {
     assert_eq!(store.create("packs/0", pack(), None).wait(), Ok(true));
     assert!(store.read("packs/0", Span::Whole).wait() == Ok(Some(pack())));
 }
@@ -269,7 +292,9 @@ fn the_first_request_is_repeated_and_redirects_are_followed() {
     let moody: Behaviour = |objects, mut request| match (request.key.as_str(), request.earlier) {
         ("", 0) => error("503 Busy", "SlowDown"),
         ("packs/0", _) => Answer::Reply("307 Moved\r\nlocation: /bucket/moved?X-Amz-Signature=old", Vec::new()),
-        ("moved", _) if request.query["X-Amz-Signature"] == "old" => error("403 No", "SignatureDoesNotMatch"),
+        _ if request.target.contains("X-Amz") || !request.headers["authorization"].starts_with("AWS4-HMAC-SHA256 ") => {
+            error("403 No", "SignatureDoesNotMatch")
+        }
         _ => {
             request.key = request.key.replace("moved", "packs/0");
             sound(objects, request)
@@ -309,4 +334,24 @@ fn retentions_of_either_mode_and_archives_are_understood() {
             Err(Error::Damaged { .. })
         ));
     });
+}
+
+#[test]
+fn a_key_that_fits_in_no_header_is_refused() {
+    let (bucket, _) = place(Provider::S3, &format!("http://{}/bucket", listen(sound)));
+    let (runtime, broken) = (
+        Runtime::new().unwrap(),
+        Credentials::find(Provider::S3, |_| Some("two\nlines".to_owned())),
+    );
+    let opened: Result<BucketStore> = BucketStore::open(bucket, broken.unwrap(), PATIENCE, runtime.handle().clone());
+    assert!(matches!(opened, Err(Error::Invalid(why)) if why.contains("line break")));
+}
+
+#[test]
+fn an_s3_target_is_stored_as_earlier_releases_read_and_write_it() {
+    let text: &str =
+        r#"[{"url":"http://h/b/","prefix":"x/","region":"here"},{"key_id":"test","secret":"test","token":"test"}]"#;
+    let made: (Bucket, Credentials) = place(Provider::S3, "http://h/b/x");
+    assert_eq!(serde_json::to_string(&made).unwrap(), text);
+    assert!(serde_json::from_str::<(Bucket, Credentials)>(text).unwrap() == made);
 }

@@ -1,7 +1,9 @@
 //! Makes sure that an object has arrived as it was sent.
 //!
-//! Each upload has two checksums, since stores differ in which they compare. An entity tag that is the content's MD5 settles it. Without
-//! one, the store is sent wrong checksums once. If it takes those, every upload is read back.
+//! Each upload has its MD5, and for S3 a CRC32C too, since those stores differ in which they compare. An entity tag that is the content's
+//! MD5 settles it. Without one, the store is sent wrong checksums once. If it takes those, every upload is read back.
+
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,20 +15,22 @@ use md5::{Digest as _, Md5};
 
 use super::Objects;
 use super::client::Call;
+use super::provider::Provider;
 use super::reply::Reply;
 use crate::probe::FOLDER;
 use crate::task::random;
 
 const MD5: &str = "content-md5";
 
-pub(super) fn headers(body: &[u8]) -> [(&'static str, String); 2] {
-    [
-        (MD5, STANDARD.encode(Md5::digest(body))),
-        (
+pub(super) fn headers(provider: Provider, body: &[u8]) -> BTreeMap<&'static str, String> {
+    let mut sums: BTreeMap<&'static str, String> = [(MD5, STANDARD.encode(Md5::digest(body)))].into();
+    if provider.is_s3() {
+        sums.insert(
             "x-amz-checksum-crc32c",
             STANDARD.encode(crc32c::crc32c(body).to_be_bytes()),
-        ),
-    ]
+        );
+    }
+    sums
 }
 
 fn is_acknowledged(call: &Call, reply: &Reply) -> bool {
@@ -41,8 +45,9 @@ impl Objects {
     pub(super) async fn compares_checksums(&self) -> Result<bool> {
         let trial = async || {
             let key: String = format!("{FOLDER}{}", Id(random()?));
-            let mut call = Call::put(&key, Bytes::from_static(b"as it arrives"));
-            call.headers.extend(headers(b"as it was sent"));
+            let provider: Provider = self.client.bucket.provider;
+            let mut call = Call::put(provider, &key, Bytes::from_static(b"as it arrives"));
+            call.headers.extend(headers(provider, b"as it was sent"));
             call.expects_mismatch = true;
             let reply: Reply = self.client.ask(&call).await?;
             if reply.is_ok() {

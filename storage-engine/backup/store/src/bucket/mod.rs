@@ -1,17 +1,26 @@
-//! A store in an S3 bucket.
+//! A store in a bucket of S3, Google or Azure.
 //!
-//! In a versioned bucket, an object is its *oldest* version. Object Lock protects only a version: anyone with credentials can put a newer
-//! version or a delete marker on top, and that must not hide the data. Deleting an object deletes all its versions, so that the space is
-//! freed.
+//! The crate `object_store` obtains credentials and signs. The requests are made here, for all three: that crate's own send no MD5, take any
+//! 404 for an absent object, and tell nothing of archives, versions or locks.
+//!
+//! Only with S3 are versions and locks used. In a versioned bucket, an object is its *oldest* version. Object Lock protects only a version:
+//! anyone with credentials can put a newer version or a delete marker on top, and that must not hide the data. Deleting an object deletes
+//! all its versions, so that the space is freed.
 
 mod checksum;
 mod client;
+mod credentials;
+mod identities;
 mod listing;
+mod provider;
+mod proxy;
 mod reply;
 mod settings;
+mod signing;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod transport;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,22 +29,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_backup_core::store::{Object, Span};
 use cairn_backup_core::{Error, Pending, Result, Store};
+use hyper::Method;
 use jiff::Timestamp;
-use rusty_s3::Method;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
 use crate::task::{now_unix_s, spawn};
 use client::{Call, Client};
+pub use credentials::{Credentials, Identity};
 use listing::{Entry, Listing};
+pub use provider::Provider;
+use proxy::Routes;
 use reply::Reply;
-pub use settings::{Bucket, Credentials};
+pub use settings::Bucket;
 
 /// First versions that are remembered.
 const VERSIONS_MAX: usize = 16 << 10;
 
 /// See the module.
-pub struct S3 {
+pub struct BucketStore {
     objects: Arc<Objects>,
     runtime: Handle,
 }
@@ -48,19 +60,15 @@ struct Objects {
     compares: OnceCell<bool>,
 }
 
-impl S3 {
+impl BucketStore {
     /// A store that does not answer is waited for as long as `patience` says.
     pub fn open(bucket: Bucket, credentials: Credentials, patience: Duration, runtime: Handle) -> Result<Self> {
-        let client = Client::new(bucket, credentials, patience)?;
-        let reply: Reply = runtime.block_on(client.ask(&Call::new(Method::Get, None).with("versioning", "")))?;
-        reply.check_clock(&client.bucket)?;
-        let knows_versions: bool =
-            !matches!(reply.status, 405 | 501) && reply.field("Code") != "VersioningNotConfigured";
-        let is_versioned: bool = knows_versions
-            && !reply
-                .accepted(&client.bucket, "say whether the bucket keeps versions")?
-                .field("Status")
-                .is_empty();
+        let routes = Routes::find(|name| std::env::var(name).ok());
+        Self::over(Client::new(bucket, credentials, routes, patience)?, runtime)
+    }
+
+    fn over(client: Client, runtime: Handle) -> Result<Self> {
+        let is_versioned: bool = client.bucket.provider.is_s3() && runtime.block_on(is_versioned(&client))?;
         Ok(Self {
             objects: Arc::new(Objects {
                 client,
@@ -74,10 +82,13 @@ impl S3 {
 
     /// Whether the bucket was made with object lock.
     pub fn can_lock(&self) -> Result<bool> {
+        if !self.objects.client.bucket.provider.is_s3() {
+            return Ok(false);
+        }
         let reply: Reply = self.runtime.block_on(
             self.objects
                 .client
-                .ask(&Call::new(Method::Get, None).with("object-lock", "")),
+                .ask(&Call::new(Method::GET, None).with("object-lock", "")),
         )?;
         Ok(reply.field("ObjectLockEnabled") == "Enabled")
     }
@@ -91,7 +102,7 @@ impl S3 {
     }
 }
 
-impl Store for S3 {
+impl Store for BucketStore {
     fn location(&self) -> String {
         self.objects.client.bucket.to_string()
     }
@@ -184,16 +195,19 @@ impl Objects {
     }
 
     async fn create(&self, key: &str, content: Bytes, lock: Option<u64>) -> Result<bool> {
-        let mut call = Call::put(key, content);
-        call.headers.insert("if-none-match", "*".to_owned());
+        let provider: Provider = self.client.bucket.provider;
+        let mut call = Call::put(provider, key, content);
+        let (condition, value): (&str, &str) = provider.condition();
+        call.headers.insert(condition, value.to_owned());
         if let Some(until) = lock {
+            self.require_s3()?;
             call.headers.extend([
                 ("x-amz-object-lock-mode", "COMPLIANCE".to_owned()),
                 ("x-amz-object-lock-retain-until-date", date(until)?),
             ]);
         }
         let reply: Reply = self.client.ask(&call).await?;
-        if reply.status == 412 {
+        if reply.is_taken() {
             // Packs and layers have one writer: it is this one's, from a request that was repeated.
             if key.starts_with("packs/") || key.starts_with("layers/") {
                 self.confirm(key, &call, &reply).await?;
@@ -205,8 +219,32 @@ impl Objects {
         self.confirm(key, &call, &reply).await.map(|()| true)
     }
 
-    async fn read(&self, key: &str, span: Span) -> Result<Option<Bytes>> {
-        let mut call = Call::new(Method::Get, Some(key));
+    /// `None` without such an object.
+    async fn length(&self, key: &str) -> Result<Option<u64>> {
+        let Some(reply) = self.ask(key, Call::new(Method::HEAD, Some(key))).await? else {
+            return Ok(None);
+        };
+        let bucket: &Bucket = &self.client.bucket;
+        let reply: Reply = reply.accepted(bucket, &format!("read {key}"))?;
+        let length: Option<u64> = reply.header("content-length").and_then(|length| length.parse().ok());
+        length
+            .map(Some)
+            .ok_or_else(|| Error::Failed(format!("the store at {bucket} does not say how long {key} is")))
+    }
+
+    async fn read(&self, key: &str, mut span: Span) -> Result<Option<Bytes>> {
+        // Azure has no ranges that count from the end.
+        if let (Provider::Azure, Span::Last(bytes)) = (self.client.bucket.provider, span) {
+            let Some(length) = self.length(key).await? else {
+                return Ok(None);
+            };
+            span = if length > bytes {
+                Span::At(length - bytes, bytes)
+            } else {
+                Span::Whole
+            };
+        }
+        let mut call = Call::new(Method::GET, Some(key));
         call.headers.extend(match span {
             Span::Whole => None,
             Span::At(offset, bytes) => Some(("range", format!("bytes={offset}-{}", offset + bytes - 1))),
@@ -215,7 +253,7 @@ impl Objects {
         match self.ask(key, call).await? {
             None => Ok(None),
             Some(Reply { status: 416, .. }) => Ok(Some(Bytes::new())),
-            Some(reply) if !reply.is_ok() && reply.field("Code") == "InvalidObjectState" => Err(Error::Damaged {
+            Some(reply) if reply.is_archived() => Err(Error::Damaged {
                 key: key.to_owned(),
                 how: "is archived, and cannot be read until the store has brought it back",
             }),
@@ -234,7 +272,7 @@ impl Objects {
             false => vec![None],
         };
         for version in versions {
-            let mut call = Call::new(Method::Delete, Some(key));
+            let mut call = Call::new(Method::DELETE, Some(key));
             call.query.extend(version.map(|version| ("versionId", version)));
             let reply: Reply = self.client.ask(&call).await?;
             if reply.is_ok() || reply.is_absent() {
@@ -260,20 +298,37 @@ impl Objects {
     }
 
     async fn locked_until(&self, key: &str, modes: &[&str]) -> Result<Option<u64>> {
+        if !self.client.bucket.provider.is_s3() {
+            return Ok(None);
+        }
         let reply: Option<Reply> = self
-            .ask(key, Call::new(Method::Get, Some(key)).with("retention", ""))
+            .ask(key, Call::new(Method::GET, Some(key)).with("retention", ""))
             .await?;
         Ok(reply
             .filter(|reply| modes.contains(&reply.field("Mode").as_str()))
             .and_then(|reply| reply::unix_s(&reply.field("RetainUntilDate"))))
     }
 
+    /// The others would ignore the headers of a lock, and take a retention for the object's new content.
+    fn require_s3(&self) -> Result<()> {
+        match self.client.bucket.provider {
+            Provider::S3 => Ok(()),
+            _ => Err(Error::Invalid(format!(
+                "{} cannot lock backups: that needs an S3 bucket with object lock",
+                self.client.bucket
+            ))),
+        }
+    }
+
     async fn lock(&self, key: &str, until: u64) -> Result<()> {
+        self.require_s3()?;
         let body: String = format!(
             "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>",
             date(until)?
         );
-        let reply: Option<Reply> = self.ask(key, Call::put(key, body.into()).with("retention", "")).await?;
+        let reply: Option<Reply> = self
+            .ask(key, Call::put(Provider::S3, key, body.into()).with("retention", ""))
+            .await?;
         let reply: Reply = reply.ok_or_else(|| Error::Damaged {
             key: key.to_owned(),
             how: "is missing",
@@ -284,6 +339,16 @@ impl Objects {
         }
         reply.accepted(&self.client.bucket, &format!("lock {key}")).map(|_| ())
     }
+}
+
+async fn is_versioned(client: &Client) -> Result<bool> {
+    let reply: Reply = client.ask(&Call::new(Method::GET, None).with("versioning", "")).await?;
+    reply.check_clock(&client.bucket)?;
+    if matches!(reply.status, 405 | 501) || reply.code() == "VersioningNotConfigured" {
+        return Ok(false);
+    }
+    let reply: Reply = reply.accepted(&client.bucket, "say whether the bucket keeps versions")?;
+    Ok(!reply.field("Status").is_empty())
 }
 
 fn date(unix_s: u64) -> Result<String> {

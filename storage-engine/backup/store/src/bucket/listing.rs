@@ -2,11 +2,12 @@
 
 use cairn_backup_core::store::Object;
 use cairn_backup_core::{Error, Result};
+use hyper::Method;
 use roxmltree::Node;
-use rusty_s3::Method;
 
 use super::client::{Call, Client};
-use super::reply::{Reply, text, unix_s};
+use super::provider::Provider;
+use super::reply::{Reply, child, text, unix_s};
 
 /// An object or one version of it. Those of a key come one after the other, the newest first.
 pub(super) struct Entry {
@@ -22,10 +23,12 @@ pub(super) struct Listing<'a> {
 
 impl<'a> Listing<'a> {
     pub(super) fn new(client: &'a Client, prefix: &str, with_versions: bool) -> Self {
-        let call = Call::new(Method::Get, None).with("prefix", &format!("{}{prefix}", client.bucket.prefix));
+        let call = Call::new(Method::GET, None).with("prefix", &format!("{}{prefix}", client.bucket.prefix));
         Self {
             client,
-            next: Some(if with_versions {
+            next: Some(if client.bucket.provider == Provider::Azure {
+                call.with("restype", "container").with("comp", "list")
+            } else if with_versions {
                 call.with("versions", "")
             } else {
                 call.with("list-type", "2")
@@ -41,13 +44,49 @@ impl<'a> Listing<'a> {
             .await?
             .accepted(&self.client.bucket, "list objects")?;
         // What is not understood must not pass for "nothing there".
-        let entries: Option<Vec<Entry>> = self.read(&reply, call);
+        let entries: Option<Vec<Entry>> = match self.client.bucket.provider {
+            Provider::Azure => self.read_blobs(&reply, call),
+            Provider::S3 | Provider::Google => self.read(&reply, call),
+        };
         entries.map(Some).ok_or_else(|| {
             Error::Failed(format!(
-                "{} answers with something that is no list of objects: see that the URL is that of an S3 API",
-                self.client.bucket
+                "{} answers with something that is no list of objects: see that the URL is that of {}",
+                self.client.bucket,
+                self.client.bucket.provider.api()
             ))
         })
+    }
+
+    /// A page may be empty and yet not the last.
+    fn read_blobs(&mut self, reply: &Reply, call: Call) -> Option<Vec<Entry>> {
+        let document = reply.document()?;
+        let root: Node<'_, '_> = document.root_element();
+        if let Some(marker) = text(root, "NextMarker") {
+            let is_new: bool = call.query.get("marker").is_none_or(|last| last != marker);
+            self.next = Some(is_new.then(|| call.with("marker", marker))?);
+        }
+        let mut entries: Vec<Entry> = Vec::new();
+        for blob in child(root, "Blobs")?
+            .children()
+            .filter(|node| node.has_tag_name("Blob"))
+        {
+            let properties: Node<'_, '_> = child(blob, "Properties")?;
+            // An account with a hierarchical namespace lists its folders too.
+            if text(properties, "ResourceType") == Some("directory") {
+                continue;
+            }
+            entries.push(Entry {
+                object: Object {
+                    key: text(blob, "Name")?.strip_prefix(&self.client.bucket.prefix)?.to_owned(),
+                    bytes: text(properties, "Content-Length")?.parse().ok()?,
+                    written_unix_s: unix_s(text(properties, "Last-Modified")?)?,
+                    is_archived: text(properties, "AccessTier") == Some("Archive"),
+                },
+                version: None,
+                is_delete_marker: false,
+            });
+        }
+        Some(entries)
     }
 
     fn read(&mut self, reply: &Reply, mut call: Call) -> Option<Vec<Entry>> {

@@ -1,0 +1,84 @@
+//! What opens a bucket: a key that is kept with the target, or the name of an identity that the platform gives to whoever runs.
+
+use serde::{Deserialize, Serialize};
+
+use super::provider::Provider;
+
+/// Where short-lived credentials come from. None is asked unless a target names it, and none stands in for another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Identity {
+    /// That of the pod or task.
+    Workload,
+    /// That of the virtual machine, from its metadata service.
+    Instance,
+}
+
+/// See the module. The fields tell the kinds apart, so that an access key is stored as it always was.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Secret {
+    AccessKey {
+        key_id: String,
+        secret: String,
+        token: Option<String>,
+    },
+    ServiceAccount {
+        service_account: String,
+    },
+    AccountKey {
+        account_key: String,
+    },
+    SasToken {
+        sas_token: String,
+    },
+    None {
+        identity: Identity,
+    },
+}
+
+/// A key or an identity.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Credentials(pub(super) Secret);
+
+/// A variable that is blank is not set.
+pub(super) fn filled(value: Option<String>) -> Option<String> {
+    value
+        .map(|value| value.trim().to_owned())
+        .filter(|value| !value.is_empty())
+}
+
+impl Credentials {
+    /// A key from the provider's usual variables, which `variable` looks up.
+    pub fn find(provider: Provider, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let get = |name: &str| filled(variable(name));
+        Some(Self(match provider {
+            Provider::S3 => Secret::AccessKey {
+                key_id: get("AWS_ACCESS_KEY_ID")?,
+                secret: get("AWS_SECRET_ACCESS_KEY")?,
+                token: get("AWS_SESSION_TOKEN"),
+            },
+            Provider::Google => Secret::ServiceAccount {
+                service_account: get("GOOGLE_SERVICE_ACCOUNT_KEY")?,
+            },
+            Provider::Azure => match get("AZURE_STORAGE_KEY") {
+                Some(account_key) => Secret::AccountKey { account_key },
+                None => Secret::SasToken {
+                    sas_token: get("AZURE_STORAGE_SAS_TOKEN")?,
+                },
+            },
+        }))
+    }
+
+    /// Whether they name an identity, and hold no key.
+    pub const fn is_identity(&self) -> bool {
+        matches!(self.0, Secret::None { .. })
+    }
+}
+
+impl From<Identity> for Credentials {
+    fn from(identity: Identity) -> Self {
+        Self(Secret::None { identity })
+    }
+}

@@ -1,0 +1,218 @@
+//! Sets up the providers of `object_store`, which fetch short-lived credentials and renew them before they expire.
+//!
+//! Left to itself, that crate falls back on the machine's metadata service whenever variables are missing. Where there is none, a command
+//! would hang; where there is one, it would act as the machine. So its builders get only the variables of the identity that the target
+//! names, and only a complete set. They repeat no request: the client does, within its patience.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cairn_backup_core::{Error, Result};
+use hyper::{Request, Uri};
+use object_store::aws::{AmazonS3Builder, AwsCredentialProvider};
+use object_store::azure::{AzureCredentialProvider, MicrosoftAzureBuilder};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
+use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
+
+use super::credentials::{Identity, filled};
+use super::proxy::is_loopback;
+use super::transfer::{AnyError, Pulse};
+use super::transport::Transport;
+
+/// The builders want a bucket's name, which their credentials do not depend on.
+const ANY: &str = "any";
+
+/// The variables that an identity needs, and those that it may have.
+type Variables = (&'static [&'static str], &'static [&'static str]);
+
+/// Web identity (IRSA), ECS and EKS Pod Identity, in the order of Amazon's own clients.
+const AWS_WORKLOADS: [Variables; 3] = [
+    (
+        &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
+        &["AWS_ROLE_SESSION_NAME", "AWS_ENDPOINT_URL_STS"],
+    ),
+    (&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"], &[]),
+    (
+        &[
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        ],
+        &[],
+    ),
+];
+const AZURE_WORKLOAD: Variables = (
+    &["AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_ID", "AZURE_TENANT_ID"],
+    &["AZURE_AUTHORITY_HOST"],
+);
+const AZURE_INSTANCE: Variables = (&[], &["AZURE_CLIENT_ID", "IDENTITY_ENDPOINT"]);
+const AWS_METADATA: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
+/// The crate panics if one of these is no URL.
+const URLS: [&str; 5] = [
+    AWS_METADATA,
+    "AWS_ENDPOINT_URL_STS",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AZURE_AUTHORITY_HOST",
+    "IDENTITY_ENDPOINT",
+];
+
+fn variable(name: &str) -> Result<Option<String>> {
+    let value: Option<String> = filled(std::env::var(name).ok());
+    match value {
+        Some(url) if URLS.contains(&name) => match url.parse::<Uri>().is_ok_and(|uri| uri.scheme().is_some()) {
+            true => Ok(Some(url.trim_end_matches('/').to_owned())),
+            false => Err(Error::Invalid(format!(
+                "{name} is '{}', which is no URL: write https://HOST, or unset it",
+                url.escape_debug()
+            ))),
+        },
+        value => Ok(value),
+    }
+}
+
+/// The first of these sets that is complete, with its names as the crate's keys.
+fn settings<Key: std::str::FromStr<Err = object_store::Error>>(choices: &[Variables]) -> Result<Vec<(Key, String)>> {
+    let is_set = |name: &&str| filled(std::env::var(name).ok()).is_some();
+    let Some((needed, optional)) = choices.iter().find(|(needed, _)| needed.iter().all(is_set)) else {
+        let all: Vec<String> = choices.iter().map(|(needed, _)| needed.join(" and ")).collect();
+        return Err(Error::Invalid(format!(
+            "the target uses a workload identity, and this process has none: it needs {}; give its service account an identity and restart its pod, or give the target a key",
+            all.join(", or ")
+        )));
+    };
+    let mut found: Vec<(Key, String)> = Vec::new();
+    for name in needed.iter().chain(*optional) {
+        if let Some(value) = variable(name)? {
+            found.push((name.to_lowercase().parse().map_err(|error| unusable(&error))?, value));
+        }
+    }
+    Ok(found)
+}
+
+fn unusable(error: &object_store::Error) -> Error {
+    Error::Invalid(format!("the target's identity cannot be used: {error}"))
+}
+
+fn once() -> RetryConfig {
+    RetryConfig {
+        max_retries: 0,
+        ..RetryConfig::default()
+    }
+}
+
+pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Result<AwsCredentialProvider> {
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(ANY)
+        .with_region(region)
+        .with_retry(once())
+        .with_http_connector(Service::new(transport));
+    if identity == Identity::Workload {
+        for (key, value) in settings(&AWS_WORKLOADS)? {
+            builder = builder.with_config(key, value);
+        }
+    } else if let Some(endpoint) = variable(AWS_METADATA)? {
+        builder = builder.with_metadata_endpoint(endpoint);
+    }
+    Ok(Arc::clone(
+        builder.build().map_err(|error| unusable(&error))?.credentials(),
+    ))
+}
+
+pub(super) fn azure(identity: Identity, transport: &Transport) -> Result<AzureCredentialProvider> {
+    let (kind, variables): (&str, Variables) = match identity {
+        Identity::Workload => ("workload_identity", AZURE_WORKLOAD),
+        Identity::Instance => ("managed_identity", AZURE_INSTANCE),
+    };
+    let mut builder = MicrosoftAzureBuilder::new()
+        .with_account(ANY)
+        .with_container_name(ANY)
+        .with_credential_type(kind)
+        .with_retry(once())
+        .with_http_connector(Service::new(transport));
+    for (key, value) in settings(&[variables])? {
+        builder = builder.with_config(key, value);
+    }
+    Ok(Arc::clone(
+        builder.build().map_err(|error| unusable(&error))?.credentials(),
+    ))
+}
+
+/// Without a key, Google's application default credentials: its metadata service answers for pods and for machines alike.
+pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCredentialProvider> {
+    let builder = GoogleCloudStorageBuilder::new()
+        .with_bucket_name(ANY)
+        .with_retry(once())
+        .with_http_connector(Service::new(transport));
+    let built = match (key, variable("GOOGLE_APPLICATION_CREDENTIALS")?) {
+        // The crate's error may quote the key.
+        (Some(key), _) => builder.with_service_account_key(key).build().map_err(|_| {
+            Error::Invalid(
+                "GOOGLE_SERVICE_ACCOUNT_KEY is no key of a service account: give it the content of the key's JSON file"
+                    .to_owned(),
+            )
+        }),
+        (None, Some(path)) => builder
+            .with_application_credentials(path)
+            .build()
+            .map_err(|error| unusable(&error)),
+        (None, None) => builder.build().map_err(|error| unusable(&error)),
+    };
+    Ok(Arc::clone(built?.credentials()))
+}
+
+/// Carries the crate's requests. Whatever may pass becomes an [`HttpError`], and nothing else does.
+#[derive(Debug)]
+struct Service {
+    transport: Transport,
+    allows_plain: bool,
+}
+
+impl Service {
+    fn new(transport: &Transport) -> Self {
+        Self {
+            transport: transport.for_identities(),
+            allows_plain: false,
+        }
+    }
+
+    async fn exchange(&self, request: HttpRequest) -> std::result::Result<HttpResponse, AnyError> {
+        let (head, body) = request.into_parts();
+        if head.uri.scheme_str() != Some("https") && !self.allows_plain && !is_loopback(&head.uri) {
+            let mut refusal = HttpResponse::new("its URL must begin with https://".to_owned().into());
+            *refusal.status_mut() = hyper::StatusCode::FORBIDDEN;
+            return Ok(refusal);
+        }
+        let body: Bytes = body.as_bytes().cloned().unwrap_or_default();
+        let reply = self
+            .transport
+            .exchange(Request::from_parts(head, body), &Pulse::new())
+            .await?;
+        if reply.may_pass() {
+            return Err(reply.words().into());
+        }
+        Ok(hyper::Response::builder()
+            .status(reply.status)
+            .body(reply.body.into())?)
+    }
+}
+
+impl HttpConnector for Service {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(Self {
+            transport: self.transport.clone(),
+            allows_plain: options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true"),
+        }))
+    }
+}
+
+#[async_trait]
+impl HttpService for Service {
+    async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
+        self.exchange(request)
+            .await
+            .map_err(|error| HttpError::new_boxed(HttpErrorKind::Unknown, error))
+    }
+}

@@ -1,0 +1,178 @@
+//! A bucket's location.
+
+use cairn_backup_core::{Error, Result};
+use serde::{Deserialize, Serialize};
+use url::Url;
+
+use super::provider::Provider;
+
+const GOOGLE: &str = "https://storage.googleapis.com";
+
+/// A bucket, or a folder in one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Bucket {
+    /// The bucket's URL, with a slash at its end.
+    pub(super) url: String,
+    /// Empty, or with a slash at its end.
+    pub(super) prefix: String,
+    /// Only S3 has one.
+    pub(super) region: String,
+    #[serde(default, skip_serializing_if = "Provider::is_s3")]
+    pub(super) provider: Provider,
+}
+
+impl Bucket {
+    /// Whose protocol it speaks.
+    pub const fn provider(&self) -> Provider {
+        self.provider
+    }
+
+    /// Azure's storage account: the first label of the host, or else, as in its emulator, the first part of the path.
+    pub(super) fn account(&self) -> &str {
+        let mut parts = self.url.split('/').skip(2);
+        match parts.next().and_then(|host| host.split_once('.')) {
+            Some((account, domain)) if names_account(domain) => account,
+            _ => parts.next().unwrap_or_default(),
+        }
+    }
+
+    /// Of `https://HOST/BUCKET/PREFIX`, of `gs://BUCKET/PREFIX`, or of `s3://BUCKET/PREFIX` at `endpoint` or at AWS.
+    pub fn parse(provider: Provider, text: &str, region: &str, endpoint: Option<&str>) -> Result<Self> {
+        let refuse = |why: &str| {
+            Error::Invalid(format!(
+                "'{}' is no URL of a bucket: {why}; write {}",
+                text.escape_debug(),
+                provider.forms()
+            ))
+        };
+        if text.contains(['@', '?', '#']) {
+            // It is not repeated: there may be a secret in it.
+            return Err(Error::Invalid(format!(
+                "the URL of a bucket has no '@', '?' or '#': give credentials as {}",
+                provider.variables()
+            )));
+        }
+        let aws: String = format!("https://s3.{region}.amazonaws.com");
+        let whole: String = match (provider, text.split_once("://")) {
+            (Provider::S3, Some((scheme, rest))) if scheme.eq_ignore_ascii_case("s3") => {
+                format!("{}/{rest}", endpoint.unwrap_or(&aws).trim_end_matches('/'))
+            }
+            (Provider::Google, Some((scheme, rest))) if scheme.eq_ignore_ascii_case("gs") => format!("{GOOGLE}/{rest}"),
+            _ => text.to_owned(),
+        };
+        let url: Url = Url::parse(&whole)
+            .ok()
+            .filter(|url| ["http", "https"].contains(&url.scheme()))
+            .ok_or_else(|| refuse("it has no such scheme and host"))?;
+        if !url
+            .path()
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"/-._".contains(&byte))
+        {
+            return Err(refuse("bucket and prefix consist of letters, digits, '-', '_' and '.'"));
+        }
+        let mut parts = url
+            .path()
+            .split('/')
+            .filter(|part| !part.is_empty())
+            .map(|part| format!("{part}/"));
+        let host: &str = url.host_str().unwrap_or_default();
+        // PrivateLink's hosts begin with the word "bucket", and not with one's name.
+        let is_in_host: bool =
+            host.ends_with(".amazonaws.com") && host.contains(".s3.") && !host.starts_with("bucket.vpce-");
+        let depth: usize = match provider {
+            Provider::S3 if is_in_host => 0,
+            Provider::Azure if !host.split_once('.').is_some_and(|(_, domain)| names_account(domain)) => 2,
+            _ => 1,
+        };
+        let bucket: Option<String> = (0..depth).map(|_| parts.next()).collect();
+        let bucket: String = bucket.ok_or_else(|| refuse("it names none"))?;
+        Ok(Self {
+            url: format!("{}/{bucket}", url.origin().ascii_serialization()),
+            prefix: parts.collect(),
+            region: if provider.is_s3() { region } else { "" }.to_owned(),
+            provider,
+        })
+    }
+}
+
+/// Whether the hosts in a domain are storage accounts, as in `blob.core.windows.net` and `privatelink.blob.core.windows.net`.
+fn names_account(domain: &str) -> bool {
+    domain.split('.').any(|label| label == "blob")
+}
+
+impl std::fmt::Display for Bucket {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(format!("{}{}", self.url, self.prefix).trim_end_matches('/'))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_storage_account_is_in_the_host_or_before_the_container() {
+        for text in [
+            "https://a.blob.core.windows.net/c/x",
+            "http://127.0.0.1:10000/a/c/x",
+            "http://azurite/a/c/x",
+        ] {
+            let bucket = Bucket::parse(Provider::Azure, text, "r", None).unwrap();
+            assert_eq!((bucket.account(), bucket.prefix.as_str()), ("a", "x/"), "{text}");
+        }
+        assert_eq!(Provider::of("https://a.blob.core.windows.net/c"), Provider::Azure);
+        assert_eq!(Provider::of("https://a.blob.core.windows.net.example/c"), Provider::S3);
+        assert!(Bucket::parse(Provider::Azure, "http://azurite/a", "r", None).is_err());
+    }
+
+    #[test]
+    fn urls_are_read_as_people_write_them() {
+        for (text, endpoint, url, prefix) in [
+            ("http://[::1]:7070/b", None, "http://[::1]:7070/b/", ""),
+            (
+                "HTTPS://Store.example/b//x/y/",
+                None,
+                "https://store.example/b/",
+                "x/y/",
+            ),
+            ("s3://b/x", None, "https://s3.r.amazonaws.com/b/", "x/"),
+            ("S3://b", Some("http://store.example/"), "http://store.example/b/", ""),
+            (
+                "https://b.s3.r.amazonaws.com/x",
+                None,
+                "https://b.s3.r.amazonaws.com/",
+                "x/",
+            ),
+            (
+                "https://bucket.vpce-1.s3.r.vpce.amazonaws.com/b/x",
+                None,
+                "https://bucket.vpce-1.s3.r.vpce.amazonaws.com/b/",
+                "x/",
+            ),
+            (
+                "GS://b/x",
+                Some("http://store.example/"),
+                "https://storage.googleapis.com/b/",
+                "x/",
+            ),
+            (
+                "https://a.blob.core.windows.net/c/x",
+                None,
+                "https://a.blob.core.windows.net/c/",
+                "x/",
+            ),
+        ] {
+            let bucket = Bucket::parse(Provider::of(text), text, "r", endpoint).unwrap();
+            assert_eq!((bucket.url.as_str(), bucket.prefix.as_str()), (url, prefix));
+        }
+        for text in ["b", "ftp://h/b", "http://h", "http://h/b/a b", "http://me:hidden@h/b"] {
+            assert!(
+                !Bucket::parse(Provider::S3, text, "r", None)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("hidden")
+            );
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The client behind a proxy.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::thread;
+
+use bytes::Bytes;
+use hyper::Request;
+use hyper_util::client::proxy::matcher::Matcher;
+use tokio::runtime::Runtime;
+
+use super::super::client::Client;
+use super::super::proxy::Routes;
+use super::super::transfer::{Pulse, causes};
+use super::super::transport::Transport;
+use super::{Behaviour, BucketStore, PATIENCE, Provider, error, keeps_a_pack, listen, place, sound};
+
+/// That of `me:word`.
+const LOGIN: &str = "Basic bWU6d29yZA==";
+
+/// Even for loopback.
+fn through(proxy: SocketAddr) -> Routes {
+    Routes::new(Matcher::builder().all(format!("http://me:word@{proxy}")).build())
+}
+
+#[test]
+fn a_plain_request_is_handed_to_the_proxy_with_its_host() {
+    let proxy: Behaviour = |objects, request| match request.target.starts_with("http://")
+        && request.headers["proxy-authorization"] == LOGIN
+    {
+        true => sound(objects, request),
+        false => error("400 Bad", "NotForProxies"),
+    };
+    let store: SocketAddr = listen(|_, _| error("403 No", "NotThroughTheProxy"));
+    let ((bucket, key), runtime) = (
+        place(Provider::S3, &format!("http://{store}/bucket")),
+        Runtime::new().unwrap(),
+    );
+    let client = Client::new(bucket, key, through(listen(proxy)), PATIENCE).unwrap();
+    keeps_a_pack(&BucketStore::over(client, runtime.handle().clone()).unwrap());
+}
+
+#[test]
+fn tls_asks_the_proxy_for_a_tunnel_and_its_refusal_is_told() {
+    let (proxy, store): (TcpListener, SocketAddr) = (TcpListener::bind("127.0.0.1:0").unwrap(), listen(sound));
+    let transport = Transport::new(through(proxy.local_addr().unwrap()), false).unwrap();
+    let asked = thread::spawn(move || {
+        let (mut stream, _) = proxy.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        stream.write_all(b"HTTP/1.1 403 No\r\n\r\n").unwrap();
+        head
+    });
+    let request = Request::get(format!("https://{store}/bucket"))
+        .body(Bytes::new())
+        .unwrap();
+    let outcome = Runtime::new()
+        .unwrap()
+        .block_on(transport.exchange(request, &Pulse::new()));
+    let why: String = causes(&*outcome.err().unwrap()).last().unwrap().to_string();
+    assert!(why.contains("the proxy") && !why.contains("word"), "{why}");
+    let head: Vec<String> = asked.join().unwrap();
+    assert_eq!(head[0], format!("CONNECT {store} HTTP/1.1"));
+    assert!(head.iter().any(|line| line.ends_with(LOGIN)), "{head:?}");
+}
