@@ -8,11 +8,12 @@
 //!   asks for leadership, and gets it after several such answers. A voter that is down, paused or hung answers nobody, so nothing moves.
 //!
 //! Perhaps no replica reaches everybody. Each replica therefore waits twice as long before it hands over again, and one
-//! that leads for a gateway's sake does not give way to the volume's user for a while.
+//! that was granted leadership for somebody's sake does not give way to the volume's user for a while. A request alone does not have
+//! that effect: most restarts of a node cause one.
 //!
 //! A leader whose quorum answers only after more than an election timeout has no lease and commits too slowly to serve. It steps down.
 //!
-//! Probes and requests are messages of the kind `Unreachable`, which Raft never sends and earlier releases ignore. Those would act on a
+//! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends and earlier releases ignore. Those would act on a
 //! `TransferLeader` without giving up their lease. None of this affects safety: it only
 //! starts ordinary transfers and elections.
 
@@ -44,6 +45,8 @@ enum Note {
     Probe,
     /// For leadership.
     Request,
+    /// A request has started a transfer.
+    Grant,
 }
 
 /// See the module.
@@ -124,8 +127,8 @@ impl Group {
             index: LogIndex(about.get()),
             commit: LogIndex(0),
             commit_term: Term(0),
-            reject: note == Note::Request,
-            reject_hint: LogIndex(0),
+            reject: note != Note::Probe,
+            reject_hint: LogIndex((note == Note::Grant).into()),
             context: Bytes::new(),
             stamp_ns: shared.now.as_nanos(),
             free_blocks: 0,
@@ -135,10 +138,13 @@ impl Group {
         self.send_wire(shared, message);
     }
 
-    /// Takes a probe or a request for leadership; false for any other message.
+    /// Takes a probe, or a request for leadership or its grant; false for any other message.
     pub(super) fn take_reach_message(&mut self, shared: &mut Shared, wire: &RaftMessage) -> bool {
         let about: ReplicaId = ReplicaId(wire.index.get());
         match wire.kind {
+            RaftKind::Unreachable if wire.reject_hint.get() != 0 => {
+                self.reach.pinned_until = shared.now.after(PINNED_FOR);
+            }
             RaftKind::Unreachable if wire.reject && wire.term.get() == self.term() => {
                 self.asked_to_yield(shared, wire.from, about);
             }
@@ -160,7 +166,6 @@ impl Group {
             && shared.now >= self.reach.next_request
         {
             self.reach.next_request = shared.now.after(PROBE_PAUSE / 2);
-            self.reach.pinned_until = shared.now.after(PINNED_FOR);
             self.send_about(shared, Note::Request, leader, sake);
         }
     }
@@ -170,18 +175,25 @@ impl Group {
             return;
         }
         if sake.get() == 0 {
-            if shared.now >= self.reach.next_transfer && self.transfer(shared, to) {
-                self.reach.back_off(shared.now);
+            if shared.now >= self.reach.next_transfer && self.grant(shared, to) {
                 tracing::warn!(group = %self.spec.group, %to, "a gateway does not reach this leader: transferring leadership");
             }
             return;
         }
         self.reach.answers += 1;
         let is_due: bool = self.reach.answers >= ANSWERS_MIN && shared.now >= self.reach.next_transfer;
-        if is_due && !self.answers_in_time(shared, sake) && self.succession.is_willing(to) && self.transfer(shared, to)
-        {
+        if is_due && !self.answers_in_time(shared, sake) && self.succession.is_willing(to) && self.grant(shared, to) {
             tracing::warn!(group = %self.spec.group, %to, voter = %sake, "this leader does not reach a voter: transferring leadership");
-            self.reach.back_off(shared.now);
         }
+    }
+
+    /// Hands leadership to a follower that asked for it; true if the attempt was started.
+    fn grant(&mut self, shared: &mut Shared, to: ReplicaId) -> bool {
+        let is_begun: bool = self.transfer(shared, to);
+        if is_begun {
+            self.reach.back_off(shared.now);
+            self.send_about(shared, Note::Grant, to, to);
+        }
+        is_begun
     }
 }

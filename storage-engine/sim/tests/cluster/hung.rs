@@ -187,6 +187,28 @@ fn a_leader_that_does_not_reach_a_voter_gives_way_to_one_that_does() {
 }
 
 #[test]
+fn only_a_granted_request_keeps_leadership_from_following_the_writer() {
+    for (cut_seconds, is_granted) in [(3, false), (12, true)] {
+        let mut scene: Scene = Scene::new(18, 3);
+        let [lost, between] = scene.followers;
+        scene.cluster.block(scene.leader, lost);
+        scene.worst_stall(cut_seconds * SECOND);
+        assert_eq!(scene.cluster.leader(VOLUME) == Some(between), is_granted);
+        scene.cluster.heal();
+        for node in [between, scene.leader] {
+            scene.load.drain(&mut scene.cluster, SECOND);
+            scene.load.close(&mut scene.cluster, 0);
+            scene.load.open(&mut scene.cluster, node);
+            scene.worst_stall(5 * SECOND);
+            assert_eq!(
+                scene.cluster.leader(VOLUME),
+                Some(if is_granted { between } else { node })
+            );
+        }
+    }
+}
+
+#[test]
 fn a_holder_that_hears_nothing_loses_the_volume() {
     for (seed, is_idle) in [(16, false), (17, true)] {
         let mut scene: Scene = Scene::new(seed, 3);
