@@ -9,11 +9,12 @@
 //! - The thread that passes connections to the kernel performs the resize, so it never happens between two connections.
 //! - Enough time has passed for the requests of an earlier connection to be resent.
 //! - The engine has just answered a read of the device.
+//! - Writes complete too, if there are any. On a full pool they wait for a minute while reads are answered.
 //!
 //! Otherwise the caller is told to retry. The deadlock remains possible if the engine dies or hangs in the milliseconds between that read
 //! and the end of the resize.
 
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -23,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -150,6 +151,27 @@ impl Growth {
     }
 }
 
+/// Checks that a device's writes complete: none is in flight, or as many complete as were. A busy device may never be seen empty.
+///
+/// # Errors
+/// `WouldBlock` if they do not within `limit`.
+pub(super) fn check_writes(sysfs: &Path, limit: Duration) -> io::Result<()> {
+    let field = |file: &str, place: usize| -> io::Result<u64> {
+        let text: String = fs::read_to_string(sysfs.join(file))?;
+        let number: Option<u64> = text.split_whitespace().nth(place).and_then(|word| word.parse().ok());
+        number.ok_or_else(|| io::Error::other(format!("{}/{file} lacks a counter", sysfs.display())))
+    };
+    let (completed, in_flight) = (|| field("stat", 4), || field("inflight", 1));
+    let (goal, start): (u64, Instant) = (completed()? + in_flight()?.max(1), Instant::now());
+    while in_flight()? > 0 && completed()? < goal {
+        if start.elapsed() > limit {
+            return Err(later("the volume's writes wait, perhaps for space in its pool"));
+        }
+        thread::sleep(Duration::from_millis(5));
+    }
+    Ok(())
+}
+
 /// Reads a device's first block, past the kernel's memory of it.
 fn read_block(device: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
@@ -161,4 +183,31 @@ fn read_block(device: &Path) -> io::Result<()> {
         block.ok_or_else(|| io::Error::other("no memory at such an address"))?,
         0,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_does_not_grow_while_its_writes_wait() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let set = |file: &str, text: &str| {
+            fs::write(sysfs.path().join("new"), text).unwrap();
+            fs::rename(sysfs.path().join("new"), sysfs.path().join(file)).unwrap();
+        };
+        let check = |limit: Duration| check_writes(sysfs.path(), limit).map_err(|error| error.kind());
+        set("stat", " 9 0 72 1 40 0 320 5 3 6 6");
+        set("inflight", " 3 0");
+        assert_eq!(check(Duration::ZERO), Ok(()), "only reads are in flight");
+        set("inflight", " 0 3");
+        assert_eq!(check(Duration::from_millis(20)), Err(io::ErrorKind::WouldBlock));
+        thread::scope(|scope| {
+            let checking = scope.spawn(|| check(Duration::from_secs(600)));
+            for writes in (41_u64..).take_while(|_| !checking.is_finished()) {
+                set("stat", &format!(" 9 0 72 1 {writes} 0 320 5 3 6 6"));
+            }
+            assert_eq!(checking.join().unwrap(), Ok(()), "a busy device is never empty");
+        });
+    }
 }

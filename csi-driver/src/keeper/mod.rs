@@ -106,8 +106,8 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     let sockets = plan.engines.iter().filter_map(|address| address.strip_prefix("unix:"));
     kept.extend(sockets.filter_map(|path| Path::new(path).parent()));
     if plan.kind == Kind::Nbd {
-        // It reads from its device before that grows.
-        kept.push(Path::new("/dev"));
+        // It reads from its device before that grows, and looks at its counters.
+        kept.extend(["/dev", "/sys"].map(Path::new));
     }
     kept.sort();
     kept.dedup();

@@ -208,6 +208,7 @@ impl KernelDevice {
                 return Err(later("requests of an earlier connection may be under way still"));
             }
             self.growth.check(path, READ_TIME_MAX)?;
+            super::growth::check_writes(Path::new(&format!("/sys/block/nbd{index}")), READ_TIME_MAX)?;
             self.set_size(index, bytes)
         });
     }
