@@ -94,6 +94,11 @@ fn enrol(args: &Args, config: &Config) -> Option<anyhow::Result<String>> {
 }
 
 fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
+    // Memory reclaim may wait for a volume's writes, and those for this process, whose allocations must then start no I/O. Threads inherit
+    // the flag. It needs CAP_SYS_RESOURCE.
+    if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
+        tracing::debug!(%error, "cannot become an I/O flusher");
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("cairn-control")
