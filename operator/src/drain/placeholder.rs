@@ -60,8 +60,10 @@ pub(super) async fn apply(
         let mut guarded = seen.nodes.iter().filter(|node| node.guard != Phase::Absent);
         let selector: Value = json!(spec.and_then(|spec| spec.node_selector.as_ref()));
         let has_machine: bool = guarded.any(|node| Some(&node.name) == on);
+        // On a node that was there before, the pod has asked for nothing.
+        let is_new = |node: &Node| node.metadata.creation_timestamp >= pod.metadata.creation_timestamp;
         if let Some(request) = asked {
-            request.has_machine |= has_machine;
+            request.has_machine |= has_machine && on.and_then(|name| seen.objects.get(name)).is_some_and(is_new);
         }
         let is_done: bool = wanted.is_none_or(|wanted| wanted["nodeSelector"] != selector)
             || has_machine
