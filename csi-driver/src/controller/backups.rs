@@ -24,6 +24,8 @@ use crate::sector::{self, SectorSize};
 pub(super) const TARGET: &str = "target";
 /// How long engines and store may be away: within the sidecars' time-out.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Half of what the provisioner allows a call.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The backup that a snapshot's id names, if it is one's.
 pub(super) fn path(id: &str) -> Option<BackupPath> {
@@ -122,20 +124,30 @@ impl Backups {
             .map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// A backup that can be restored, whether its volume was encrypted, and its sector size.
+    /// A backup that is not known to be damaged, whether its volume was encrypted, and its sector size. The check lists the repository's
+    /// packs, which may take longer than the provisioner waits. Then the restore begins without its result, and reports damage when it reads.
     pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool, SectorSize), Status> {
-        self.ask(path, |_, repository, path| {
-            let id: BackupId = path.find(repository)?;
-            let manifest: Manifest = repository.manifest(&id)?;
-            let sector_size: SectorSize = SectorSize::of_label(manifest.subject.labels.get(sector::LABEL));
+        let (id, manifest): (BackupId, Manifest) = self
+            .ask(path, |_, repository, path| {
+                let id: BackupId = path.find(repository)?;
+                repository.manifest(&id).map(|manifest| (id, manifest))
+            })
+            .await?;
+        let sector_size: SectorSize = SectorSize::of_label(manifest.subject.labels.get(sector::LABEL));
+        let found: (BackupId, bool, SectorSize) = (id.clone(), manifest.subject.encrypted, sector_size);
+        let check = self.ask(path, move |_, repository, path| {
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
                     "backup {path} is damaged: {error}; bring back a copy of that, or take another backup"
                 ))),
-                checked => checked.map(|()| (id, manifest.subject.encrypted, sector_size)),
+                checked => checked,
             }
-        })
-        .await
+        });
+        match tokio::time::timeout(CHECK_TIME_MAX, check).await {
+            Ok(checked) => checked?,
+            Err(_) => tracing::warn!(%path, "restoring before all of the backup's objects were found"),
+        }
+        Ok(found)
     }
 
     pub(super) async fn describe(&self, path: &BackupPath) -> Result<csi::Snapshot, Status> {

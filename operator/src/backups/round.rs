@@ -33,8 +33,9 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Han
     if results.len() > made {
         listed = repository.list(None)?;
     }
+    let mut delete = repository.deleter();
     for id in plan.expired(&listed) {
-        match repository.delete(id) {
+        match delete(id) {
             Ok(()) | Err(Error::Locked(_)) => {}
             failed => results.push(failed.with_context(|| format!("backup {id} is not deleted"))),
         }

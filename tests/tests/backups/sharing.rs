@@ -60,6 +60,8 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
         let objects: Value = json(cluster, &format!("{claims} --volume data"))?;
         let restored: &str = objects["items"][0]["metadata"]["name"].as_str().context("no volume")?;
         ensure!(read(cluster, restored)? == data);
+        fs::remove_dir_all(cluster.dir().join("nas/backups/data"))?;
+        refused(backup(cluster, claims), 4, &["data@monday", "is missing", "--volume"])?;
         Ok(())
     })
 }

@@ -50,7 +50,10 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         name: args.name.clone(),
         ..args.choice.filter()
     };
-    let claims: Vec<Found> = one_for_each(newest(&repository, namespace, &filter).map_err(told)?, &args.volumes)?;
+    let claims: Vec<Found> = one_for_each(
+        newest(&repository, namespace, &filter, !args.volumes.is_empty()).map_err(told)?,
+        &args.volumes,
+    )?;
     if claims.is_empty() {
         return Err(CliError::new(
             Kind::NotFound,
@@ -127,14 +130,31 @@ fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>,
     ))
 }
 
-/// For each volume of the namespace. A backup of one instant counts only if all of its volumes have it.
-fn newest(repository: &Repository, namespace: &str, filter: &Filter) -> Result<Vec<Found>, Error> {
+/// A volume whose backups are all missing may be any claim's, since only a manifest names the claim. So that is refused, unless the
+/// user has chosen volumes.
+fn check_missing(repository: &Repository, all: &[Candidate], filter: &Filter, is_chosen: bool) -> Result<(), Error> {
+    let volumes: BTreeSet<(&str, u64)> = all
+        .iter()
+        .filter_map(|one| Some(one.origin.as_ref()?.volume()))
+        .collect();
     for (id, origin) in repository.missing(None)? {
-        if filter.admits(&id, Some(&origin)) {
-            remark(&format!("warning: {id} is left out: its manifest is missing"));
+        if !filter.admits(&id, Some(&origin)) {
+            continue;
         }
+        if !is_chosen && !volumes.contains(&origin.volume()) {
+            return Err(Error::Conflict(format!(
+                "backup {id} may be of one of these claims, but its manifest is missing, so nothing is restored: bring that back, delete that backup, or name a volume that is meant with --volume"
+            )));
+        }
+        remark(&format!("warning: {id} is left out: its manifest is missing"));
     }
+    Ok(())
+}
+
+/// For each volume of the namespace. A backup of one instant counts only if all of its volumes have it.
+fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: bool) -> Result<Vec<Found>, Error> {
     let all: Vec<Candidate> = repository.candidates(None, filter)?;
+    check_missing(repository, &all, filter, is_chosen)?;
     let mut volumes: BTreeMap<(&str, (&str, u64)), Vec<&BackupId>> = BTreeMap::new();
     let mut names: BTreeSet<[&str; 3]> = BTreeSet::new();
     for Candidate { id, origin } in &all {
@@ -173,8 +193,8 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter) -> Result<V
                 }
                 continue;
             }
-            if is_meant && filter.name.is_some() {
-                // The name may mean more than this one.
+            if is_meant {
+                // A name may mean more than this one, and a newer backup may be missing.
                 let own = Filter {
                     cluster: Some(cluster.to_owned()),
                     volume_id: Some(volume_id),

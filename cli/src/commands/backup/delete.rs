@@ -30,8 +30,9 @@ pub(super) fn delete(
         ));
     }
     let mut view = CollectedView::default();
+    let mut delete = repository.deleter();
     for id in &meant {
-        repository.delete(id).map_err(told).map_err(|error| CliError {
+        delete(id).map_err(told).map_err(|error| CliError {
             what: format!("backup {id} is not deleted: {error}"),
             ..error
         })?;

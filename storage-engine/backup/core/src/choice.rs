@@ -80,11 +80,14 @@ impl Repository {
     /// The backups of a volume name, or of all, by that name and the oldest first.
     pub fn candidates(&self, volume: Option<&str>, filter: &Filter) -> Result<Vec<Candidate>> {
         let mut origins: BTreeMap<BackupId, Origin> = self.receipts(volume)?;
-        let all: Vec<BackupId> = self
-            .backups(volume)?
-            .into_iter()
-            .filter(|id| filter.admits_key(id))
-            .collect();
+        let mut all: BTreeSet<BackupId> = self.backups(volume)?;
+        all.retain(|id| filter.admits_key(id));
+        // A backup that this listing omits and the next one shows would be neither a candidate nor missing.
+        for id in origins.keys().filter(|id| filter.admits_key(id)) {
+            if !all.contains(id) && self.has_manifest(id)? {
+                all.insert(id.clone());
+            }
+        }
         let unknown: Vec<&BackupId> = all.iter().filter(|id| !origins.contains_key(id)).collect();
         let reads = unknown
             .into_iter()
@@ -150,7 +153,7 @@ impl Repository {
     pub fn to_delete(&self, volume: &str, filter: &Filter, takes_all: bool) -> Result<Vec<BackupId>> {
         let mut all: Vec<Candidate> = self.candidates(Some(volume), filter)?;
         for (id, origin) in self.missing(Some(volume))? {
-            if filter.admits(&id, Some(&origin)) {
+            if filter.admits(&id, Some(&origin)) && all.iter().all(|one| one.id != id) {
                 all.push(Candidate {
                     id,
                     origin: Some(origin),

@@ -24,7 +24,7 @@ fn read(store: &dyn Store, key: &str) -> Result<Option<Header>> {
     let bytes: Option<Bytes> = store.read(key, Span::Whole).wait()?;
     match bytes.and_then(|bytes| Header::parse(&bytes)) {
         Some(Header { version, .. }) if version != u32::from(VERSION) => Err(Error::Failed(format!(
-            "the repository at {} has format {version}, and this program reads format {VERSION}: use a newer Cairn",
+            "the repository at {} has format {version}, and this program reads format {VERSION}: use a newer Cairn; or, if none has ever written there, {key} is damaged: delete it",
             store.location()
         ))),
         header => Ok(header),
@@ -161,13 +161,15 @@ impl Repository {
 
     /// Lets a recovery key open it, beside those that do. A header with a wrong id is corrected.
     pub fn add_recovery_key(&self, recovery: &RecoveryKey) -> Result<()> {
-        self.write_copy(&Header::new(&self.key, recovery)?)?;
         if let Some(mut wrong) = read(&*self.store, HEADER)?.filter(|header| header.id != self.key.id()) {
-            // It may be the only way to another repository's key.
-            self.write_copy(&wrong)?;
             wrong.id = self.key.id();
-            self.write_copy(&wrong)?;
+            // Only a header that wraps this repository's key is a damaged one. Any other is another repository's, and stays.
+            match wrong.key(recovery) {
+                Some(_) => self.write_copy(&wrong)?,
+                None => self.check_presence()?,
+            }
         }
+        self.write_copy(&Header::new(&self.key, recovery)?)?;
         self.keep_header()?;
         match self.is_opened_by(recovery)? {
             true => Ok(()),

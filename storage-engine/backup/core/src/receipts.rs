@@ -140,9 +140,25 @@ impl Repository {
 
     /// Deletes a backup, also one that is missing. Its space comes back by [`crate::collect`].
     pub fn delete(&self, id: &BackupId) -> Result<()> {
+        self.deleter()(id)
+    }
+
+    /// Deletes backups one after another as [`Self::delete`] does, but lists the repository for unwritten receipts only once.
+    pub fn deleter(&self) -> impl FnMut(&BackupId) -> Result<()> {
+        let mut has_receipts: bool = false;
+        move |id| self.delete_one(id, &mut has_receipts)
+    }
+
+    fn delete_one(&self, id: &BackupId, has_receipts: &mut bool) -> Result<()> {
         // First, or the session would seem to be open again.
         self.store.delete(&id.key("sessions")).wait()?;
-        let record = || self.write_receipts().and_then(|()| self.record_deletion(id.session));
+        let mut record = || {
+            if !*has_receipts {
+                self.write_receipts()?;
+                *has_receipts = true;
+            }
+            self.record_deletion(id.session)
+        };
         let is_recorded: bool = match record() {
             // A store that is full may have room once the manifest is gone.
             Err(Error::Failed(_)) => false,

@@ -224,6 +224,14 @@ fn a_header_with_a_wrong_id_is_repaired_and_that_of_another_repository_is_not() 
     set(&Header::new(&RepositoryKey::new([9; 32]), &first).unwrap());
     assert!(matches!(scene.repository.keep_header(), Err(Error::Conflict(_))));
     assert_eq!(scene.repository.is_opened_by(&second), Ok(false));
+    let copies: usize = scene.count("keys/");
+    for recovery in [&first, &second] {
+        assert!(matches!(
+            scene.repository.add_recovery_key(recovery),
+            Err(Error::Conflict(_))
+        ));
+    }
+    assert_eq!(scene.count("keys/"), copies);
 
     // As the last release left it.
     set(&damaged);
@@ -231,9 +239,18 @@ fn a_header_with_a_wrong_id_is_repaired_and_that_of_another_repository_is_not() 
     assert!(scene.repository.check_presence().is_err());
     Repository::identify(store.clone(), key())
         .unwrap()
-        .add_recovery_key(&second)
+        .add_recovery_key(&first)
         .unwrap();
     assert_eq!(scene.take(HEADER), intact);
+}
+
+#[test]
+fn a_backup_that_a_listing_omits_is_still_the_newest() {
+    let mut scene = Scene::new();
+    scene.back_up().unwrap();
+    let newest: BackupId = scene.change(3).id;
+    scene.world.state().unlisted = Some("backups/");
+    assert_eq!(scene.repository.find(&newest.volume, None), Ok(newest));
 }
 
 /// Three eighths of it, which is more than an object holds before it is compressed.
