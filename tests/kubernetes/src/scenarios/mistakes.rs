@@ -72,10 +72,12 @@ pub(crate) const COUNT: usize = FIELDS.len() + OTHERS.len();
 /// What must hold while a mistake is made.
 type Meanwhile<'a> = &'a dyn Fn() -> Result<()>;
 type Work = fn(&Cluster, Meanwhile<'_>) -> Result<()>;
+const TAINT: &str = "a taint that nothing tolerates";
+const MOUNT_OPTION: &str = "a mount option that does not exist";
 const OTHERS: [(&str, Work); 4] = [
     ("the operator deleted", delete_operator),
-    ("a taint that nothing tolerates", taint_node),
-    ("a mount option that does not exist", mistype_option),
+    (TAINT, taint_node),
+    (MOUNT_OPTION, mistype_option),
     ("a claim larger than all disks", claim_too_much),
 ];
 
@@ -84,6 +86,11 @@ pub(crate) fn title(number: usize) -> &'static str {
     let fields = FIELDS.iter().map(|(title, ..)| *title);
     let mut all = fields.chain(OTHERS.iter().map(|(title, _)| *title));
     all.nth(number % COUNT).unwrap_or_default()
+}
+
+/// Whether a mistake leaves something on a node, a taint or a bare pod, that would vanish if the node were drained or replaced.
+pub(crate) fn needs_its_nodes(number: usize) -> bool {
+    [TAINT, MOUNT_OPTION].contains(&title(number))
 }
 
 /// Makes a mistake, looks whether `meanwhile` holds, and takes it back.
@@ -110,7 +117,14 @@ fn change(cluster: &Cluster, spec: &str) -> Result<()> {
 fn delete_operator(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
     kubectl(
         cluster,
-        &["delete", "deployment", "cairn-operator", "--namespace", NAMESPACE],
+        &[
+            "delete",
+            "deployment",
+            "cairn-operator",
+            "--namespace",
+            NAMESPACE,
+            "--ignore-not-found",
+        ],
     )?;
     sleep(UNNOTICED);
     let result = meanwhile();
@@ -152,7 +166,7 @@ fn mistype_option(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
         ensure!(!events.is_empty(), "it has no such event");
         Ok(())
     })?;
-    kubectl(cluster, &["delete", "pod", "typo"])?;
+    kubectl(cluster, &["delete", "pod", "typo", "--ignore-not-found"])?;
     let volume = kubectl(cluster, &["get", "pvc", "typo", "-o", "jsonpath={.spec.volumeName}"])?;
     let right = r#"{"spec":{"mountOptions":["noatime"]}}"#;
     kubectl(cluster, &["patch", "pv", &volume, "--patch", right])?;

@@ -21,6 +21,7 @@ mod reinstallation;
 pub(crate) mod report;
 pub(crate) mod salvage;
 pub(crate) mod snapshots;
+mod stall;
 pub(crate) mod typing;
 pub(crate) mod upkeep;
 pub(crate) mod volumes;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_tests::wait;
 
+use super::stall;
 use super::typing::{apply, calmly, kubectl};
 use crate::cluster::Cluster;
 
@@ -22,7 +24,7 @@ const PODS: [&str; 4] = ["recorder-0", "recorder-1", "recorder-2", "blocks-0"];
 pub(crate) const FILES: [&str; 3] = ["recorder-0", "recorder-1", "recorder-2"];
 /// The one whose volume has one replica.
 pub(crate) const SINGLE: &str = "single-0";
-const PATIENCE: Duration = Duration::from_secs(180);
+const PATIENCE: Duration = Duration::from_secs(600);
 /// For how many seconds the words of a pod are followed over one connection.
 const FOLLOW_S: &str = "10";
 
@@ -64,6 +66,7 @@ impl Counts {
 
 /// Three pods with a file each, and one with a raw block device.
 pub(crate) struct Recorders {
+    kubectl: PathBuf,
     told: Arc<Mutex<BTreeMap<&'static str, Told>>>,
     is_over: Arc<AtomicBool>,
 }
@@ -74,11 +77,12 @@ impl Recorders {
         fs::write(&manifest, MANIFEST)?;
         cluster.kubectl().args(["apply", "-f"]).arg(&manifest).ok()?;
         let recorders = Self {
+            kubectl: cluster.commands().join("kubectl"),
             told: Arc::default(),
             is_over: Arc::default(),
         };
         for pod in PODS {
-            recorders.follow(cluster, pod);
+            recorders.follow(pod);
         }
         recorders.await_all()?;
         Ok(recorders)
@@ -87,13 +91,13 @@ impl Recorders {
     /// Adds [`SINGLE`]. From then on no node may go without asking.
     pub(crate) fn add_single(&self, cluster: &Cluster) -> Result<()> {
         apply(cluster, "single", include_str!("single.yaml"))?;
-        self.follow(cluster, SINGLE);
+        self.follow(SINGLE);
         self.await_all()
     }
 
-    fn follow(&self, cluster: &Cluster, pod: &'static str) {
+    fn follow(&self, pod: &'static str) {
         self.all().insert(pod, Told::default());
-        let kubectl = cluster.commands().join("kubectl");
+        let kubectl: PathBuf = self.kubectl.clone();
         let (told, is_over) = (Arc::clone(&self.told), Arc::clone(&self.is_over));
         thread::spawn(move || {
             while !is_over.load(Ordering::Relaxed) {
@@ -124,6 +128,7 @@ impl Recorders {
                 .filter(|first| *first > since_ms)
                 .context("it has not said so")
         })
+        .inspect_err(|_| println!("{}", stall::describe(&self.kubectl)))
     }
 
     /// Starts each pod anew, so that it reads all its records.
@@ -152,7 +157,8 @@ impl Recorders {
                     told.errors
                 );
                 Ok(())
-            })?;
+            })
+            .inspect_err(|_| println!("{}", stall::describe(&self.kubectl)))?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! Two rows of events run beside each other. In one, machines leave and come back, one after the other, as their owners would do it: drains wait
 //! until the volumes can spare the node, and what happens without a warning happens to a whole cluster. In the other one is everything else, at
 //! any moment of the first. Both orders are the seed's; what meets what depends on the machine, so a seed that fails once may pass later.
+//! The exception is an event that the first row would undo, such as a bare pod on a chosen node: it runs between two events of that row.
 //!
 //! The recorders of the proof write and judge all the while.
 
@@ -14,7 +15,8 @@ mod report;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -25,7 +27,7 @@ use clap::Args;
 
 use crate::cluster::Cluster;
 use crate::scenarios::recorders::Recorders;
-use crate::scenarios::{faults, installation, volumes};
+use crate::scenarios::{faults, installation, typing, volumes};
 use calendar::Entry;
 use release::Release;
 use report::Report;
@@ -90,6 +92,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
         recorders.count(&mut report.counts);
         lived
     })();
+    report.failure = result.as_ref().err().map(|error| format!("{error:#}"));
     report.print();
     if let Some(path) = &options.json {
         report.write(path)?;
@@ -153,25 +156,40 @@ fn leave_earlier(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
 /// Lets the months of a report happen to a cluster, and sees that all is whole afterwards.
 fn live(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result<()> {
     let (machines, others) = calendar::events(report.seed, report.months);
-    report.events = machines.len() + others.len();
+    report.planned = machines.len() + others.len();
     println!(
         "{} events; to have them again: --seed {} --months {}",
-        report.events, report.seed, report.months
+        report.planned, report.seed, report.months
     );
     let start = Instant::now();
-    let failed = AtomicBool::new(false);
-    let row = Row { start, failed: &failed };
+    let (failed, done): (AtomicBool, AtomicUsize) = Default::default();
+    let row = Row {
+        start,
+        failed: &failed,
+        done: &done,
+    };
+    let nodes: Mutex<()> = Mutex::default();
+    let hold_nodes = || nodes.lock().unwrap_or_else(PoisonError::into_inner);
     let (first, second) = thread::scope(|scope| {
-        let machines = scope.spawn(|| row.run(&machines, |entry| machines::happen(cluster, recorders, entry)));
-        let others = row.run(&others, |entry| others::happen(cluster, recorders, entry));
+        let machines = scope.spawn(|| {
+            row.run(&machines, |entry| {
+                let _held = hold_nodes();
+                machines::happen(cluster, recorders, entry)
+            })
+        });
+        let others = row.run(&others, |entry| {
+            let _held = others::needs_its_nodes(entry).then(hold_nodes);
+            others::happen(cluster, recorders, entry)
+        });
         (machines.join(), others)
     });
+    report.events = done.into_inner();
     report.minutes = start.elapsed().as_secs_f64() / 60.0;
     let happened = first
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         .and(second);
     let whole = faults::all_is_well_within(cluster, PATIENCE).and_then(|()| installation::await_ready(cluster));
-    report.degraded = volumes::ill(cluster)?.len();
+    report.degraded = typing::patiently("volumes are listed", || volumes::ill(cluster))?.len();
     happened.and(whole)
 }
 
@@ -179,6 +197,7 @@ fn live(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result
 struct Row<'a> {
     start: Instant,
     failed: &'a AtomicBool,
+    done: &'a AtomicUsize,
 }
 
 impl Row<'_> {
@@ -192,7 +211,10 @@ impl Row<'_> {
             let took = self.start.elapsed().as_secs() - began;
             let time = format!("{:2}:{:02} +{took:3} s  {:?}", began / 60, began % 60, entry.event);
             match result {
-                Ok(whom) => println!("{time} {whom}"),
+                Ok(whom) => {
+                    self.done.fetch_add(1, Ordering::Relaxed);
+                    println!("{time} {whom}");
+                }
                 Err(error) => {
                     println!("{time} FAILED: {error:#}");
                     self.failed.store(true, Ordering::Relaxed);

@@ -20,6 +20,11 @@ const SERVER: &str = "kube-apiserver";
 /// Keeps pods from a node for a moment, beside whatever else does.
 const ELSEWHERE: &str = "elsewhere=please:NoSchedule";
 
+/// Whether the event needs nodes that are neither drained nor replaced meanwhile. The other events retry what a node takes with it.
+pub(super) fn needs_its_nodes(entry: Entry<Other>) -> bool {
+    entry.event == Other::Mistaken && mistakes::needs_its_nodes(entry.draw)
+}
+
 /// Lets it happen, and returns to what it did.
 pub(super) fn happen(cluster: &Cluster, recorders: &Recorders, entry: Entry<Other>) -> Result<String> {
     let draw = entry.draw;
@@ -85,12 +90,15 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
     // The node may have been removed meanwhile, and its taints with it.
     let name = ELSEWHERE.split('=').next().unwrap_or_default();
     let back = ["taint", "node", &node, &format!("{name}-")];
-    let untainted = cluster.kubectl().args(back).run()?;
-    ensure!(
-        untainted.code == Some(0) || untainted.text().contains("not found"),
-        "{}",
-        untainted.text()
-    );
+    calmly("the taint is gone", PATIENCE, || {
+        let untainted = cluster.kubectl().args(back).run()?;
+        ensure!(
+            untainted.code == Some(0) || untainted.text().contains("not found"),
+            "{}",
+            untainted.text()
+        );
+        Ok(())
+    })?;
     moved
 }
 

@@ -13,7 +13,11 @@ use crate::scenarios::recorders::Counts;
 pub(super) struct Report {
     pub(super) seed: u64,
     pub(super) months: u64,
+    /// Events that were planned, and those that ended well.
+    pub(super) planned: usize,
     pub(super) events: usize,
+    /// Why the run failed.
+    pub(super) failure: Option<String>,
     pub(super) minutes: f64,
     pub(super) counts: Counts,
     /// Volumes that lacked a replica at the end.
@@ -25,11 +29,17 @@ impl Report {
         Self {
             seed,
             months,
+            planned: 0,
             events: 0,
+            failure: None,
             minutes: 0.0,
             counts: Counts::default(),
             degraded: 0,
         }
+    }
+
+    fn has_passed(&self) -> bool {
+        self.failure.is_none() && self.is_clean()
     }
 
     pub(super) fn is_clean(&self) -> bool {
@@ -37,7 +47,11 @@ impl Report {
     }
 
     pub(super) fn print(&self) {
-        let title = format!("{} events in {:.0} minutes", self.events, self.minutes);
+        let verdict: &str = if self.has_passed() { "passed" } else { "FAILED" };
+        let title: String = format!(
+            "{verdict}: {} of {} events in {:.0} minutes",
+            self.events, self.planned, self.minutes
+        );
         let rows = [
             (
                 format!("records lost, of {}", self.counts.records),
@@ -58,6 +72,9 @@ impl Report {
         let figures = json!({
             "seed": self.seed,
             "months": self.months,
+            "passed": self.has_passed(),
+            "failure": self.failure,
+            "events_planned": self.planned,
             "events": self.events,
             "minutes": self.minutes,
             "records": self.counts.records,
