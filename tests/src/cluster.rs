@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
@@ -20,6 +21,10 @@ use crate::{ports, procfs, stalls, wait};
 
 /// How long a cluster may take to come up. Generous: a loaded machine in CI formats and recovers slowly.
 const START_LIMIT: Duration = Duration::from_secs(60);
+/// How long leadership may take to follow a writer before an election is caused.
+const FOLLOW_LIMIT: Duration = Duration::from_secs(10);
+/// Longer than an election timeout, and too short for a node to count as lost.
+const ELECTION_PAUSE: Duration = Duration::from_millis(2500);
 /// A file in the directory of a cluster whose files are kept, such as that of a failed test.
 const KEPT_MARK: &str = "kept";
 /// How long other processes leave such a directory alone: longer than a run of all tests.
@@ -340,18 +345,37 @@ impl Cluster {
         self.lead_at(name, usize::from(gateway == 0))
     }
 
+    /// Waits until this engine leads a volume that is in use through it. `write` is called before each look.
+    ///
+    /// Leadership rightly stays away from a disk that was measured as slow, as any may be on a busy machine, and stays with a replica
+    /// that leads for another node's sake. So if it does not follow the writer, the leader is paused to cause an election.
+    pub fn until_led_by(&self, name: &str, engine: usize, mut write: impl FnMut() -> Result<()>) -> Result<()> {
+        let start: Instant = Instant::now();
+        let mut next_election: Instant = start + FOLLOW_LIMIT;
+        loop {
+            write()?;
+            let leader: usize = self.leader(name)?;
+            if leader == engine {
+                return Ok(());
+            }
+            ensure!(
+                start.elapsed() < FOLLOW_LIMIT * 30,
+                "{name} is in use through engine {engine}, but engine {leader} goes on leading"
+            );
+            if Instant::now() >= next_election {
+                self.engines[leader].pause()?;
+                thread::sleep(ELECTION_PAUSE);
+                self.engines[leader].resume()?;
+                next_election = Instant::now() + FOLLOW_LIMIT;
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+
     /// Sees to it that this engine leads the volume, by using the volume through it.
     pub fn lead_at(&self, name: &str, engine: usize) -> Result<()> {
         let mut client = Client::connect(&self.engines[engine].nbd_tcp(), name)?;
-        wait::until(
-            &format!("leadership of {name} moves to engine {engine}"),
-            START_LIMIT,
-            || {
-                client.write(0, &[0; 4096])?;
-                ensure!(self.leader(name)? == engine, "another engine leads");
-                Ok(())
-            },
-        )?;
+        self.until_led_by(name, engine, || client.write(0, &[0; 4096]))?;
         client.disconnect()?;
         wait::until(&format!("{name} is given back"), START_LIMIT, || {
             let volume = self.volume(name)?;
@@ -383,7 +407,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let failed = std::thread::panicking();
+        let failed = thread::panicking();
         if failed {
             eprintln!("{}", self.story());
         }

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::{Binaries, Cluster, ClusterOptions};
+use crate::{Binaries, Cluster, ClusterOptions, stalls};
 use anyhow::Result;
 
 /// Where a cluster keeps them.
@@ -45,6 +45,5 @@ pub fn cluster(options: &ClusterOptions, configure: impl FnOnce(&mut Cluster) ->
 pub fn create_encrypted(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
     let size = bytes.to_string();
     let args = ["volume", "create", name, "--size", &size, "--encrypted"];
-    cluster.cairn().args(args).ok()?;
-    Ok(())
+    stalls::ok(|| cluster.cairn().args(args)).map(drop)
 }

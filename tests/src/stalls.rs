@@ -13,7 +13,8 @@ use crate::wait;
 /// For how long refusals may blame a stall.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The words with which they do.
-const SIGNS: [&str; 10] = [
+const SIGNS: [&str; 11] = [
+    "has no leader now",
     "does not answer",
     "no answer to pings",
     "no answer within 1 s",

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cairn_history::content::{self, SECTOR};
@@ -24,8 +24,6 @@ const READY_MAX: Duration = Duration::from_secs(60);
 const SERVE_MAX: Duration = Duration::from_secs(30);
 /// How long a replica may take to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(90);
-/// How long leadership may take to follow a writer.
-const LEAD_MAX: Duration = Duration::from_secs(40);
 /// Blocks to a read.
 const READ_BLOCKS: u64 = 64;
 const BLOCK_BYTES: u64 = 4096;
@@ -155,7 +153,10 @@ fn compare_one(stage: &Stage, volume: &Volume, cluster: &Cluster, running: &[usi
         let name = &cluster.engines[*engine].config.name;
         let mut client = Client::connect(&stage.gateways[*engine], &volume.name)?;
         if whole.contains(engine) {
-            lead(stage, volume, cluster, *engine, &mut client)?;
+            let write = || write_first_block(stage, volume, *engine, &mut client);
+            cluster
+                .until_led_by(&volume.name, *engine, write)
+                .with_context(|| format!("through engine {name}"))?;
         }
         let bytes = read_all(stage, volume, *engine, &mut client).with_context(|| format!("through engine {name}"))?;
         client.disconnect()?;
@@ -188,24 +189,6 @@ fn caught_up(volume: &Volume, cluster: &Cluster, engines: &[usize]) -> Result<()
         }
         Ok(())
     })
-}
-
-/// Writes through the engine until it leads the volume.
-fn lead(stage: &Stage, volume: &Volume, cluster: &Cluster, engine: usize, client: &mut Client) -> Result<()> {
-    let start = Instant::now();
-    let name = &cluster.engines[engine].config.name;
-    loop {
-        write_first_block(stage, volume, engine, client).with_context(|| format!("through engine {name}"))?;
-        let leader = cluster.volume(&volume.name)?["leader"].clone();
-        if leader == **name {
-            return Ok(());
-        }
-        ensure!(
-            start.elapsed() < LEAD_MAX,
-            "engine {name} is written through, but {leader} leads after {LEAD_MAX:?}"
-        );
-        thread::sleep(Duration::from_millis(200));
-    }
 }
 
 fn write_first_block(stage: &Stage, volume: &Volume, engine: usize, client: &mut Client) -> Result<()> {

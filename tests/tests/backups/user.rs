@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cairn_history::rng::Rng;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, Tool, s3};
+use cairn_tests::{Cluster, ClusterOptions, Tool, s3, stalls};
 use serde_json::Value;
 
 pub(crate) const MIB: u64 = 1 << 20;
@@ -68,7 +68,7 @@ pub(crate) fn restores(cluster: &Cluster, path: &str, expected: &[u8]) -> Result
     let new: String = path.replace(['/', '@'], "-");
     json(cluster, &format!("restore {path} {new} --replicas 1"))?;
     ensure!(read(cluster, &new)? == expected, "{path} holds something else");
-    cluster.json(&["volume", "delete", &new]).map(drop)
+    stalls::ok(|| cluster.cairn().args(["volume", "delete", &new])).map(drop)
 }
 
 /// As `VOLUME@NAME`.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use tokio::runtime::{Builder, Runtime};
@@ -77,16 +78,22 @@ impl Kubelet {
         }
     }
 
-    /// Asks the driver.
-    fn ask<T, F>(&self, request: impl FnOnce(NodeClient<Channel>) -> F) -> Result<T>
+    /// Asks the driver, and asks again, as a kubelet does, while that finds no engine to serve it.
+    fn ask<T, F>(&self, request: impl Fn(NodeClient<Channel>) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = self.runtime.block_on(async {
-            let channel = Endpoint::from_shared(self.driver.clone())?.connect().await?;
-            anyhow::Ok(request(NodeClient::new(channel)).await)
-        })?;
-        Ok(answer.map_err(|status| told(&status))?.into_inner())
+        let deadline: Instant = Instant::now() + Duration::from_secs(60);
+        loop {
+            let answer = self.runtime.block_on(async {
+                let channel = Endpoint::from_shared(self.driver.clone())?.connect().await?;
+                anyhow::Ok(request(NodeClient::new(channel)).await)
+            })?;
+            match answer {
+                Err(status) if status.message().contains("no engine can") && Instant::now() < deadline => {}
+                _ => return Ok(answer.map_err(|status| told(&status))?.into_inner()),
+            }
+        }
     }
 
     pub(crate) fn stage(&self) -> csi::NodeStageVolumeRequest {
@@ -160,23 +167,23 @@ impl Kubelet {
 
     /// Lets the pod have the volume's new size, and returns that.
     pub(crate) fn expand(&self) -> Result<i64> {
-        let request = csi::NodeExpandVolumeRequest {
+        let request = &csi::NodeExpandVolumeRequest {
             volume_id: self.volume.clone(),
             volume_path: self.target().display().to_string(),
             ..csi::NodeExpandVolumeRequest::default()
         };
-        let answer = self.ask(|mut driver| async move { driver.node_expand_volume(request).await })?;
+        let answer = self.ask(|mut driver| async move { driver.node_expand_volume(request.clone()).await })?;
         Ok(answer.capacity_bytes)
     }
 
     /// How large the volume is, and how much of that is free, as the kubelet is told.
     pub(crate) fn usage(&self) -> Result<(i64, i64)> {
-        let request = csi::NodeGetVolumeStatsRequest {
+        let request = &csi::NodeGetVolumeStatsRequest {
             volume_id: self.volume.clone(),
             volume_path: self.target().display().to_string(),
             ..csi::NodeGetVolumeStatsRequest::default()
         };
-        let answer = self.ask(|mut driver| async move { driver.node_get_volume_stats(request).await })?;
+        let answer = self.ask(|mut driver| async move { driver.node_get_volume_stats(request.clone()).await })?;
         let bytes = answer.usage.first().context("no usage")?;
         Ok((bytes.total, bytes.available))
     }

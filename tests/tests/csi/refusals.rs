@@ -6,7 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::{Cluster, Node, wait};
+use cairn_tests::{Cluster, Node, stalls, wait};
 
 use crate::pod::{Pod, with_node, write};
 use crate::protocol::csi::volume_capability::access_mode::Mode;
@@ -67,7 +67,7 @@ fn another_node_can_have_what_one_could_not_stage() -> Result<()> {
             let next = Pod::new(&mut second, volume, there)?;
             next.start().with_context(|| format!("{volume}, after: {refused}"))?;
             next.stop()?;
-            cluster.cairn().args(["volume", "delete", volume]).ok()?;
+            stalls::ok(|| cluster.cairn().args(["volume", "delete", volume]))?;
         }
         Ok(())
     })

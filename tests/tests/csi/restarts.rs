@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use cairn_tests::wait;
 
 use crate::pod::{Pod, with_node, write};
 
@@ -19,7 +20,7 @@ struct Written {
 }
 
 /// Writes records, each durable before the next one, until it is told to stop.
-fn keep_writing(dir: &Path, stop: &AtomicBool) -> Result<Written> {
+fn keep_writing(dir: &Path, stop: &AtomicBool, progress: &AtomicU32) -> Result<Written> {
     let mut written = Written {
         records: 0,
         longest: Duration::ZERO,
@@ -33,6 +34,7 @@ fn keep_writing(dir: &Path, stop: &AtomicBool) -> Result<Written> {
         )?;
         written.longest = written.longest.max(start.elapsed());
         written.records += 1;
+        progress.store(written.records, Ordering::Relaxed);
     }
     Ok(written)
 }
@@ -55,8 +57,9 @@ fn neither_the_end_of_the_engine_nor_of_the_driver_is_an_error() -> Result<()> {
         let pod = Pod::new(node, "busy", "ext4")?;
         pod.start()?;
         let (path, stop) = (pod.path(), AtomicBool::new(false));
+        let progress: AtomicU32 = AtomicU32::new(0);
         let written = thread::scope(|scope| {
-            let writer = scope.spawn(|| keep_writing(&path, &stop));
+            let writer = scope.spawn(|| keep_writing(&path, &stop, &progress));
             let mut disturb = || -> Result<()> {
                 thread::sleep(Duration::from_secs(1));
                 pod.node.kill_driver()?;
@@ -68,8 +71,14 @@ fn neither_the_end_of_the_engine_nor_of_the_driver_is_an_error() -> Result<()> {
                     thread::sleep(Duration::from_secs(2));
                 }
                 pod.node.start_driver(&["--device", "fuse"])?;
-                thread::sleep(Duration::from_secs(1));
-                Ok(())
+                let before: u32 = progress.load(Ordering::Relaxed);
+                wait::until("the writer goes on", Duration::from_secs(60), || {
+                    ensure!(
+                        progress.load(Ordering::Relaxed) > before + 10 || writer.is_finished(),
+                        "it does not"
+                    );
+                    Ok(())
+                })
             };
             let disturbed = disturb();
             stop.store(true, Ordering::Relaxed);
@@ -77,8 +86,6 @@ fn neither_the_end_of_the_engine_nor_of_the_driver_is_an_error() -> Result<()> {
             disturbed.map(|()| written)
         })?;
         println!("{} records, the longest took {:?}", written.records, written.longest);
-        // How many depends on the machine.
-        ensure!(written.records > 10, "only {} records", written.records);
         check(&path, written.records)?;
         pod.stop()?;
         pod.start()?;

@@ -32,7 +32,7 @@ fn deleted_files_give_their_space_back_in_every_slice_and_others_stay() -> Resul
             write(&folder.join("kept"), &data)?;
         }
         let allocated = || cluster.volume("data")?["allocated_bytes"].as_u64().context("no leader");
-        let before: u64 = allocated()?;
+        let before: u64 = wait::until("a leader tells its space", Duration::from_secs(60), allocated)?;
         for folder in &folders {
             fs::remove_file(folder.join("deleted"))?;
             File::open(folder)?.sync_all()?;

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Plan};
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, keys, verify, wait};
+use cairn_tests::{Cluster, ClusterOptions, keys, stalls, verify, wait};
 use serde_json::Value;
 
 const VOLUME: &str = "v";
@@ -117,7 +117,7 @@ fn keys_are_rewrapped_under_load_and_while_engines_die() -> Result<()> {
         verify::expect_clean(&read.mismatches)?;
         ensure!(read.blocks > 0, "nothing was read");
     }
-    cluster.cairn().args(["volume", "delete", "w"]).ok()?;
+    stalls::ok(|| cluster.cairn().args(["volume", "delete", "w"]))?;
     ensure!(versions(&cluster)? == [(4, 1)], "{:?}", versions(&cluster)?);
     Ok(())
 }
@@ -131,7 +131,7 @@ fn snapshots_of_deleted_volumes_are_rewrapped_with_all_others() -> Result<()> {
     client.write(0, &[5; 4096])?;
     client.disconnect()?;
     cluster.json(&["snapshot", "create", "gone", "--name", "last"])?;
-    cluster.json(&["volume", "delete", "gone", "--keep-snapshots"])?;
+    stalls::ok(|| cluster.cairn().args(["volume", "delete", "gone", "--keep-snapshots"]))?;
     keys::write(cluster.dir(), 2)?;
     rewrap_all(&cluster)?;
     ensure!(versions(&cluster)? == [(2, 1)], "{:?}", versions(&cluster)?);

@@ -66,9 +66,7 @@ fn a_leader_s_disk_that_hangs_is_left_reported_and_replaced_while_its_own_client
         cluster.create_volume(VOLUME, scene::BLOCKS * 4096)?;
         let ledger = cairn_tests::ledger::Ledger::new(1, 0, scene::BLOCKS);
         let load: Load = Load::start(&cluster.engines[0].nbd_tcp(), VOLUME, ledger, scene::plan())?;
-        wait::until("a leads", PATIENCE, || {
-            (cluster.leader(VOLUME)? == 0).then_some(()).context("it does not")
-        })?;
+        cluster.until_led_by(VOLUME, 0, || Ok(()))?;
         freezer.freeze()?;
         wait::until("another leads", PATIENCE, || {
             (cluster.leader(VOLUME)? != 0).then_some(()).context("a does")

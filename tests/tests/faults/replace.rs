@@ -83,10 +83,7 @@ fn a_lost_disk_is_replaced_by_a_new_engines_and_then_another_member_may_go() -> 
         let load = Load::start(&cluster.engines[newcomer].nbd_tcp(), VOLUME, ledger, plan())?;
         scene::progresses(&load)?;
         // The newcomer leads by now, so that what is read are its own blocks.
-        wait::until("the newcomer leads", scene::PATIENCE, || {
-            ensure!(cluster.leader(VOLUME)? == newcomer, "another one leads");
-            Ok(())
-        })?;
+        cluster.until_led_by(VOLUME, newcomer, || Ok(()))?;
         let mut ledger = scene::stop_clean(load)?.ledger;
         [newcomer, GATEWAY]
             .into_iter()

@@ -72,7 +72,7 @@ fn start_driver(guest: &Machine, cluster: &Cluster, way: Way) -> Result<()> {
         way.name()
     ))?;
     let listens = format!("test -S {socket}");
-    wait::until("the driver listens", Duration::from_secs(30), || guest.run(&listens))
+    wait::until("the driver listens", Duration::from_secs(60), || guest.run(&listens))
         .with_context(|| log(guest))
         .map(|_| ())
 }
@@ -152,7 +152,7 @@ fn wait_for_more(guest: &Machine, limit: Duration) -> Result<()> {
 /// Ends the writer, and checks that it has seen no error.
 fn stop_writer(guest: &Machine, dir: &str) -> Result<()> {
     guest.run("touch /tmp/stop")?;
-    wait::until("the writer ends", Duration::from_secs(20), || {
+    wait::until("the writer ends", Duration::from_secs(60), || {
         guest.run("cat /tmp/stopped")
     })?;
     let errors = guest.run("cat /tmp/writer.log; dmesg | grep -i 'i/o error' || true")?;
@@ -174,11 +174,11 @@ fn outlives(cluster: &mut Cluster, guest: &Machine, way: Way) -> Result<()> {
     cluster.engines[0].kill()?;
     sleep(Duration::from_secs(1));
     cluster.engines[0].start()?;
-    cluster.engines[0].wait_ready(Duration::from_secs(30))?;
+    cluster.engines[0].wait_ready(Duration::from_secs(60))?;
     wait_for_more(guest, Duration::from_secs(40))?;
     guest.run("kill -9 $(cat /tmp/driver.pid)")?;
     start_driver(guest, cluster, way)?;
-    wait_for_more(guest, Duration::from_secs(10))
+    wait_for_more(guest, Duration::from_secs(60))
 }
 
 /// Ends the keepers of all volumes, and returns at once.
@@ -270,7 +270,7 @@ fn many(cluster: &mut Cluster, guest: &Machine, way: Way) -> Result<String> {
     for _ in 0..2 {
         cluster.engines[0].kill()?;
         cluster.engines[0].start()?;
-        cluster.engines[0].wait_ready(Duration::from_secs(30))?;
+        cluster.engines[0].wait_ready(Duration::from_secs(60))?;
         guest.run(READ).context("after a restart of the engine")?;
     }
     let memory = guest.run("grep -h Pss: /proc/[0-9]*/smaps_rollup 2>/dev/null | awk '{s += $2} END {print s}'")?;

@@ -1,12 +1,12 @@
 //! Volumes that become larger under their clients.
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_shared;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, Tool};
+use cairn_tests::{Cluster, Tool, wait};
 
 const MIB: u64 = 1 << 20;
 
@@ -55,11 +55,14 @@ fn nobody_is_refused_anything_while_a_volume_grows() -> Result<()> {
             ensure!(client.read(step * 4 * MIB - 4096, 4096)? == [mark; 4096]);
             ensure!(client.read((step - 1) * 4 * MIB - 512, 1024)? == [mark; 1024]);
         }
-        let volume = cluster.volume("steps")?;
-        ensure!(
-            volume["size_bytes"] == 28 * MIB && volume["served_bytes"] == 28 * MIB,
-            "{volume}"
-        );
+        wait::until("a leader tells the size", Duration::from_secs(60), || {
+            let volume = cluster.volume("steps")?;
+            ensure!(
+                volume["size_bytes"] == 28 * MIB && volume["served_bytes"] == 28 * MIB,
+                "{volume}"
+            );
+            Ok(())
+        })?;
         client.disconnect()
     })
 }

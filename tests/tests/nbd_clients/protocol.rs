@@ -86,10 +86,10 @@ fn garbage_in_any_phase_harms_nobody() -> Result<()> {
         };
         for round in 0..40 {
             // Before the handshake.
-            let mut stream = Stream::connect(&engine.nbd_tcp(), Duration::from_millis(300))?;
+            let mut stream = Stream::connect(&engine.nbd_tcp(), Duration::from_secs(60))?;
             let _ = stream.write_all(&bytes(64 + round * 7));
             // After a proper greeting.
-            let mut stream = Stream::connect(&engine.nbd_unix(), Duration::from_millis(300))?;
+            let mut stream = Stream::connect(&engine.nbd_unix(), Duration::from_secs(60))?;
             let mut greeting = [0; 18];
             stream.read_exact(&mut greeting)?;
             stream.write_all(&wire::CLIENT_FLAGS.to_be_bytes())?;

@@ -12,7 +12,7 @@ use cairn_tests::cluster::scratch_dir;
 use cairn_tests::command::system;
 use cairn_tests::metrics::Page;
 use cairn_tests::net::Namespace;
-use cairn_tests::{Tool, image, wait};
+use cairn_tests::{Tool, image, stalls, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -173,7 +173,7 @@ fn cut(binaries: &Binaries, dir: &Path) -> Result<()> {
 
 /// The cluster goes on with what was stored.
 fn go_on(binaries: &Binaries) -> Result<()> {
-    let cairn = |args: &[&str]| Tool::new(&binaries.cli).args(["--engine", CONTROL]).args(args).ok();
+    let cairn = |args: &[&str]| stalls::ok(|| Tool::new(&binaries.cli).args(["--engine", CONTROL]).args(args));
     cairn(&["snapshot", "create", "data", "--name", "later"])?;
     cairn(&["volume", "create", "later", "--size", "8MiB"])?;
     let uri = format!("nbd://{NBD}/later");

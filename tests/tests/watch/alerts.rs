@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::prometheus::Prometheus;
 use cairn_tests::small::SmallFilesystem;
-use cairn_tests::{Binaries, Cluster, ClusterOptions, keys, wait};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, keys, stalls, wait};
 
 use crate::scene::{PATIENCE, create_claimed, named_file, problems};
 use crate::vault::Vault;
@@ -77,17 +77,11 @@ impl Trial {
 
     /// The only copy of a block rots.
     fn rot(&mut self) -> Result<()> {
-        self.cluster.json(&[
-            "volume",
-            "create",
-            "alone",
-            "--size",
-            "1MiB",
-            "--replicas",
-            "1",
-            "--near",
-            "a",
-        ])?;
+        stalls::ok(|| {
+            self.cluster
+                .cairn()
+                .args("volume create alone --size 1MiB --replicas 1 --near a".split(' '))
+        })?;
         let block: Vec<u8> = b"the only copy 16".repeat(256);
         let mut client = Client::connect(&self.cluster.engines[0].nbd_tcp(), "alone")?;
         client.write(0, &block)?;
@@ -120,9 +114,18 @@ impl Trial {
         self.fires(&["NoRoomForReplica"], |_| Ok(()))
     }
 
+    fn await_tokens(&self) -> Result<()> {
+        wait::until("all engines know their token", PATIENCE, || {
+            let tokens: usize = self.prometheus.query("cairn_key_token_lifetime_seconds")?.len();
+            ensure!(tokens == 3, "{tokens} engines know their short token");
+            Ok(())
+        })
+    }
+
     fn make_all(&mut self, data_dir: &SmallFilesystem, vault: &Vault) -> Result<()> {
         create_claimed(&self.cluster, "v", "shop/data", 400 << 20)?;
-        wait::until("all is well", PATIENCE, || {
+        // One slow commit among the first few keeps an alert firing for two minutes.
+        wait::until("all is well", 3 * PATIENCE, || {
             ensure!(
                 self.prometheus.alerts("firing", "2s")?.is_empty() && problems(&self.cluster)?.is_empty(),
                 "not yet"
@@ -139,8 +142,7 @@ impl Trial {
             "CatalogueUnwritten",
             "KeyTokenEnds",
         ])?;
-        let tokens: usize = self.prometheus.query("cairn_key_token_lifetime_seconds")?.len();
-        ensure!(tokens == 3, "{tokens} engines know their short token");
+        self.await_tokens()?;
         vault.renew_no_more();
         let issue = self.cluster.cairn().args([
             "authority",

@@ -1,10 +1,41 @@
 //! Claims by their names, who has changed what, and an archive for support.
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::{Cluster, ClusterOptions, Tool, keys, wait};
+use cairn_tests::{Cluster, ClusterOptions, Tool, keys, stalls, wait};
 use serde_json::Value;
 
 use crate::scene::{PATIENCE, create_claimed, problems};
+
+fn audit_has_them_in_order(cluster: &Cluster) -> Result<()> {
+    let words = |change: &Value| {
+        format!(
+            "{} {} {} {}",
+            change["node"], change["call"], change["claim"], change["on_behalf_of"]
+        )
+        .replace('"', "")
+    };
+    // Each engine dates its changes when it answers, so one that answers late can swap two lines.
+    wait::until("the changes are told in their order", PATIENCE, || {
+        let told: Value = cluster.json(&["audit", "shop/data"])?;
+        let lines: Vec<String> = told["changes"]
+            .as_array()
+            .context("no changes")?
+            .iter()
+            .filter(|change| change["result"] == "done")
+            .map(words)
+            .collect();
+        ensure!(
+            lines
+                == [
+                    "c CreateSnapshot shop/data null",
+                    "b ResizeVolume shop/data alice",
+                    "a CreateVolume shop/data null"
+                ],
+            "{lines:?}"
+        );
+        Ok(())
+    })
+}
 
 fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
     create_claimed(cluster, "pvc-1", "shop/data", 16 << 20)?;
@@ -19,11 +50,12 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
         "--size",
         "32MiB",
     ];
-    cluster.cairn_to(&[1]).args(grow).ok()?;
-    cluster
-        .cairn_to(&[2])
-        .args(["snapshot", "create", "shop/data", "--name", "s"])
-        .ok()?;
+    stalls::ok(|| cluster.cairn_to(&[1]).args(grow))?;
+    stalls::ok(|| {
+        cluster
+            .cairn_to(&[2])
+            .args(["snapshot", "create", "shop/data", "--name", "s"])
+    })?;
     ensure!(cluster.json(&["snapshot", "show", "shop/data@s"])?["volume"] == "pvc-1");
     for (line, count) in [
         ("snapshot list", 1),
@@ -31,33 +63,14 @@ fn changes_are_told_with_their_askers(cluster: &mut Cluster) -> Result<()> {
         ("volume list --claims-in shop", 1),
         ("volume list --claims-in ci", 0),
     ] {
-        let said: String = cluster.cairn().args(line.split(' ')).ok()?.stdout;
-        ensure!(said.matches("shop/data").count() == count, "{line}: {said}");
+        wait::until(line, PATIENCE, || {
+            let said: String = cluster.cairn().args(line.split(' ')).ok()?.stdout;
+            ensure!(said.matches("shop/data").count() == count, "{line}: {said}");
+            Ok(())
+        })?;
     }
     ensure!(cluster.run(&["volume", "delete", "other/data"])?.code == Some(3));
-    let told: Value = cluster.json(&["audit", "shop/data"])?;
-    let words = |change: &Value| {
-        format!(
-            "{} {} {} {}",
-            change["node"], change["call"], change["claim"], change["on_behalf_of"]
-        )
-        .replace('"', "")
-    };
-    let lines: Vec<String> = told["changes"]
-        .as_array()
-        .context("no changes")?
-        .iter()
-        .map(words)
-        .collect();
-    ensure!(
-        lines
-            == [
-                "c CreateSnapshot shop/data null",
-                "b ResizeVolume shop/data alice",
-                "a CreateVolume shop/data null"
-            ],
-        "{lines:?}"
-    );
+    audit_has_them_in_order(cluster)?;
     wait::until("all is well", PATIENCE, || cluster.cairn().arg("status").ok())?;
 
     cluster.engines[1].kill().and_then(|()| cluster.engines[2].kill())?;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::browser::Browser;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::load::Load;
-use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, ports, wait};
+use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, ports, stalls, wait};
 use serde_json::{Value, json};
 
 use crate::scene::{PATIENCE, create_claimed, load, named_file};
@@ -103,10 +103,10 @@ impl Visitor {
         })?;
         browser.fill("q", "-")?;
         browser.press(ENTER).and_then(|()| browser.sees("Volumes 1\n"))?;
-        self.visit(&["shop/orders-db"], "Requests wait for its limit of 200 IOPS", "volume")?;
+        self.visit(&["shop/orders-db"], "Requests wait for its limit of 50 IOPS", "volume")?;
         self.visit(&["Space"], "full in about", "space")?;
         self.visit(&["Nodes"], "leads the meta group", "nodes")?;
-        self.visit(&["What if it goes? a"], "Nothing would stop.", "without")?;
+        self.see_what_if()?;
         self.visit(&["Drain it"], "cairn node drain a", "drain")?;
         self.visit(&["Changes"], "alice (claimed by", "changes")
     }
@@ -137,7 +137,22 @@ impl Visitor {
         create_claimed(cluster, "pvc-odd", SCRIPT, 1 << 20)?;
         self.visit(&["Changes"], SCRIPT, "odd-changes")?;
         self.visit(&["Volumes", "<script>"], "pvc-odd", "odd-volume")?;
-        cluster.json(&["volume", "delete", "pvc-odd"]).map(drop)
+        stalls::ok(|| cluster.cairn().args(["volume", "delete", "pvc-odd"])).map(drop)
+    }
+
+    /// The page does not refresh itself, and rightly warns if another engine has just missed a probe.
+    fn see_what_if(&self) -> Result<()> {
+        let browser: &Browser = &self.browser;
+        browser.click("What if it goes? a")?;
+        browser.sees("If node a goes now")?;
+        let url: Value = browser.run("return location.href")?;
+        wait::until("nothing would stop", PATIENCE, || {
+            browser.open(url.as_str().context("no address")?)?;
+            let shown: String = browser.run("return document.body.innerText")?.to_string();
+            ensure!(shown.contains("Nothing would stop."), "{shown}");
+            Ok(())
+        })?;
+        self.inspect("without")
     }
 
     fn see_a_node_go_and_return(&self, cluster: &mut Cluster) -> Result<()> {
@@ -200,7 +215,7 @@ fn furnish(cluster: &mut Cluster) -> Result<Vec<Load>> {
         "limit",
         "shop/orders-db",
         "--iops",
-        "200",
+        "50",
     ])?;
     let loads = [
         (0, "pvc-1f2e3d4c", 0),

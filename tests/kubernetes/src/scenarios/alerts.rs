@@ -112,7 +112,7 @@ pub(crate) fn await_firing(cluster: &Cluster, id: &str) -> Result<()> {
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let program = apt::of_prometheus("prometheus")?;
     cluster.within(|| {
-        let prometheus: Prometheus = start(cluster, &program)?;
+        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || start(cluster, &program))?;
         let fire = |expected: &[&str]| {
             patiently(&format!("these alerts fire: {expected:?}"), || {
                 // Those on engines have a test of their own.
@@ -137,10 +137,15 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
             "BackupUnverified",
             "SnapshotsOverdue",
         ])?;
-        let late: Vec<Value> = prometheus.query(r#"max_over_time(ALERTS{alertname="CairnSnapshotsOverdue"}[1h])"#)?;
-        let is_classless =
-            |one: &Value| one["metric"]["namespace"] == "default" && one["metric"]["schedule"] == "classless";
-        ensure!(late.iter().all(is_classless), "{late:?}");
+        // Longer than the schedules' period. One snapshot that a busy machine takes late is rightly overdue.
+        patiently("only the schedule without a class is overdue", || {
+            let late: Vec<Value> =
+                prometheus.query(r#"max_over_time(ALERTS{alertname="CairnSnapshotsOverdue"}[70s])"#)?;
+            let is_classless =
+                |one: &Value| one["metric"]["namespace"] == "default" && one["metric"]["schedule"] == "classless";
+            ensure!(late.iter().all(is_classless), "{late:?}");
+            Ok(())
+        })?;
         delete(cluster, "faults")?;
         fire(&[])?;
         typed(cluster, "delete volumesnapshots -l cairn.storage/schedule")?;

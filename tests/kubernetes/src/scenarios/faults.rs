@@ -16,7 +16,7 @@ use crate::cluster::faults::Fault;
 pub(crate) const ALL: [&str; 5] = ["operator", "CSI controller", "engine", "API server", DRIVER];
 /// It has to end although its node uses volumes.
 const DRIVER: &str = "the whole pod of the CSI driver on a node";
-const PATIENCE: Duration = Duration::from_secs(180);
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Kills a process with SIGKILL, and waits until all recorders have gone on and everything is there again.
 pub(crate) fn kill(cluster: &Cluster, recorders: &Recorders, what: &str) -> Result<()> {

@@ -96,7 +96,7 @@ pub(crate) fn orphan(cluster: &Cluster) -> Result<()> {
         "{.status.claim} {.status.health}",
         "default/data-single-0 healthy",
     )?;
-    let orphans: Value = cairn(cluster, "volume list --orphaned")?;
+    let orphans: Value = patiently("orphans are listed", || cairn(cluster, "volume list --orphaned"))?;
     ensure!(
         orphans["volumes"][0]["name"] == name && orphans["volumes"][1].is_null(),
         "the orphans are {orphans}"

@@ -8,7 +8,7 @@ use cairn_tests::{Tool, wait};
 use super::faults::{all_is_well, node_of, takes_pods};
 use super::installation::NAMESPACE;
 use super::recorders::Recorders;
-use super::typing::{calmly, typed};
+use super::typing::{calmly, patiently, typed};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -56,7 +56,7 @@ pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
         super::volumes::majority(cluster)
     })?;
     end_guard(cluster, second)?;
-    drain(cluster, first, "180s").ok()?;
+    patiently("the first node is drained", || drain(cluster, first, "180s").ok())?;
     let refused = drain(cluster, second, REFUSAL_S).run()?;
     let words = refused.text();
     ensure!(
@@ -65,7 +65,7 @@ pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
     );
     recorders.await_all()?;
     cluster.kubectl().args(["uncordon", first]).ok()?;
-    drain(cluster, second, "180s").ok()?;
+    patiently("the second node is drained", || drain(cluster, second, "180s").ok())?;
     cluster.kubectl().args(["uncordon", second]).ok()?;
     recorders.await_all()?;
     all_is_well(cluster)

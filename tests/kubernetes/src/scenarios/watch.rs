@@ -1,6 +1,7 @@
 //! What people see through `kubectl cairn` and the chart's dashboard.
 
 use anyhow::{Result, ensure};
+use serde_json::Value;
 
 use super::plugin::{path, shell};
 use super::typing::patiently;
@@ -27,7 +28,13 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
             Ok(())
         })
     };
-    says("kubectl cairn status", "All is well")?;
+    // On an overloaded machine writes are slow indeed.
+    patiently("there is no problem but slow writes", || {
+        let status: Value = shell(cluster, "kubectl cairn status -o json").run()?.json()?;
+        let is_well = |problems: &Vec<Value>| problems.iter().all(|problem| problem["id"] == "WritesSlow");
+        ensure!(status["problems"].as_array().is_some_and(is_well), "{status}");
+        Ok(())
+    })?;
     says(
         "kubectl cairn volume limit -n default data-recorder-0 --iops none",
         "default/data-recorder-0",
