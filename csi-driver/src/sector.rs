@@ -6,7 +6,7 @@
 //!
 //! Nodes find the size in the volume context, which is immutable and needs no request to an engine. The volume's label keeps it for
 //! clones, snapshots and backups, since CSI passes no context of a source. A copy of a volume with small sectors has them too, whatever
-//! its class says: its content may be unusable otherwise.
+//! its class says: its content may be unusable otherwise. A raw copy keeps either size, since partition tables count in sectors.
 
 use std::collections::HashMap;
 
@@ -45,6 +45,11 @@ impl SectorSize {
         value.and_then(|text| Self::parse(text)).unwrap_or_default()
     }
 
+    /// Of a volume in a class of this size, whose source has that one.
+    pub(crate) fn for_copy_of(self, source: Option<Self>, is_raw: bool) -> Self {
+        source.map_or(self, |source| if is_raw { source } else { self.min(source) })
+    }
+
     /// For a label or a context, which leave the default out.
     pub(crate) fn unless_default(self) -> String {
         match self {
@@ -63,5 +68,18 @@ impl SectorSize {
                 ))
             })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SectorSize::{Native, Small};
+
+    #[test]
+    fn a_copy_keeps_the_size_that_its_content_needs() {
+        assert_eq!(Small.for_copy_of(Some(Native), true), Native);
+        assert_eq!(Small.for_copy_of(Some(Native), false), Small);
+        assert_eq!(Native.for_copy_of(Some(Small), false), Small);
+        assert_eq!(Small.for_copy_of(None, true), Small);
     }
 }

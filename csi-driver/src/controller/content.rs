@@ -32,8 +32,8 @@ pub(super) struct Source {
     pub(super) backup: Option<(BackupPath, BackupId)>,
     /// Whether the volume of that backup was encrypted: then this one is, as a clone would be.
     pub(super) was_encrypted: bool,
-    /// What its content was written for.
-    pub(super) sector_size: SectorSize,
+    /// What its content was written for, if that is known.
+    pub(super) sector_size: Option<SectorSize>,
 }
 
 /// Refuses a volume that nobody could ever put anything into.
@@ -73,16 +73,16 @@ impl Source {
                         size_bytes: id.size_bytes,
                         backup: Some((path, id)),
                         was_encrypted,
-                        sector_size,
+                        sector_size: Some(sector_size),
                         ..Self::default()
                     }));
                 }
                 let id: SnapshotId = required("snapshot id", &source.snapshot_id)?.parse()?;
                 let snapshot = service.snapshot(&id).await?;
-                let sector_size: SectorSize = match service.engines.volume(&id.volume).await {
+                let sector_size: Option<SectorSize> = match service.engines.volume(&id.volume).await {
                     // A deleted volume shows no labels, so the class decides.
-                    Err(status) if status.code() == Code::NotFound => SectorSize::default(),
-                    volume => SectorSize::of_label(volume?.labels.get(sector::LABEL)),
+                    Err(status) if status.code() == Code::NotFound => None,
+                    volume => Some(SectorSize::of_label(volume?.labels.get(sector::LABEL))),
                 };
                 Ok(Some(Self {
                     sector_size,
@@ -100,7 +100,7 @@ impl Source {
                     .volume(required("source volume id", &source.volume_id)?)
                     .await?;
                 Ok(Some(Self {
-                    sector_size: SectorSize::of_label(volume.labels.get(sector::LABEL)),
+                    sector_size: Some(SectorSize::of_label(volume.labels.get(sector::LABEL))),
                     nodes: topology::with_data(&volume).cloned().collect(),
                     name: volume.name.clone(),
                     volume: volume.name,

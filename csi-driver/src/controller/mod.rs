@@ -28,7 +28,7 @@ use cairn_api::units::ByteSize;
 use tonic::{Code, Request, Response, Status};
 
 use crate::attach;
-use crate::capability::{ACCESS, MKFS_OPTIONS, READ, Use};
+use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, Use};
 use crate::condition;
 use crate::engine::Engines;
 use crate::names;
@@ -90,7 +90,8 @@ impl ControllerService {
         };
         let of = source.clone().unwrap_or_default();
         parameters.encrypted |= of.was_encrypted;
-        parameters.sector_size = parameters.sector_size.min(of.sector_size);
+        let is_raw: bool = uses.iter().any(|wanted| matches!(wanted.access, Access::Block));
+        parameters.sector_size = parameters.sector_size.for_copy_of(of.sector_size, is_raw);
         let wanted = api::CreateVolumeRequest {
             name: names::volume(given),
             size_bytes,

@@ -199,14 +199,19 @@ async fn make(device: &str, wanted: Filesystem, options: &[&str]) -> Result<(), 
 /// What `mkfs` is told beside the `options` that somebody wants.
 fn mkfs_args(wanted: Filesystem, options: &[&str]) -> Vec<&'static str> {
     // A new volume has nothing to discard, and a volume of one application no use for blocks that only root may fill.
+    // A filesystem that is made for sectors of 4096 bytes mounts on a copy of the volume with either size.
+    let is_sized: bool = options
+        .iter()
+        .any(|option| option.starts_with("-b") || option.starts_with("-s"));
+    let sized = |args: &'static [&'static str]| if is_sized { &[][..] } else { args };
     match wanted {
-        Filesystem::Ext4 => vec!["-q", "-m", "0", "-E", "nodiscard"],
+        Filesystem::Ext4 => [&["-q", "-m", "0", "-E", "nodiscard"], sized(&["-b", "4096"])].concat(),
         Filesystem::Xfs => {
             // What the oldest kernel cannot mount that Cairn runs on, though newer programs take it for granted. An option must not stand twice.
             const TOO_NEW: &str = "nrext64";
             let is_chosen = options.iter().any(|option| option.contains(TOO_NEW));
             let older = if is_chosen { &[][..] } else { &["-i", "nrext64=0"] };
-            [&["-q", "-K"], older].concat()
+            [&["-q", "-K"], older, sized(&["-s", "size=4096"])].concat()
         }
     }
 }
@@ -340,6 +345,7 @@ mod tests {
     #[test]
     fn a_class_may_choose_what_older_kernels_do_not_know() {
         let chosen = mkfs_args(Filesystem::Xfs, &["-i", "size=1024,nrext64=1"]);
-        assert_eq!(chosen, ["-q", "-K"]);
+        assert_eq!(chosen, ["-q", "-K", "-s", "size=4096"]);
+        assert!(!mkfs_args(Filesystem::Ext4, &["-b", "2048"]).contains(&"4096"));
     }
 }

@@ -170,15 +170,29 @@ fn prepare<'a>(
     let mut class: String = class_among(&earlier, variants)
         .unwrap_or(&session.args.class)
         .to_owned();
+    if let Some(other) = earlier["spec"]["storageClassName"]
+        .as_str()
+        .filter(|other| *other != class)
+    {
+        return Err(CliError::new(
+            Kind::Refused,
+            format!("claim '{temporary}' of an earlier attempt has class '{other}', not '{class}'"),
+            "run the command with --abort first",
+        ));
+    }
     loop {
-        let (copier, sizes): (Option<Copier<'a>>, Sizes) = if plan::can_be_shared(claim) {
+        let (copier, sizes): (Option<Copier<'a>>, Sizes) = if plan::can_be_shared(claim) || users.is_empty() {
             (
                 Some(Copier::start(session, claim, &class, users)?),
                 copier::sector_sizes(session, claim),
             )
         } else {
             let new: Option<u32> = copier::rehearse(session, claim, &class, users)?;
-            (None, [sectors::of_volume_in_use(session, claim, users), new])
+            // If the old size is unknown, the copier compares them after the eviction.
+            let Some(old) = sectors::of_volume_in_use(session, claim, users) else {
+                return Ok((class, None));
+            };
+            (None, [Some(old), new])
         };
         // Without variants, the second round is the last.
         let Some(other) = compare(session, claim, sizes, std::mem::take(&mut variants))? else {

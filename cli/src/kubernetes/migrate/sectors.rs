@@ -49,11 +49,17 @@ fn of_class(class: &Value) -> u32 {
 pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<Verdict, CliError> {
     let is_block: bool = plan::is_block(claim);
     let [Some(old), Some(new)] = sizes else {
-        return Ok(if is_block {
-            Verdict::Warning("the sector sizes cannot be read, and were not compared".to_owned())
-        } else {
-            Verdict::Fits
-        });
+        if !is_block {
+            return Ok(Verdict::Fits);
+        }
+        return Err(CliError::new(
+            Kind::Refused,
+            format!(
+                "the sector sizes of claim '{}' and its new volume cannot be read",
+                name(claim)
+            ),
+            "run the command again, or pass --ignore-sector-size if you know that they are equal",
+        ));
     };
     if old == new || (!is_block && new < old) {
         return Ok(Verdict::Fits);
@@ -149,6 +155,6 @@ mod tests {
         assert!(judge(&raw, smaller, &variants).is_err());
         assert_eq!(judge(&files, smaller, &[]).unwrap(), Verdict::Fits);
         assert!(matches!(judge(&files, larger, &[]), Ok(Verdict::Warning(_))));
-        assert!(matches!(judge(&raw, [None, Some(4096)], &[]), Ok(Verdict::Warning(_))));
+        assert!(judge(&raw, [None, Some(4096)], &[]).is_err());
     }
 }
