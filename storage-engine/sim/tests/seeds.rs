@@ -43,6 +43,8 @@ fn one_seed_is_one_run() {
 fn seeds_that_failed_once_hold() {
     // A repeated request to make a replica was answered while its disk hung, and the replica was gone after a restart.
     assert_eq!(run(&Scenario::draw(26_124_368), Watch::default()).violation, None);
+    // Three volumes on full disks were asked one after another, and their waits for space were added up.
+    assert_eq!(run(&Scenario::draw(27_140_530), Watch::default()).violation, None);
     for seed in [
         // A node registered again after its only disk was lost, died, and was never forgotten.
         26_123_642,

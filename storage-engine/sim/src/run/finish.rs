@@ -114,7 +114,7 @@ impl ScenarioRun<'_> {
 
     /// Every volume must serve a write and a read through a node that has healed.
     fn serve(&mut self, healed: &[usize]) {
-        let end = self.cluster.now + u64::try_from(SERVES_WITHIN.as_nanos()).unwrap();
+        let mut end = self.cluster.now + u64::try_from(SERVES_WITHIN.as_nanos()).unwrap();
         for volume in 0..self.users.len() {
             let node = healed[self.rng.pick(healed.len())];
             let mut attempts = 0;
@@ -126,7 +126,13 @@ impl ScenarioRun<'_> {
                      healing of {healed:?}, after {attempts} refusals"
                 );
                 attempts += 1;
+                let refusals: u64 = self.users[volume].load.refusals;
                 if self.serves(volume, node, left) {
+                    // The disk is full, and the write has waited as it must. That time is not the next volume's, which is asked only now.
+                    if self.users[volume].load.refusals > refusals {
+                        let waited: Duration = self.cluster.nodes[node].config.limits.full_wait;
+                        end += u64::try_from(waited.as_nanos()).unwrap();
+                    }
                     break;
                 }
             }
