@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use url::{Url, form_urlencoded};
 
 use super::checksum;
-use super::credentials::Credentials;
+use super::credentials::{Credentials, Secret};
 use super::provider::Provider;
-use super::proxy::Routes;
+use super::proxy::{Routes, is_loopback};
 use super::reply::Reply;
 use super::settings::Bucket;
 use super::signing::{Current, Signer};
@@ -83,6 +83,12 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(bucket: Bucket, credentials: Credentials, routes: Routes, patience: Duration) -> Result<Self> {
+        let sends_token: bool = !bucket.provider.is_s3() && !matches!(credentials.0, Secret::AccountKey { .. });
+        if sends_token && !bucket.url.starts_with("https:") && !bucket.url.parse().is_ok_and(|uri| is_loopback(&uri)) {
+            return Err(Error::Invalid(format!(
+                "{bucket} would get the target's token without encryption: begin its URL with https://"
+            )));
+        }
         let transport = Transport::new(routes, bucket.url.starts_with("https:") || credentials.is_identity())?;
         Ok(Self {
             signer: Signer::new(&bucket, credentials, &transport)?,

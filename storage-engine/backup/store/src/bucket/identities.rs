@@ -104,6 +104,13 @@ fn once() -> RetryConfig {
 }
 
 pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Result<AwsCredentialProvider> {
+    // It becomes part of the host name that the identity's token is sent to.
+    if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        return Err(Error::Invalid(format!(
+            "the target's region '{}' is no AWS region: write it like eu-west-1",
+            region.escape_debug()
+        )));
+    }
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(ANY)
         .with_region(region)

@@ -30,6 +30,16 @@ pub(super) fn is_loopback(uri: &Uri) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
+/// An entry of `NO_PROXY` as the matcher takes it. Go programs such as kubectl also allow `*.DOMAIN` and `HOST:PORT`.
+fn plain_host(entry: &str) -> &str {
+    let entry: &str = entry.trim();
+    let entry: &str = entry.strip_prefix("*.").unwrap_or(entry);
+    match entry.split_once(':') {
+        Some((host, port)) if !port.contains(':') => host,
+        _ => entry,
+    }
+}
+
 /// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Routes {
@@ -52,7 +62,11 @@ impl Routes {
                 .or_else(|| filled(variable(&name.to_lowercase())))
                 .unwrap_or_default()
         };
-        let direct: String = get("NO_PROXY");
+        let direct: String = get("NO_PROXY")
+            .split(',')
+            .map(plain_host)
+            .collect::<Vec<&str>>()
+            .join(",");
         let proxies = Matcher::builder().no(format!("{ALWAYS_DIRECT},{direct}"));
         // The matcher takes the star for all names, but not for addresses.
         Self::new(match direct == "*" {
@@ -185,12 +199,14 @@ mod tests {
             })
         };
         let is_proxied = |routes: &Routes, url: &str| routes.proxy(&url.parse().unwrap()).is_some();
-        let routes: Routes = with(".inside.example, 192.0.2.0/24");
+        let routes: Routes = with(".inside.example, 192.0.2.0/24,*.star.example,store.example:9000");
         for (url, for_stores, for_identities) in [
             ("https://outside.example", true, true),
             ("http://outside.example", true, false),
             ("https://198.51.100.7", true, true),
             ("https://store.inside.example", false, false),
+            ("https://store.star.example", false, false),
+            ("https://store.example:9000", false, false),
             ("http://192.0.2.7:9000", false, false),
             ("http://localhost:9000", false, false),
             ("https://127.0.0.2", false, false),

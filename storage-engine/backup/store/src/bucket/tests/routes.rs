@@ -13,6 +13,7 @@ use super::super::client::Client;
 use super::super::proxy::Routes;
 use super::super::transfer::{Pulse, causes};
 use super::super::transport::Transport;
+use super::super::{Identity, identities};
 use super::{Behaviour, BucketStore, PATIENCE, Provider, error, keeps_a_pack, listen, place, sound};
 
 /// That of `me:word`.
@@ -62,4 +63,18 @@ fn tls_asks_the_proxy_for_a_tunnel_and_its_refusal_is_told() {
     let head: Vec<String> = asked.join().unwrap();
     assert_eq!(head[0], format!("CONNECT {store} HTTP/1.1"));
     assert!(head.iter().any(|line| line.ends_with(LOGIN)), "{head:?}");
+}
+
+/// Both are refused before any connection is made.
+#[test]
+fn no_token_goes_to_a_host_in_a_region_s_name_or_without_encryption() {
+    let direct = || Routes::new(Matcher::builder().build());
+    let (bucket, key) = place(Provider::Google, "http://store.invalid/bucket");
+    let refusal: String = Client::new(bucket, key, direct(), PATIENCE).err().unwrap().to_string();
+    assert!(refusal.contains("without encryption"), "{refusal}");
+    let transport: Transport = Transport::new(direct(), false).unwrap();
+    let refusal: String = identities::aws(Identity::Workload, "other.invalid/", &transport)
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("no AWS region"), "{refusal}");
 }
