@@ -186,11 +186,12 @@ async fn what_could_not_succeed_now_is_refused_and_the_way_out_named() {
             .contains("cannot take the place of another: the engine of node 'n3'")
     })
     .await;
-    bench.start(new_replica).await;
-    // Two replicas of three are gone from their disks: what is left is no majority.
+    // Two replicas of three are gone from their disks: what is left is no majority. A planner that sees only one of the losses has no disk
+    // to rebuild on yet.
     let group = GroupId(bench.volume(0, "v").await.unwrap().volume_id);
     bench.world.lose(&bench.disk(1), group);
     bench.world.lose(&bench.disk(2), group);
+    bench.start(new_replica).await;
     let few = bench.replace(0, &old, &new).await.unwrap_err();
     assert_eq!(few.code(), Code::FailedPrecondition);
     assert!(
