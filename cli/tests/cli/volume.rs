@@ -53,7 +53,7 @@ fn create_again_succeeds_and_with_another_size_is_a_conflict() {
 #[test]
 fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for() {
     let fake = member();
-    let volume = |rest: &str| run(&format!("--engine {} --timeout 700ms volume {rest}", fake.address));
+    let volume = |rest: &str| run(&format!("--engine {} volume {rest}", fake.address));
     volume("create data --size 8GiB").ok();
     let text = volume("clone data@nightly copy").ok();
     assert!(text.contains("Size:         8 GiB\n"), "{text}");
@@ -64,7 +64,7 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
         list.contains("CLONE OF") && list.contains("data@nightly, 25 % its own"),
         "{list}"
     );
-    let ran = volume("clone data@nightly copy --wait");
+    let ran = volume("clone data@nightly copy --wait --timeout 700ms");
     assert_eq!(ran.code, 5);
     assert!(
         ran.stderr

@@ -306,7 +306,9 @@ fn an_engine_that_does_not_speak_tls_is_linked_with_plainly_only_where_that_is_a
         .set_peer(peer, address, Some(certified.link("a", "b", true)))
         .unwrap();
     next(&sent, |event| matches!(event, Event::PeerUp(up) if *up == peer));
-    let said: Vec<bool> = greeted.try_iter().flatten().collect();
+    // The acceptor tells of a greeting only after it has answered it.
+    let first = greeted.iter().flatten().take(1);
+    let said: Vec<bool> = first.chain(greeted.try_iter().flatten()).collect();
     assert_eq!(said, [true], "it says that it has tried");
     reactor.stop();
     reactor.join().unwrap();

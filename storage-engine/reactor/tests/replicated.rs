@@ -282,9 +282,16 @@ fn an_encrypted_volume_reads_as_written_and_is_on_no_disk() {
             *b"for all to be see"
         };
         let data: Vec<u8> = mark.iter().copied().cycle().take(LENGTH).collect();
+        let written = |reactor: &ReactorHandle| reactor.counters().disk_bytes_written.load(Ordering::Relaxed);
+        let before: Vec<u64> = trio.reactors.iter().map(written).collect();
         stream.write_all(&request(1, 0, LENGTH)).unwrap();
         stream.write_all(&data).unwrap();
         reply(&mut stream);
+        // The reply waits for a majority only.
+        common::until("all three disks have the write", || {
+            let mut all = trio.reactors.iter().zip(&before);
+            all.all(|(reactor, before)| written(reactor) >= before + LENGTH as u64)
+        });
         stream.write_all(&request(2, 0, LENGTH)).unwrap();
         assert!(reply(&mut stream) == data);
         let counters = |of: fn(&cairn_reactor::Counters) -> &std::sync::atomic::AtomicU64| -> u64 {

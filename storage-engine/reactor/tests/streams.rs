@@ -338,7 +338,7 @@ fn a_client_that_fills_the_memory_waits_until_some_comes_back() {
             writer.write_all(&vec![tag as u8; LENGTH]).unwrap();
         }
     });
-    let mut kept = vec![held.recv_timeout(common::PATIENCE).unwrap()];
+    let mut kept: Vec<Bytes> = (0..12).map(|_| held.recv_timeout(common::PATIENCE).unwrap()).collect();
     std::thread::sleep(Duration::from_millis(300));
     kept.extend(held.try_iter());
     // Arena and heap are 8 MiB each, of which frontends get three quarters.

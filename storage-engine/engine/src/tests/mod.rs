@@ -35,7 +35,8 @@ pub(super) struct Bench {
     cluster: ClusterId,
     directory: tempfile::TempDir,
     names: Vec<String>,
-    ports: Vec<u16>,
+    /// They hold the engines' control ports, also while an engine is stopped.
+    ports: Vec<tokio::net::TcpSocket>,
     running: Vec<Option<Running>>,
     /// A second disk, for the engines that have one.
     pub(super) seconds: Vec<usize>,
@@ -43,18 +44,23 @@ pub(super) struct Bench {
     diskless: Vec<usize>,
 }
 
+/// A port that an engine can listen on, and that nobody gets who asks for any.
+fn reserve_port() -> tokio::net::TcpSocket {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket
+}
+
 impl Bench {
+    fn port(&self, number: usize) -> u16 {
+        self.ports[number].local_addr().unwrap().port()
+    }
+
     pub(super) async fn new(engines: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let names = (0..engines).map(|number| format!("n{number}")).collect();
-        let listeners: Vec<_> = (0..engines)
-            .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        let ports = listeners
-            .iter()
-            .map(|listener| listener.local_addr().unwrap().port())
-            .collect();
-        drop(listeners);
+        let ports = (0..engines).map(|_| reserve_port()).collect();
         let mut bench = Self {
             world: World::default(),
             cluster: ClusterId::random(),
@@ -91,9 +97,7 @@ impl Bench {
     pub(super) async fn grow(&mut self) -> usize {
         let number = self.names.len();
         self.names.push(format!("n{number}"));
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        self.ports.push(listener.local_addr().unwrap().port());
-        drop(listener);
+        self.ports.push(reserve_port());
         self.running.push(None);
         self.world.format(&self.disk(number));
         self.start(number).await;
@@ -120,7 +124,7 @@ impl Bench {
              \"127.0.0.1:0\"\n",
             self.names[number],
             self.data_dir(number).display(),
-            self.ports[number],
+            self.port(number),
         );
         if !self.diskless.contains(&number) {
             text.push_str(&format!("[[disk]]\npath = \"{}\"\n", self.disk(number).display()));
@@ -157,7 +161,8 @@ impl Bench {
     /// Starts an engine and waits until it answers. sled lets go of its lock a moment after the last engine on the same
     /// directory has ended, so a start may have to be repeated.
     pub(super) async fn start(&mut self, number: usize) {
-        for _ in 0..50 {
+        let begun = std::time::Instant::now();
+        while begun.elapsed() < Duration::from_secs(60) {
             let running = self.spawn(number);
             for _ in 0..100 {
                 if running.task.is_finished() {
@@ -180,7 +185,7 @@ impl Bench {
     }
 
     pub(super) fn client(&self, number: usize) -> ControlClient<Channel> {
-        let address = format!("http://127.0.0.1:{}", self.ports[number]);
+        let address = format!("http://127.0.0.1:{}", self.port(number));
         ControlClient::new(tonic::transport::Endpoint::from_shared(address).unwrap().connect_lazy())
     }
 

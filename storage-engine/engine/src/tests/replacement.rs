@@ -192,6 +192,11 @@ async fn what_could_not_succeed_now_is_refused_and_the_way_out_named() {
     bench.world.lose(&bench.disk(1), group);
     bench.world.lose(&bench.disk(2), group);
     bench.start(new_replica).await;
+    until("the new disk serves again", async || {
+        let refusal = bench.replace(0, &old, &new).await.unwrap_err();
+        !refusal.message().contains("cannot take the place of another")
+    })
+    .await;
     let few = bench.replace(0, &old, &new).await.unwrap_err();
     assert_eq!(few.code(), Code::FailedPrecondition);
     assert!(
