@@ -45,6 +45,8 @@ fn seeds_that_failed_once_hold() {
     assert_eq!(run(&Scenario::draw(26_124_368), Watch::default()).violation, None);
     // Three volumes on full disks were asked one after another, and their waits for space were added up.
     assert_eq!(run(&Scenario::draw(27_140_530), Watch::default()).violation, None);
+    // A replica that led for a gateway's sake handed leadership back at once, because its disk seemed slow.
+    assert_eq!(run(&Scenario::draw(27_141_478), Watch::default()).violation, None);
     for seed in [
         // A node registered again after its only disk was lost, died, and was never forgotten.
         26_123_642,

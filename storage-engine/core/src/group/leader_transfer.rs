@@ -9,6 +9,8 @@
 //! | is stalled | is not stalled, and has lately waited at most a third as long |
 //! | is slow | does not avoid leading, and is at least ten times as fast |
 //!
+//! Only the rule for a stalled disk applies while a replica leads for the sake of somebody who does not reach the others (`reach`).
+//!
 //! Each rule compares two disks, and only favours the clearly better one. So when all disks are slow or stalled at once, leadership
 //! stays where it is. For the same reason a heartbeat response does not wait for the follower's disk ([`Group::may_answer_at_once`]):
 //! the leader would otherwise lose its quorum, and an election would follow each common stall.
@@ -173,6 +175,8 @@ impl Group {
         };
         if shared.latency.is_stalled(shared.now) {
             self.leave_stalled_disk(shared);
+        } else if self.reach.is_pinned(shared.now) {
+            // Somebody who does not reach the other replicas would not be served at all.
         } else if shared.avoids_leading {
             self.hand_over_to_any(shared);
         } else if service_time >= SERVICE_TIME_MIN && self.hand_over_to(shared, is_faster) {

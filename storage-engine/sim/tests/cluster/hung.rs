@@ -187,6 +187,21 @@ fn a_leader_that_does_not_reach_a_voter_gives_way_to_one_that_does() {
 }
 
 #[test]
+fn the_only_replica_that_a_gateway_reaches_goes_on_leading_although_it_is_slow() {
+    let mut scene: Scene = Scene::new(19, 3);
+    let [slow, other] = scene.followers;
+    scene.load.mix.write = 100;
+    scene.cluster.nodes[slow].write_latency = Some((100 * MILLISECOND, 120 * MILLISECOND));
+    for node in [scene.leader, other] {
+        scene.cluster.block(3, node);
+    }
+    scene.worst_stall(20 * SECOND);
+    assert!(scene.worst_stall(20 * SECOND) <= SECOND);
+    assert_eq!(scene.cluster.leader(VOLUME), Some(slow));
+    scene.finish();
+}
+
+#[test]
 fn only_a_granted_request_keeps_leadership_from_following_the_writer() {
     for (cut_seconds, is_granted) in [(3, false), (12, true)] {
         let mut scene: Scene = Scene::new(18, 3);
