@@ -84,7 +84,7 @@ impl Platform {
             listener
                 .incoming()
                 .flatten()
-                .for_each(|stream| drop(own.serve(&stream)))
+                .for_each(|stream| drop(own.serve(&stream)));
         });
         Ok(platform)
     }
