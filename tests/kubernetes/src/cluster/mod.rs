@@ -28,6 +28,7 @@ use cairn_tests::{Tool, wait};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
+pub(crate) use devices::MODEL as DISK_MODEL;
 pub(crate) use launch::{up, up_from};
 use plan::{Node, Plan};
 use processes::Process;

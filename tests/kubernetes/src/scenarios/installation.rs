@@ -6,16 +6,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cairn_support::root;
 use cairn_tests::wait;
+use serde_json::{Value, json};
 
 use super::typing::{calmly, kubectl, patiently};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, DISK_MODEL};
 
 pub(crate) const NAMESPACE: &str = "cairn-system";
 const PATIENCE: Duration = Duration::from_secs(240);
 /// How long an upgrade may take to reach every engine.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(900);
 
-/// Installs the chart with a pool of every empty disk and further values, and returns the seconds until volumes can be made.
+/// Installs the chart with a pool of every spare disk and further values, and returns the seconds until volumes can be made.
 pub(crate) fn install(cluster: &Cluster, values: &[&str]) -> Result<f64> {
     install_chart(cluster, &chart(), values)
 }
@@ -27,7 +28,8 @@ pub(crate) fn chart() -> PathBuf {
 /// The same with a chart of another release.
 pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) -> Result<f64> {
     let start = Instant::now();
-    let pools = r#"pools=[{"name":"default","spec":{"claim":true}}]"#;
+    let spec: Value = json!({"claim": true, "selector": {"models": [DISK_MODEL]}});
+    let pools: String = format!("pools={}", json!([{"name": "default", "spec": spec}]));
     let args = [
         "install",
         "cairn",
@@ -35,7 +37,7 @@ pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) ->
         NAMESPACE,
         "--create-namespace",
         "--set-json",
-        pools,
+        &pools,
     ];
     let further = values.iter().flat_map(|value| ["--set", value]);
     cluster

@@ -10,8 +10,8 @@ use super::recorders::Recorders;
 use super::report::Report;
 use super::typing::{apply, await_fields, get, kubectl, patiently, wish};
 use super::{faults, installation, mirrors, nodes, volumes};
-use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
+use crate::cluster::{Cluster, DISK_MODEL};
 
 /// Another name of the image that runs.
 const TAG: &str = "winter";
@@ -100,7 +100,7 @@ fn set_apart(cluster: &Cluster, node: &str, others: &[String]) -> Result<()> {
         "apiVersion": "cairn.storage/v1alpha1",
         "kind": "StoragePool",
         "metadata": {"name": mirrors::POOL},
-        "spec": {"claim": true, "selector": {"nodes": [node]}},
+        "spec": {"claim": true, "selector": {"nodes": [node], "models": [DISK_MODEL]}},
     });
     apply(cluster, "pool", &pool.to_string())
 }
