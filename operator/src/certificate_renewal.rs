@@ -1,104 +1,137 @@
-//! Issues and renews the certificates in the Secrets of all components ([`crate::pki::certificates`] lists them).
+//! Issues and renews the certificates of all components ([`crate::pki::certificates`] lists them).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_tls::{Identity, Role};
-use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{Node, Secret};
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
-use kube::api::{Api, ListParams};
+use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use serde_json::{Value, json};
 
-use crate::context::{Context, Error};
-use crate::pki::certificates::{CSI_CONTROLLER, ENGINES, VIEWER, identity, secret};
+use crate::context::{Context, Error, RETRY_PAUSE};
+use crate::owners;
+use crate::pki::certificates::{CSI_CONTROLLER, ENGINES, Files, VIEWER, identity, secret};
+use crate::pki::pods::{self, Applicant, CERTIFICATE};
 use crate::pki::rotation::Step;
 
 /// The manager of the secrets' fields.
 const MANAGER: &str = "cairn-operator-certificates";
+/// The shortest and the longest pause between two rounds. In between, a change of a pod starts one.
+const PAUSE_MIN: Duration = Duration::from_millis(300);
+const PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// What the values of a Secret may have together: Kubernetes takes no more.
-const SECRET_BYTES_MAX: usize = 1 << 20;
-/// What newcomers leave free of that: for another authority, and for longer certificates of those that have one.
-const RESERVE_BYTES: usize = 64 << 10;
-const CERTIFICATE: &str = ".certificate.pem";
-
-type Files = BTreeMap<String, ByteString>;
-
-/// Gives each node's engine, the CSI driver's controller and the dashboard a certificate, if they have none that will hold for a while. Where there is no room for
-/// all nodes, those of `engines` come first; without it, those that have one. Returns the nodes of these for which there is none.
-pub(crate) async fn hand_out(
-    context: &Context,
-    owners: &[OwnerReference],
-    engines: Option<&BTreeSet<String>>,
-) -> Result<Vec<String>, Error> {
-    let nodes: Api<Node> = Api::all(context.client.clone());
-    let nodes = nodes.list_metadata(&ListParams::default()).await?;
-    let whom = nodes.iter().map(ResourceExt::name_any);
-    let whom = whom.map(|node| (format!("{node}."), identity(Role::Engine, &node)));
-    let controller = vec![(String::new(), identity(Role::CsiController, "cairn-csi-controller"))];
-    let [for_engines, for_controller] = [read(context, ENGINES).await?, read(context, CSI_CONTROLLER).await?];
-    let for_viewer: Kept = read(context, VIEWER).await?;
-    let first = engines
-        .cloned()
-        .unwrap_or_else(|| nodes_in(&for_engines.data).collect());
-    let step = context
-        .certificates
-        .step(&[&for_engines.data, &for_controller.data, &for_viewer.data]);
-    let left_out = for_engines
-        .complete(context, whom.collect(), &first, step, owners)
-        .await?;
-    for_controller
-        .complete(context, controller, &BTreeSet::new(), step, owners)
-        .await?;
-    let viewer = vec![(String::new(), identity(Role::Viewer, "dashboard"))];
-    for_viewer
-        .complete(context, viewer, &BTreeSet::new(), step, owners)
-        .await?;
-    Ok(left_out)
-}
-
-/// The nodes that have a certificate in a secret.
-fn nodes_in(files: &Files) -> impl Iterator<Item = String> {
-    files
-        .keys()
-        .filter_map(|file| file.strip_suffix(CERTIFICATE).map(str::to_owned))
-}
-
-/// Takes nodes out of `wanted` until there is room: those that are not among the `first`, and then such that are not `there` yet. Returns the latter.
-/// Else Kubernetes would refuse the whole Secret, and nobody's certificate would be renewed.
-fn leave_out(wanted: &mut Files, there: &Files, first: &BTreeSet<String>) -> Vec<String> {
-    let mut bytes: usize = wanted.values().map(|value| value.0.len()).sum();
-    let is_there = |node: &String| there.contains_key(&format!("{node}{CERTIFICATE}"));
-    let mut nodes: Vec<String> = nodes_in(wanted)
-        .filter(|node| !first.contains(node) || !is_there(node))
-        .collect();
-    nodes.sort_by_key(|node| (!first.contains(node), !is_there(node)));
-    let mut left_out = Vec::new();
-    while bytes > SECRET_BYTES_MAX - RESERVE_BYTES
-        && let Some(node) = nodes.pop()
-    {
-        for file in [format!("{node}{CERTIFICATE}"), format!("{node}.key.pem")] {
-            bytes -= wanted.remove(&file).map_or(0, |value| value.0.len());
+/// Runs until it is dropped. It is independent of the cluster's controller, which may be waiting for the very engines that need a
+/// certificate.
+pub(crate) async fn run(context: &Context) {
+    let mut changes = context.cache.pod_changes();
+    loop {
+        if let Err(error) = hand_out(context).await {
+            tracing::warn!(%error, "certificates could not be issued; trying again");
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
         }
-        left_out.push(node);
+        tokio::time::sleep(PAUSE_MIN).await;
+        let _ = tokio::time::timeout(PAUSE_MAX, changes.next()).await;
     }
-    left_out.retain(|node| first.contains(node));
-    left_out.reverse();
-    left_out
+}
+
+/// Gives each engine, the CSI driver's controller and the dashboard a certificate, if they have none that will hold for a while.
+pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
+    let pods: Vec<Arc<Pod>> = context.cache.pods();
+    let applicants: Vec<Applicant> = pods.iter().filter_map(|pod| Applicant::of(pod)).collect();
+    let (shared, controller, viewer): (Kept, Kept, Kept) = tokio::try_join!(
+        read(context, ENGINES),
+        read(context, CSI_CONTROLLER),
+        read(context, VIEWER)
+    )?;
+    let sharing: BTreeSet<&str> = sharing(&pods, &shared.data);
+    let mut there: Vec<&Files> = vec![&controller.data, &viewer.data];
+    there.extend(applicants.iter().map(|applicant| &applicant.granted));
+    there.extend((!sharing.is_empty()).then_some(&shared.data));
+    let step: Step = context.certificates.step(&there);
+    // One pod that cannot be written holds up nobody else.
+    let mut granted: Result<(), Error> = Ok(());
+    for applicant in &applicants {
+        granted = granted.and(grant(context, applicant, step).await);
+    }
+    let owners: Vec<OwnerReference> = owners::owners(&context.client, &context.args).await?;
+    let one = |role: Role, name: &str| vec![(String::new(), identity(role, name))];
+    let whom: Vec<(String, Identity)> = one(Role::CsiController, "cairn-csi-controller");
+    controller.complete(context, whom, step, &owners).await?;
+    let whom: Vec<(String, Identity)> = one(Role::Viewer, "dashboard");
+    viewer.complete(context, whom, step, &owners).await?;
+    if sharing.is_empty() {
+        shared.delete(context).await?;
+    } else {
+        let whom = sharing
+            .iter()
+            .map(|node| (format!("{node}."), identity(Role::Engine, node)));
+        shared.complete(context, whom.collect(), step, &owners).await?;
+    }
+    granted
+}
+
+/// The nodes that still need their entry in the Secret of earlier releases. A pod that has no entry and has not started gets none: the
+/// Secret may be full, and the pod is about to be replaced.
+fn sharing<'a>(pods: &'a [Arc<Pod>], shared: &Files) -> BTreeSet<&'a str> {
+    let needs = |pod: &'a Arc<Pod>| {
+        let node: &str = pod.spec.as_ref()?.node_name.as_deref()?;
+        let statuses = pod
+            .status
+            .iter()
+            .filter_map(|status| status.container_statuses.as_ref());
+        let runs: bool = statuses
+            .flatten()
+            .any(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()));
+        let has_entry: bool = shared.contains_key(&format!("{node}.{CERTIFICATE}"));
+        (pods::mounts_shared_secret(pod) && (runs || has_entry)).then_some(node)
+    };
+    pods.iter().filter_map(needs).collect()
+}
+
+/// Brings the annotations of an engine's pod up to date.
+async fn grant(context: &Context, applicant: &Applicant, step: Step) -> Result<(), Error> {
+    let wanted: Files = context.certificates.grant(applicant, step)?;
+    if wanted == applicant.granted {
+        return Ok(());
+    }
+    let annotations: BTreeMap<String, Value> = wanted
+        .iter()
+        .map(|(file, text)| (pods::annotation(file), json!(String::from_utf8_lossy(&text.0))))
+        .collect();
+    let patch: Value = json!({"metadata": {"uid": applicant.uid, "annotations": annotations}});
+    let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    match api
+        .patch_metadata(&applicant.name, &PatchParams::default(), &Patch::Merge(&patch))
+        .await
+    {
+        Ok(_) => tracing::info!(node = applicant.node, "wrote an engine's certificate"),
+        Err(kube::Error::Api(status)) if status.code == 404 => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
 }
 
 /// A secret with certificates.
 struct Kept {
     name: &'static str,
+    exists: bool,
     data: Files,
     owners: BTreeSet<String>,
 }
 
 async fn read(context: &Context, name: &'static str) -> Result<Kept, Error> {
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let there = secrets.get_opt(name).await?.unwrap_or_default();
+    let there: Option<Secret> = secrets.get_opt(name).await?;
+    let exists: bool = there.is_some();
+    let there: Secret = there.unwrap_or_default();
     Ok(Kept {
         name,
+        exists,
         owners: ids(there.owner_references()),
         data: there.data.unwrap_or_default(),
     })
@@ -109,72 +142,59 @@ fn ids(owners: &[OwnerReference]) -> BTreeSet<String> {
 }
 
 impl Kept {
-    /// Keeps a certificate in it for each of `whom`, whose files begin with a prefix of their own. Returns those nodes of the `first` for which
-    /// there is no room.
+    /// Keeps a certificate in it for each of `whom`, whose files begin with a prefix of their own, and for nobody else.
     async fn complete(
         self,
         context: &Context,
         whom: Vec<(String, Identity)>,
-        first: &BTreeSet<String>,
         step: Step,
         owners: &[OwnerReference],
-    ) -> Result<Vec<String>, Error> {
-        let mut wanted = context.certificates.complete(&self.data, whom, step)?;
-        let left_out = leave_out(&mut wanted, &self.data, first);
+    ) -> Result<(), Error> {
+        let wanted: Files = context.certificates.complete(&self.data, whom, step)?;
         if wanted == self.data && ids(owners) == self.owners {
-            return Ok(left_out);
+            return Ok(());
         }
-        let secret = secret(self.name, wanted, &context.args.namespace, owners);
+        let secret: Secret = secret(self.name, wanted, &context.args.namespace, owners);
         context.apply::<Secret>(MANAGER, &serde_json::to_value(secret)?).await?;
         tracing::info!(secret = self.name, "wrote certificates");
-        Ok(left_out)
+        Ok(())
+    }
+
+    async fn delete(self, context: &Context) -> Result<(), Error> {
+        if self.exists {
+            let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
+            secrets.delete(self.name, &DeleteParams::default()).await?;
+            tracing::info!(secret = self.name, "deleted a Secret that no pod uses any more");
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_tls::Authority;
+    use k8s_openapi::ByteString;
 
     use super::*;
 
-    fn files(nodes: std::ops::Range<u32>, certificate: &str, key: &str) -> Files {
-        let bytes = |text: &str| ByteString(text.as_bytes().to_vec());
-        let pair = |node: u32| {
-            [
-                (format!("node-{node:04}{CERTIFICATE}"), bytes(certificate)),
-                (format!("node-{node:04}.key.pem"), bytes(key)),
-            ]
-        };
-        nodes.flat_map(pair).collect()
-    }
-
     #[test]
-    fn who_has_a_certificate_keeps_it_when_a_secret_is_full() {
-        let node = "ip-10-123-123-123.eu-central-1.compute.internal";
-        let issued = Authority::create("cairn").unwrap().0;
-        let issued = issued.issue(&identity(Role::Engine, node), 90).unwrap();
-        let of = |nodes| files(nodes, &issued.certificate, &issued.key);
-        // As many as the manual says.
-        let every_node: BTreeSet<String> = nodes_in(&of(0..1000)).collect();
-        let mut wanted = of(0..900);
-        assert!(leave_out(&mut wanted, &Files::new(), &every_node).is_empty());
-        assert_eq!(wanted.len(), 1800);
-
-        // The newest are the first by name.
-        let there = of(100..1000);
-        let mut wanted = of(0..1000);
-        wanted.insert("authority.pem".to_owned(), ByteString(vec![b'a'; 1 << 10]));
-        let left_out = leave_out(&mut wanted, &there, &every_node);
-        assert!(left_out.last().is_some_and(|last| last == "node-0099"), "{left_out:?}");
-        assert_eq!(wanted.len(), 1 + 2 * (1000 - left_out.len()));
-        assert!(there.keys().all(|file| wanted.contains_key(file)));
-        let bytes: usize = wanted.values().map(|value| value.0.len()).sum();
-        assert!(bytes < SECRET_BYTES_MAX, "{bytes}");
-
-        // Nodes without engines make room for those with one.
-        let first: BTreeSet<String> = nodes_in(&of(0..200)).collect();
-        let mut wanted = of(0..1000);
-        assert!(leave_out(&mut wanted, &there, &first).is_empty());
-        assert!(wanted.len() < 2000 && first.iter().all(|node| nodes_in(&wanted).any(|other| other == *node)));
+    fn the_shared_secret_keeps_only_the_nodes_whose_pods_still_use_it() {
+        let pod = |node: &str, secret: &str, state: &str| {
+            let status: Value = json!({"name": "engine", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {state: {}}});
+            let pod: Value = json!({
+                "metadata": {},
+                "spec": {"nodeName": node, "containers": [], "volumes": [{"name": "v", "secret": {"secretName": secret}}]},
+                "status": {"containerStatuses": [status]},
+            });
+            Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        };
+        let pods: [Arc<Pod>; 4] = [
+            pod("upgraded", "master-keys", "running"),
+            pod("rebooting", ENGINES, "waiting"),
+            pod("lost-its-entry", ENGINES, "running"),
+            pod("never-started", ENGINES, "waiting"),
+        ];
+        let entry = |node: &str| (format!("{node}.{CERTIFICATE}"), ByteString::default());
+        let shared: Files = ["upgraded", "rebooting", "deleted"].map(entry).into();
+        assert_eq!(sharing(&pods, &shared), ["lost-its-entry", "rebooting"].into());
     }
 }

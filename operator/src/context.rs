@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::time::Duration;
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
 
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
@@ -13,6 +14,8 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use crate::args::OperatorArgs;
+use crate::backoff::Backoff;
+use crate::cache::Cache;
 use crate::conditions::{Finding, State};
 pub(crate) use crate::error::Error;
 use crate::metrics::Metrics;
@@ -31,6 +34,8 @@ pub(crate) struct Context {
     pub(crate) args: OperatorArgs,
     /// The way to engines, and who else gets one.
     pub(crate) certificates: Certificates,
+    pub(crate) cache: Cache,
+    pub(crate) backoff: Backoff,
     pub(crate) metrics: Metrics,
     /// Held by who decides that an engine may be away, until that shows ([`crate::budgets`]).
     pub(crate) stopping: Mutex<()>,
@@ -51,6 +56,8 @@ impl Context {
         };
         Ok(Self {
             certificates: Certificates::open(&client, &args).await?,
+            cache: Cache::start(&watching, &args.namespace).await,
+            backoff: Backoff::default(),
             recorder: Recorder::new(client.clone(), reporter),
             metrics: Metrics::default(),
             stopping: Mutex::new(()),
@@ -73,6 +80,22 @@ impl Context {
         Ok(api
             .patch(name, &PatchParams::apply(manager).force(), &Patch::Apply(object))
             .await?)
+    }
+
+    /// The pause before the next look at an object: the longest while all is well, and otherwise by how long its findings have lasted.
+    pub(crate) fn pause<K: Resource<DynamicType = ()>>(
+        &self,
+        object: &K,
+        findings: &[Finding],
+        range: RangeInclusive<Duration>,
+    ) -> Duration {
+        let reasons: Vec<&str> = findings.iter().map(|finding| finding.reason).collect();
+        let subject: String = format!("{}/{}", K::kind(&()), object.name_any());
+        let state: String = format!("{:?} {reasons:?}", object.meta().generation);
+        let longest: Duration = *range.end();
+        let pause: Duration = self.backoff.pause(&subject, &state, range, Instant::now());
+        let is_well: bool = findings.iter().all(|finding| finding.state == State::Good);
+        if is_well { longest } else { pause }
     }
 
     /// Makes an event of each finding.

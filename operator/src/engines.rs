@@ -1,6 +1,7 @@
 //! The engine pods: the address of each, and the reason why one is not running.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::{self, NodeInfo};
@@ -13,6 +14,7 @@ use kube::api::{Api, ListParams};
 use tonic::Response;
 
 use crate::context::Context;
+use crate::pki::pods::{WAIT, mounts_shared_secret};
 
 /// The port of the control API.
 pub(crate) const CONTROL_PORT: u16 = 7400;
@@ -44,6 +46,8 @@ pub(crate) struct EnginePod {
     pub(crate) template: String,
     /// Whether it has a certificate, and asks for such.
     pub(crate) is_certified: bool,
+    /// Whether its key is in the Secret that engines of earlier releases share.
+    pub(crate) shares_key: bool,
     /// Whether its container runs.
     pub(crate) running: bool,
     /// Whether it was deleted, and hands over before it stops.
@@ -59,10 +63,16 @@ impl EnginePod {
         let node = node_of(pod.spec.as_ref()?)?;
         let status = pod.status.clone().unwrap_or_default();
         let unscheduled = unscheduled(&status);
-        let requests = pod.spec.iter().flat_map(|spec| &spec.containers);
+        let requests = pod.spec.iter().filter_map(|spec| spec.containers.first());
         let requests = requests.filter_map(|container| container.resources.as_ref()?.requests.as_ref());
         let containers = status.container_statuses.unwrap_or_default();
+        // Statuses are sorted by name, and the engine's is the first.
         let container = containers.first();
+        let preparing: Vec<ContainerStatus> = status.init_container_statuses.unwrap_or_default();
+        let unfinished: Option<&ContainerStatus> = preparing.iter().find(|one| {
+            let end = one.state.as_ref().and_then(|state| state.terminated.as_ref());
+            end.is_none_or(|end| end.exit_code != 0)
+        });
         Some(Self {
             name: pod.name_any(),
             uid: pod.uid().unwrap_or_default(),
@@ -73,6 +83,7 @@ impl EnginePod {
                 .annotations()
                 .get(CONFIG_ANNOTATION)
                 .is_some_and(|configuration| configuration.contains("[tls]")),
+            shares_key: mounts_shared_secret(pod),
             requests: requests
                 .flatten()
                 .filter_map(|(resource, quantity)| Some((resource.clone(), thousandths(&quantity.0)?)))
@@ -82,7 +93,8 @@ impl EnginePod {
                 let state = container.state.as_ref();
                 state.is_some_and(|state| state.running.is_some())
             }),
-            problem: container
+            problem: unfinished
+                .or(container)
                 .and_then(|container| problem(container, &pod.name_any(), age(pod)))
                 .or(unscheduled),
         })
@@ -176,8 +188,16 @@ fn age(pod: &Pod) -> Duration {
 /// Why a container does not run: what its image or its last end says.
 fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<String> {
     let state = container.state.as_ref()?;
-    if state.running.is_some() {
-        return None;
+    if let Some(running) = &state.running {
+        let waited = running
+            .started_at
+            .as_ref()
+            .map(|at| Timestamp::now().duration_since(at.0));
+        let is_stuck: bool =
+            container.name == WAIT && waited.is_some_and(|time| time.unsigned_abs() >= CREATION_TIME_MAX);
+        return is_stuck.then(|| {
+            format!("the engine waits for its certificate: see the operator's log, and `kubectl logs {pod} -c {WAIT}` in its namespace")
+        });
     }
     let ended = state
         .terminated
@@ -213,13 +233,24 @@ fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<Stri
     }
 }
 
-/// The engines' pods, sorted by node, those that leave last.
-pub(crate) async fn pods(context: &Context) -> Result<Vec<EnginePod>, kube::Error> {
-    let pods = list(context, &ListParams::default()).await?;
+/// The engines' pods from the cache, sorted by node, those that leave last.
+pub(crate) fn pods(context: &Context) -> Vec<EnginePod> {
+    let cached: Vec<Arc<Pod>> = context.cache.pods();
+    let is_engine = |pod: &&Pod| {
+        pod.labels()
+            .get("app.kubernetes.io/component")
+            .is_some_and(|own| own == "engine")
+    };
+    let pods: Vec<EnginePod> = sorted(cached.iter().map(Arc::as_ref).filter(is_engine));
     context
         .certificates
         .note_plain(pods.iter().any(|pod| !pod.is_certified));
-    Ok(pods)
+    pods
+}
+
+/// The same from the API server, for decisions that must not rest on a stale watch.
+pub(crate) async fn fresh_pods(context: &Context) -> Result<Vec<EnginePod>, kube::Error> {
+    list(context, &ListParams::default()).await
 }
 
 /// The pod of a node's engine, asked for without all others.
@@ -229,15 +260,19 @@ pub(crate) async fn pod_of(context: &Context, node: &str) -> Result<Option<Engin
         return Ok(Some(pod));
     }
     // One that its node does not take is not there yet.
-    Ok(pods(context).await?.into_iter().find(|pod| pod.node == node))
+    Ok(pods(context).into_iter().find(|pod| pod.node == node))
 }
 
 async fn list(context: &Context, which: &ListParams) -> Result<Vec<EnginePod>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
     let list = api.list(&which.clone().labels(ENGINE_LABELS)).await?;
-    let mut pods: Vec<EnginePod> = list.iter().filter_map(EnginePod::of).collect();
+    Ok(sorted(list.iter()))
+}
+
+fn sorted<'a>(pods: impl Iterator<Item = &'a Pod>) -> Vec<EnginePod> {
+    let mut pods: Vec<EnginePod> = pods.filter_map(EnginePod::of).collect();
     pods.sort_by(|left, right| (left.leaving, &left.node).cmp(&(right.leaving, &right.node)));
-    Ok(pods)
+    pods
 }
 
 /// What an engine says of itself, with the regions of each disk summed up.
@@ -322,6 +357,26 @@ mod tests {
         let waiting = EnginePod::of(&serde_json::from_value(pod).unwrap()).unwrap();
         assert_eq!((waiting.node.as_str(), waiting.running), ("n1", false));
         assert!(waiting.problem.unwrap().contains("Insufficient memory"));
+    }
+
+    #[test]
+    fn an_init_container_that_is_stuck_says_why() {
+        let problem = |state: serde_json::Value| {
+            let mut waiting: serde_json::Value = container(&state, &json!({}));
+            waiting["name"] = json!(WAIT);
+            let done: serde_json::Value = container(&json!({"terminated": {"exitCode": 0}}), &json!({}));
+            let engine: serde_json::Value = container(&json!({"waiting": {"reason": "PodInitializing"}}), &json!({}));
+            let status: serde_json::Value =
+                json!({"initContainerStatuses": [done, waiting], "containerStatuses": [engine]});
+            let pod: serde_json::Value =
+                json!({"metadata": {}, "spec": {"nodeName": "a", "containers": []}, "status": status});
+            EnginePod::of(&serde_json::from_value(pod).unwrap()).unwrap().problem
+        };
+        let words: String = problem(json!({"running": {"startedAt": Timestamp::UNIX_EPOCH}})).unwrap();
+        assert!(words.contains("waits for its certificate"), "{words}");
+        let words: String = problem(json!({"waiting": {"reason": "ErrImagePull"}})).unwrap();
+        assert!(words.contains("cannot be pulled"), "{words}");
+        assert_eq!(problem(json!({"terminated": {"exitCode": 0}})), None);
     }
 
     #[test]

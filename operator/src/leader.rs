@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::context::Context;
 
 /// The name of the lease.
-const LEASE: &str = "cairn-operator";
+pub(crate) const LEASE: &str = "cairn-operator";
 /// One time in three the leader is on the node that dies. Its successor has to be there before that node counts as dead.
 const DURATION: Duration = Duration::from_secs(6);
 /// Who could not renew the lease for so long stops before another one begins.

@@ -14,8 +14,10 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod backoff;
 mod backups;
 mod budgets;
+mod cache;
 mod certificate_renewal;
 mod changed_blocks;
 mod cluster;
@@ -60,6 +62,13 @@ enum Command {
     Backups(args::BackupArgs),
     /// Wait for a signal. This runs in the guard pods, which block a node's drain until it is approved.
     Guard,
+    /// Manage an engine's key and certificate. This runs in the engines' pods.
+    #[command(hide = true)]
+    Certificate {
+        task: pki::host::Task,
+        #[arg(long, env = "CAIRN_NODE_NAME")]
+        node: String,
+    },
     /// Write the CRDs, one file each.
     Definitions {
         /// The directories to write to.
@@ -86,6 +95,15 @@ fn main() -> anyhow::Result<()> {
             .enable_all()
             .build()?
             .block_on(run::until_ended()),
+        Command::Certificate { task, node } => tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(async {
+                tokio::select! {
+                    done = pki::host::run(task, node) => done,
+                    ended = run::until_ended() => ended,
+                }
+            }),
         Command::Definitions { dirs } => crds::write(&dirs),
     }
 }

@@ -10,11 +10,11 @@ use tokio::sync::Mutex;
 use tokio::sync::watch::Receiver;
 
 use crate::args::OperatorArgs;
-use crate::context::{Context, Error};
+use crate::context::Context;
 use crate::leader::Holder;
 use crate::{
-    certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node, owners, pool,
-    schedule, volume,
+    certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node, pool, schedule,
+    volume,
 };
 
 /// A connection can be dead without a word, such as one that was begun before the node knew the way. Who waits on it for ever leads
@@ -72,7 +72,7 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         .context("the operator has no certificate")?;
     let context = Arc::new(context);
     // Pods that need them wait, and look again more and more rarely.
-    if let Err(error) = hand_out(&context).await {
+    if let Err(error) = certificate_renewal::hand_out(&context).await {
         tracing::warn!(%error, "certificates could not be issued yet");
     }
     let (leads, lease) = leader::lease(&context);
@@ -86,12 +86,6 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         served = metrics::serve(context.args.metrics, move || told.text()) => served?,
     }
     Ok(())
-}
-
-async fn hand_out(context: &Context) -> Result<(), Error> {
-    let owners = owners::owners(&context.client, &context.args).await?;
-    // Which nodes are to have an engine is found out later.
-    certificate_renewal::hand_out(context, &owners, None).await.map(|_| ())
 }
 
 /// Follows a change of the authority.
@@ -115,6 +109,7 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
         defaults::make(context).await;
         let controllers = async {
             tokio::join!(
+                certificate_renewal::run(context),
                 cluster::run(context.clone()),
                 node::run(context.clone()),
                 pool::run(context.clone()),

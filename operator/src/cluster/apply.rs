@@ -15,7 +15,6 @@ use super::dereference::ObservedCluster;
 use super::formation::{self, Formation};
 use super::replacement::Replacement;
 use super::{MANAGER, NAME, upgrade};
-use crate::certificate_renewal;
 use crate::conditions::Finding;
 use crate::context::{Context, Error};
 use crate::crds::StorageNode;
@@ -35,14 +34,9 @@ pub(super) struct Applied {
     /// Why the step of the formation failed.
     pub(super) refusal: Option<Failure>,
     pub(super) replacement: Replacement,
-    /// Nodes whose engines get no certificate: there are too many.
-    pub(super) without_certificate: Vec<String>,
 }
 
 pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Built) -> Result<Applied, Error> {
-    // Before the engines that need them.
-    let without_certificate =
-        certificate_renewal::hand_out(context, &seen.owners, Some(&built.placement.engines)).await?;
     context.apply::<Service>(MANAGER, &built.service).await?;
     built.placement.keep(context).await?;
     let engines: DaemonSet = context.apply(MANAGER, &built.engines).await?;
@@ -57,7 +51,6 @@ pub(super) async fn apply(context: &Context, seen: &ObservedCluster, built: Buil
         formation: built.formation,
         refusal,
         replacement,
-        without_certificate,
     })
 }
 

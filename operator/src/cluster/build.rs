@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::dereference::ObservedCluster;
 use super::encryption;
 use super::formation::{self, Formation};
+use super::identity;
 use super::placement::{self, Placement};
 use super::replacement::{self, Replacement};
 use super::validate::Settings;
@@ -13,12 +14,11 @@ use crate::conditions::Finding;
 use crate::context::Error;
 use crate::engines::{CONFIG_ANNOTATION, CONTROL_PORT, TEMPLATE_ANNOTATION};
 use crate::hash::hash;
-use crate::pki::certificates;
+use crate::pki::host::INSTALLED_DIR;
+use crate::pki::pods::ACCOUNT;
 
 /// The name of the engines' DaemonSet.
 pub(super) const ENGINE: &str = "cairn-engine";
-/// Where an engine finds its certificate.
-const CERTIFICATES_DIR: &str = "/etc/cairn-tls";
 /// The headless Service by whose name engines find each other.
 const SERVICE: &str = "cairn-engines";
 /// The ports of the data links and of metrics.
@@ -57,7 +57,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
         },
     };
     let mut template = template(settings, surroundings)?;
-    let hash = hash(&template.to_string());
+    let hash: String = template_hash(settings, surroundings)?;
     template["metadata"]["annotations"][TEMPLATE_ANNOTATION] = json!(hash);
     // Where engines run is no reason to replace one.
     template["spec"]["affinity"] = placement::affinity(settings);
@@ -92,6 +92,15 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
             seen.health(),
         ),
     })
+}
+
+/// An upgrade of the operator alone replaces no engine whose image is pinned.
+fn template_hash(settings: &Settings, surroundings: Surroundings) -> Result<String, Error> {
+    let settings: Settings = Settings {
+        operator_image: String::new(),
+        ..settings.clone()
+    };
+    Ok(hash(&template(&settings, surroundings)?.to_string()))
 }
 
 fn labels() -> Value {
@@ -130,9 +139,9 @@ allow_insecure_network = {unprotected}
 full_wait_s = 60
 
 [tls]
-certificate = "{CERTIFICATES_DIR}/{{name}}.certificate.pem"
-key = "{CERTIFICATES_DIR}/{{name}}.key.pem"
-authority = "{CERTIFICATES_DIR}/authority.pem"
+certificate = "{INSTALLED_DIR}/{{name}}.certificate.pem"
+key = "{INSTALLED_DIR}/{{name}}.key.pem"
+authority = "{INSTALLED_DIR}/authority.pem"
 required = {is_closed}
 
 [control]
@@ -171,15 +180,17 @@ fn template(settings: &Settings, surroundings: Surroundings) -> Result<Value, Er
             "path": "engine.toml",
             "fieldRef": {"fieldPath": format!("metadata.annotations['{CONFIG_ANNOTATION}']")},
         }]}}),
-        json!({"name": "certificates", "secret": {"secretName": certificates::ENGINES, "defaultMode": 0o400}}),
         host_path("data", "/var/lib/cairn", "DirectoryOrCreate"),
         host_path("sockets", "/run/cairn", "DirectoryOrCreate"),
         host_path("dev", "/dev", "Directory"),
         host_path("sys", "/sys", "Directory"),
     ];
-    let volumes = [volumes, secrets_shown].concat();
+    let volumes = [volumes, identity::volumes(), secrets_shown].concat();
     Ok(json!({
-        "metadata": {"labels": labels(), "annotations": {CONFIG_ANNOTATION: configuration(settings, surroundings)}},
+        "metadata": {"labels": labels(), "annotations": {
+            CONFIG_ANNOTATION: configuration(settings, surroundings),
+            "kubectl.kubernetes.io/default-container": "engine",
+        }},
         "spec": {
             // An engine's address must outlive its pod, and its links should pass no address translation.
             "hostNetwork": true,
@@ -189,11 +200,12 @@ fn template(settings: &Settings, surroundings: Surroundings) -> Result<Value, Er
             "priorityClassName": "system-node-critical",
             "imagePullSecrets": secrets,
             // Engines never ask the Kubernetes API. Some clusters allow privileged pods to certain accounts only.
-            "serviceAccountName": "cairn-engine",
+            "serviceAccountName": ACCOUNT,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds": 30,
-            "containers": [container(settings)?],
+            "initContainers": identity::init_containers(&settings.operator_image, &settings.resources),
+            "containers": [container(settings)?, identity::sidecar(&settings.operator_image, &settings.resources)],
             "volumes": volumes,
         },
     }))
@@ -202,7 +214,7 @@ fn template(settings: &Settings, surroundings: Surroundings) -> Result<Value, Er
 fn container(settings: &Settings) -> Result<Value, Error> {
     let mounts = vec![
         json!({"name": "config", "mountPath": "/etc/cairn", "readOnly": true}),
-        json!({"name": "certificates", "mountPath": CERTIFICATES_DIR, "readOnly": true}),
+        json!({"name": identity::VOLUME, "mountPath": INSTALLED_DIR, "readOnly": true}),
         json!({"name": "data", "mountPath": "/var/lib/cairn"}),
         json!({"name": "sockets", "mountPath": "/run/cairn"}),
         json!({"name": "dev", "mountPath": "/dev"}),
@@ -257,8 +269,9 @@ mod tests {
             is_closed: true,
             any_address: "0.0.0.0",
         };
-        let hash_of = |settings: &Settings| hash(&template(settings, closed).unwrap().to_string());
+        let hash_of = |settings: &Settings| template_hash(settings, closed).unwrap();
         let first = hash_of(&settings);
+        settings.operator_image = "cairn:2".to_owned();
         assert_eq!(hash_of(&settings), first);
         settings.log_level = "debug".to_owned();
         assert_ne!(hash_of(&settings), first);
@@ -269,6 +282,10 @@ mod tests {
         };
         let open = template(&settings, open).unwrap().to_string();
         assert!(open.contains("allow_insecure_network = true") && open.contains("required = false"));
+        assert!(
+            !open.contains("secretName"),
+            "an engine mounts no Secret of the operator's"
+        );
         let container = &pod.spec.unwrap().containers[0];
         assert_eq!(container.image.as_deref(), Some("cairn:1"));
         assert!(container.liveness_probe.is_none());

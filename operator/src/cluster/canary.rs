@@ -118,7 +118,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
         .flatten()
         .filter_map(|(resource, quantity)| Some((resource.as_str(), beyond(resource, quantity.as_str()?, pod)?)))
         .collect();
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {
+    let mut trial: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {
         "nodeName": pod.node,
         "restartPolicy": "Never",
         "tolerations": spec["tolerations"],
@@ -141,7 +141,16 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
                 "seccompProfile": {"type": "RuntimeDefault"},
             },
         }],
-    }})
+    }});
+    // A pinned engine's pod also needs the operator's image.
+    let helper: &Value = &spec["initContainers"][0]["image"];
+    if *helper != container["image"] {
+        let mut second: Value = trial["spec"]["containers"][0].clone();
+        second["name"] = json!("operator-image");
+        second["image"] = helper.clone();
+        trial["spec"]["initContainers"] = json!([second]);
+    }
+    trial
 }
 
 /// What the new engine asks for beyond what the old one gives back.

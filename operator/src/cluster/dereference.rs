@@ -1,6 +1,7 @@
 //! Reads the observed state: the engine pods, each engine's own report, and the cluster's status.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::{ClusterStatus, Health, NodeInfo, NodeState};
@@ -57,7 +58,7 @@ impl ObservedCluster {
 }
 
 pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> Result<ObservedCluster, Error> {
-    let pods = engines::pods(context).await?;
+    let (pods, nodes): (Vec<EnginePod>, Vec<Node>) = pods_and_nodes(context, object).await?;
     let addresses: Vec<String> = pods
         .iter()
         .filter(|pod| pod.running && !pod.leaving)
@@ -81,8 +82,6 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
     };
     let shown: Api<StorageNode> = Api::all(context.client.clone());
     let shown = shown.list_metadata(&ListParams::default()).await?;
-    let nodes: Api<Node> = Api::all(context.client.clone());
-    let nodes = nodes.list(&ListParams::default()).await?.items;
     let pods_refused = if pods.len() < nodes.len() {
         refusal(context).await?
     } else {
@@ -99,6 +98,17 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         known_id: object.status.as_ref().and_then(|status| status.cluster_id.clone()),
         shown: shown.iter().map(ResourceExt::name_any).collect(),
     })
+}
+
+/// From the cache, unless the spec has changed: a new selector must not reach the DaemonSet before every engine is pinned.
+async fn pods_and_nodes(context: &Context, object: &StorageCluster) -> Result<(Vec<EnginePod>, Vec<Node>), Error> {
+    if object.status.as_ref().map(|status| status.observed_generation) == object.metadata.generation {
+        let nodes = context.cache.nodes().into_iter().map(Arc::unwrap_or_clone);
+        return Ok((engines::pods(context), nodes.collect()));
+    }
+    let nodes: Api<Node> = Api::all(context.client.clone());
+    let pods: Vec<EnginePod> = engines::fresh_pods(context).await?;
+    Ok((pods, nodes.list(&ListParams::default()).await?.items))
 }
 
 /// What the controller of DaemonSets says of pods that it may not make. It says so in events alone.

@@ -14,6 +14,7 @@ mod canary;
 mod dereference;
 mod encryption;
 mod formation;
+mod identity;
 mod placement;
 mod relay;
 mod replacement;
@@ -26,7 +27,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::Pod;
 use kube::api::Api;
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::reflector::ObjectRef;
@@ -34,25 +34,21 @@ use kube::runtime::watcher;
 
 use crate::context::{Context, Error, RETRY_PAUSE};
 use crate::crds::{StorageCluster, StorageNode};
-use crate::engines::ENGINE_LABELS;
 
 /// The manager of the fields that this controller writes.
 const MANAGER: &str = "cairn-operator-cluster";
 /// The name that the one storage cluster has.
 pub(crate) const NAME: &str = "cairn";
-/// How soon to look again while something is on its way, and when all is well.
+/// How soon to look again while something is on its way, and when all is well or nothing changes.
 const SOON: Duration = Duration::from_secs(2);
 const LATER: Duration = Duration::from_secs(20);
 
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let client = context.watching.clone();
-    let pods: Api<Pod> = Api::namespaced(client.clone(), &context.args.namespace);
     let the_one = || ObjectRef::<StorageCluster>::new(NAME);
     Controller::new(Api::<StorageCluster>::all(client.clone()), watcher::Config::default())
-        .watches(pods, watcher::Config::default().labels(ENGINE_LABELS), move |_| {
-            Some(the_one())
-        })
+        .reconcile_all_on(context.cache.pod_changes())
         .watches(Api::<StorageNode>::all(client), watcher::Config::default(), move |_| {
             Some(the_one())
         })
@@ -66,8 +62,9 @@ async fn reconcile(cluster: Arc<StorageCluster>, context: Arc<Context>) -> Resul
     let settings = validate::validate(&cluster, &context.args);
     let built = build::build(&settings, &seen)?;
     let applied = apply::apply(&context, &seen, built).await?;
-    let is_ready = report::report(&context, &cluster, &seen, &applied).await?;
-    Ok(Action::requeue(if is_ready { LATER } else { SOON }))
+    Ok(Action::requeue(
+        report::report(&context, &cluster, &seen, &applied).await?,
+    ))
 }
 
 fn on_error(_: Arc<StorageCluster>, error: &Error, _: Arc<Context>) -> Action {

@@ -1,27 +1,28 @@
 //! Derives the `StorageCluster`'s status and conditions from what was observed and applied.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use kube::ResourceExt;
 use kube::api::Api;
 
-use super::MANAGER;
 use super::apply::Applied;
 use super::dereference::ObservedCluster;
 use super::formation::Formation;
 use super::replacement::Replacement;
 use super::volumes::{self, VOLUMES_WHOLE};
+use super::{LATER, MANAGER, SOON};
 use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StorageCluster, StorageClusterStatus};
 
-/// Writes the status; returns whether all is well.
+/// Writes the status; returns the pause before the next look.
 pub(super) async fn report(
     context: &Context,
     object: &StorageCluster,
     seen: &ObservedCluster,
     applied: &Applied,
-) -> Result<bool, Error> {
+) -> Result<Duration, Error> {
     let old = object.status.clone().unwrap_or_default();
     let mut findings = vec![
         engines_running(seen, applied),
@@ -33,6 +34,12 @@ pub(super) async fn report(
     // Outdated engines serve.
     let ready = ready(&findings[..3], good);
     let is_ready = findings.iter().all(|finding| finding.state == State::Good);
+    let mut pause: Duration = context.pause(object, &findings, SOON..=LATER);
+    if applied.replacement != Replacement::UpToDate {
+        // An upgrade goes through many steps under one reason.
+        let step: &str = &findings[3].message;
+        pause = pause.min(context.backoff.pause("upgrade", step, SOON..=LATER, Instant::now()));
+    }
     findings.insert(0, ready);
     findings.push(applied.placed.clone());
     findings.extend(seen.health().map(volumes::healing));
@@ -65,7 +72,7 @@ pub(super) async fn report(
         is_ready,
         "looked after the storage cluster"
     );
-    Ok(is_ready)
+    Ok(pause)
 }
 
 /// The id is remembered once the meta group is led: from then on there may be data.
@@ -82,13 +89,6 @@ fn versions(seen: &ObservedCluster) -> String {
 fn engines_running(seen: &ObservedCluster, applied: &Applied) -> Finding {
     let about = "EnginesRunning";
     let wanted = usize::try_from(applied.nodes_wanted).unwrap_or_default();
-    if let Some(first) = applied.without_certificate.first() {
-        let message = format!(
-            "the Secret cairn-engines has no room for certificates of {} more nodes, such as {first}: leave nodes out with spec.nodeSelector",
-            applied.without_certificate.len()
-        );
-        return Finding::new(about, State::Bad, "TooManyNodes", message);
-    }
     let problems: Vec<String> = seen
         .pods
         .iter()

@@ -6,8 +6,10 @@
 //! the next approval counts only replicas that are up to date.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cairn_api::control::{Drain, Health};
+use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
 use serde_json::Value;
@@ -16,9 +18,12 @@ use super::dereference::ObservedCluster;
 use super::replacement::Replacement;
 use super::{canary, relay};
 use crate::context::{Context, Error};
-use crate::engines::{EnginePod, TEMPLATE_ANNOTATION};
+use crate::engines::{self, EnginePod, TEMPLATE_ANNOTATION};
 use crate::health::{self, Heard, Holder};
 use crate::{budgets, quorums};
+
+/// How long the cache may take to show a deletion, just after it was found current.
+const CACHE_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Takes the step if it can be taken, and returns what came of it. `engines` is the new DaemonSet.
 pub(super) async fn step(
@@ -57,9 +62,23 @@ pub(super) async fn step(
     {
         return Ok(Replacement::Wait { outdated, why });
     }
+    if !is_current(context, &seen.pods).await? {
+        let why: String = "the engines' pods have just changed".to_owned();
+        return Ok(Replacement::Wait { outdated, why });
+    }
     delete(context, pod).await;
     canary::end_all(context).await?;
     Ok(next)
+}
+
+/// Whether the API server confirms the cached pods from which the turn was chosen.
+async fn is_current(context: &Context, cached: &[EnginePod]) -> Result<bool, Error> {
+    let states = |pods: &[EnginePod]| -> BTreeSet<(String, bool, bool)> {
+        pods.iter()
+            .map(|pod| (pod.uid.clone(), pod.running, pod.leaving))
+            .collect()
+    };
+    Ok(states(&engines::fresh_pods(context).await?) == states(cached))
 }
 
 /// Gives back the permits of all engines that serve, but for the one whose turn it is.
@@ -116,5 +135,17 @@ async fn delete(context: &Context, pod: &EnginePod) {
     // Gone already is as good.
     if let Err(error) = pods.delete(&pod.name, &this_one).await {
         tracing::info!(%error, pod = pod.name, "an engine's pod was not deleted");
+        return;
     }
+    // Whoever takes the lock next must see that this engine leaves.
+    let shown = async {
+        let mut changes = context.cache.pod_changes();
+        while engines::pods(context)
+            .iter()
+            .any(|other| other.uid == pod.uid && !other.leaving)
+        {
+            changes.next().await;
+        }
+    };
+    let _ = tokio::time::timeout(CACHE_LAG_MAX, shown).await;
 }

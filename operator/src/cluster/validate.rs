@@ -12,6 +12,8 @@ use crate::crds::{Encryption, StorageCluster};
 pub(super) struct Settings {
     pub(super) members: usize,
     pub(super) image: String,
+    /// The image of the containers that manage an engine's certificate, even if `image` is pinned to another release.
+    pub(super) operator_image: String,
     pub(super) image_pull_secrets: Vec<String>,
     pub(super) node_selector: BTreeMap<String, String>,
     /// Which taints do not keep engines away; none does if empty.
@@ -28,6 +30,7 @@ pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs) -> Settings
     Settings {
         members: usize::try_from(spec.members).unwrap_or(1),
         image: spec.image.unwrap_or_else(|| args.image.clone()),
+        operator_image: args.image.clone(),
         image_pull_secrets: spec.image_pull_secrets,
         node_selector: spec.node_selector,
         tolerations: spec.tolerations,

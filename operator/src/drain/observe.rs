@@ -39,7 +39,7 @@ pub(super) struct ObservedNodes {
 
 /// Looks. `None` while there is no cluster that answers.
 pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, Error> {
-    let pods = engines::pods(context).await?;
+    let pods = engines::pods(context);
     let Ok(heard) = health::ask(context, &pods).await else {
         return Ok(None);
     };

@@ -5,8 +5,8 @@
 //! just started or the API server may have been down. Its age starts later: when the watch reports the renewal of another lease, which
 //! shows that kubelets can write, or else after [`FIRST_RENEWAL`].
 //!
-//! A watch reports renewals, but can stall without an error. That a lease has *not* changed is therefore concluded only from a list, which
-//! is read before each decision.
+//! A watch reports renewals, but can stall without an error. That a lease has *not* changed is therefore concluded only from reading it,
+//! which is done before each decision about its node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 /// So long is waited for a first renewal. Kubelets renew every 10 s, and try again within some seconds when the API server is back.
 const FIRST_RENEWAL: Duration = Duration::from_secs(28);
-/// While all is well the leases are read every 5 s. After a longer pause what happened meanwhile is not known.
+/// The API server is asked every second. After a longer pause what happened meanwhile is not known.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// What was seen of all leases.
@@ -28,26 +28,33 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    /// Notes what the leases say `now`.
+    /// Notes that the API server answers `now`, and what it says of some leases.
     pub(super) fn note(&mut self, leases: impl IntoIterator<Item = (String, Timestamp)>, now: Instant) {
-        let was_watched = self.read.is_some_and(|read| now.duration_since(read) <= PAUSE_MAX);
+        if self.read.is_none_or(|read| now.duration_since(read) > PAUSE_MAX) {
+            for (_, since) in self.seen.values_mut() {
+                *since = now + FIRST_RENEWAL;
+            }
+        }
         self.read = Some(now);
-        let note = |(name, renewed): (String, Timestamp)| {
-            let since = match self.seen.get(&name) {
-                Some((before, _)) if *before != renewed => now,
-                Some((_, since)) if was_watched => *since,
-                _ => now + FIRST_RENEWAL,
-            };
-            (name, (renewed, since))
-        };
-        self.seen = leases.into_iter().map(note).collect();
+        for (name, renewed) in leases {
+            let seen: &mut (Timestamp, Instant) = self.seen.entry(name).or_insert((renewed, now + FIRST_RENEWAL));
+            if seen.0 != renewed {
+                *seen = (renewed, now);
+            }
+        }
+    }
+
+    /// Notes that a node has no lease.
+    pub(super) fn forget(&mut self, name: &str) {
+        self.seen.remove(name);
     }
 
     /// Notes what a watch says of one lease `now`.
-    pub(super) fn note_one(&mut self, name: &str, renewed: Timestamp, now: Instant) {
-        let Some(seen) = self.seen.get_mut(name).filter(|seen| seen.0 != renewed) else {
+    pub(super) fn note_one(&mut self, name: String, renewed: Timestamp, now: Instant) {
+        let seen: &mut (Timestamp, Instant) = self.seen.entry(name).or_insert((renewed, now + FIRST_RENEWAL));
+        if seen.0 == renewed {
             return;
-        };
+        }
         *seen = (renewed, now);
         for (_, since) in self.seen.values_mut() {
             *since = now.min(*since);
@@ -98,12 +105,13 @@ mod tests {
         let stamp = |second: i64| Timestamp::from_second(second).unwrap();
         let list = |b: i64| [("a".to_owned(), stamp(0)), ("b".to_owned(), stamp(b))];
         leases.note(list(0), at(0));
-        leases.note_one("b", stamp(0), at(1));
-        leases.note_one("b", stamp(10), at(3));
+        leases.note_one("b".to_owned(), stamp(0), at(1));
+        leases.note_one("b".to_owned(), stamp(10), at(3));
         leases.note(list(10), at(8));
         assert_eq!(["a", "b"].map(|name| leases.age(name, at(8)).as_secs()), [5, 5]);
         leases.interrupt();
-        leases.note(list(10), at(20));
+        leases.note([], at(20));
+        leases.note(list(10), at(21));
         assert_eq!(leases.age("a", at(25)), Duration::ZERO, "the API server was away");
     }
 }

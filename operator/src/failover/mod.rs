@@ -14,8 +14,9 @@ mod legacy;
 mod taint;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
 use tokio::sync::watch::Receiver;
@@ -32,16 +33,25 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The shortest one, when a node is about to count as dead.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
+/// A decision is carried out again while it stands, ever more rarely, because that lists all volumes. These are the longest pauses after a
+/// success and after a failure.
+const REPEAT_PAUSE_MAX: Duration = Duration::from_secs(15);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// The decision that was last carried out for each node, and when it is due again.
+type Repeats = BTreeMap<String, (Decision, Instant)>;
+
 /// Watches all the time, and acts while this replica leads.
 pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
     let leases: Mutex<Leases> = Mutex::default();
     let looks = async {
         let mut watch = Watch::default();
+        let mut repeats: Repeats = Repeats::new();
         let mut failures: u32 = 0;
         let mut pause: Duration = PAUSE;
         loop {
             tokio::time::sleep(pause).await;
-            let looked: Result<Duration, Error> = look(&context, &mut watch, &leases, &leads).await;
+            let looked: Result<Duration, Error> = look(&context, &mut watch, &mut repeats, &leases, &leads).await;
             pause = *looked.as_ref().unwrap_or(&PAUSE);
             failures = if matches!(looked, Err(Error::Kube(_))) {
                 failures.saturating_add(1)
@@ -66,6 +76,7 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
 async fn look(
     context: &Context,
     watch: &mut Watch,
+    repeats: &mut Repeats,
     leases: &Mutex<Leases>,
     leads: &Receiver<bool>,
 ) -> Result<Duration, Error> {
@@ -75,7 +86,7 @@ async fn look(
     if !*leads.borrow() {
         return Ok(PAUSE);
     }
-    let decisions = decide::decide(&seen.nodes);
+    let decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes), repeats, Instant::now());
     let needs_volumes = |decision: &Decision| matches!(decision, Decision::Fence | Decision::Release);
     if decisions.iter().any(|(_, decision)| needs_volumes(decision)) {
         seen.volumes = seen.heard.volumes(context).await?;
@@ -87,10 +98,48 @@ async fn look(
             Decision::Return => carry::give_back(context, &node).await,
             Decision::Release => carry::release(context, &seen, &node).await,
         };
+        let longest: Duration = if done.is_ok() {
+            REPEAT_PAUSE_MAX
+        } else {
+            RETRY_PAUSE_MAX
+        };
+        let (subject, now): (String, Instant) = (format!("failover/{node}"), Instant::now());
+        let pause: Duration = context
+            .backoff
+            .pause(&subject, &format!("{decision:?}"), Duration::ZERO..=longest, now);
+        repeats.insert(node.clone(), (decision, now + pause));
         // Other nodes do not wait for this one.
         if let Err(error) = done {
             tracing::warn!(node, %error, "not everything could be done about a node; trying again");
         }
     }
     Ok(decide::next_death(&seen.nodes).map_or(PAUSE, |left| left.clamp(PAUSE_MIN, PAUSE)))
+}
+
+/// The decisions that are new, or due again.
+fn due(mut decisions: Vec<(String, Decision)>, repeats: &mut Repeats, now: Instant) -> Vec<(String, Decision)> {
+    decisions.retain(|(_, decision)| *decision != Decision::Leave);
+    repeats.retain(|node, (last, due)| now < *due && decisions.iter().any(|(name, next)| name == node && next == last));
+    decisions.retain(|(node, _)| !repeats.contains_key(node));
+    decisions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_repetition_of_a_standing_decision_waits() {
+        let now: Instant = Instant::now();
+        let waiting = || Repeats::from([("a".to_owned(), (Decision::Fence, now + PAUSE))]);
+        let count = |repeats: &mut Repeats, decision: Decision, at: Instant| {
+            due(vec![("a".to_owned(), decision)], repeats, at).len()
+        };
+        assert_eq!(count(&mut waiting(), Decision::Fence, now), 0);
+        assert_eq!(count(&mut waiting(), Decision::Fence, now + PAUSE), 1);
+        assert_eq!(count(&mut waiting(), Decision::Release, now), 1);
+        let mut repeats: Repeats = waiting();
+        assert_eq!(count(&mut repeats, Decision::Leave, now), 0);
+        assert_eq!(count(&mut repeats, Decision::Fence, now), 1, "it has died again");
+    }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control::Volume;
 use futures::StreamExt as _;
+use futures::future::try_join_all;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
@@ -22,17 +24,17 @@ use super::taint::is_fenced;
 use crate::context::{Context, Error};
 use crate::engines::{self, EnginePod};
 use crate::health::{self, Heard};
+use crate::leader;
 
 /// The namespace of kubelets' leases.
 const LEASES: &str = "kube-node-lease";
-/// While engines hear all nodes, Kubernetes is asked only once in so many looks: for nodes that were fenced and are back.
-const LOOKS_WITHOUT_KUBERNETES: u32 = 5;
+/// With more nodes in doubt, one list of all leases is cheaper than reading each.
+const SINGLE_READS_MAX: usize = 8;
 
 /// Since when each node has been seen silent, or heard.
 #[derive(Default)]
 pub(super) struct Watch {
     since: BTreeMap<String, (bool, Instant)>,
-    looks: u32,
 }
 
 /// The nodes now, and the cluster to carry decisions out with.
@@ -49,13 +51,17 @@ impl Watch {
         self.since.values().all(|(is_silent, _)| !*is_silent)
     }
 
-    /// Looks at all nodes. `None` while no cluster answers, or there is nothing to decide.
+    /// Looks at all nodes. `None` while no cluster answers.
     pub(super) async fn look(
         &mut self,
         context: &Context,
         leases: &Mutex<Leases>,
     ) -> Result<Option<ObservedNodes>, Error> {
-        let pods: Vec<EnginePod> = engines::pods(context).await?;
+        // A quiet watch does not tell whether kubelets can reach the API server. This one small read does.
+        let own: Api<Lease> = Api::namespaced(context.client.clone(), &context.args.namespace);
+        own.get_opt(leader::LEASE).await?;
+        leases.lock().await.note([], Instant::now());
+        let pods: Vec<EnginePod> = engines::pods(context);
         let Ok(heard) = health::ask(context, &pods).await else {
             return Ok(None);
         };
@@ -73,24 +79,29 @@ impl Watch {
             (name, known.unwrap_or((is_silent, now)))
         });
         self.since = since.collect();
-        let is_due: bool = self.looks.is_multiple_of(LOOKS_WITHOUT_KUBERNETES);
-        self.looks = self.looks.wrapping_add(1);
-        if self.is_calm() && !is_due {
-            return Ok(None);
-        }
-        let nodes: BTreeMap<String, Node> = kubernetes_nodes(context, leases).await?;
+        let in_doubt = self.since.iter().filter_map(|(name, (is_silent, _))| {
+            let node: Arc<Node> = context.cache.node(name)?;
+            (*is_silent || !is_ready(&node)).then_some(name.as_str())
+        });
+        let in_doubt: Vec<&str> = in_doubt.collect();
+        read(context, leases, &in_doubt).await?;
         let leases = leases.lock().await;
         let views = self.since.iter().filter_map(|(name, (is_silent, since))| {
-            let node: &Node = nodes.get(name)?;
+            let node: Arc<Node> = context.cache.node(name)?;
             let time: Duration = now.duration_since(*since);
             let voted = heard.health.as_ref().and_then(|health| health::node(health, name));
             Some(NodeView {
                 name: name.clone(),
                 silent_for: is_silent.then(|| voted.map_or(time, |node| Duration::from_millis(node.silent_ms))),
                 heard_for: if *is_silent { Duration::ZERO } else { time },
-                lease_age: leases.age(name, now),
-                is_ready: is_ready(node),
-                is_fenced: is_fenced(node),
+                // The cache may have changed since: a lease that was not read counts against nobody.
+                lease_age: if is_ready(&node) || in_doubt.contains(&name.as_str()) {
+                    leases.age(name, now)
+                } else {
+                    Duration::ZERO
+                },
+                is_ready: is_ready(&node),
+                is_fenced: is_fenced(&node),
             })
         });
         Ok(Some(ObservedNodes {
@@ -104,15 +115,16 @@ impl Watch {
 /// Notes each renewal of a lease when it happens, for ever.
 pub(super) async fn follow(context: &Context, ages: &Mutex<Leases>) {
     let leases: Api<Lease> = Api::namespaced(context.watching.clone(), LEASES);
-    let mut changes = pin!(
-        watcher(leases, watcher::Config::default())
-            .default_backoff()
-            .applied_objects()
-    );
+    let mut changes = pin!(watcher(leases, watcher::Config::default()).default_backoff());
     while let Some(change) = changes.next().await {
-        match change.as_ref().map(renewal) {
-            Ok(Some((name, renewed))) => ages.lock().await.note_one(&name, renewed, Instant::now()),
-            Ok(None) => {}
+        match change {
+            Ok(watcher::Event::Apply(lease) | watcher::Event::InitApply(lease)) => {
+                if let Some((name, renewed)) = renewal(&lease) {
+                    ages.lock().await.note_one(name, renewed, Instant::now());
+                }
+            }
+            Ok(watcher::Event::Delete(lease)) => ages.lock().await.forget(&lease.name_any()),
+            Ok(watcher::Event::Init | watcher::Event::InitDone) => {}
             Err(error) => tracing::debug!(%error, "leases are not followed: their renewals are seen later"),
         }
     }
@@ -122,16 +134,22 @@ fn renewal(lease: &Lease) -> Option<(String, Timestamp)> {
     Some((lease.name_any(), lease.spec.as_ref()?.renew_time.as_ref()?.0))
 }
 
-/// The nodes of Kubernetes by name. Notes what their leases say.
-async fn kubernetes_nodes(context: &Context, ages: &Mutex<Leases>) -> Result<BTreeMap<String, Node>, Error> {
-    let nodes: Api<Node> = Api::all(context.client.clone());
-    let nodes = nodes.list(&ListParams::default()).await?;
-    let leases: Api<Lease> = Api::namespaced(context.client.clone(), LEASES);
-    let leases = leases.list(&ListParams::default()).await?;
-    ages.lock()
-        .await
-        .note(leases.iter().filter_map(renewal), Instant::now());
-    Ok(nodes.into_iter().map(|node| (node.name_any(), node)).collect())
+/// Reads the leases of these nodes from the API server, and notes what they say.
+async fn read(context: &Context, ages: &Mutex<Leases>, names: &[&str]) -> Result<(), Error> {
+    let api: Api<Lease> = Api::namespaced(context.client.clone(), LEASES);
+    let leases: Vec<Lease> = if names.len() > SINGLE_READS_MAX {
+        api.list(&ListParams::default()).await?.items
+    } else {
+        let each: Vec<Option<Lease>> = try_join_all(names.iter().map(|name| api.get_opt(name))).await?;
+        each.into_iter().flatten().collect()
+    };
+    let renewals: BTreeMap<String, Timestamp> = leases.iter().filter_map(renewal).collect();
+    let mut ages = ages.lock().await;
+    for name in names.iter().filter(|name| !renewals.contains_key(**name)) {
+        ages.forget(name);
+    }
+    ages.note(renewals, Instant::now());
+    Ok(())
 }
 
 fn is_ready(node: &Node) -> bool {

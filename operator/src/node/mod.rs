@@ -18,7 +18,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 
 use self::volumes::Volumes;
-use crate::conditions::{State, news};
+use crate::conditions::news;
 use crate::context::{Context, Error, RETRY_PAUSE, write_status};
 use crate::crds::{StorageNode, StoragePool};
 use crate::engines::{self, ENGINE_LABELS, EnginePod};
@@ -75,8 +75,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 async fn reconcile(node: Arc<StorageNode>, shared: Arc<Shared>) -> Result<Action, Error> {
     let seen = dereference(&shared, &node.name_any()).await?;
-    let is_ready = report(&shared.context, &node, &seen).await?;
-    Ok(Action::requeue(if is_ready { LATER } else { SOON }))
+    Ok(Action::requeue(report(&shared.context, &node, &seen).await?))
 }
 
 async fn dereference(shared: &Shared, name: &str) -> Result<ObservedNode, Error> {
@@ -110,7 +109,8 @@ async fn dereference(shared: &Shared, name: &str) -> Result<ObservedNode, Error>
     })
 }
 
-async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> Result<bool, Error> {
+/// Returns the pause before the next look.
+async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> Result<Duration, Error> {
     let old = node.status.clone().unwrap_or_default();
     let findings = status::findings(seen);
     let mut shown = findings.clone();
@@ -126,7 +126,7 @@ async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> R
     )
     .await?;
     context.tell(node, &news(&old.conditions, &findings)).await;
-    Ok(shown.iter().all(|finding| finding.state == State::Good))
+    Ok(context.pause(node, &shown, SOON..=LATER))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]

@@ -3,9 +3,11 @@
 //! | Secret | for | content |
 //! |---|---|---|
 //! | `cairn-authority` | the operator | the CA's `tls.crt` and `tls.key`. An existing Secret, such as one from cert-manager, is used |
-//! | `cairn-engines` | engines | a certificate and key for each node's engine, and the CA bundle |
+//! | `cairn-engines` | engines of earlier releases, until they are upgraded | a certificate and key for each, and the CA bundle |
 //! | `cairn-csi-controller` | the CSI controller | its certificate and key, and the CA bundle |
 //! | `cairn-viewer` | the dashboard, if there is one | the same |
+//!
+//! Engines generate their own keys, and get their certificates through their pods ([`crate::pki::pods`]).
 //!
 //! A certificate is renewed when a third of its lifetime is left. Renewals are staggered, so that a fault shows on the first one, and
 //! components reload the files without a restart. The CSI node plugin needs no certificate: it uses its own engine's socket, which only
@@ -20,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cairn_client::Engines;
-use cairn_tls::{Authority, Connector, Credentials, Identity, Issued, Paths, Role, Standing};
+use cairn_tls::{Authority, Connector, Credentials, Identity, Issued, Paths, PublicKey, Role, Standing};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -30,6 +32,7 @@ use serde_json::json;
 
 use crate::args::OperatorArgs;
 use crate::error::Error;
+use crate::pki::pods::{Applicant, CERTIFICATE};
 use crate::pki::rotation::{self, BUNDLE, Rotation, Step, TAKEN_UP};
 
 /// The secrets, as in the table above.
@@ -47,6 +50,9 @@ const OWN_DAYS: u32 = 3650;
 /// How long after one certificate was renewed the next one is. A thousand nodes take two of the thirty days that are left.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(180);
 
+/// The files of a Secret, or of a pod's annotations.
+pub(crate) type Files = BTreeMap<String, ByteString>;
+
 /// See the module.
 pub(crate) struct Certificates {
     own: Mutex<Own>,
@@ -57,7 +63,7 @@ pub(crate) struct Certificates {
 }
 
 /// What the operator issues with, and shows.
-struct Own {
+pub(super) struct Own {
     authority: Arc<Authority>,
     issued: Issued,
     /// The authority that has issued it.
@@ -73,19 +79,9 @@ struct Own {
 impl Certificates {
     /// Reads the authority, or makes one, and gives the operator its own certificate.
     pub(crate) async fn open(client: &Client, args: &OperatorArgs) -> Result<Self, Error> {
-        let authority = Arc::new(authority(client, args).await?);
-        let known = known_to_engines(client, args).await?;
-        let issued = authority.issue(&operator(), OWN_DAYS)?;
+        let authority: Authority = authority(client, args).await?;
+        let own: Own = Own::new(authority, &known_to_engines(client, args).await?)?;
         let paths = Paths::in_folder(&args.identity);
-        let own = Own {
-            issuer: authority.certificate().to_owned(),
-            trusted: rotation::join([authority.certificate(), known.as_str()]),
-            authority,
-            issued,
-            told: None,
-            rotation: Rotation::default(),
-            renewed: None,
-        };
         own.write(&paths)?;
         Ok(Self {
             own: Mutex::new(own),
@@ -132,21 +128,13 @@ impl Certificates {
         whom: Vec<(String, Identity)>,
         step: Step,
     ) -> Result<BTreeMap<String, ByteString>, Error> {
-        let bytes = |text: &str| ByteString(text.as_bytes().to_vec());
         let mut own = self.own();
         let bundle = rotation::bundle(&own.authority, there, &own.trusted, step);
         let mut wanted = BTreeMap::from([(BUNDLE.to_owned(), bytes(&bundle))]);
         for (prefix, identity) in whom {
             let names = [format!("{prefix}certificate.pem"), format!("{prefix}key.pem")];
             let pair = there.get(&names[0]).zip(there.get(&names[1]));
-            let stays = pair.filter(
-                |(certificate, _)| match own.authority.standing(&certificate.0, &identity) {
-                    Standing::Good => true,
-                    Standing::Due => !own.takes_turn(Instant::now()),
-                    Standing::Foreign => step != Step::Issue,
-                    Standing::Useless => false,
-                },
-            );
+            let stays = pair.filter(|(certificate, _)| own.keeps(&certificate.0, &identity, step));
             let pair = if let Some((certificate, key)) = stays {
                 [certificate.clone(), key.clone()]
             } else {
@@ -157,9 +145,68 @@ impl Certificates {
         }
         Ok(wanted)
     }
+
+    /// What is to be in the annotations of an engine's pod.
+    pub(crate) fn grant(&self, applicant: &Applicant, step: Step) -> Result<Files, Error> {
+        let whom: Identity = identity(Role::Engine, &applicant.node);
+        self.own().grant(&applicant.granted, &applicant.request, &whom, step)
+    }
 }
 
 impl Own {
+    /// `known` has the authorities that engines are told of.
+    pub(super) fn new(authority: Authority, known: &str) -> Result<Self, Error> {
+        Ok(Self {
+            issued: authority.issue(&operator(), OWN_DAYS)?,
+            issuer: authority.certificate().to_owned(),
+            trusted: rotation::join([authority.certificate(), known]),
+            authority: Arc::new(authority),
+            told: None,
+            rotation: Rotation::default(),
+            renewed: None,
+        })
+    }
+
+    /// Whether a certificate stays for now.
+    fn keeps(&mut self, certificate: &[u8], identity: &Identity, step: Step) -> bool {
+        match self.authority.standing(certificate, identity) {
+            Standing::Good => true,
+            Standing::Due => !self.takes_turn(Instant::now()),
+            Standing::Foreign => step != Step::Issue,
+            Standing::Useless => false,
+        }
+    }
+
+    /// The bundle and the certificate for a pod that has `there`. Without a key in its request, the one that was certified last counts.
+    pub(super) fn grant(&mut self, there: &Files, request: &str, whom: &Identity, step: Step) -> Result<Files, Error> {
+        let bundle: String = rotation::bundle(&self.authority, there, &self.trusted, step);
+        let mut wanted: Files = Files::from([(BUNDLE.to_owned(), bytes(&bundle))]);
+        let granted: &str = there
+            .get(CERTIFICATE)
+            .and_then(|text| std::str::from_utf8(&text.0).ok())
+            .unwrap_or_default();
+        let certified: Option<PublicKey> = PublicKey::of_certificate(granted);
+        let Some(key) = PublicKey::from_pem(request).or_else(|| certified.clone()) else {
+            tracing::warn!(node = whom.name, "an engine's pod has reported no key: delete the pod");
+            return Ok(wanted);
+        };
+        let stays: Option<&str> = if certified.as_ref() == Some(&key) {
+            self.keeps(granted.as_bytes(), whom, step).then_some(granted)
+        } else {
+            rotation::first_certificate(request).filter(|installed| {
+                step == Step::Tell
+                    && self.authority.standing(installed.as_bytes(), whom) == Standing::Foreign
+                    && cairn_tls::is_issued_by(&self.trusted, installed)
+            })
+        };
+        let certificate: ByteString = match stays {
+            Some(certificate) => bytes(certificate),
+            None => bytes(&self.authority.issue_for(whom, DAYS, &key)?),
+        };
+        wanted.insert(CERTIFICATE.to_owned(), certificate);
+        Ok(wanted)
+    }
+
     fn write(&self, paths: &Paths) -> Result<(), Error> {
         let written = paths.write(&self.issued.certificate, &self.issued.key, &self.trusted);
         written.map_err(|error| Error::Secret(format!("the operator's certificate: {error}")))
@@ -208,6 +255,10 @@ impl Own {
     }
 }
 
+fn bytes(text: &str) -> ByteString {
+    ByteString(text.as_bytes().to_vec())
+}
+
 fn operator() -> Identity {
     identity(Role::Operator, "cairn-operator")
 }
@@ -244,10 +295,10 @@ pub(crate) fn secret(
     }
 }
 
-/// The authorities that engines are told of now. Where somebody has deleted their secret, the controller's still says so.
+/// The authorities that engines are told of now. Every Secret gets the same bundle as they do, and any may have been deleted.
 async fn known_to_engines(client: &Client, args: &OperatorArgs) -> Result<String, Error> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), &args.namespace);
-    for name in [ENGINES, CSI_CONTROLLER] {
+    for name in [CSI_CONTROLLER, VIEWER, ENGINES] {
         if let Some(there) = secrets.get_opt(name).await?.and_then(|secret| secret.data) {
             return Ok(rotation::bundle_of(&there));
         }

@@ -3,11 +3,12 @@
 //! | step | action | when |
 //! |---|---|---|
 //! | [`Step::Tell`] | add the new CA to every trust bundle, and keep the old one | immediately |
-//! | [`Step::Issue`] | reissue every certificate from the new CA | [`TAKEN_UP`] after all Secrets trust the new CA |
+//! | [`Step::Issue`] | reissue every certificate from the new CA | [`TAKEN_UP`] after all bundles have the new CA |
 //! | [`Step::Forget`] | remove the old CA from every bundle | [`TAKEN_UP`] after all certificates are reissued |
 //!
-//! The current step is derived from the Secrets alone, so any operator replica can resume a rotation. The wait counts from when that
-//! replica first saw the state, and starts over after a restart. The trust bundle is the list of PEM sections in `authority.pem`.
+//! The current step is derived from the Secrets and the engines' pods alone, so any operator replica can resume a rotation. The wait
+//! counts from when that replica first saw the state, and starts over after a restart. The trust bundle is the list of PEM
+//! sections in `authority.pem`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use k8s_openapi::ByteString;
 pub(crate) const BUNDLE: &str = "authority.pem";
 /// Kubelets show a changed secret within two minutes.
 pub(crate) const TAKEN_UP: Duration = Duration::from_secs(300);
+pub(crate) const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
 /// What may be done now.
@@ -103,6 +105,12 @@ pub(crate) fn join<const N: usize>(bundles: [&str; N]) -> String {
         }
     }
     all.iter().map(|section| format!("{section}{END}\n")).collect()
+}
+
+/// The first certificate in a text, and nothing around it.
+pub(crate) fn first_certificate(text: &str) -> Option<&str> {
+    let rest: &str = &text[text.find(BEGIN)?..];
+    Some(&rest[..rest.find(END)? + END.len()])
 }
 
 /// The certificates in a text, each without its last line.

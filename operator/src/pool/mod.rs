@@ -85,8 +85,8 @@ async fn reconcile(pool: Arc<StoragePool>, context: Arc<Context>) -> Result<Acti
     let selector = selector::Selector::new(&pool.spec.selector);
     let plan = plan::plan(&name, pool.spec.claim, &selector, &seen.nodes);
     let applied = apply(&context, (&name, pool.spec.regions), &seen, &plan).await;
-    let is_ready = report::report(&context, &pool, &seen, &plan, &applied).await?;
-    Ok(Action::requeue(if is_ready { LATER } else { SOON }))
+    let pause: Duration = report::report(&context, &pool, &seen, &plan, &applied).await?;
+    Ok(Action::requeue(pause))
 }
 
 async fn dereference(context: &Context) -> Result<ObservedPool, Error> {

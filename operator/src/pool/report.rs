@@ -1,24 +1,25 @@
 //! Writes a pool's status, including why devices were not claimed.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cairn_api::units::ByteSize;
 use kube::api::Api;
 
 use super::plan::Plan;
-use super::{Applied, MANAGER, ObservedPool};
+use super::{Applied, LATER, MANAGER, ObservedPool, SOON};
 use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StoragePool, StoragePoolStatus};
 
-/// Writes the status; returns whether all is well.
+/// Writes the status; returns the pause before the next look.
 pub(super) async fn report(
     context: &Context,
     object: &StoragePool,
     seen: &ObservedPool,
     plan: &Plan,
     applied: &Applied,
-) -> Result<bool, Error> {
+) -> Result<Duration, Error> {
     let old = object.status.clone().unwrap_or_default();
     let findings = findings(seen, plan, applied);
     let nodes: BTreeSet<&str> = plan.disks.iter().map(|disk| disk.node.as_str()).collect();
@@ -46,7 +47,7 @@ pub(super) async fn report(
     )
     .await?;
     context.tell(object, &news(&old.conditions, &findings)).await;
-    Ok(findings.iter().all(|finding| finding.state == State::Good))
+    Ok(context.pause(object, &findings, SOON..=LATER))
 }
 
 fn findings(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Vec<Finding> {

@@ -86,7 +86,7 @@ where
 }
 
 async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() -> Claims) -> Result<(), Error> {
-    let Ok(heard) = health::ask(context, &engines::pods(context).await?).await else {
+    let Ok(heard) = health::ask(context, &engines::pods(context)).await else {
         return Ok(());
     };
     let mut volumes: Vec<api::Volume> = heard.volumes(context).await?;

@@ -16,6 +16,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::identity::{self, Identity, SCHEME};
 use crate::pem::{self, PemError};
+use crate::request::PublicKey;
 
 /// How long an authority holds.
 const AUTHORITY_DAYS: i64 = 3650;
@@ -159,18 +160,7 @@ impl Authority {
     /// Whether the authority's key has signed a certificate that holds at `time`.
     fn has_signed(&self, certificate: &CertificateDer<'_>, time: i64) -> bool {
         let own = CertificateDer::from_pem_slice(self.certificate.as_bytes());
-        let mut roots = RootCertStore::empty();
-        if own.map(|own| roots.add(own)).is_err() {
-            return false;
-        }
-        let algorithms = rustls::crypto::ring::default_provider()
-            .signature_verification_algorithms
-            .all;
-        let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(time.try_into().unwrap_or(0)));
-        let parsed = ParsedCertificate::try_from(certificate);
-        parsed.is_ok_and(|parsed| {
-            verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], time, algorithms).is_ok()
-        })
+        own.is_ok_and(|own| has_signed(own, certificate, time))
     }
 
     /// The cluster that it is for, if its certificate says so.
@@ -189,6 +179,14 @@ impl Authority {
     /// If the authority's key cannot sign.
     pub fn issue(&self, identity: &Identity, days: u32) -> Result<Issued, AuthorityError> {
         self.issue_at(identity, days, &[])
+    }
+
+    /// A certificate, as PEM, that names the owner of `key` as `identity` for so many days.
+    ///
+    /// # Errors
+    /// If the key is of an unknown kind, or the authority's key cannot sign.
+    pub fn issue_for(&self, identity: &Identity, days: u32, key: &PublicKey) -> Result<String, AuthorityError> {
+        self.certify(identity, days, &[], &rcgen::SubjectPublicKeyInfo::from_der(&key.0)?)
     }
 
     /// As [`Self::issue`], with the names and addresses of hosts at which its owner answers. Cairn's own programs ask for none; those of others that use
@@ -246,6 +244,20 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer)?.pem())
     }
+}
+
+/// Whether the key of `root` has signed a certificate that holds at `time`.
+pub(crate) fn has_signed(root: CertificateDer<'_>, certificate: &CertificateDer<'_>, time: i64) -> bool {
+    let mut roots: RootCertStore = RootCertStore::empty();
+    if roots.add(root).is_err() {
+        return false;
+    }
+    let algorithms = rustls::crypto::ring::default_provider()
+        .signature_verification_algorithms
+        .all;
+    let time: UnixTime = UnixTime::since_unix_epoch(std::time::Duration::from_secs(time.try_into().unwrap_or(0)));
+    let parsed = ParsedCertificate::try_from(certificate);
+    parsed.is_ok_and(|parsed| verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], time, algorithms).is_ok())
 }
 
 /// From when to when a certificate holds, in seconds since 1970.

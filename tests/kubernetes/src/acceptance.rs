@@ -15,8 +15,8 @@ use crate::scenarios::node_pool::{MACHINES, NodePool};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::{
-    NODES, alerts, backups, begin, claims, drains, end, faults, image_for_nodes, installation, migration, mistakes,
-    nodes, plugin, pool_upgrades, salvage, snapshots, upkeep, watch,
+    NODES, alerts, backups, begin, claims, drains, end, faults, image_for_nodes, installation, keys, migration,
+    mistakes, nodes, plugin, pool_upgrades, requests, salvage, snapshots, upkeep, watch,
 };
 use crate::soak;
 
@@ -47,7 +47,7 @@ pub(crate) struct Options {
     /// Only backups.
     #[arg(long, conflicts_with = "upkeep_only")]
     backups_only: bool,
-    /// Only disasters: all nodes are reinstalled at once, and a salvage after two of three nodes are destroyed. No other run has it, since it ends the cluster.
+    /// Only disasters: all nodes reboot without an operator, are reinstalled at once, and a salvage after two of three nodes are destroyed. No other run has it, since it ends the cluster.
     #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only"])]
     salvage_only: bool,
     /// Only node pools: the providers' upgrades, and drains of cordoned, dead and single nodes. `--short` leaves them out.
@@ -143,6 +143,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
     })?;
     if is_whole {
         plugin::preflight_job(cluster)?;
+        keys::prove_private(cluster)?;
     }
     let backups = || {
         progress::during(
@@ -176,7 +177,9 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         }
         for round in 1..=options.rounds {
             let title = format!("a node loses its power, {round} of {}", options.rounds);
-            let took = progress::during(&title, |_| faults::power_off(cluster, &recorders))?;
+            let took = progress::during(&title, |_| {
+                requests::few_during(cluster, || faults::power_off(cluster, &recorders))
+            })?;
             println!("    its pod served elsewhere after {took:.1} s");
             report.failovers_s.push(took);
         }

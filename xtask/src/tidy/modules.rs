@@ -69,7 +69,16 @@ const COMMANDS_ROWS: Rows = &[
 
 const OPERATOR: &str = "operator/src";
 const OPERATOR_ROWS: Rows = &[
-    &["args", "conditions", "crds", "error", "hash", "quorums"],
+    &[
+        "args",
+        "backoff",
+        "cache",
+        "conditions",
+        "crds",
+        "error",
+        "hash",
+        "quorums",
+    ],
     &["metrics", "owners", "pki"],
     &["context"],
     &[

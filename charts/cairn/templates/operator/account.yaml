@@ -42,7 +42,7 @@ rules:
   # A dead node gets a taint, and loses the pods that wait for it with our volumes.
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [get, list, patch]
+    verbs: [get, list, watch, patch]
   - apiGroups: [""]
     resources: [nodes/status]
     verbs: [patch]
@@ -114,7 +114,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [list, watch]
+    verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -162,9 +162,10 @@ rules:
     resources: [secrets]
     resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer{{ if include "cairn.changedBlocks" . }}, cairn-snapshot-metadata{{ end }}]
     verbs: [get, patch, delete]
+  # An engine gets its certificate as an annotation of its pod.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, watch, create]
+    verbs: [get, watch, create, patch]
   # They keep a node from being drained while volumes need it.
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]

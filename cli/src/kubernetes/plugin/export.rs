@@ -140,6 +140,9 @@ fn pod(engines: &Value, node: &str) -> Value {
     for (key, value) in [
         ("nodeName", json!(node)),
         ("affinity", Value::Null),
+        // The other containers manage the engine's certificate.
+        ("initContainers", Value::Null),
+        ("containers", json!([template["spec"]["containers"][0]])),
         ("restartPolicy", json!("Never")),
         ("terminationGracePeriodSeconds", json!(1)),
     ] {

@@ -15,6 +15,8 @@ use super::supervisor::{Service, supervise};
 const BRIDGE: &str = "br0";
 /// Is there once the cluster knows what snapshots are.
 pub(crate) const DEFINED: &str = "defined";
+/// The file in which the API server records what the operator lists.
+pub(crate) const AUDIT_LOG: &str = "audit.log";
 /// The container runtime that imports images before any node runs.
 pub(crate) const IMPORTER: &str = "importer";
 
@@ -48,6 +50,11 @@ pub(crate) fn prepare(plan: &Plan) -> Result<()> {
         fs::write(plan.kubeconfig(file), serde_json::to_vec_pretty(&config)?)?;
     }
     fs::write(pki.join("tokens.csv"), tokens)?;
+    let operator: &str = "system:serviceaccount:cairn-system:cairn-operator";
+    let audit = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"], "rules": [
+        {"level": "Metadata", "users": [operator], "verbs": ["list"]},
+    ]});
+    fs::write(plan.dir.join("audit.json"), audit.to_string())?;
     let zone = format!(
         "cluster.local:53 {{\n  bind {CONTROL}\n  errors\n  kubernetes cluster.local {{\n    kubeconfig {}\n  }}\n}}\n",
         plan.kubeconfig("admin").display()
@@ -129,6 +136,8 @@ fn services(plan: &Plan) -> Vec<Service> {
             ))
             // Webhooks are called at their pods' addresses, so that no kube-proxy is needed here.
             .args("--enable-aggregator-routing=true --service-account-issuer https://kubernetes.default.svc")
+            .path("--audit-policy-file", plan.dir.join("audit.json"))
+            .path("--audit-log-path", plan.dir.join(AUDIT_LOG))
             .path("--cert-dir", &pki)
             .path("--token-auth-file", pki.join("tokens.csv"))
             .path("--service-account-key-file", &key)

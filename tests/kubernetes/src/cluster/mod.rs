@@ -259,6 +259,11 @@ impl Cluster {
         self.plan.kubeconfig("admin")
     }
 
+    /// The API server's record of what the operator has listed.
+    pub(crate) fn audit_log(&self) -> PathBuf {
+        self.plan.dir.join(control::AUDIT_LOG)
+    }
+
     /// The words before a command that run it on a node, as somebody would who has logged in there.
     pub(crate) fn on_node(&self, node: &str) -> Result<Vec<String>> {
         let process = self.node_process(self.plan.node(node)?)?;

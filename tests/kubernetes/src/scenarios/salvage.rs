@@ -12,8 +12,8 @@ use serde_json::Value;
 use super::faults::node_of;
 use super::plugin::shell;
 use super::recorders::{Recorders, uptime_ms};
-use super::reinstallation;
 use super::typing::{get, kubectl};
+use super::{keys, reinstallation};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -89,6 +89,7 @@ fn export(cluster: &Cluster, node: &str) -> Result<()> {
 
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     let recorders: Recorders = Recorders::start(cluster)?;
+    keys::prove_reboot(cluster, &recorders)?;
     reinstallation::prove(cluster, &recorders)?;
     let survivor: String = node_of(cluster, POD)?;
     let lost: Vec<String> = cluster.nodes().into_iter().filter(|node| *node != survivor).collect();

@@ -148,6 +148,8 @@ fn said(cluster: &Cluster, what: &str, chart: &Path, key: &str) -> Result<String
 /// Upgrades under load, until no engine of the earlier release runs.
 fn leave_earlier(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     installation::upgrade_engines(cluster, TAGS[0])?;
+    installation::await_ready(cluster)?;
+    crate::scenarios::keys::prove_private(cluster)?;
     recorders.await_all()?;
     recorders.read_again(cluster)?;
     faults::all_is_well(cluster)

@@ -13,7 +13,7 @@ use crate::scenarios::faults::{kill_on, node_of};
 use crate::scenarios::installation::{self, NAMESPACE};
 use crate::scenarios::recorders::{FILES, Recorders};
 use crate::scenarios::typing::{calmly, kubectl};
-use crate::scenarios::{copies, mistakes};
+use crate::scenarios::{copies, keys, mistakes};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 const SERVER: &str = "kube-apiserver";
@@ -50,7 +50,7 @@ pub(super) fn happen(cluster: &Cluster, recorders: &Recorders, entry: Entry<Othe
             mistakes::title(draw).to_owned()
         }
         Other::Renewed => {
-            renew(cluster)?;
+            keys::reissue(cluster)?;
             String::new()
         }
         Other::Entrusted => {
@@ -100,14 +100,6 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
         Ok(())
     })?;
     moved
-}
-
-/// As people do to have a certificate issued again.
-fn renew(cluster: &Cluster) -> Result<()> {
-    let engines = ["secret", "cairn-engines", "--namespace", NAMESPACE];
-    kubectl(cluster, &[&["delete"], &engines[..]].concat())?;
-    kubectl(cluster, &[&["get", "-o", "name"], &engines[..]].concat())?;
-    Ok(())
 }
 
 /// Another authority takes over, which needs no word to the engines.

@@ -1,0 +1,148 @@
+//! The node's side of [`super::pods`]: `cairn-operator certificate`, which runs beside the engine. It never talks to the API server.
+//!
+//! It is part of the operator's program because the StorageCluster may pin the engines to an earlier release.
+//!
+//! The key and its certificate are one file on the host, replaced atomically, so that no crash leaves a pair that does not match. The files
+//! are named as in the Secret of earlier releases: one configuration serves both.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use cairn_tls::{Credentials, Paths, PublicKey, pem};
+
+use super::pods::CERTIFICATE;
+use super::rotation::{self, BUNDLE};
+
+/// Where the pod's containers find the directory on the host.
+pub(crate) const INSTALLED_DIR: &str = "/etc/cairn-tls";
+/// Where they find the pod's annotations.
+pub(crate) const GRANTED_DIR: &str = "/etc/cairn-granted";
+/// Where the pod's key waits for its certificate, in memory.
+pub(crate) const PENDING_DIR: &str = "/run/cairn-key";
+const TERMINATION_LOG: &str = "/dev/termination-log";
+const PENDING_KEY: &str = "key.pem";
+/// The pauses between two looks at the annotations: before the engine starts, and afterwards.
+const WAIT_PAUSE: Duration = Duration::from_millis(100);
+const KEEP_PAUSE: Duration = Duration::from_secs(1);
+
+/// What a container does.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Task {
+    /// Generate a key, and request its certificate.
+    Request,
+    /// Wait until the host has a certificate.
+    Wait,
+    /// Install each new certificate.
+    Keep,
+}
+
+/// A node's files.
+pub(super) struct Host {
+    pub(super) node: String,
+    pub(super) installed: PathBuf,
+    pub(super) granted: PathBuf,
+    pub(super) pending: PathBuf,
+}
+
+/// Returns when the task is done, which [`Task::Keep`] never is.
+pub(crate) async fn run(task: Task, node: String) -> Result<()> {
+    let host: Host = Host {
+        node,
+        installed: INSTALLED_DIR.into(),
+        granted: GRANTED_DIR.into(),
+        pending: PENDING_DIR.into(),
+    };
+    let pause: Duration = match task {
+        Task::Request => return fs::write(TERMINATION_LOG, host.request()?).context(TERMINATION_LOG),
+        Task::Wait => WAIT_PAUSE,
+        Task::Keep => KEEP_PAUSE,
+    };
+    let mut logged: Option<String> = None;
+    loop {
+        let installed: Result<(), String> = host.install().map_err(|error| error.to_string());
+        let problem: Option<String> = match task {
+            Task::Wait if host.is_usable() => return Ok(()),
+            Task::Wait => installed.err().or_else(|| Some("waiting for the operator".to_owned())),
+            _ => installed.err(),
+        };
+        if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
+            tracing::warn!(problem, "the engine's certificate is not installed yet");
+        }
+        logged = problem;
+        tokio::time::sleep(pause).await;
+    }
+}
+
+impl Host {
+    pub(super) fn paths(&self) -> Paths {
+        Paths {
+            certificate: self.installed.join(format!("{}.{CERTIFICATE}", self.node)),
+            key: self.installed.join(format!("{}.key.pem", self.node)),
+            authority: self.installed.join(BUNDLE),
+        }
+    }
+
+    pub(super) fn is_usable(&self) -> bool {
+        Credentials::load(self.paths()).is_ok()
+    }
+
+    /// The public half of the pod's key, and the certificate on the host if the engine can start with it.
+    pub(super) fn request(&self) -> Result<String> {
+        let file: PathBuf = self.pending.join(PENDING_KEY);
+        if !file.exists() {
+            pem::write_private(&file, &cairn_tls::new_key()?)?;
+        }
+        let installed: String = text(&self.paths().key);
+        let certificate: Option<&str> = rotation::first_certificate(&installed).filter(|_| self.is_usable());
+        Ok(cairn_tls::public_half(&pem::text(&file)?)? + certificate.unwrap_or_default())
+    }
+
+    /// Brings the host's files up to date with the pod's annotations. What cannot be used replaces nothing.
+    pub(super) fn install(&self) -> io::Result<()> {
+        let paths: Paths = self.paths();
+        let bundle: String = text(&self.granted.join(BUNDLE));
+        if PublicKey::of_certificate(&bundle).is_some() && bundle != text(&paths.authority) {
+            pem::write_private(&paths.authority, &bundle)?;
+        }
+        let installed: String = text(&paths.key);
+        let Some(pair) = self.granted_pair(&installed).filter(|pair| *pair != installed) else {
+            return Ok(());
+        };
+        if cairn_tls::is_valid_now(&installed) && !cairn_tls::is_valid_now(&pair) {
+            return Err(io::Error::other(
+                "the new certificate is not valid now: check the clocks of this node and of the operator's",
+            ));
+        }
+        fs::set_permissions(&self.installed, fs::Permissions::from_mode(0o700))?;
+        match symlink(paths.key.file_name().unwrap_or_default(), &paths.certificate) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            linked => linked?,
+        }
+        pem::write_private(&paths.key, &pair)?;
+        tracing::info!(node = self.node, "installed a new certificate");
+        Ok(())
+    }
+
+    /// The granted certificate behind its key, which is the pod's or the installed one. After a reboot it may be for neither.
+    fn granted_pair(&self, installed: &str) -> Option<String> {
+        let granted: String = text(&self.granted.join(CERTIFICATE));
+        let certificate: &str = rotation::first_certificate(&granted)?;
+        let certified: PublicKey = PublicKey::of_certificate(certificate)?;
+        let pending: String = text(&self.pending.join(PENDING_KEY));
+        let old: &str = installed.split(rotation::BEGIN).next()?;
+        let key: &str = [pending.as_str(), old].into_iter().find(|key| {
+            let public: Option<String> = cairn_tls::public_half(key).ok();
+            public.as_deref().and_then(PublicKey::from_pem).as_ref() == Some(&certified)
+        })?;
+        Some(format!("{key}{certificate}\n"))
+    }
+}
+
+/// Empty for a file that cannot be read.
+fn text(file: &Path) -> String {
+    pem::text(file).unwrap_or_default()
+}

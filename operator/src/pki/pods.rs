@@ -1,0 +1,118 @@
+//! How an engine gets a certificate for a key that never leaves its node.
+//!
+//! A DaemonSet cannot mount a different Secret on each node, and engines hold no Kubernetes credentials. The exchange therefore goes through
+//! the engine's own pod, and carries only public data:
+//!
+//! 1. The init container [`REQUEST`] generates a key, and exits with the public half as its termination message ([`super::host`]).
+//! 2. The kubelet copies that message to the pod's status, which no other node may write.
+//! 3. The operator certifies the key for the pod's `spec.nodeName`, and annotates the pod with the certificate and the CA bundle.
+//! 4. The downward API shows both to a sidecar, which installs them with the key in a directory on the host. The engine reloads them.
+//!
+//! **Who can get a certificate.** Only pods with the engines' service account are served. A kubelet can create mirror pods, but none with
+//! a service account, so a node without an engine gets nothing. Whoever may create such pods can also mount the CA's Secret.
+//!
+//! **Without the operator** a new or rebooted pod starts with the files on the host. Only a node's first engine has to wait.
+//!
+//! **Keys change** with every new pod and every reboot. A renewal in between certifies the same key again.
+//!
+//! **During a CA rotation** a new pod must not present a certificate from the new CA before everybody trusts it. The request therefore
+//! includes the certificate on the host, which the operator hands back until the rotation reaches [`super::rotation::Step::Issue`].
+//!
+//! **Earlier releases** mount one Secret with all keys. It keeps the entries of the nodes whose pods still mount it, and is deleted with
+//! the last of them. Both kinds of certificate come from the same CA, so old and new engines accept each other.
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use kube::ResourceExt as _;
+
+use super::certificates::{ENGINES, Files};
+use super::rotation::BUNDLE;
+
+/// The service account of engines.
+pub(crate) const ACCOUNT: &str = "cairn-engine";
+/// The init container whose termination message is the request.
+pub(crate) const REQUEST: &str = "request-certificate";
+/// The init container that waits until the host has a certificate.
+pub(crate) const WAIT: &str = "await-certificate";
+/// The file with the pod's certificate, beside [`BUNDLE`].
+pub(crate) const CERTIFICATE: &str = "certificate.pem";
+
+/// The annotation that carries a file.
+pub(crate) fn annotation(file: &str) -> String {
+    format!("cairn.storage/{file}")
+}
+
+/// An engine's pod that asks for a certificate.
+#[derive(Debug)]
+pub(crate) struct Applicant {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) node: String,
+    /// Empty if the kubelet has lost the message.
+    pub(crate) request: String,
+    /// What its annotations have now.
+    pub(crate) granted: Files,
+}
+
+impl Applicant {
+    /// `None` for a pod that may not ask, or has not asked yet.
+    pub(crate) fn of(pod: &Pod) -> Option<Self> {
+        let spec = pod.spec.as_ref()?;
+        let mut containers = spec.init_containers.iter().flatten();
+        if spec.service_account_name.as_deref() != Some(ACCOUNT) || !containers.any(|one| one.name == REQUEST) {
+            return None;
+        }
+        let file = |name: &str| {
+            let text: &String = pod.annotations().get(&annotation(name))?;
+            Some((name.to_owned(), ByteString(text.as_bytes().to_vec())))
+        };
+        let applicant: Self = Self {
+            name: pod.name_any(),
+            uid: pod.uid()?,
+            node: spec.node_name.clone()?,
+            request: request(pod).unwrap_or_default(),
+            granted: [BUNDLE, CERTIFICATE].into_iter().filter_map(file).collect(),
+        };
+        (!applicant.request.is_empty() || !applicant.granted.is_empty()).then_some(applicant)
+    }
+}
+
+fn request(pod: &Pod) -> Option<String> {
+    let statuses: &[ContainerStatus] = pod.status.as_ref()?.init_container_statuses.as_ref()?;
+    let status: &ContainerStatus = statuses.iter().find(|status| status.name == REQUEST)?;
+    let end = status.state.as_ref()?.terminated.as_ref()?;
+    end.message.clone().filter(|_| end.exit_code == 0)
+}
+
+/// Whether a pod mounts the Secret in which earlier releases keep all engines' keys.
+pub(crate) fn mounts_shared_secret(pod: &Pod) -> bool {
+    let volumes = pod.spec.iter().filter_map(|spec| spec.volumes.as_ref()).flatten();
+    let mut secrets = volumes.filter_map(|volume| volume.secret.as_ref()?.secret_name.as_deref());
+    secrets.any(|name| name == ENGINES)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_finished_request_from_the_engines_account_counts() {
+        let applicant = |account: Option<&str>, exit_code: i32| {
+            let state: Value = json!({"terminated": {"exitCode": exit_code, "message": "a key"}});
+            let status: Value =
+                json!({"name": REQUEST, "image": "", "imageID": "", "ready": true, "restartCount": 0, "state": state});
+            let pod: Value = json!({
+                "metadata": {"name": "p", "uid": "u"},
+                "spec": {"nodeName": "a", "serviceAccountName": account, "initContainers": [{"name": REQUEST}], "containers": []},
+                "status": {"initContainerStatuses": [status]},
+            });
+            Applicant::of(&serde_json::from_value(pod).unwrap()).map(|found| (found.node, found.request))
+        };
+        assert_eq!(applicant(Some(ACCOUNT), 0), Some(("a".to_owned(), "a key".to_owned())));
+        assert_eq!(applicant(Some(ACCOUNT), 1), None, "the message is an error");
+        assert_eq!(applicant(None, 0), None, "a mirror pod");
+        assert_eq!(applicant(Some("default"), 0), None);
+    }
+}

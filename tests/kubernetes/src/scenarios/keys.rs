@@ -1,0 +1,104 @@
+//! Each node has its own engine's private key and no other, and starts without the operator.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use cairn_tests::Tool;
+
+use super::faults::all_is_well;
+use super::installation::{self, NAMESPACE};
+use super::recorders::{Recorders, uptime_ms};
+use super::typing::{kubectl, patiently, typed};
+use crate::cluster::Cluster;
+use crate::cluster::faults::Fault;
+
+const DIR: &str = "/var/lib/cairn/certificates";
+const ENGINES: &str = "app.kubernetes.io/component=engine";
+
+fn on_node(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
+    let words: Vec<String> = cluster.on_node(node)?;
+    let shell: Tool = Tool::new(&words[0]).args(&words[1..]).args(["sh", "-ec", script]);
+    Ok(shell.ok()?.stdout)
+}
+
+/// The public half of each node's key.
+fn keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
+    let key = |node: &String| on_node(cluster, node, &format!("openssl pkey -pubout -in {DIR}/{node}.key.pem"));
+    cluster.nodes().iter().map(key).collect()
+}
+
+/// Neither the API server nor another node has an engine's key.
+pub(crate) fn prove_private(cluster: &Cluster) -> Result<()> {
+    patiently("the Secret of all engines' keys is gone", || {
+        let secrets: String = typed(cluster, &format!("get secrets -n {NAMESPACE} -o name"))?;
+        ensure!(!secrets.contains("cairn-engines"), "there are {secrets}");
+        Ok(())
+    })?;
+    let pods: String = typed(cluster, &format!("get pods -n {NAMESPACE} -l {ENGINES} -o json"))?;
+    ensure!(pods.contains("PUBLIC KEY") && !pods.contains("PRIVATE KEY") && !pods.contains("secretName"));
+    for node in cluster.nodes() {
+        // Not the temporary files of an installation that is under way.
+        let files: String = on_node(cluster, &node, &format!("cd {DIR}; grep -l 'PRIVATE KEY' *.pem"))?;
+        let own: String = format!("{node}.certificate.pem\n{node}.key.pem\n");
+        ensure!(files == own, "{node} has keys in {files}");
+    }
+    ensure!(keys(cluster)?.len() == cluster.nodes().len(), "two nodes share a key");
+    Ok(())
+}
+
+/// Has all engines' certificates issued again, as the manual says.
+pub(crate) fn reissue(cluster: &Cluster) -> Result<()> {
+    let line: String = format!("annotate pods -n {NAMESPACE} -l {ENGINES} cairn.storage/certificate.pem-");
+    typed(cluster, &line)?;
+    patiently("every running engine has a certificate again", || {
+        let path: &str = r"jsonpath={range .items[*]}{.metadata.annotations.cairn\.storage/certificate\.pem}|{end}";
+        let running: &str = "--field-selector=status.phase=Running";
+        let all: String = kubectl(
+            cluster,
+            &["get", "pods", "-n", NAMESPACE, "-l", ENGINES, running, "-o", path],
+        )?;
+        ensure!(
+            all.split_terminator('|').all(|one| one.contains("CERTIFICATE")),
+            "they have {all}"
+        );
+        Ok(())
+    })
+}
+
+/// Without an operator, one engine's pod is replaced and all nodes reboot. Volumes serve again, and the keys change once it is back.
+pub(crate) fn prove_reboot(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
+    let scale = |replicas: u8| {
+        let line: String = format!("scale -n {NAMESPACE} deployment/cairn-operator --replicas={replicas}");
+        typed(cluster, &line)
+    };
+    scale(0)?;
+    let operators: String = format!("get pods -n {NAMESPACE} -l app.kubernetes.io/component=operator -o name");
+    patiently("no operator runs", || {
+        ensure!(typed(cluster, &operators)?.is_empty(), "one does");
+        Ok(())
+    })?;
+    let (nodes, before): (Vec<String>, BTreeSet<String>) = (cluster.nodes(), keys(cluster)?);
+    let first: String = format!(
+        "pods -n {NAMESPACE} -l {ENGINES} --field-selector=spec.nodeName={}",
+        nodes[0]
+    );
+    typed(cluster, &format!("delete {first}"))?;
+    typed(cluster, &format!("wait {first} --for=condition=Ready"))?;
+    nodes
+        .iter()
+        .try_for_each(|node| cluster.inflict(Fault::PowerOff, node))?;
+    let since_ms: u64 = uptime_ms()?;
+    nodes
+        .iter()
+        .try_for_each(|node| cluster.inflict(Fault::PowerOn, node))?;
+    recorders.await_start("recorder-0", since_ms)?;
+    recorders.await_all()?;
+    all_is_well(cluster)?;
+    ensure!(keys(cluster)? == before, "a key has changed without a certificate");
+    scale(2)?;
+    patiently("every node has a new key", || {
+        ensure!(keys(cluster)?.is_disjoint(&before), "one has the old one");
+        Ok(())
+    })?;
+    installation::await_ready(cluster)
+}
