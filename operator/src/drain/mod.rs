@@ -60,6 +60,7 @@ struct Memory {
     domains: Domains,
     locations: Locations,
     risks: Risks,
+    turns: BTreeMap<String, Turn>,
     asked: Option<placeholder::Request>,
     /// The risks, for Prometheus.
     page: Arc<std::sync::Mutex<String>>,
@@ -100,7 +101,6 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     for node in &seen.left_over {
         pdb::remove(context, node).await?;
     }
-    let mut turns: BTreeMap<String, Turn> = BTreeMap::new();
     let verdicts = match (&seen.heard.health, &seen.earlier) {
         (Some(health), _) => {
             readmission::readmit(context, &seen, health).await;
@@ -111,8 +111,8 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
                 .await;
             memory.risks.note_volumes(&seen.nodes, health, &memory.locations);
             memory.risks.note_expiry(&seen.signs.expiring, health);
-            turns = turns::decide(&seen.nodes, health, &memory.locations);
-            permits::ask(context, &seen.heard, health, &seen.nodes, &turns).await
+            memory.turns = turns::decide(&seen.nodes, health, &memory.locations, &memory.turns);
+            permits::ask(context, &seen.heard, health, &seen.nodes, &memory.turns).await
         }
         (None, Some(cluster)) => legacy::decide(cluster, &seen.nodes),
         (None, None) => return Ok(()),
@@ -123,7 +123,7 @@ async fn look(context: &Context, absences: &mut Absences, memory: &mut Memory) -
     let maker: Maker<'_> = Maker::new(context, &seen.signs.spec.image_pull_secrets).await?;
     pdb::apply(&maker, &seen.nodes, &verdicts).await?;
     if let Some(health) = &seen.heard.health {
-        permits::give_back(context, &seen.heard, health, &seen.nodes, &turns).await;
+        permits::give_back(context, &seen.heard, health, &seen.nodes, &memory.turns).await;
         placeholder::apply(&maker, &seen, health, &mut memory.asked).await?;
     }
     detector::apply(&maker, &seen.nodes, &verdicts).await?;

@@ -9,6 +9,8 @@
 //! lets it take the replica. It retires again afterwards.
 //!
 //! A node steps back only for a volume that no staying node can take, so a drain that is stuck for another reason stops no evacuation.
+//! It stays back until the moves have ended. The engines do not tell it from a node that has only just begun to leave, since neither
+//! retires, so the previous turns do. An operator that has forgotten them may cancel a move, which then starts again.
 //! Replicas cannot go round in circles: a drained node never steps back once it is empty, so each turn ends with one node less.
 
 use std::collections::BTreeMap;
@@ -35,8 +37,13 @@ pub(super) enum Turn {
 
 type Member<'a> = (&'a NodeView, &'a NodeHealth);
 
-/// The turns, by node.
-pub(super) fn decide(nodes: &[NodeView], health: &Health, locations: &Locations) -> BTreeMap<String, Turn> {
+/// The turns, by node. `previous` is the last result.
+pub(super) fn decide(
+    nodes: &[NodeView],
+    health: &Health,
+    locations: &Locations,
+    previous: &BTreeMap<String, Turn>,
+) -> BTreeMap<String, Turn> {
     let members = nodes
         .iter()
         .filter_map(|node| Some((node, health::node(health, &node.name)?)));
@@ -68,8 +75,9 @@ pub(super) fn decide(nodes: &[NodeView], health: &Health, locations: &Locations)
     let stuck: Vec<&Group> = locations.groups.iter().filter(is_stuck).collect();
     for (node, member) in leaving(Holder::Retire).filter(may_step_back) {
         let is_there_to_stay: bool = member.replicas > 0 || node.detector != Phase::Absent;
+        let has_stepped_back: bool = matches!(previous.get(&node.name), Some(Turn::After(_)));
         // To retire again would cancel the moves that it has stepped back for.
-        let is_receiving: bool = !member.retiring && health.moves > 0;
+        let is_receiving: bool = has_stepped_back && !member.retiring && health.moves > 0;
         if is_there_to_stay && (is_receiving || stuck.iter().any(|group| locations.could_take(&node.name, group))) {
             turns.insert(node.name.clone(), Turn::After(first.name.clone()));
         }
@@ -110,11 +118,20 @@ mod tests {
     }
 
     fn told(nodes: &[NodeView], health: &Health, locations: &Locations) -> String {
+        told_after(&BTreeMap::new(), nodes, health, locations)
+    }
+
+    fn told_after(
+        previous: &BTreeMap<String, Turn>,
+        nodes: &[NodeView],
+        health: &Health,
+        locations: &Locations,
+    ) -> String {
         let word = |(node, turn): (String, Turn)| match turn {
             Turn::First => format!("{node}!"),
             Turn::After(first) => format!("{node}>{first}"),
         };
-        Vec::from_iter(decide(nodes, health, locations).into_iter().map(word)).join(" ")
+        Vec::from_iter(decide(nodes, health, locations, previous).into_iter().map(word)).join(" ")
     }
 
     #[test]
@@ -154,8 +171,20 @@ mod tests {
         let locations: Locations = Locations::sample("abcx", &["abcx"]);
         health.nodes[2].holders.push(Holder::Evict.name().to_owned());
         (health.nodes[0].retiring, health.moves) = (false, 1);
-        assert_eq!(told(&nodes, &health, &locations), "a>c c!");
+        let previous: BTreeMap<String, Turn> = [("a".to_owned(), Turn::After("c".to_owned()))].into();
+        assert_eq!(told_after(&previous, &nodes, &health, &locations), "a>c c!");
         health.moves = 0;
-        assert_eq!(told(&nodes, &health, &locations), "c!");
+        assert_eq!(told_after(&previous, &nodes, &health, &locations), "c!");
+    }
+
+    #[test]
+    fn a_node_that_begins_to_leave_during_a_turn_retires_at_once() {
+        let locations: Locations = Locations::sample("abcxyz", &["abc"]);
+        let (nodes, mut health) = scene(Holder::Retire, "abcxyz", "c", "c", &["abc"]);
+        health.moves = 1;
+        let previous: BTreeMap<String, Turn> = decide(&nodes, &health, &locations, &BTreeMap::new());
+        // The engines have not heard of a's cordon yet.
+        let (nodes, _) = scene(Holder::Retire, "abcxyz", "ac", "c", &["abc"]);
+        assert_eq!(told_after(&previous, &nodes, &health, &locations), "c!");
     }
 }
