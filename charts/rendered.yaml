@@ -744,9 +744,9 @@ spec:
             - --kube-api-burst=100
             - --leader-election
             - --leader-election-namespace=$(NAMESPACE)
-            # One time in three the leader is on the node that dies: the next one has to be there before its volumes are needed.
-            - --leader-election-lease-duration=6s
-            - --leader-election-renew-deadline=4s
+            # No failover waits for this one, and it exits if a slow API server misses the deadline.
+            - --leader-election-lease-duration=15s
+            - --leader-election-renew-deadline=12s
             - --leader-election-retry-period=1s
             - --http-endpoint=:7421
             - --extra-create-metadata
@@ -765,6 +765,8 @@ spec:
             capabilities: {drop: [ALL]}
             seccompProfile: {type: RuntimeDefault}
           terminationMessagePolicy: FallbackToLogsOnError
+          # It answers only once the driver has reached the engines. Restarts meanwhile would add up to five minutes of back-off.
+          startupProbe: {httpGet: {path: /healthz/leader-election, port: 7421}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 43200}
           livenessProbe: {httpGet: {path: /healthz/leader-election, port: 7421}, periodSeconds: 20, timeoutSeconds: 5}
           volumeMounts:
             - {name: socket, mountPath: /csi}
@@ -778,9 +780,9 @@ spec:
             - --kube-api-burst=100
             - --leader-election
             - --leader-election-namespace=$(NAMESPACE)
-            # One time in three the leader is on the node that dies: the next one has to be there before its volumes are needed.
-            - --leader-election-lease-duration=6s
-            - --leader-election-renew-deadline=4s
+            # No failover waits for this one, and it exits if a slow API server misses the deadline.
+            - --leader-election-lease-duration=15s
+            - --leader-election-renew-deadline=12s
             - --leader-election-retry-period=1s
             - --http-endpoint=:7422
             - --handle-volume-inuse-error=false
@@ -797,6 +799,8 @@ spec:
             capabilities: {drop: [ALL]}
             seccompProfile: {type: RuntimeDefault}
           terminationMessagePolicy: FallbackToLogsOnError
+          # It answers only once the driver has reached the engines. Restarts meanwhile would add up to five minutes of back-off.
+          startupProbe: {httpGet: {path: /healthz/leader-election, port: 7422}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 43200}
           livenessProbe: {httpGet: {path: /healthz/leader-election, port: 7422}, periodSeconds: 20, timeoutSeconds: 5}
           volumeMounts:
             - {name: socket, mountPath: /csi}

@@ -80,9 +80,15 @@ spec:
             - --kube-api-burst=100
             - --leader-election
             - --leader-election-namespace=$(NAMESPACE)
-            # One time in three the leader is on the node that dies: the next one has to be there before its volumes are needed.
+            {{- if eq .name "csi-attacher" }}
+            # The leader may be on the node that dies: the next one has to be there before its volumes are needed.
             - --leader-election-lease-duration=6s
             - --leader-election-renew-deadline=4s
+            {{- else }}
+            # No failover waits for this one, and it exits if a slow API server misses the deadline.
+            - --leader-election-lease-duration=15s
+            - --leader-election-renew-deadline=12s
+            {{- end }}
             - --leader-election-retry-period=1s
             - --http-endpoint=:{{ .port }}
             {{- range .args }}
@@ -94,6 +100,8 @@ spec:
           securityContext:
             {{- include "cairn.confined" $ | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
+          # It answers only once the driver has reached the engines. Restarts meanwhile would add up to five minutes of back-off.
+          startupProbe: {httpGet: {path: /healthz/leader-election, port: {{ .port }}}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 43200}
           livenessProbe: {httpGet: {path: /healthz/leader-election, port: {{ .port }}}, periodSeconds: 20, timeoutSeconds: 5}
           volumeMounts:
             - {name: socket, mountPath: /csi}
