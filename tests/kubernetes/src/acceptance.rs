@@ -11,12 +11,12 @@ use cairn_support::progress;
 use clap::Args;
 
 use crate::cluster::Cluster;
-use crate::scenarios::node_pool::{MACHINES, NodePool};
+use crate::scenarios::node_pool::{MACHINES, NodePool, SIZE};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::{
     NODES, alerts, backups, begin, claims, drains, end, faults, image_for_nodes, installation, keys, migration,
-    mistakes, nodes, plugin, pool_upgrades, requests, salvage, snapshots, upkeep, watch,
+    mistakes, nodes, plugin, pool_upgrades, requests, salvage, snapshots, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -50,9 +50,12 @@ pub(crate) struct Options {
     /// Only disasters: all nodes reboot without an operator, are reinstalled at once, and a salvage after two of three nodes are destroyed. No other run has it, since it ends the cluster.
     #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only"])]
     salvage_only: bool,
-    /// Only node pools: the providers' upgrades, and drains of cordoned, dead and single nodes. `--short` leaves them out.
+    /// Only node pools: the providers' upgrades, a graceful shutdown, and drains of cordoned, dead and single nodes. `--short` leaves them out.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only"])]
     pools_only: bool,
+    /// Only Velero: it backs a namespace up and restores it. No other run has it, since Velero is built from source first.
+    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only"])]
+    velero_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -67,6 +70,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
     let pools: [(u8, Part); 2] = [(MACHINES, prove_pools), (1, single)];
     if options.salvage_only {
         vec![(salvage::NODES, |cluster, _, _| prove_salvage(cluster))]
+    } else if options.velero_only {
+        vec![(velero::NODES, |cluster, _, _| velero::prove(cluster))]
     } else if options.pools_only {
         pools.into()
     } else if options.short || options.upkeep_only || options.backups_only {
@@ -102,7 +107,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
 }
 
 fn prove_pools(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
-    let mut pool: NodePool<'_> = NodePool::new(cluster)?;
+    let mut pool: NodePool<'_> = NodePool::new(cluster, SIZE)?;
     progress::during("helm install", |_| installation::install(cluster, &[]))?;
     let recorders: Recorders = progress::during("four recorders", |_| Recorders::start(cluster))?;
     let result: Result<()> = (|| {

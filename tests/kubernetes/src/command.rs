@@ -36,8 +36,8 @@ enum Command {
     Up(Up),
     /// Prove that Cairn works there: installed, used, killed, and its nodes cut off from power, on a cluster of its own.
     Test(acceptance::Options),
-    /// Live through a year there in half an hour: nodes updated, removed and replaced, programs killed, claims grown and copied, fields mistyped,
-    /// certificates and releases renewed, in an order that a seed gives. No record may be lost, no pod may see an error.
+    /// Live through a year there in less than an hour: nodes updated, shut down, removed and replaced, node pools upgraded, programs killed,
+    /// claims grown and copied, fields mistyped, certificates and releases renewed, in an order that a seed gives. No record may be lost, no pod may see an error.
     Year(soak::Options),
     /// Let Kubernetes' own suite judge the CSI driver. What was cut off goes on where it was.
     E2e(e2e::Options),

@@ -15,6 +15,8 @@ use crate::{caches, conda, hex, paths, progress, root};
 
 /// Where the modules are in the tree.
 const MODULES: &str = "tests/kubernetes/tools";
+/// Velero's module. It is apart from the others, so that a change of either builds nothing of the other.
+const VELERO_MODULE: &str = "tests/kubernetes/velero";
 /// What the programs say of themselves. Helm refuses charts that ask for a version if this one is missing.
 const KUBERNETES_VERSION: &str = "v1.36.7";
 /// How many bytes of the hash name the folder.
@@ -150,6 +152,14 @@ const SUITES: [Batch; 1] = [Batch {
     programs: &[program("agnhost", "k8s.io/kubernetes/test/images/agnhost")],
 }];
 
+const VELERO: [Program; 2] = [
+    program("velero", "github.com/vmware-tanzu/velero/cmd/velero"),
+    program(
+        "velero-plugin-for-aws",
+        "github.com/vmware-tanzu/velero-plugin-for-aws/velero-plugin-for-aws",
+    ),
+];
+
 impl Group {
     fn batches(self) -> &'static [Batch] {
         match self {
@@ -266,6 +276,23 @@ pub fn ensure_built(groups: &[Group], origin: Origin) -> Result<PathBuf> {
     }
     if groups.contains(&Group::Cluster) {
         copy_definitions(&dir)?;
+    }
+    Ok(dir)
+}
+
+/// The folder that holds Velero and its plug-in for S3, which are built first if they are missing.
+pub fn velero() -> Result<PathBuf> {
+    let module: PathBuf = root().join(VELERO_MODULE);
+    let dir: PathBuf = caches()?.join("velero").join(hash(&module)?);
+    let _lock: File = paths::lock(&dir)?;
+    let missing: Vec<&Program> = absent(&dir, &VELERO);
+    if !missing.is_empty() {
+        check_go()?;
+        let mut command: Command = Command::new("go");
+        command.current_dir(module).envs(VARIABLES);
+        progress::during("Velero built from its Go modules (once a machine)", |activity| {
+            build(&dir, command, &[QUICKLY], &missing, activity)
+        })?;
     }
     Ok(dir)
 }

@@ -10,7 +10,7 @@ use cairn_tests::wait;
 use super::plan::{Node, Plan, group_prefix};
 
 /// Where the kernel shows control groups.
-const ROOT: &str = "/sys/fs/cgroup";
+pub(super) const ROOT: &str = "/sys/fs/cgroup";
 /// How long the kernel may take to let go of a group whose processes were killed.
 const EMPTY_LIMIT: Duration = Duration::from_secs(30);
 

@@ -13,6 +13,7 @@ pub(crate) mod plan;
 mod processes;
 pub(crate) mod settings;
 mod supervisor;
+pub(crate) mod throttle;
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
@@ -227,6 +228,12 @@ impl Cluster {
     /// The names of the nodes.
     pub(crate) fn nodes(&self) -> Vec<String> {
         self.plan.nodes.iter().map(Node::name).collect()
+    }
+
+    /// The names of those that are switched on.
+    pub(crate) fn running_nodes(&self) -> Vec<String> {
+        let all = self.nodes().into_iter();
+        all.filter(|node| !self.off(node).exists()).collect()
     }
 
     /// `kubectl` with an administrator's rights, to be given its arguments.

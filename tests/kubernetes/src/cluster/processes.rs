@@ -38,6 +38,11 @@ impl Process {
         format!("/proc/{}/ns/{kind}", self.0)
     }
 
+    /// Its id on this machine.
+    pub(crate) fn id(self) -> i32 {
+        self.0
+    }
+
     /// Sends a signal. A process that has ended already is no error.
     pub(crate) fn signal(self, signal: Signal) -> Result<()> {
         match kill(Pid::from_raw(self.0), signal) {

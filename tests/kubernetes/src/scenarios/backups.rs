@@ -48,7 +48,7 @@ fn holds(cluster: &Cluster, pod: &str, word: &str) -> Result<()> {
 }
 
 /// Starts an S3 server in a pod, and returns the URL of its bucket.
-fn serve(cluster: &Cluster) -> Result<String> {
+pub(super) fn serve(cluster: &Cluster) -> Result<String> {
     let program: PathBuf = cluster.commands().join("versitygw");
     fs::copy(s3::program()?, &program)?;
     let script: String = format!(
@@ -74,7 +74,7 @@ fn serve(cluster: &Cluster) -> Result<String> {
 }
 
 /// The recovery key is in base64, or empty.
-fn add_target(cluster: &Cluster, name: &str, url: &str, recovery_key: &str) -> Result<()> {
+pub(super) fn add_target(cluster: &Cluster, name: &str, url: &str, recovery_key: &str) -> Result<()> {
     let secret: Value = json!({
         "apiVersion": "v1",
         "kind": "Secret",

@@ -36,7 +36,9 @@ pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: us
     let copy = copy(&name, &source, &size);
     apply(cluster, &name, &copy)?;
     calmly(&format!("{name} has the records of {pod}"), PATIENCE, || {
-        // Nobody makes this pod again when its node is drained.
+        // Nobody makes this pod again when its node is drained, or when a shutdown has ended it.
+        let ended: String = format!("--field-selector=metadata.name={name},status.phase=Failed");
+        kubectl(cluster, &["delete", "pods", &ended, "--wait=false"])?;
         apply(cluster, &name, &copy)?;
         let said = cluster.kubectl().args(["logs", &name]).ok()?.stdout;
         let line = said.lines().find(|line| line.starts_with("holds"));

@@ -1,4 +1,4 @@
-//! Drains of nodes that no provider manages, under circumstances in which a guard alone is not enough.
+//! Drains and shutdowns of nodes that no provider manages, under circumstances in which a guard alone is not enough.
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::progress;
@@ -7,7 +7,7 @@ use super::installation::{self, NAMESPACE};
 use super::node_pool::NodePool;
 use super::recorders::Recorders;
 use super::typing::{await_fields, patiently, typed};
-use super::{alerts, faults, nodes};
+use super::{alerts, faults, nodes, shutdown};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -28,6 +28,11 @@ pub(crate) fn prove(pool: &mut NodePool<'_>, recorders: &Recorders) -> Result<()
     })?;
     progress::during("three nodes cordoned, and the last one drained", |_| {
         drain_last(pool, &old)?;
+        recorders.await_all()?;
+        faults::all_is_well(pool.cluster)
+    })?;
+    progress::during("a node shut down gracefully, and started again", |_| {
+        shutdown::reboot_gracefully(pool.cluster, mortal)?;
         recorders.await_all()?;
         faults::all_is_well(pool.cluster)
     })?;

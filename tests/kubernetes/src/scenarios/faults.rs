@@ -56,12 +56,21 @@ fn kill_all(cluster: &Cluster, program: &str) -> Result<()> {
 
 /// Kills the processes of a program on a node, by their ids there.
 pub(crate) fn kill_on(cluster: &Cluster, node: &str, program: &str) -> Result<()> {
-    let words = cluster.on_node(node)?;
-    let run = |script: &str| Tool::new(&words[0]).args(&words[1..]).args(["sh", "-c", script]).ok();
-    let found = run(&format!("pgrep -f '^[^ ]*{program}'"))?;
-    let ids: Vec<&str> = found.stdout.split_whitespace().collect();
-    run(&format!("kill -KILL {}", ids.join(" ")))?;
-    Ok(())
+    signal_on(cluster, node, program, "KILL")
+}
+
+/// The same with any signal.
+pub(super) fn signal_on(cluster: &Cluster, node: &str, program: &str, signal: &str) -> Result<()> {
+    let found: String = run_on(cluster, node, &format!("pgrep -f '^[^ ]*{program}'"))?;
+    let ids: Vec<&str> = found.split_whitespace().collect();
+    run_on(cluster, node, &format!("kill -{signal} {}", ids.join(" "))).map(drop)
+}
+
+/// Runs a script in a node's namespaces, and returns what it prints.
+pub(super) fn run_on(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
+    let words: Vec<String> = cluster.on_node(node)?;
+    let shell: Tool = Tool::new(&words[0]).args(&words[1..]).args(["sh", "-c", script]);
+    Ok(shell.ok()?.stdout)
 }
 
 pub(crate) fn node_of(cluster: &Cluster, pod: &str) -> Result<String> {

@@ -12,7 +12,7 @@ use super::typing::{calmly, kubectl, patiently};
 use crate::cluster::{Cluster, DISK_MODEL};
 
 pub(crate) const NAMESPACE: &str = "cairn-system";
-const PATIENCE: Duration = Duration::from_secs(240);
+const PATIENCE: Duration = Duration::from_secs(600);
 /// How long an upgrade may take to reach every engine.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(900);
 
@@ -53,11 +53,7 @@ pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) ->
             .kubectl()
             .args(["get", "storagepool", "default", "-o", ready])
             .ok()?;
-        let nodes: usize = cluster
-            .nodes()
-            .iter()
-            .filter(|node| !cluster.off(node).exists())
-            .count();
+        let nodes: usize = cluster.running_nodes().len();
         ensure!(pool.stdout == format!("True {nodes}"), "it says {:?}", pool.stdout);
         Ok(())
     })?;
@@ -90,7 +86,7 @@ pub(crate) fn upgrade_engines(cluster: &Cluster, tag: &str) -> Result<()> {
     patiently(&format!("every engine has the tag {tag}"), || {
         let images: String = kubectl(cluster, &["get", "pods", "-n", NAMESPACE, "-o", images, "-l", label])?;
         let new = images.split_whitespace().filter(|image| image.ends_with(tag));
-        ensure!(new.count() == cluster.nodes().len(), "they are {images}");
+        ensure!(new.count() == cluster.running_nodes().len(), "they are {images}");
         Ok(())
     })
 }
@@ -178,4 +174,11 @@ pub(crate) fn await_ready(cluster: &Cluster) -> Result<()> {
             Ok(())
         },
     )
+}
+
+/// How often the containers of Cairn's current pods have been restarted.
+pub(crate) fn restarts(cluster: &Cluster) -> Result<u64> {
+    let counts: &str = "jsonpath={.items[*].status.containerStatuses[*].restartCount}";
+    let counts: String = kubectl(cluster, &["get", "pods", "-n", NAMESPACE, "-o", counts])?;
+    counts.split_whitespace().map(|count| Ok(count.parse::<u64>()?)).sum()
 }

@@ -24,7 +24,7 @@ fn on_node(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
 /// The public half of each node's key.
 fn keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
     let key = |node: &String| on_node(cluster, node, &format!("openssl pkey -pubout -in {DIR}/{node}.key.pem"));
-    cluster.nodes().iter().map(key).collect()
+    cluster.running_nodes().iter().map(key).collect()
 }
 
 /// Neither the API server nor another node has an engine's key.
@@ -36,13 +36,16 @@ pub(crate) fn prove_private(cluster: &Cluster) -> Result<()> {
     })?;
     let pods: String = typed(cluster, &format!("get pods -n {NAMESPACE} -l {ENGINES} -o json"))?;
     ensure!(pods.contains("PUBLIC KEY") && !pods.contains("PRIVATE KEY") && !pods.contains("secretName"));
-    for node in cluster.nodes() {
+    for node in cluster.running_nodes() {
         // Not the temporary files of an installation that is under way.
         let files: String = on_node(cluster, &node, &format!("cd {DIR}; grep -l 'PRIVATE KEY' *.pem"))?;
         let own: String = format!("{node}.certificate.pem\n{node}.key.pem\n");
         ensure!(files == own, "{node} has keys in {files}");
     }
-    ensure!(keys(cluster)?.len() == cluster.nodes().len(), "two nodes share a key");
+    ensure!(
+        keys(cluster)?.len() == cluster.running_nodes().len(),
+        "two nodes share a key"
+    );
     Ok(())
 }
 
@@ -77,7 +80,7 @@ pub(crate) fn prove_reboot(cluster: &Cluster, recorders: &Recorders) -> Result<(
         ensure!(typed(cluster, &operators)?.is_empty(), "one does");
         Ok(())
     })?;
-    let (nodes, before): (Vec<String>, BTreeSet<String>) = (cluster.nodes(), keys(cluster)?);
+    let (nodes, before): (Vec<String>, BTreeSet<String>) = (cluster.running_nodes(), keys(cluster)?);
     let first: String = format!(
         "pods -n {NAMESPACE} -l {ENGINES} --field-selector=spec.nodeName={}",
         nodes[0]

@@ -144,7 +144,7 @@ fn delete_operator(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
 
 /// Pods go elsewhere, the engine stays.
 fn taint_node(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
-    let node = cluster.nodes().pop().unwrap_or_default();
+    let node = cluster.running_nodes().pop().unwrap_or_default();
     kubectl(
         cluster,
         &["taint", "node", &node, "--overwrite", "maintenence=now:NoExecute"],
@@ -158,7 +158,7 @@ fn taint_node(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
 /// The mount fails, and gives back what it took: once the option is right, another node gets the volume.
 fn mistype_option(cluster: &Cluster, meanwhile: Meanwhile<'_>) -> Result<()> {
     apply(cluster, "typo", TYPO)?;
-    let nodes = cluster.nodes();
+    let nodes = cluster.running_nodes();
     apply(cluster, "typo-first", &pod_with_typo(&nodes[0]))?;
     calmly("the pod says why it does not start", PATIENCE, || {
         let of = "--field-selector=involvedObject.name=typo,reason=FailedMount";

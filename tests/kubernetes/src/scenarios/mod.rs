@@ -22,10 +22,12 @@ mod reinstallation;
 pub(crate) mod report;
 pub(crate) mod requests;
 pub(crate) mod salvage;
+pub(crate) mod shutdown;
 pub(crate) mod snapshots;
-mod stall;
+pub(crate) mod stall;
 pub(crate) mod typing;
 pub(crate) mod upkeep;
+pub(crate) mod velero;
 pub(crate) mod volumes;
 pub(crate) mod watch;
 

@@ -19,22 +19,22 @@ pub(crate) const MACHINES: u8 = 6;
 pub(crate) struct NodePool<'a> {
     pub(super) cluster: &'a Cluster,
     /// The oldest first.
-    pub(super) nodes: Vec<String>,
+    pub(crate) nodes: Vec<String>,
     spare: VecDeque<String>,
     /// The key of the label that its nodes have.
     label: Option<&'static str>,
 }
 
 impl<'a> NodePool<'a> {
-    /// Takes all machines but the first [`SIZE`] out of the cluster.
-    pub(crate) fn new(cluster: &'a Cluster) -> Result<Self> {
+    /// Takes all machines but the first `size` out of the cluster.
+    pub(crate) fn new(cluster: &'a Cluster, size: usize) -> Result<Self> {
         let mut pool: Self = Self {
             cluster,
             nodes: cluster.nodes(),
             spare: VecDeque::new(),
             label: None,
         };
-        pool.delete(&cluster.nodes()[SIZE..])?;
+        pool.delete(&cluster.nodes()[size..])?;
         Ok(pool)
     }
 
@@ -112,7 +112,8 @@ impl<'a> NodePool<'a> {
             replicas.map(|own| own["node"].as_str().map(str::to_owned)).collect()
         };
         let volumes: &Vec<Value> = listed["volumes"].as_array().context("there are no volumes")?;
-        let all: Option<Vec<Vec<String>>> = volumes.iter().map(nodes).collect();
+        let wanted = volumes.iter().filter(|volume| volume["health"] != "deleting");
+        let all: Option<Vec<Vec<String>>> = wanted.map(nodes).collect();
         all.context("a replica has no node")
     }
 

@@ -28,6 +28,22 @@ pub(crate) fn drain(cluster: &Cluster, node: &str, timeout: &str) -> Tool {
     drain.timeout(PATIENCE)
 }
 
+/// Removes the taints with this key. The node may have been deleted meanwhile, and its taints with it.
+pub(crate) fn untaint(cluster: &Cluster, node: &str, key: &str) -> Result<()> {
+    calmly("the taint is gone", PATIENCE, || {
+        let ran = cluster
+            .kubectl()
+            .args(["taint", "node", node, &format!("{key}-")])
+            .run()?;
+        ensure!(
+            ran.code == Some(0) || ran.text().contains("not found"),
+            "{}",
+            ran.text()
+        );
+        Ok(())
+    })
+}
+
 /// Ends a node's guard pod, as a graceful shutdown does, and waits for the next one.
 fn end_guard(cluster: &Cluster, node: &str) -> Result<()> {
     let guard: String = format!("-n {NAMESPACE} pod/cairn-guard-{node}");

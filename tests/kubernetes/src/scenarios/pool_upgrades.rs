@@ -10,10 +10,12 @@ use super::installation::NAMESPACE;
 use super::node_pool::{NodePool, SIZE};
 use super::recorders::Recorders;
 use super::report::Report;
-use super::typing::{apply, kubectl, patiently, typed};
+use super::typing::{apply, delete, kubectl, patiently, typed};
 use super::{alerts, faults, nodes};
+use crate::cluster::Cluster;
 
 const GKE: &str = "cloud.google.com/gke-nodepool";
+const KARPENTER: &str = "karpenter.sh/nodepool";
 const OUTDATED: &str = "node.cluster.x-k8s.io/outdated-revision";
 /// As much of Karpenter's kind as the operator reads.
 const NODE_CLAIMS: &str = "apiVersion: apiextensions.k8s.io/v1
@@ -30,20 +32,35 @@ spec:
 /// Replaces the old nodes that it is given.
 type Sequence = fn(&mut NodePool<'_>, &[String]) -> Result<()>;
 
-/// Each with its pool label, and whether it goes from node to node, so that it may be cut short.
-const ALL: [(&str, Option<&str>, bool, Sequence); 6] = [
-    ("GKE, blue-green", Some(GKE), false, blue_green),
-    ("EKS", Some("eks.amazonaws.com/nodegroup"), false, eks),
-    (
-        "Karpenter, drift and expiry",
-        Some("karpenter.sh/nodepool"),
-        false,
-        karpenter,
-    ),
-    ("GKE, surge", Some(GKE), true, surge),
-    ("AKS", Some("kubernetes.azure.com/agentpool"), true, aks),
-    ("Cluster API", None, true, cluster_api),
+/// How one provider upgrades a pool.
+struct Upgrade {
+    provider: &'static str,
+    /// The key of its pool label.
+    label: Option<&'static str>,
+    /// Whether it goes from node to node, so that it may be cut short.
+    is_rolling: bool,
+    sequence: Sequence,
+}
+
+const fn upgrade(provider: &'static str, label: Option<&'static str>, is_rolling: bool, sequence: Sequence) -> Upgrade {
+    Upgrade {
+        provider,
+        label,
+        is_rolling,
+        sequence,
+    }
+}
+
+const ALL: [Upgrade; 6] = [
+    upgrade("GKE, blue-green", Some(GKE), false, blue_green),
+    upgrade("EKS", Some("eks.amazonaws.com/nodegroup"), false, eks),
+    upgrade("Karpenter, drift and expiry", Some(KARPENTER), false, karpenter),
+    upgrade("GKE, surge", Some(GKE), true, surge),
+    upgrade("AKS", Some("kubernetes.azure.com/agentpool"), true, aks),
+    upgrade("Cluster API", None, true, cluster_api),
 ];
+/// How many sequences there are.
+pub(crate) const COUNT: usize = ALL.len();
 
 /// Runs all sequences. Those that go from node to node end after `replaced` nodes.
 pub(crate) fn prove(
@@ -52,18 +69,38 @@ pub(crate) fn prove(
     replaced: usize,
     report: &mut Report,
 ) -> Result<()> {
-    for (provider, label, is_rolling, sequence) in ALL {
-        let old: Vec<String> = pool.nodes[..if is_rolling { replaced.min(SIZE) } else { SIZE }].to_vec();
-        progress::during(&format!("a node pool upgraded: {provider}"), |_| {
-            pool.label(label)?;
-            sequence(pool, &old)?;
-            recorders.await_all()?;
-            faults::all_is_well(pool.cluster)?;
-            pool.await_protection("NoKnownRisk")
+    progress::during("a node that expires by force is reported", |_| report_expiry(pool))?;
+    for upgrade in &ALL {
+        progress::during(&format!("a node pool upgraded: {}", upgrade.provider), |_| {
+            run(pool, recorders, upgrade, replaced)
         })?;
         report.pool_upgrades += 1;
     }
     Ok(())
+}
+
+/// Runs one sequence on a pool of any size that has no provider before and after, and returns the provider's name. A rolling one replaces
+/// one node. For the others the pool is scaled down to [`SIZE`] meanwhile: there are no machines for a larger one.
+pub(crate) fn run_one(pool: &mut NodePool<'_>, recorders: &Recorders, number: usize) -> Result<&'static str> {
+    let upgrade: &Upgrade = &ALL[number % COUNT];
+    let surplus: usize = if upgrade.is_rolling { 0 } else { pool.nodes.len() - SIZE };
+    pool.label(upgrade.label)?;
+    let oldest: Vec<String> = pool.nodes[..surplus].to_vec();
+    oldest.iter().try_for_each(|node| pool.drain(node))?;
+    pool.delete(&oldest)?;
+    run(pool, recorders, upgrade, 1)?;
+    pool.label(None)?;
+    pool.grow(surplus)?;
+    Ok(upgrade.provider)
+}
+
+fn run(pool: &mut NodePool<'_>, recorders: &Recorders, upgrade: &Upgrade, replaced: usize) -> Result<()> {
+    let old: Vec<String> = pool.nodes[..if upgrade.is_rolling { replaced.min(SIZE) } else { SIZE }].to_vec();
+    pool.label(upgrade.label)?;
+    (upgrade.sequence)(pool, &old)?;
+    recorders.await_all()?;
+    faults::all_is_well(pool.cluster)?;
+    pool.await_protection("NoKnownRisk")
 }
 
 /// A second pool is made, and the whole first one is cordoned. Drains that are refused do not hold the upgrade up: after the soak time,
@@ -107,7 +144,7 @@ fn surge(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
 /// One extra node is added. Each old one is drained and gets a new image under its name; then the extra node goes.
 fn aks(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     pool.grow(1)?;
-    let extra: Vec<String> = pool.nodes[SIZE..].to_vec();
+    let extra: Vec<String> = pool.nodes[pool.nodes.len() - 1..].to_vec();
     for node in old {
         pool.drain(node)?;
         pool.reimage(node)?;
@@ -121,46 +158,50 @@ fn cluster_api(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     let names: String = old.join(" ");
     typed(
         pool.cluster,
-        &format!("taint nodes {names} {OUTDATED}:PreferNoSchedule"),
+        &format!("taint nodes {names} --overwrite {OUTDATED}:PreferNoSchedule"),
     )?;
     surge(pool, old)
 }
 
+/// Gives a node the NodeClaim `oldest`.
+fn claim(cluster: &Cluster, node: &str, spec: &Value, conditions: &Value) -> Result<()> {
+    let claim: Value = json!({
+        "apiVersion": "karpenter.sh/v1", "kind": "NodeClaim", "metadata": {"name": "oldest"}, "spec": spec,
+        "status": {"nodeName": node, "conditions": conditions},
+    });
+    apply(cluster, "node-claims", NODE_CLAIMS)?;
+    apply(cluster, "node-claim", &claim.to_string())
+}
+
+fn report_expiry(pool: &mut NodePool<'_>) -> Result<()> {
+    pool.label(Some(KARPENTER))?;
+    let limits: Value = json!({"expireAfter": "720h", "terminationGracePeriod": "1h"});
+    claim(pool.cluster, &pool.nodes[0], &limits, &json!([]))?;
+    pool.await_protection("NodesExpire")?;
+    alerts::await_firing(pool.cluster, "NodesExpire")?;
+    delete(pool.cluster, "node-claim")?;
+    pool.await_protection("NoKnownRisk")
+}
+
 /// Machines are made only for pending pods. A drifted node is left alone while it is annotated; those that expire are tainted regardless.
 fn karpenter(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
-    let cluster = pool.cluster;
+    let cluster: &Cluster = pool.cluster;
     let (drifted, expired): (&[String], &[String]) = old.split_at(1);
-    let claim = |spec: Value, conditions: Value| {
-        let claim: Value = json!({
-            "apiVersion": "karpenter.sh/v1", "kind": "NodeClaim", "metadata": {"name": "oldest"}, "spec": spec,
-            "status": {"nodeName": drifted[0], "conditions": conditions},
-        });
-        apply(cluster, "node-claim", &claim.to_string())
-    };
     let taint = |nodes: &[String]| {
         let names: String = nodes.join(" ");
         typed(
             cluster,
-            &format!("taint nodes {names} karpenter.sh/disrupted:NoSchedule"),
+            &format!("taint nodes {names} --overwrite karpenter.sh/disrupted:NoSchedule"),
         )
     };
-    apply(cluster, "node-claims", NODE_CLAIMS)?;
-    claim(
-        json!({"expireAfter": "720h", "terminationGracePeriod": "1h"}),
-        json!([]),
-    )?;
-    pool.await_protection("NodesExpire")?;
-    alerts::await_firing(cluster, "NodesExpire")?;
-    claim(
-        json!({"expireAfter": "720h"}),
-        json!([{"type": "Drifted", "status": "True"}]),
-    )?;
+    let conditions: Value = json!([{"type": "Drifted", "status": "True"}]);
+    claim(cluster, &drifted[0], &json!({"expireAfter": "720h"}), &conditions)?;
     let mut served: String = provision(pool, "")?;
     pool.await_emptied(drifted, 0)?;
     taint(drifted)?;
     pool.drain(&drifted[0])?;
     pool.delete(drifted)?;
-    typed(cluster, "delete nodeclaim oldest")?;
+    delete(cluster, "node-claim")?;
     taint(expired)?;
     pool.await_protection("VolumesAtRisk")?;
     for _ in expired {

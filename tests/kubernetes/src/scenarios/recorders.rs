@@ -26,7 +26,10 @@ pub(crate) const FILES: [&str; 3] = ["recorder-0", "recorder-1", "recorder-2"];
 pub(crate) const SINGLE: &str = "single-0";
 const PATIENCE: Duration = Duration::from_secs(600);
 /// For how many seconds the words of a pod are followed over one connection.
-const FOLLOW_S: &str = "10";
+const FOLLOW_S: u32 = 10;
+/// The same after half a minute without a word: a starved API server may need longer than [`FOLLOW_S`] just to connect.
+const FOLLOW_LONG_S: u32 = 60;
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// What a pod has said so far.
 #[derive(Debug, Default, Clone)]
@@ -100,8 +103,13 @@ impl Recorders {
         let kubectl: PathBuf = self.kubectl.clone();
         let (told, is_over) = (Arc::clone(&self.told), Arc::clone(&self.is_over));
         thread::spawn(move || {
+            let mut heard: Instant = Instant::now();
             while !is_over.load(Ordering::Relaxed) {
-                listen(&kubectl, pod, &told, &is_over);
+                let is_long: bool = heard.elapsed() > SILENCE_MAX;
+                let follow_s: u32 = if is_long { FOLLOW_LONG_S } else { FOLLOW_S };
+                if listen(&kubectl, pod, follow_s, &told, &is_over) || is_long {
+                    heard = Instant::now();
+                }
                 thread::sleep(Duration::from_millis(100));
             }
         });
@@ -269,21 +277,24 @@ fn scale(cluster: &Cluster, recorders: u8, blocks: u8) -> Result<()> {
 }
 
 /// Follows what one pod says until it ends or cannot be reached. What was heard is surely written; what was not may be.
+/// Returns whether it said anything.
 fn listen(
     kubectl: &std::path::Path,
     pod: &'static str,
+    follow_s: u32,
     told: &Mutex<BTreeMap<&'static str, Told>>,
     is_over: &AtomicBool,
-) {
+) -> bool {
     // The connection to a node that has lost its power says nothing for minutes, so each is followed for a moment only.
     let mut command = Command::new("timeout");
-    command.arg(FOLLOW_S).arg(kubectl);
+    command.arg(follow_s.to_string()).arg(kubectl);
     command.args(["logs", "--follow", "--tail=600", pod]);
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
-    let Ok(mut child) = command.spawn() else { return };
+    let Ok(mut child) = command.spawn() else { return false };
+    let mut has_spoken: bool = false;
     let lines = child
         .stdout
         .take()
@@ -295,10 +306,12 @@ fn listen(
         }
         let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
         hear(told.entry(pod).or_default(), &line);
+        has_spoken = true;
     }
     // It may have ended by itself.
     let _ = child.kill();
     let _ = child.wait();
+    has_spoken
 }
 
 /// `holds N START`: at this start all records up to N are there, as written. `wrote N BEGAN ENDED`: the next one is durable.

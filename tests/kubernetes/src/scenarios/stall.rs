@@ -16,6 +16,12 @@ const WATCH: Duration = Duration::from_secs(10);
 /// Tasks whose stacks are shown.
 const TASKS_MAX: usize = 20;
 
+/// The share of the last ten seconds, in percent, for which tasks of a starved machine have waited.
+const STARVED_PRESSURE: f64 = 50.0;
+/// An API server that takes so long is starved.
+const STARVED_ANSWER: Duration = Duration::from_secs(2);
+const STALLED: &str = "STALLED";
+
 /// A block device's counters.
 #[derive(Clone, Copy)]
 struct Requests {
@@ -24,7 +30,7 @@ struct Requests {
 }
 
 /// Collects the evidence, which takes [`WATCH`]. What cannot be read is left out.
-pub(super) fn describe(kubectl: &Path) -> String {
+pub(crate) fn describe(kubectl: &Path) -> String {
     let mut report: String = String::from("pressure on the machine:\n");
     for resource in ["cpu", "io", "memory"] {
         for line in read(&Path::new("/proc/pressure").join(resource)).lines() {
@@ -36,8 +42,26 @@ pub(super) fn describe(kubectl: &Path) -> String {
         .args(["get", "pods", "--all-namespaces", "-o", "wide", "--request-timeout=30s"])
         .run()
         .map_or_else(|error| format!("{error:#}"), |ran| ran.text());
-    let _ = writeln!(report, "the API server answered in {:.1?}:\n{pods}", asked.elapsed());
-    report + "devices with requests in flight:\n" + &devices() + "tasks that wait in the kernel:\n" + &waiting_tasks()
+    let answer: Duration = asked.elapsed();
+    let devices: String = devices();
+    let conclusion: &str = conclude(&report, answer, &devices);
+    let _ = writeln!(report, "the API server answered in {answer:.1?}:\n{pods}");
+    let _ = write!(report, "devices with requests in flight:\n{devices}");
+    let _ = write!(report, "tasks that wait in the kernel:\n{}", waiting_tasks());
+    report + "conclusion: " + conclusion
+}
+
+fn conclude(pressure: &str, answer: Duration, devices: &str) -> &'static str {
+    let mut shares = pressure
+        .split(' ')
+        .filter_map(|word| word.strip_prefix("avg10=")?.parse::<f64>().ok());
+    let is_starved: bool = answer >= STARVED_ANSWER || shares.any(|share| share >= STARVED_PRESSURE);
+    match (devices.contains(STALLED), is_starved) {
+        (true, true) => "a device is stalled, and the test is starved",
+        (true, false) => "a device is stalled, although the test is not starved",
+        (false, true) => "the test is starved, and no device is stalled",
+        (false, false) => "no device is stalled, and the test is not starved: see the pods",
+    }
 }
 
 fn read(path: &Path) -> String {
@@ -65,7 +89,7 @@ fn verdict(before: Requests, after: Requests) -> Option<String> {
     let completed: u64 = after.completed.saturating_sub(before.completed);
     match (before.in_flight, after.in_flight, completed) {
         (_, 0, _) => None,
-        (1.., waiting, 0) => Some(format!("STALLED: {waiting} in flight, the oldest for over {WATCH:?}")),
+        (1.., waiting, 0) => Some(format!("{STALLED}: {waiting} in flight, the oldest for over {WATCH:?}")),
         (_, waiting, _) => Some(format!("{waiting} in flight, {completed} completed in {WATCH:?}")),
     }
 }
@@ -111,6 +135,28 @@ mod tests {
         assert_eq!(is_stalled(at(100, 2), at(101, 2)), Some(false));
         assert_eq!(is_stalled(at(100, 0), at(100, 1)), Some(false));
         assert_eq!(is_stalled(at(100, 0), at(100, 0)), None);
+    }
+
+    #[test]
+    fn pressure_or_a_slow_api_server_means_starved() {
+        let [calm, busy] = ["3.00", "81.50"].map(|share| format!("  cpu some avg10={share} avg60=99.00 total=7\n"));
+        let (fast, slow): (Duration, Duration) = (Duration::from_millis(80), Duration::from_secs(5));
+        for (pressure, answer, devices, expected) in [
+            (&calm, fast, "", "no device is stalled"),
+            (&busy, fast, "", "the test is starved"),
+            (&calm, slow, "", "the test is starved"),
+            (
+                &calm,
+                fast,
+                "  loop3: STALLED: 2 in flight",
+                "a device is stalled, although",
+            ),
+        ] {
+            assert!(
+                conclude(pressure, answer, devices).starts_with(expected),
+                "{pressure} {answer:?}"
+            );
+        }
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use cairn_history::rng::Rng;
 
+use crate::scenarios::pool_upgrades;
+
 /// What happens to machines, one after the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Machine {
@@ -13,6 +15,10 @@ pub(super) enum Machine {
     Removed,
     /// Broken for good. A blank one takes its name at once.
     Replaced,
+    /// Shut down gracefully without a drain, and started again.
+    ShutDown,
+    /// A provider upgrades the node pool, by a sequence of [`pool_upgrades`].
+    PoolUpgraded,
 }
 
 /// What happens to everything else, meanwhile.
@@ -50,6 +56,11 @@ const MACHINES: [(Machine, u64); 4] = [
     (Machine::Removed, 2),
     (Machine::Replaced, 2),
 ];
+/// What the short form has neither time nor machines for. A year has each provider's sequence once.
+const LONG: [(Machine, u64); 2] = [
+    (Machine::ShutDown, 2),
+    (Machine::PoolUpgraded, pool_upgrades::COUNT as u64),
+];
 const OTHERS: [(Other, u64); 14] = [
     (Other::Killed("kubelet"), 8),
     (Other::Killed("containerd --config"), 4),
@@ -67,13 +78,17 @@ const OTHERS: [(Other, u64); 14] = [
     (Other::Upgraded, 4),
 ];
 
-/// The events of so many months.
-pub(super) fn events(seed: u64, months: u64) -> (Vec<Entry<Machine>>, Vec<Entry<Other>>) {
+/// The events of so many months. Those of the long form are drawn last, so a seed gives the others in the same order in both forms.
+pub(super) fn events(seed: u64, months: u64, is_long: bool) -> (Vec<Entry<Machine>>, Vec<Entry<Other>>) {
     let mut rng = Rng::new(seed);
-    (
-        shuffled(&MACHINES, months, &mut rng),
-        shuffled(&OTHERS, months, &mut rng),
-    )
+    let mut machines: Vec<Entry<Machine>> = shuffled(&MACHINES, months, &mut rng);
+    let others: Vec<Entry<Other>> = shuffled(&OTHERS, months, &mut rng);
+    if is_long {
+        for entry in shuffled(&LONG, months, &mut rng) {
+            machines.insert(rng.pick(machines.len() + 1), entry);
+        }
+    }
+    (machines, others)
 }
 
 fn shuffled<T: Copy>(year: &[(T, u64)], months: u64, rng: &mut Rng) -> Vec<Entry<T>> {
@@ -101,8 +116,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_long_year_has_every_provider_once_and_a_shutdown() {
+        for seed in 0..20 {
+            let (machines, _) = events(seed, 12, true);
+            let upgrades = machines.iter().filter(|entry| entry.event == Machine::PoolUpgraded);
+            let mut providers: Vec<usize> = upgrades.map(|entry| entry.draw % pool_upgrades::COUNT).collect();
+            providers.sort_unstable();
+            assert!(providers.into_iter().eq(0..pool_upgrades::COUNT), "{seed}");
+            assert!(machines.iter().any(|entry| entry.event == Machine::ShutDown));
+        }
+    }
+
+    #[test]
     fn a_year_has_everything_and_a_month_a_part_of_it() {
-        let (machines, others) = events(7, 12);
+        let (machines, others) = events(7, 12, false);
         assert_eq!(
             machines.len() as u64,
             MACHINES.iter().map(|(_, times)| times).sum::<u64>()
@@ -111,8 +138,8 @@ mod tests {
             let found = others.iter().filter(|entry| entry.event == event).count();
             assert_eq!(found as u64, times, "{event:?}");
         }
-        assert_eq!(events(7, 12), (machines, others), "a seed decides");
-        let months: usize = (0..120).map(|seed| events(seed, 1).1.len()).sum();
+        assert_eq!(events(7, 12, false), (machines, others), "a seed decides");
+        let months: usize = (0..120).map(|seed| events(seed, 1, false).1.len()).sum();
         let years = OTHERS.iter().map(|(_, times)| times).sum::<u64>() * 10;
         assert!((months as u64).abs_diff(years) < years / 10, "{months} and {years}");
     }

@@ -1,4 +1,4 @@
-//! Machines that are updated, lose their power, are taken away, and break.
+//! Machines that are updated, shut down, lose their power, are taken away, and break.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -10,20 +10,33 @@ use super::calendar::{Entry, Machine};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 use crate::scenarios::faults::{all_is_well_within, takes_pods};
+use crate::scenarios::node_pool::NodePool;
 use crate::scenarios::nodes::drain;
+use crate::scenarios::pool_upgrades;
 use crate::scenarios::recorders::Recorders;
+use crate::scenarios::shutdown::{BOOT, reboot_gracefully};
 use crate::scenarios::typing::kubectl;
 
 /// How long a drain may be held back: replicas of the node that left before are made anew first.
 const PATIENCE: Duration = Duration::from_secs(900);
-/// How long a machine takes to start.
-const BOOT: Duration = Duration::from_secs(5);
 
-/// Lets it happen, and returns to which node it did.
-pub(super) fn happen(cluster: &Cluster, recorders: &Recorders, entry: Entry<Machine>) -> Result<String> {
-    let nodes = cluster.nodes();
-    let node = &nodes[entry.draw % nodes.len()];
+/// Lets it happen, and returns to which node it did, or by which provider.
+pub(super) fn happen(
+    cluster: &Cluster,
+    pool: &mut NodePool<'_>,
+    recorders: &Recorders,
+    entry: Entry<Machine>,
+) -> Result<String> {
+    let node: &String = &pool.nodes[entry.draw % pool.nodes.len()].clone();
     match entry.event {
+        Machine::PoolUpgraded => {
+            all_is_well_within(cluster, PATIENCE)?;
+            return pool_upgrades::run_one(pool, recorders, entry.draw).map(str::to_owned);
+        }
+        Machine::ShutDown => {
+            all_is_well_within(cluster, PATIENCE)?;
+            reboot_gracefully(cluster, node)?;
+        }
         Machine::Updated => {
             drain_patiently(cluster, node)?;
             reboot(cluster, node)?;

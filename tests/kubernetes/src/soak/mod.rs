@@ -1,9 +1,11 @@
-//! `cargo xtask kube year`: what a cluster goes through in a year, in half an hour.
+//! `cargo xtask kube year`: what a cluster goes through in a year, in less than an hour.
 //!
 //! Two rows of events run beside each other. In one, machines leave and come back, one after the other, as their owners would do it: drains wait
 //! until the volumes can spare the node, and what happens without a warning happens to a whole cluster. In the other one is everything else, at
 //! any moment of the first. Both orders are the seed's; what meets what depends on the machine, so a seed that fails once may pass later.
 //! The exception is an event that the first row would undo, such as a bare pod on a chosen node: it runs between two events of that row.
+//!
+//! The cluster has four nodes, and two more machines for providers' upgrades of its node pool, after which other machines run than before.
 //!
 //! The recorders of the proof write and judge all the while.
 
@@ -26,9 +28,11 @@ use cairn_support::progress;
 use clap::Args;
 
 use crate::cluster::Cluster;
+use crate::cluster::throttle::Throttle;
+use crate::scenarios::node_pool::{MACHINES, NodePool};
 use crate::scenarios::recorders::Recorders;
-use crate::scenarios::{faults, installation, typing, volumes};
-use calendar::Entry;
+use crate::scenarios::{NODES, faults, installation, stall, typing, volumes};
+use calendar::{Entry, Machine};
 use release::Release;
 use report::Report;
 
@@ -47,7 +51,7 @@ pub(crate) struct Options {
     /// Decides what happens, and in which order. [default: the time]
     #[arg(long)]
     seed: Option<u64>,
-    /// How many months.
+    /// How many months. With 0, only the start is run.
     #[arg(long, default_value_t = 12)]
     months: u64,
     /// An image that was written before, instead of a new one.
@@ -57,6 +61,8 @@ pub(crate) struct Options {
     /// With `--months 0` the upgrade is all that happens.
     #[arg(long, num_args = 1..=2, value_names = ["REVISION|CHART", "IMAGE"])]
     since: Option<Vec<PathBuf>>,
+    #[command(flatten)]
+    throttle: Throttle,
     /// Writes the result for programs.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -70,27 +76,29 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     let archive = crate::scenarios::image_for_nodes(options.image.as_deref())?;
     let since: Option<Release> = options.since.as_deref().map(Release::named).transpose()?;
     let first = since.as_ref().map_or(&archive, |since| &since.image);
-    let cluster = crate::scenarios::begin(dir, crate::scenarios::NODES, first.clone())?;
+    let cluster = crate::scenarios::begin(dir, MACHINES, first.clone())?;
     let mut report = Report::new(options.seed.unwrap_or_else(now), options.months);
-    let result = (|| {
-        if let Some(since) = &since {
-            begin_earlier(&cluster, &since.chart, &archive)?;
-        } else {
-            name_images(&cluster)?;
-            progress::during("helm install", |_| {
-                installation::install(&cluster, &["image.tag=spring"])
-            })?;
+    let result: Result<()> = (|| {
+        match &since {
+            Some(since) => name_earlier(&cluster, &since.chart, &archive)?,
+            None => name_images(&cluster)?,
         }
-        let recorders = progress::during("four recorders", |_| Recorders::start(&cluster))?;
-        let upgraded = match &options.since {
-            Some(_) => progress::during("helm upgrade to today's release, all engines replaced", |_| {
-                leave_earlier(&cluster, &recorders)
-            }),
-            None => Ok(()),
-        };
-        let lived = upgraded.and_then(|()| live(&cluster, &recorders, &mut report));
-        recorders.count(&mut report.counts);
-        lived
+        let pool: NodePool<'_> = NodePool::new(&cluster, NODES.into())?;
+        options.throttle.during(&cluster, || {
+            let recorders: Recorders = start(&cluster, since.as_ref(), &mut report)?;
+            if options.throttle.is_set() {
+                println!("{}", stall::describe(&cluster.commands().join("kubectl")));
+            }
+            let upgraded = match &options.since {
+                Some(_) => progress::during("helm upgrade to today's release, all engines replaced", |_| {
+                    leave_earlier(&cluster, &recorders)
+                }),
+                None => Ok(()),
+            };
+            let lived = upgraded.and_then(|()| live(&cluster, pool, &recorders, &mut report));
+            recorders.count(&mut report.counts);
+            lived
+        })
     })();
     report.failure = result.as_ref().err().map(|error| format!("{error:#}"));
     report.print();
@@ -106,10 +114,32 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Installs today's release or an earlier one, and waits until the recorders write.
+fn start(cluster: &Cluster, since: Option<&Release>, report: &mut Report) -> Result<Recorders> {
+    let began: Instant = Instant::now();
+    let (chart, tag): (PathBuf, &str) = match since {
+        Some(since) => (since.chart.clone(), EARLIER),
+        None => (installation::chart(), TAGS[0]),
+    };
+    progress::during("helm install", |_| {
+        installation::install_chart(cluster, &chart, &[&format!("image.tag={tag}")])
+    })
+    .inspect_err(|_| println!("{}", stall::describe(&cluster.commands().join("kubectl"))))?;
+    let recorders: Recorders = progress::during("four recorders", |_| Recorders::start(cluster))?;
+    report.start_s = began.elapsed().as_secs_f64();
+    report.start_restarts = installation::restarts(cluster)?;
+    println!(
+        "    the start took {:.0} s, with {} restarts of Cairn's containers",
+        report.start_s, report.start_restarts
+    );
+    Ok(recorders)
+}
+
 /// Two months on a cluster that is there, the same on every machine.
 pub(crate) fn live_shortly(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
     name_images(cluster)?;
-    live(cluster, recorders, &mut Report::new(SHORT.0, SHORT.1))
+    let pool: NodePool<'_> = NodePool::new(cluster, cluster.nodes().len())?;
+    live(cluster, pool, recorders, &mut Report::new(SHORT.0, SHORT.1))
 }
 
 fn now() -> u64 {
@@ -123,15 +153,11 @@ fn name_images(cluster: &Cluster) -> Result<()> {
         .try_for_each(|tag| cluster.name_image(image::NAME, &format!("{repository}:{tag}")))
 }
 
-/// Installs an earlier release, whose image the nodes have, and brings today's. The earlier one gets a tag of its own, since both may have the
-/// same name.
-fn begin_earlier(cluster: &Cluster, chart: &Path, archive: &Path) -> Result<()> {
+/// Gives the image of an earlier release, which the nodes have, a tag of its own, and brings today's: both may have the same name.
+fn name_earlier(cluster: &Cluster, chart: &Path, archive: &Path) -> Result<()> {
     let repository = said(cluster, "values", chart, "repository:")?;
     let version = said(cluster, "chart", chart, "appVersion:")?;
     cluster.name_image(&format!("{repository}:{version}"), &format!("{repository}:{EARLIER}"))?;
-    progress::during("helm install of the earlier release", |_| {
-        installation::install_chart(cluster, chart, &[&format!("image.tag={EARLIER}")])
-    })?;
     cluster.load(archive)?;
     name_images(cluster)
 }
@@ -156,8 +182,9 @@ fn leave_earlier(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
 }
 
 /// Lets the months of a report happen to a cluster, and sees that all is whole afterwards.
-fn live(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result<()> {
-    let (machines, others) = calendar::events(report.seed, report.months);
+fn live(cluster: &Cluster, pool: NodePool<'_>, recorders: &Recorders, report: &mut Report) -> Result<()> {
+    let has_spare_machines: bool = pool.nodes.len() < cluster.nodes().len();
+    let (machines, others) = calendar::events(report.seed, report.months, has_spare_machines);
     report.planned = machines.len() + others.len();
     println!(
         "{} events; to have them again: --seed {} --months {}",
@@ -170,13 +197,20 @@ fn live(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result
         failed: &failed,
         done: &done,
     };
-    let nodes: Mutex<()> = Mutex::default();
-    let hold_nodes = || nodes.lock().unwrap_or_else(PoisonError::into_inner);
+    let (pool, queue): (Mutex<NodePool<'_>>, Mutex<()>) = (Mutex::new(pool), Mutex::default());
+    let hold_nodes = || {
+        // Without a queue, the row that has just let go could take the nodes again and again.
+        let _next = queue.lock().unwrap_or_else(PoisonError::into_inner);
+        pool.lock().unwrap_or_else(PoisonError::into_inner)
+    };
+    let (pool_upgrades, shutdowns): (AtomicUsize, AtomicUsize) = Default::default();
     let (first, second) = thread::scope(|scope| {
         let machines = scope.spawn(|| {
             row.run(&machines, |entry| {
-                let _held = hold_nodes();
-                machines::happen(cluster, recorders, entry)
+                let whom: String = machines::happen(cluster, &mut hold_nodes(), recorders, entry)?;
+                pool_upgrades.fetch_add((entry.event == Machine::PoolUpgraded).into(), Ordering::Relaxed);
+                shutdowns.fetch_add((entry.event == Machine::ShutDown).into(), Ordering::Relaxed);
+                Ok(whom)
             })
         });
         let others = row.run(&others, |entry| {
@@ -186,6 +220,7 @@ fn live(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result
         (machines.join(), others)
     });
     report.events = done.into_inner();
+    (report.pool_upgrades, report.shutdowns) = (pool_upgrades.into_inner(), shutdowns.into_inner());
     report.minutes = start.elapsed().as_secs_f64() / 60.0;
     let happened = first
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -13,7 +13,7 @@ use crate::scenarios::faults::{kill_on, node_of};
 use crate::scenarios::installation::{self, NAMESPACE};
 use crate::scenarios::recorders::{FILES, Recorders};
 use crate::scenarios::typing::{calmly, kubectl};
-use crate::scenarios::{copies, keys, mistakes};
+use crate::scenarios::{copies, keys, mistakes, nodes};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 const SERVER: &str = "kube-apiserver";
@@ -78,8 +78,15 @@ fn kill_somewhere(cluster: &Cluster, program: &str, draw: usize) -> Result<Strin
 }
 
 fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
-    let node = calmly(&format!("{pod} runs"), PATIENCE, || node_of(cluster, pod))?;
-    kubectl(cluster, &["taint", "node", &node, "--overwrite", ELSEWHERE])?;
+    let node: String = calmly(&format!("the node of {pod} is tainted"), PATIENCE, || {
+        // Asked anew each time: a pool's upgrade may delete that node for good.
+        let node: String = node_of(cluster, pod)?;
+        cluster
+            .kubectl()
+            .args(["taint", "node", &node, "--overwrite", ELSEWHERE])
+            .ok()?;
+        Ok(node)
+    })?;
     let moved = kubectl(cluster, &["delete", "pod", pod, "--ignore-not-found"]).and_then(|_| {
         calmly(&format!("{pod} is elsewhere"), PATIENCE, || {
             let now = node_of(cluster, pod)?;
@@ -87,18 +94,7 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
             Ok(format!("{pod}, {node} to {now}"))
         })
     });
-    // The node may have been removed meanwhile, and its taints with it.
-    let name = ELSEWHERE.split('=').next().unwrap_or_default();
-    let back = ["taint", "node", &node, &format!("{name}-")];
-    calmly("the taint is gone", PATIENCE, || {
-        let untainted = cluster.kubectl().args(back).run()?;
-        ensure!(
-            untainted.code == Some(0) || untainted.text().contains("not found"),
-            "{}",
-            untainted.text()
-        );
-        Ok(())
-    })?;
+    nodes::untaint(cluster, &node, ELSEWHERE.split('=').next().unwrap_or_default())?;
     moved
 }
 

@@ -16,6 +16,12 @@ pub(super) struct Report {
     /// Events that were planned, and those that ended well.
     pub(super) planned: usize,
     pub(super) events: usize,
+    /// Of those, providers' sequences and graceful shutdowns.
+    pub(super) pool_upgrades: usize,
+    pub(super) shutdowns: usize,
+    /// From `helm install` until all recorders wrote, and how often Cairn's containers were restarted meanwhile.
+    pub(super) start_s: f64,
+    pub(super) start_restarts: u64,
     /// Why the run failed.
     pub(super) failure: Option<String>,
     pub(super) minutes: f64,
@@ -31,6 +37,10 @@ impl Report {
             months,
             planned: 0,
             events: 0,
+            pool_upgrades: 0,
+            shutdowns: 0,
+            start_s: 0.0,
+            start_restarts: 0,
             failure: None,
             minutes: 0.0,
             counts: Counts::default(),
@@ -66,6 +76,10 @@ impl Report {
         println!();
         let cells = rows.map(|(what, count)| vec![what, count.to_string(), "0".to_owned()]);
         table::print(&[&title, "counted", "at most"], &cells);
+        println!(
+            "among the events: {} node pools upgraded, {} graceful shutdowns",
+            self.pool_upgrades, self.shutdowns
+        );
     }
 
     pub(super) fn write(&self, path: &Path) -> Result<()> {
@@ -76,6 +90,10 @@ impl Report {
             "failure": self.failure,
             "events_planned": self.planned,
             "events": self.events,
+            "pool_upgrades": self.pool_upgrades,
+            "graceful_shutdowns": self.shutdowns,
+            "start_s": self.start_s,
+            "start_restarts": self.start_restarts,
             "minutes": self.minutes,
             "records": self.counts.records,
             "records_lost": self.counts.records_lost,
