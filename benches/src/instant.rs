@@ -119,6 +119,7 @@ impl Instant {
             size_bytes: VOLUME_BLOCKS * 4096,
             read_only: false,
             snapshot: None,
+            background: false,
         };
         self.inboxes[0].push(Event::OpenDevice {
             device,

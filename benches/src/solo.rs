@@ -223,6 +223,7 @@ impl Solo {
             size_bytes: size_blocks * BLOCK,
             read_only: false,
             snapshot: None,
+            background: false,
         };
         let spec = spec_of(group, size_blocks);
         let event = Event::OpenDevice {

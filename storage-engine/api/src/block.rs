@@ -24,6 +24,8 @@ pub struct DeviceInfo {
     pub read_only: bool,
     /// Which snapshot of the volume it is; none for the volume as it is.
     pub snapshot: Option<SnapshotId>,
+    /// Reads of the snapshot give way to other clients.
+    pub background: bool,
 }
 
 /// The longest payload of one request in bytes: NBD's customary 32 MiB.

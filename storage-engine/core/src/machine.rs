@@ -531,6 +531,8 @@ impl Running {
                 self.reply(reply);
             } else if let Some(read) = self.shared.map_reads.pop_front() {
                 self.read_map(read);
+            } else if let Some(read) = self.shared.next_background_read() {
+                self.read_map(read);
             } else if let Some(ended) = self.shared.repairs.take_ended() {
                 if let Consumer::Scrub { serial } = ended.consumer {
                     self.scrub
@@ -576,6 +578,7 @@ impl Running {
             self.space.tick(&mut self.shared);
             self.shared.writers.tick(self.shared.now);
             self.shared.throttle.tick(self.shared.now);
+            self.shared.expire_background_reads();
         }
         for number in self.shared.catch_up.take_due(self.shared.now) {
             self.for_peer(number, Group::ask_next);
@@ -868,7 +871,10 @@ impl Running {
         let mut load = Load {
             log_bytes: self.shared.log.queued_bytes(),
             frames: self.writing.len(),
-            reads: self.shared.reads.len() + self.shared.reading.waiting() + self.shared.postponed.len(),
+            reads: self.shared.reads.len()
+                + self.shared.reading.waiting()
+                + self.shared.background.waiting()
+                + self.shared.postponed.len(),
             link_bytes: self.shared.links.queued_bytes_in_all(),
             operations: self.gateways.values().map(Gateway::operations).sum(),
             write_backs: self.shared.repairs.write_backs(),
@@ -901,6 +907,7 @@ impl Running {
             self.collector.next_deadline(),
             self.shared.catch_up.next_deadline(),
             self.shared.throttle.next_deadline(),
+            self.shared.background_deadline(),
         ];
         let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
         gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)

@@ -187,12 +187,16 @@ pub enum GatewayOp {
     },
 }
 
+/// In the number of a request to read a snapshot: the read gives way to clients, and a follower may serve it. Releases that do not know
+/// this bit echo it, and treat the read like any other.
+pub const BACKGROUND_REQUEST: u64 = 1 << 63;
+
 /// A request of a gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GatewayRequest {
     /// The volume.
     pub group: GroupId,
-    /// Names the request to its sender; echoed.
+    /// Names the request to its sender; echoed. See [`BACKGROUND_REQUEST`].
     pub request: u64,
     /// The log index of the members that the gateway knows; 0 for those of the creation. Who knows newer ones says so.
     pub revision: LogIndex,

@@ -131,6 +131,7 @@ impl Trio {
             size_bytes: VOLUME_BYTES,
             read_only: false,
             snapshot: None,
+            background: false,
         };
         let session = Box::<TinySession>::default();
         let spec = self.spec.clone();

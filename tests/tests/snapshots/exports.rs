@@ -33,7 +33,12 @@ fn a_snapshot_shows_its_time_through_every_engine_and_takes_no_writes() -> Resul
         cluster.json(&["snapshot", "create", "snapped", "--name", "second"])?;
         client.write(0, &block(3))?;
         for engine in &cluster.engines {
-            for (export, first, last) in [("snapped@first", 1, 1), ("snapped@second", 2, 1), ("snapped", 3, 1)] {
+            for (export, first, last) in [
+                ("snapped@first", 1, 1),
+                ("snapped@second", 2, 1),
+                ("snapped@second,priority=background", 2, 1),
+                ("snapped", 3, 1),
+            ] {
                 let mut reader = Client::connect(&engine.nbd_tcp(), export)?;
                 ensure!(reader.read(0, 4096)? == block(first), "{export}: the first block");
                 ensure!(reader.read(63 * MIB, 4096)? == block(last), "{export}: the last block");
@@ -41,6 +46,8 @@ fn a_snapshot_shows_its_time_through_every_engine_and_takes_no_writes() -> Resul
                 reader.disconnect()?;
             }
         }
+        let live: Result<Client> = Client::connect(&cluster.engines[0].nbd_tcp(), "snapped,priority=background");
+        ensure!(live.is_err(), "a volume itself was opened in the background");
         let mut writer = Client::connect(&cluster.engines[1].nbd_tcp(), "snapped@first")?;
         ensure!(writer.write(0, &block(9)).is_err(), "a snapshot took a write");
         let info = Tool::new("nbdinfo")

@@ -1,11 +1,11 @@
-//! Reads an NBD export in batches, with an adaptive window. An interrupted batch is retried on a new connection.
+//! Reads an NBD export in batches. An interrupted batch is retried on a new connection.
 //!
-//! A disk's other clients queue behind all reads in flight, whatever the average rate. So while the disk is busy, the window is small: 64
-//! KiB, or the bandwidth-delay product if that is larger, as on a distant link. That product is the lowest observed latency times 128
-//! MiB/s. An idle disk is read with the largest window, 4 MiB. If the caller sets a rate, the window is sized for at least that rate, busy
-//! or idle.
+//! Unless the caller sets a rate, the export is opened with `priority=background`, and read with the largest window, 4 MiB: the engines
+//! then pace the reads by what their clients feel.
 //!
-//! Pausing between reads does not help: at a quarter of the rate, a client's 99th percentile latency was the same.
+//! With a rate, or from an engine of a release without that priority, a disk's other clients queue behind all reads in flight. So the
+//! window is small: 64 KiB, or the bandwidth-delay product if that is larger, as on a distant link. That product is the lowest observed
+//! latency times 128 MiB/s, or times the rate if that is higher.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,8 +30,8 @@ const WINDOW_MAX: u64 = 1024;
 const REQUESTS_MAX: usize = 256;
 /// Bytes a second that a window is made for, unless more are asked for.
 const RATE_MIN: u64 = 128 << 20;
-/// Between two questions whether it has: as long as an engine remembers one.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+/// In the name of an export: its reads give way to clients.
+const BACKGROUND: &str = "priority=background";
 /// An engine that gives no reply for so long hangs, or has no majority.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(90);
 
@@ -69,50 +69,45 @@ impl Export {
         })
     }
 
-    /// Of the leader, which does the reading. In doubt it is not.
-    fn is_disk_idle(&self) -> bool {
-        let request = api::GetVolumeRequest {
-            name: self.snapshot.volume.clone(),
+    /// A new connection to the export, at background priority if the engine has it and no rate is set.
+    fn open(&self, what: &str) -> Result<Connection> {
+        let enter = |name: &str| -> Result<io::Result<tunnel::Socket>> {
+            let mut stream: tunnel::Socket = self
+                .cluster
+                .call_once(what, async |client| connect(client).await.map(Response::new))?;
+            let entered: io::Result<()> = self.cluster.runtime.block_on(in_time(nbd::enter(&mut stream, name)));
+            Ok(entered.map(|()| stream))
         };
-        let volume: Result<api::Volume> = self.cluster.call_once("cannot show the volume", async |client| {
-            client.get_volume(request.clone()).await
-        });
-        volume
-            .into_iter()
-            .flat_map(|volume| volume.replicas)
-            .filter_map(|replica| replica.status)
-            .any(|status| status.role == "leader" && status.disk_idle)
+        let unknown = |error: &io::Error| {
+            error
+                .to_string()
+                .contains(&format!("'{BACKGROUND}' after the volume's name"))
+        };
+        let paced: Option<io::Result<tunnel::Socket>> = match self.bytes_per_s {
+            None => Some(enter(&format!("{},{BACKGROUND}", self.name))?)
+                .filter(|entered| !entered.as_ref().is_err_and(unknown)),
+            Some(_) => None,
+        };
+        let (entered, bytes_per_s): (io::Result<tunnel::Socket>, u64) = match paced {
+            Some(entered) => (entered, u64::MAX),
+            None => (enter(&self.name)?, self.bytes_per_s.unwrap_or(0).max(RATE_MIN)),
+        };
+        // Also if it is refused: nobody need wait for a snapshot that was deleted.
+        self.cluster.confirm(&self.snapshot)?;
+        let stream: tunnel::Socket = entered.map_err(|error| Error::Unavailable(format!("{what}: {error}")))?;
+        Ok(Connection {
+            stream: BufReader::with_capacity(128 << 10, stream),
+            quickest: None,
+            bytes_per_s,
+        })
     }
 
     fn attempt(&self, batch: &[Run]) -> Result<Bytes> {
-        let what: String = format!("cannot use '{}'", self.name.split(',').next().unwrap_or_default());
+        let what: String = format!("cannot use '{}'", self.name);
         let mut kept = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut connection: Connection = match kept.take() {
-            Some(connection) => connection,
-            None => self
-                .cluster
-                .call_once(&what, async |client| connect(client).await.map(Response::new))
-                .and_then(|mut stream| {
-                    let entered = self.cluster.runtime.block_on(async {
-                        tokio::time::timeout(REPLY_TIME_MAX, nbd::enter(&mut stream, &self.name)).await?
-                    });
-                    // Also if it is refused: nobody need wait for a snapshot that was deleted.
-                    self.cluster.confirm(&self.snapshot)?;
-                    entered
-                        .map(|()| Connection {
-                            stream: BufReader::with_capacity(128 << 10, stream),
-                            quickest: None,
-                            is_disk_idle: false,
-                            next_question: Instant::now(),
-                        })
-                        .map_err(|error| Error::Unavailable(format!("{what}: {error}")))
-                })?,
-        };
-        if self.bytes_per_s.is_none() && Instant::now() >= connection.next_question {
-            (connection.is_disk_idle, connection.next_question) = (self.is_disk_idle(), Instant::now() + ASK_EVERY);
-        }
+        let connection: Connection = kept.take().map_or_else(|| self.open(&what), Ok)?;
         // As a task, on the thread that hears of the answers.
-        let read = connection.read(batch.iter().flat_map(|run| cut(*run)).collect(), self.bytes_per_s);
+        let read = connection.read(batch.iter().flat_map(|run| cut(*run)).collect());
         let read = async move {
             read.await
                 .map_err(|error| Error::Unavailable(format!("{what}: {error}")))
@@ -147,6 +142,11 @@ async fn local_socket(client: &mut Client) -> std::result::Result<Option<tunnel:
     })
 }
 
+/// The limit is on each step, since a window that is paced may take long.
+async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(REPLY_TIME_MAX, step).await?
+}
+
 fn cut(run: Run) -> impl Iterator<Item = Run> {
     (0..run.blocks).step_by(WINDOW_MIN.into()).map(move |skip| Run {
         block: run.block + u64::from(skip),
@@ -170,22 +170,17 @@ struct Connection {
     stream: BufReader<tunnel::Socket>,
     /// Of the times until the first answer of a window.
     quickest: Option<Duration>,
-    is_disk_idle: bool,
-    next_question: Instant,
+    /// What the window is made for.
+    bytes_per_s: u64,
 }
 
 impl Connection {
-    async fn read(mut self, runs: Vec<Run>, named_rate: Option<u64>) -> io::Result<(Self, Vec<u8>)> {
-        let bytes_per_s: u64 = if self.is_disk_idle {
-            u64::MAX
-        } else {
-            named_rate.unwrap_or(0).max(RATE_MIN)
-        };
+    async fn read(mut self, runs: Vec<Run>) -> io::Result<(Self, Vec<u8>)> {
         let mut data: Vec<u8> = vec![0; runs.iter().map(|run| run.bytes()).sum()];
         let (mut left, mut room): (&[Run], &mut [u8]) = (&runs, &mut data);
         while !left.is_empty() {
-            let (now, later) = left.split_at(window(left, self.quickest.unwrap_or_default(), bytes_per_s));
-            tokio::time::timeout(REPLY_TIME_MAX, self.exchange(now, &mut room)).await??;
+            let (now, later) = left.split_at(window(left, self.quickest.unwrap_or_default(), self.bytes_per_s));
+            self.exchange(now, &mut room).await?;
             left = later;
         }
         Ok((self, data))
@@ -209,9 +204,9 @@ impl Connection {
             places.push(room.split_off_mut(..run.bytes()));
         }
         let begun = Instant::now();
-        self.stream.write_all(&requests).await?;
+        in_time(self.stream.write_all(&requests)).await?;
         for _ in runs {
-            let reply: nbd::Reply = nbd::receive(&mut self.stream).await?;
+            let reply: nbd::Reply = in_time(nbd::receive(&mut self.stream)).await?;
             self.quickest = Some(begun.elapsed().min(self.quickest.unwrap_or(Duration::MAX)));
             if reply.error != 0 {
                 return Err(io::Error::from_raw_os_error(reply.error.cast_signed()));
@@ -219,7 +214,7 @@ impl Connection {
             let place: Option<&mut [u8]> = usize::try_from(reply.cookie)
                 .ok()
                 .and_then(|index| places.get_mut(index)?.take());
-            self.stream.read_exact(place.ok_or(io::ErrorKind::InvalidData)?).await?;
+            in_time(self.stream.read_exact(place.ok_or(io::ErrorKind::InvalidData)?)).await?;
         }
         Ok(())
     }

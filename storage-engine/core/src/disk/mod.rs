@@ -1,5 +1,6 @@
 //! What the groups and gateways of a core have in common: the log, the links, the operations under way.
 
+pub(crate) mod background;
 pub(crate) mod base;
 pub(crate) mod disorder;
 pub(crate) mod latency;
@@ -15,10 +16,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
-use cairn_format::peer::{GatewayReply, GatewayRequest, GatewayResult, PeerMessage, body_bytes_estimate};
+use cairn_format::peer::{
+    BACKGROUND_REQUEST, GatewayReply, GatewayRequest, GatewayResult, PeerMessage, body_bytes_estimate,
+};
 
 use crate::capacity::{capacity_blocks, margin_blocks};
 use crate::config::CoreConfig;
+use crate::disk::background::BackgroundReads;
 use crate::disk::base::MapRead;
 use crate::disk::disorder::Disorder;
 use crate::disk::latency::Latency;
@@ -53,6 +57,11 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
+    /// Whether the request is to give way to clients.
+    pub(crate) const fn is_background(self) -> bool {
+        matches!(self, Self::Local(request) | Self::Peer(_, request) if request & BACKGROUND_REQUEST != 0)
+    }
+
     /// The same gateway, for what answers none of its requests.
     pub(crate) fn unasked(self) -> Self {
         match self {
@@ -267,6 +276,7 @@ pub(crate) struct Shared {
     pub(crate) reads: Ring<ReadPurpose>,
     /// Of those, the ones for clients, and those that wait for their turn.
     pub(crate) reading: Reading,
+    pub(crate) background: BackgroundReads,
     pub(crate) local_requests: VecDeque<GatewayRequest>,
     pub(crate) local_replies: VecDeque<GatewayReply>,
     /// Reads of clones, for which the maps of several groups are needed.
@@ -330,6 +340,7 @@ impl Shared {
             holding: BTreeSet::new(),
             waiting_gateways: BTreeSet::new(),
             reading: Reading::new(is_fair),
+            background: BackgroundReads::default(),
             local_requests: VecDeque::new(),
             local_replies: VecDeque::new(),
             map_reads: VecDeque::new(),

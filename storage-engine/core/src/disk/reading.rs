@@ -86,6 +86,8 @@ impl Shared {
             self.throttle.served(Kind::Read, since, self.now);
             self.reading.bytes -= u64::from(length);
             self.start_reads();
+        } else {
+            self.background.ended(io);
         }
     }
 

@@ -83,7 +83,7 @@ impl Gateway {
         }
     }
 
-    fn end_part(&mut self, shared: &mut Shared, number: u64, result: GatewayResult) {
+    pub(super) fn end_part(&mut self, shared: &mut Shared, number: u64, result: GatewayResult) {
         let Some(part) = self.parts.remove(number) else { return };
         self.unsent.remove(number);
         let Some(operation) = self.operations.get_mut(part.operation) else {
@@ -152,7 +152,10 @@ impl Gateway {
                 let bytes: u32 = u32::try_from(data.len()).unwrap_or(u32::MAX);
                 shared.answered(self.spec.group, true, bytes, since);
             }
-            BlockOp::Read { length, .. } => shared.answered(self.spec.group, false, *length, since),
+            // The wait for the throttle is not the volume's latency.
+            BlockOp::Read { length, .. } if !operation.is_background => {
+                shared.answered(self.spec.group, false, *length, since);
+            }
             _ => {}
         }
         let is_long_read = matches!(operation.op, BlockOp::Read { length, .. } if length >= DECRYPTED_APART_MIN);

@@ -131,6 +131,10 @@ impl Limiter {
         self.limits = limits;
     }
 
+    pub(super) const fn is_limited(&self) -> bool {
+        self.requests.is_some() || self.bytes.is_some()
+    }
+
     /// Takes what a request costs, if it may go now; else says when it may.
     fn take(&mut self, now: Timestamp, op: &BlockOp) -> Result<(), Timestamp> {
         let cost = Cost::of(op);

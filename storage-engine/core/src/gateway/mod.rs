@@ -21,7 +21,8 @@
 //!   attached, written and detached.
 //!
 //! # QoS limits
-//! A volume's limits ([`limit`]) delay requests before they start, so a waiting request has no locks.
+//! A volume's limits ([`limit`]) delay requests before they start, so a waiting request has no locks. Background reads
+//! ([`background`]) do not count against them, or a backup would take its clients' IOPS.
 //!
 //! # Volume expansion
 //! The size is raised in the catalogue first, and the gateway is told. Then the leader commits an entry that expands the volume. The
@@ -31,6 +32,7 @@
 //! is final.
 
 mod attachment;
+mod background;
 mod cipher;
 mod complete;
 mod direct;
@@ -50,7 +52,7 @@ use cairn_api::ids::{DiskId, Epoch, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_crypto::VolumeCipher;
-use cairn_format::peer::{BlockPiece, GatewayReply, GatewayResult};
+use cairn_format::peer::{BACKGROUND_REQUEST, BlockPiece, GatewayReply, GatewayResult};
 
 use crate::disk::Shared;
 use crate::event::{CommandId, DeviceId, Effect, GroupSpec, Handing, Member, Report};
@@ -103,6 +105,8 @@ struct Operation {
     granted: Option<Epoch>,
     /// What is read: a snapshot, or the volume as it is.
     snapshot: Option<SnapshotId>,
+    /// It is a read that gives way to clients.
+    is_background: bool,
     since: Timestamp,
     /// When the volume's limits let it start.
     started: Timestamp,
@@ -172,6 +176,7 @@ pub(crate) struct Gateway {
     limiter: Limiter,
     route: route::Route,
     probe: probe::Probe,
+    background: background::Background,
     attachment: Attachment,
     /// The volume was taken away from here by force: unnamed clients are told apart from then on ([`attachment`]).
     is_guarded: bool,
@@ -200,6 +205,7 @@ impl Gateway {
             limiter: Limiter::default(),
             route: route::Route::default(),
             probe: probe::Probe::default(),
+            background: background::Background::default(),
             attachment: Attachment::of(shared.config.node),
             is_guarded: false,
             seal: Seal::new(None, shared),
@@ -270,7 +276,8 @@ impl Gateway {
     /// For how long the oldest request of a client has been under way.
     pub(crate) fn longest_wait(&self, now: Timestamp) -> Duration {
         let mut operations = self.operations.values();
-        let oldest = operations.find(|operation| matches!(operation.client, Client::Device(..)));
+        let oldest =
+            operations.find(|operation| matches!(operation.client, Client::Device(..)) && !operation.is_background);
         oldest.map_or(Duration::ZERO, |operation| now.since(operation.started))
     }
 
@@ -316,6 +323,9 @@ impl Gateway {
         let Some(request) = self.validate(shared, Held { device, tag, op, since }) else {
             return;
         };
+        if self.limiter.is_limited() && self.devices.get(&device).is_some_and(|device| device.info.background) {
+            return self.lock(shared, request);
+        }
         let Some(request) = self.limiter.admit(request) else {
             shared.waiting_gateways.insert(self.spec.group);
             return;
@@ -366,9 +376,12 @@ impl Gateway {
         let client = Client::Device(request.device, request.tag);
         let device = self.devices.get(&request.device);
         let snapshot = device.and_then(|device| device.info.snapshot);
+        let is_background: bool = snapshot.is_some()
+            && device.is_some_and(|device| device.info.background)
+            && matches!(request.op, BlockOp::Read { .. });
         let operation = self.register(shared, request.since, client, request.op, None);
         if let Some(state) = self.operations.get_mut(operation) {
-            state.snapshot = snapshot;
+            (state.snapshot, state.is_background) = (snapshot, is_background);
         }
         match self.lock_range(operation) {
             Some(range) if !mutated!(shared.seeded, OverlapsUnlocked) && !self.locks.lock(operation, range) => {}
@@ -399,6 +412,7 @@ impl Gateway {
             handing,
             granted: None,
             snapshot: None,
+            is_background: false,
             since,
             started: shared.now,
             reads_edges: false,
@@ -478,10 +492,14 @@ impl Gateway {
         self.add_parts(number, parts);
     }
 
-    fn add_parts(&mut self, operation: u64, pieces: Vec<PartKind>) {
+    fn add_parts(&mut self, operation: u64, mut pieces: Vec<PartKind>) {
         let Some(state) = self.operations.get_mut(operation) else {
             return;
         };
+        let is_background: bool = state.is_background;
+        if is_background {
+            pieces = pieces.iter().flat_map(background::cut).collect();
+        }
         state.missing = pieces.len();
         let is_edge = state.reads_edges;
         for (position, piece) in pieces.into_iter().enumerate() {
@@ -497,7 +515,11 @@ impl Gateway {
                     put_off: None,
                 },
             );
-            self.unsent.insert(self.part_last, ());
+            if is_background {
+                self.background.push(self.part_last);
+            } else {
+                self.unsent.insert(self.part_last, ());
+            }
         }
     }
 
@@ -507,6 +529,8 @@ impl Gateway {
             self.update_members(shared, *revision, voters);
         } else if reply.request == NO_REPLY {
             self.told(shared, &reply.result);
+        } else if reply.request & BACKGROUND_REQUEST != 0 {
+            self.background_reply(shared, reply.request, reply.result);
         } else if self.probe.is_reply(reply.request) {
             self.probe_reply(shared, &reply.result);
         } else if self.attachment.is_reply(reply.request) {
@@ -523,6 +547,7 @@ impl Gateway {
         self.release(shared);
         self.probe_leader(shared);
         self.check_timeouts(shared);
+        self.check_background(shared);
         self.keep_alive(shared);
         self.prefer_local_leader(shared);
         self.pump(shared);

@@ -1,6 +1,7 @@
 //! Tells a leader that is slow from one that cannot be reached, by probes that any replica answers without its disk.
 //!
-//! A probe is sent when a request has waited for a while, and by a holder that has heard nothing for a while. The outcome decides:
+//! A probe is sent when a request has waited for a while, and by a holder that has heard nothing for a while. So it is by a
+//! gateway with background reads, which avoid the leader. The outcome decides:
 //!
 //! - **The leader answers.** It is only slow. Requests get more time after each timeout, or a volume on slow disks would resend them
 //!   for ever.
@@ -97,7 +98,9 @@ impl Gateway {
             .chain(self.attachment.asked())
             .any(|sent| now.since(sent.at) > PROBE_AFTER);
         let holds: bool = self.attachment.epoch().is_some() && self.serves_volume();
-        if is_waiting || (holds && !self.hears_leader(shared, timing.holder_timeout / 5)) {
+        if is_waiting
+            || ((holds || self.background.is_active()) && !self.hears_leader(shared, timing.holder_timeout / 5))
+        {
             self.probe.next = now.after(PROBE_AFTER);
             self.probe.sent = self.send(shared, GatewayOp::TransferLeader { to: PROBE });
         }
@@ -108,7 +111,12 @@ impl Gateway {
         self.probe.silent.take_if(|silent| *silent == sent.to);
         match result {
             GatewayResult::NotLeader { leader } => self.note_hint(shared, sent.to, *leader),
-            _ => (self.probe.answered, self.probe.unreached_since) = (shared.now, None),
+            _ => {
+                (self.probe.answered, self.probe.unreached_since) = (shared.now, None);
+                if self.background.is_active() {
+                    self.note_leader(sent.to);
+                }
+            }
         }
     }
 

@@ -51,6 +51,9 @@ impl Gateway {
     /// Sends whatever can be sent.
     pub(super) fn pump(&mut self, shared: &mut Shared) {
         self.send_parts(shared);
+        if self.background.is_active() {
+            self.send_background(shared);
+        }
         if !self.unsent.is_empty() {
             shared.waiting_gateways.insert(self.spec.group);
         }
@@ -98,11 +101,23 @@ impl Gateway {
 
     /// Sends a request to the leader, or to the member that is guessed to be; `None` if none can be reached now.
     pub(super) fn send(&mut self, shared: &mut Shared, op: GatewayOp) -> Option<SentRequest> {
-        let Member { replica, disk, .. } = self.target(shared)?;
+        let to: Member = self.target(shared)?;
+        self.send_to(shared, to, op, 0)
+    }
+
+    /// Sends a request to this member, with these flags in its number.
+    pub(super) fn send_to(
+        &mut self,
+        shared: &mut Shared,
+        to: Member,
+        op: GatewayOp,
+        flags: u64,
+    ) -> Option<SentRequest> {
+        let Member { replica, disk, .. } = to;
         self.request_last += 1;
         let request = GatewayRequest {
             group: self.spec.group,
-            request: self.request_last,
+            request: self.request_last | flags,
             revision: self.revision,
             op,
         };
@@ -112,7 +127,7 @@ impl Gateway {
             return None;
         }
         Some(SentRequest {
-            request: self.request_last,
+            request: self.request_last | flags,
             to: replica,
             disk,
             at: shared.now,
@@ -161,7 +176,7 @@ impl Gateway {
             GatewayResult::Done | GatewayResult::Read(_) | GatewayResult::Status(_) | GatewayResult::Attached { .. }
         );
         if is_done {
-            self.route.leader.get_or_insert(sent.to);
+            self.note_leader(sent.to);
             self.probe.served(shared, sent.at);
         }
     }
@@ -211,6 +226,7 @@ impl Gateway {
             self.fail_over(shared);
         }
         self.attachment.link_lost(disk);
+        self.background.recall(disk);
         self.pump(shared);
     }
 
@@ -274,6 +290,16 @@ impl Gateway {
             self.route.told_at = Some(shared.now);
             tracing::info!(group = %self.spec.group, node = %shared.config.node, unsent = self.unsent.len(), "failing over");
         }
+    }
+
+    /// Whether this member is thought to lead.
+    pub(super) fn is_leader(&self, member: ReplicaId) -> bool {
+        self.route.leader == Some(member)
+    }
+
+    /// A member has answered as only a leader does.
+    pub(super) fn note_leader(&mut self, member: ReplicaId) {
+        self.route.leader.get_or_insert(member);
     }
 
     pub(super) fn is_led_here(&self) -> bool {

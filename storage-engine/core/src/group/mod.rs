@@ -11,6 +11,7 @@ mod cut;
 mod early_ack;
 mod external;
 mod flatten;
+mod follower_read;
 mod free_space;
 mod hold;
 mod leader_transfer;
@@ -190,6 +191,7 @@ pub(crate) struct Group {
     persists: VecDeque<Persist>,
     lease: lease::Lease,
     reads: read::Reads,
+    completeness: follower_read::Completeness,
     outboxes: BTreeMap<ReplicaId, outbox::Outbox>,
     fetches: BTreeMap<u64, outbox::Fetch>,
     fetch_last: u64,
@@ -354,6 +356,7 @@ impl Group {
             persists: VecDeque::new(),
             lease: lease::Lease::default(),
             reads: read::Reads::default(),
+            completeness: follower_read::Completeness::default(),
             outboxes: BTreeMap::new(),
             fetches: BTreeMap::new(),
             fetch_last: 0,
@@ -504,6 +507,7 @@ impl Group {
             shared.report(Report::DiskFailed(reason));
             return;
         }
+        self.note_first_append(&wire);
         self.hold_commit_back(&mut wire);
         self.cut_to_what_fits(shared, &mut wire);
         self.note_response(shared, &wire);

@@ -113,7 +113,7 @@ impl Group {
         if matches!(query, Query::Blocks { snapshot: None, .. }) {
             shared.throttle.volume_read(shared.now);
         }
-        if self.serves_snapshot_alone(query) {
+        if self.serves_snapshot_alone(shared, origin, query) {
             return self.answer(shared, origin, query, self.applied);
         }
         let may_read_early = self.is_leader() && mutated!(shared.seeded, ReadsBeforeOwnTerm);
@@ -149,14 +149,6 @@ impl Group {
         self.node.read_index(token.to_le_bytes().to_vec());
     }
 
-    /// Whether a replica without a leader answers a read. A snapshot never changes, so whoever has it needs no quorum to read it.
-    fn serves_snapshot_alone(&self, query: Query) -> bool {
-        let (Query::Blocks { snapshot, .. } | Query::Status { snapshot, .. }) = query else {
-            return false;
-        };
-        self.leader().is_none() && snapshot.is_some_and(|snapshot| self.map.snapshot(snapshot).is_some())
-    }
-
     /// Where blocks are, with their checksums: if they may be read under the lease, and are data in one place.
     pub(crate) fn locate(&self, shared: &Shared, lba: Lba, blocks: usize) -> Option<(DiskBlock, &[u32])> {
         let is_current: bool = self
@@ -184,6 +176,13 @@ impl Group {
             // A gateway that waits in vain asks again: its answers would pile up before a link that is slow.
             Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if shared.is_link_full(disk)) => {
                 shared.reply(self.spec.group, origin, GatewayResult::Retry);
+            }
+            Query::Blocks { .. } if origin.is_background() => {
+                let group: GroupId = self.spec.group;
+                if shared.latency.is_stalled(shared.now) {
+                    return shared.reply(group, origin, GatewayResult::Retry);
+                }
+                shared.background.push(MapRead { group, origin, query }, shared.now);
             }
             // Or before a disk that is stalled.
             Query::Blocks { .. } if shared.reading.waiting() > 0 && shared.latency.is_stalled(shared.now) => {
@@ -375,6 +374,7 @@ impl Group {
         let bytes: u64 = places.iter().map(|place| place.run.count * BLOCK_BYTES).sum();
         let missing = places.len();
         places.sort_unstable_by_key(|place| place.run.block);
+        let is_background: bool = matches!(reader, Reader::Client(origin) if origin.is_background());
         let reads = join_reads(&places, |block| shared.segments.segment_of(block));
         let gathering = Gathering {
             reader,
@@ -403,7 +403,11 @@ impl Group {
             };
             #[allow(clippy::cast_possible_truncation, reason = "at most 1 MiB")]
             let length = ((blocks.end - blocks.start) * BLOCK_BYTES) as u32;
-            shared.read_for_client(blocks.start * BLOCK_BYTES, length, purpose);
+            if is_background {
+                shared.read_in_background(blocks.start * BLOCK_BYTES, length, purpose);
+            } else {
+                shared.read_for_client(blocks.start * BLOCK_BYTES, length, purpose);
+            }
         }
         count
     }

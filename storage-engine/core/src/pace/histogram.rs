@@ -1,11 +1,11 @@
-//! A histogram of recent latencies, accurate to an eighth of their value.
+//! A histogram of recent latencies, accurate to 1/32 of their value.
 
 use std::time::Duration;
 
 /// Buckets for each doubling.
-const STEPS: u32 = 8;
+const STEPS: u32 = 32;
 /// Enough for all microseconds that 32 bits count.
-const BUCKETS: usize = 30 * STEPS as usize;
+const BUCKETS: usize = 28 * STEPS as usize;
 /// With so many samples all counts are halved, so that the last few thousand decide: some dozens of them are above the 99th percentile.
 const SAMPLES_MAX: u32 = 4096;
 
@@ -57,12 +57,12 @@ mod tests {
     fn the_percentile_is_close_passes_over_outliers_and_forgets() {
         let mut histogram: Histogram = Histogram::default();
         assert_eq!(histogram.p99(), None);
-        for took in [3_000_000, 70_000, 1023, 1024, 9].map(Duration::from_micros) {
+        for took in [3_000_000, 70_000, 1023, 1024, 33].map(Duration::from_micros) {
             (0..8 * SAMPLES_MAX).for_each(|_| histogram.add(took));
             histogram.add(Duration::MAX);
             histogram.add(Duration::ZERO);
             let found: Duration = histogram.p99().unwrap();
-            assert!(took < found && found <= took * 9 / 8, "{found:?} for {took:?}");
+            assert!(took < found && found <= took * 33 / 32, "{found:?} for {took:?}");
         }
     }
 }

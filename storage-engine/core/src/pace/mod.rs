@@ -6,6 +6,7 @@
 //!
 //! The rate is a configured maximum. Below it, [`throttle`] adapts to client latency, and also covers what the disk sends.
 
+mod background;
 mod histogram;
 pub(crate) mod throttle;
 

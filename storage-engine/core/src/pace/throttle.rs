@@ -11,12 +11,17 @@
 //! calm. But a rebuild takes hours, and workloads change. If clients slow down for their own reasons, the rate falls. At a low rate
 //! there are pauses between portions, requests in those pauses are calm, and the baseline follows them. It never follows the latency
 //! that the rebuild itself causes.
+//!
+//! # Background reads
+//! They have their own rate ([`super::background`]), by the same baseline. They are not clients, and no request beside them is calm.
+//! Their threshold is the lower one, so they give way to a rebuild, too.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 
+use super::background::BackgroundRate;
 use super::histogram::Histogram;
 use crate::time::Timestamp;
 
@@ -71,6 +76,9 @@ pub(crate) struct Throttle {
     volumes_idle_from: Timestamp,
     /// In the order in which they came.
     waiting: VecDeque<GroupId>,
+    /// When a rebuild last moved anything.
+    moved_at: Timestamp,
+    background: BackgroundRate,
 }
 
 impl Throttle {
@@ -82,6 +90,7 @@ impl Throttle {
         }
         latencies.all += 1;
         latencies.slow += u64::from(took > latencies.mark);
+        self.background.served(kind as usize, took);
         self.idle_from = now.after(IDLE_AFTER);
         if !matches!(kind, Kind::Read) {
             self.volumes_idle_from = self.idle_from;
@@ -114,7 +123,7 @@ impl Throttle {
         let is_felt: bool = self.latencies.iter().any(|kind| kind.slow * 100 > kind.all);
         // A rate of which less than half is used has not been tried.
         let is_tried: bool = self.time_for(self.window_bytes) >= WINDOW / 2;
-        if now.since(self.calm_from) >= FORGOTTEN_AFTER {
+        if now.since(self.moved_at) >= FORGOTTEN_AFTER {
             self.rate_gained = 0;
         } else if is_felt {
             self.rate_gained = (self.rate() / 2).saturating_sub(RATE_MIN);
@@ -122,8 +131,11 @@ impl Throttle {
             self.rate_gained += RATE_STEP;
         }
         self.window_bytes = 0;
-        for kind in self.latencies.iter_mut().filter(|kind| kind.all > 0) {
-            (kind.mark, kind.all, kind.slow) = (kind.calm.p99().unwrap_or_default() * 3 / 2, 0, 0);
+        self.background.end_window(now, WINDOW);
+        for (number, kind) in self.latencies.iter_mut().enumerate().filter(|(_, kind)| kind.all > 0) {
+            let baseline: Duration = kind.calm.p99().unwrap_or_default();
+            (kind.mark, kind.all, kind.slow) = (baseline * 3 / 2, 0, 0);
+            self.background.set_baseline(number, baseline);
         }
     }
 
@@ -141,10 +153,23 @@ impl Throttle {
 
     /// Something is moved, of which so many bytes are paid for with time.
     pub(crate) fn moved(&mut self, now: Timestamp, bytes: u64) {
-        self.calm_from = now.after(CALM_AFTER);
+        (self.moved_at, self.calm_from) = (now, now.after(CALM_AFTER));
         if bytes > 0 && self.has_clients(now) {
             self.window_bytes += bytes;
             self.ready = self.ready.max(now).after(self.time_for(bytes));
+        }
+    }
+
+    /// When the next background read may start.
+    pub(crate) const fn background_ready(&self) -> Timestamp {
+        self.background.ready()
+    }
+
+    /// One of so many bytes starts.
+    pub(crate) fn background_read(&mut self, now: Timestamp, bytes: u64) {
+        self.calm_from = now.after(CALM_AFTER);
+        if self.has_clients(now) {
+            self.background.charge(now, bytes);
         }
     }
 

@@ -30,6 +30,8 @@ pub(crate) enum Opener {
     Client(ClientId),
     /// One that reads, and can do nothing else.
     Reader,
+    /// One that reads a snapshot, and gives way to other clients.
+    Background,
 }
 
 /// The volume's name in the name of an export, and who opens it.
@@ -40,12 +42,15 @@ pub(crate) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
     if rest == "access=read" {
         return Ok((volume, Opener::Reader));
     }
+    if rest == "priority=background" {
+        return Ok((volume, Opener::Background));
+    }
     let parts = rest
         .strip_prefix("client=")
         .and_then(|rest| rest.split_once(",generation="));
     let Some((client, generation)) = parts else {
         return Err(format!(
-            "'{rest}' after the volume's name is neither 'client=NAME,generation=NUMBER' nor 'access=read'"
+            "'{rest}' after the volume's name is not 'client=NAME,generation=NUMBER', 'access=read' or 'priority=background'"
         ));
     };
     let generation: u64 = generation

@@ -187,6 +187,11 @@ impl<'a> Lookups<'a> {
             return Err(LookupRefusal::Refused("no disk of this engine serves now".to_owned()).into());
         }
         let cipher = current_cipher(self.engine, &catalogue, volume).await?;
+        if opener == Opener::Background && snapshot.is_none() {
+            let reason: String =
+                format!("'priority=background' is for snapshots, and '{name}' is a volume: read '{name}@SNAPSHOT'");
+            return Err(LookupRefusal::Refused(reason).into());
+        }
         let mut client = None;
         if let Opener::Client(named) = opener {
             client = Some(named);
@@ -201,7 +206,7 @@ impl<'a> Lookups<'a> {
             volume: volume.clone(),
             cipher,
             client,
-            portable: (opener != Opener::Anybody).then(|| export.to_owned()),
+            portable: matches!(opener, Opener::Client(_) | Opener::Reader).then(|| export.to_owned()),
         });
         Ok(match snapshot {
             Some(snapshot) => DeviceInfo {
@@ -210,6 +215,7 @@ impl<'a> Lookups<'a> {
                 size_bytes: snapshot.size_bytes,
                 read_only: true,
                 snapshot: Some(snapshot.id),
+                background: opener == Opener::Background,
             },
             None => DeviceInfo {
                 name: volume.name.clone(),
@@ -217,6 +223,7 @@ impl<'a> Lookups<'a> {
                 size_bytes: volume.size_bytes,
                 read_only: opener == Opener::Reader,
                 snapshot: None,
+                background: false,
             },
         })
     }

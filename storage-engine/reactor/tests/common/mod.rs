@@ -153,6 +153,7 @@ pub fn info() -> DeviceInfo {
         size_bytes: 4 << 20,
         read_only: false,
         snapshot: None,
+        background: false,
     }
 }
 

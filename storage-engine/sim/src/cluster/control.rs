@@ -19,6 +19,14 @@ use crate::node::DeviceResult;
 /// After so many tenths of a second a replica that is behind is behind for want of room, if it has none.
 const FIT_AFTER: usize = 300;
 
+/// Who opens a device.
+#[derive(Clone, Copy)]
+enum Opener {
+    Anybody,
+    Client(ClientId),
+    Background,
+}
+
 impl Cluster {
     fn next_name(&mut self) -> u64 {
         self.names_last += 1;
@@ -161,7 +169,7 @@ impl Cluster {
 
     /// Opens a volume for a client that named itself, as a connection that was let in: the volume is the client's.
     pub fn open_named(&mut self, number: usize, spec: &GroupSpec, client: ClientId) -> DeviceId {
-        self.open_for(number, spec, spec.size_blocks, None, Some(client))
+        self.open_for(number, spec, spec.size_blocks, None, Opener::Client(client))
     }
 
     /// Opens a snapshot of a volume, or the volume as it is, of so many blocks.
@@ -172,7 +180,18 @@ impl Cluster {
         size_blocks: u64,
         snapshot: Option<SnapshotId>,
     ) -> DeviceId {
-        self.open_for(number, spec, size_blocks, snapshot, None)
+        self.open_for(number, spec, size_blocks, snapshot, Opener::Anybody)
+    }
+
+    /// Opens a snapshot for reads that give way to clients.
+    pub fn open_in_background(
+        &mut self,
+        number: usize,
+        spec: &GroupSpec,
+        size_blocks: u64,
+        snapshot: SnapshotId,
+    ) -> DeviceId {
+        self.open_for(number, spec, size_blocks, Some(snapshot), Opener::Background)
     }
 
     fn open_for(
@@ -181,8 +200,12 @@ impl Cluster {
         spec: &GroupSpec,
         size_blocks: u64,
         snapshot: Option<SnapshotId>,
-        client: Option<ClientId>,
+        opener: Opener,
     ) -> DeviceId {
+        let client: Option<ClientId> = match opener {
+            Opener::Client(client) => Some(client),
+            Opener::Anybody | Opener::Background => None,
+        };
         let device = DeviceId(self.next_name());
         let info = DeviceInfo {
             name: format!("volume-{}", spec.group),
@@ -190,6 +213,7 @@ impl Cluster {
             size_bytes: size_blocks * BLOCK_BYTES,
             read_only: snapshot.is_some(),
             snapshot,
+            background: matches!(opener, Opener::Background),
         };
         let cipher = self.cipher_of(spec.group);
         self.nodes[number].open_devices.insert(device);

@@ -212,7 +212,13 @@ impl ScenarioRun<'_> {
         let first = self.rng.below(kept.cut.len() / 8) * 8;
         let id = kept.id;
         let spec = self.users[volume].load.spec.clone();
-        let device = self.cluster.open_as(node, &spec, kept.cut.len() / 8, Some(id));
+        let blocks: u64 = kept.cut.len() / 8;
+        // By the address, which is drawn anyway.
+        let device: DeviceId = if first.is_multiple_of(16) {
+            self.cluster.open_in_background(node, &spec, blocks, id)
+        } else {
+            self.cluster.open_as(node, &spec, blocks, Some(id))
+        };
         let tag = self.cluster.submit(node, device, read_of(first, kept.cut.len()));
         Some(Reading {
             id,
@@ -281,7 +287,12 @@ impl ScenarioRun<'_> {
         let mut state = std::mem::take(&mut self.snapshots[volume]);
         let spec = self.users[volume].load.spec.clone();
         for kept in &mut state.kept {
-            let device = self.cluster.open_as(node, &spec, kept.cut.len() / 8, Some(kept.id));
+            let blocks: u64 = kept.cut.len() / 8;
+            let device: DeviceId = if kept.id.get().is_multiple_of(2) {
+                self.cluster.open_in_background(node, &spec, blocks, kept.id)
+            } else {
+                self.cluster.open_as(node, &spec, blocks, Some(kept.id))
+            };
             for first in (0..kept.cut.len()).step_by(usize::try_from(READ_SECTORS).unwrap()) {
                 let reply = self.cluster.call(node, device, read_of(first, kept.cut.len()));
                 let values = values_of(&read_bytes(reply), first);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_core::SNAPSHOTS_MAX;
-use cairn_core::event::{Command, Member, MemberChange};
+use cairn_core::event::{Command, DeviceId, Member, MemberChange};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, disk_id, node_id, read_bytes};
 use cairn_sim::workload::Workload;
 
@@ -222,6 +222,47 @@ fn snapshots_are_part_of_the_state() {
             assert_eq!(stage.cluster.status(number, VOLUME).snapshots, 3, "node {number}");
         }
         stage.verify();
+    }
+}
+
+/// The leader merges the snapshot away while it sends the state, and the follower is cut off before it hears of the deletion.
+#[test]
+fn a_snapshot_that_was_deleted_during_the_transfer_is_never_read_incomplete() {
+    let mut setup: Setup = setup(744);
+    setup.limits.catch_up_rate = 2 << 20;
+    let mut stage: Stage = Stage::new(setup, 2000);
+    let (group, snapshot, leader, follower) = (VOLUME, SnapshotId(1), stage.leader, stage.follower);
+    stage.leave_behind();
+    stage
+        .cluster
+        .command(leader, Command::CreateSnapshot { group, snapshot })
+        .unwrap();
+    stage.load.run(&mut stage.cluster, 3 * SECOND);
+    stage.load.drain(&mut stage.cluster, 10 * SECOND);
+    let (offset, length): (u64, u32) = (1700 * 4096, 1 << 20);
+    let device: DeviceId = stage.cluster.open_as(leader, &stage.spec, 2000, Some(snapshot));
+    let whole: Bytes = read_bytes(stage.cluster.call(leader, device, BlockOp::Read { offset, length }));
+    stage.cluster.start(follower);
+    stage.await_receiving();
+    let cluster: &mut Cluster = &mut stage.cluster;
+    cluster
+        .command(leader, Command::DeleteSnapshot { group, snapshot })
+        .unwrap();
+    let has_it = |cluster: &Cluster| {
+        let map = cluster.nodes[follower].core.as_ref().and_then(|core| core.map(VOLUME));
+        map.is_some_and(|map| map.snapshot(snapshot).is_some())
+    };
+    assert!(cluster.run_until(Duration::from_secs(30), has_it));
+    cluster.isolate(follower);
+    let devices: [DeviceId; 2] = [
+        cluster.open_in_background(follower, &stage.spec, 2000, snapshot),
+        cluster.open_as(follower, &stage.spec, 2000, Some(snapshot)),
+    ];
+    for device in devices {
+        let tag = cluster.submit(follower, device, BlockOp::Read { offset, length });
+        cluster.run(Duration::from_secs(5));
+        let read: Option<Bytes> = cluster.take_reply(follower, device, tag).map(read_bytes);
+        assert!(read.is_none_or(|read| read == whole));
     }
 }
 

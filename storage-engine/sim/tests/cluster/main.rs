@@ -11,6 +11,7 @@
     reason = "a test"
 )]
 
+mod background;
 mod catch_up;
 mod catch_up_state;
 mod checkpoints;

@@ -40,8 +40,9 @@
 //! longer visible there, and discards their data.
 //!
 //! *A snapshot deleted after `s`* may be partly merged away when it is read. The follower's copy is then incomplete until it applies
-//! the deletion, but no client can read it meanwhile. Only a leader that has applied an entry of its own term serves reads. The
-//! deletion was committed before the portion was read, so it precedes that entry in the log of every later leader.
+//! the deletion, but no client can read it meanwhile. A leader serves reads only once it has applied an entry of its own term. The
+//! deletion was committed before the portion was read, so it precedes that entry in the log of every later leader. `follower_read` has
+//! the argument for other replicas.
 //!
 //! # Why no acknowledged write is lost, and no replica votes or leads on a partial state
 //! 1. *Until `StageDone`, the replica is unchanged.* It keeps its log, term, vote and map, and uses them to vote and to acknowledge.

@@ -30,6 +30,7 @@ impl MemoryDevice {
             size_bytes,
             read_only: false,
             snapshot: None,
+            background: false,
         };
         let length = usize::try_from(size_bytes).unwrap();
         Self {

@@ -100,7 +100,12 @@ impl ScenarioRun<'_> {
                 {
                     self.cluster.close(user.node, device);
                 }
-                let device = self.cluster.open_as(user.node, &clone.spec, blocks, snapshot);
+                let device: DeviceId = match snapshot.filter(|_| user.node % 2 == 1) {
+                    Some(snapshot) => self
+                        .cluster
+                        .open_in_background(user.node, &clone.spec, blocks, snapshot),
+                    None => self.cluster.open_as(user.node, &clone.spec, blocks, snapshot),
+                };
                 user.device = Some((device, life, snapshot));
                 device
             }

@@ -1,0 +1,172 @@
+//! Background reads of a snapshot, such as a backup's: sent in small parts to a follower, which serves them as its throttle allows.
+//!
+//! A follower serves no client's reads, and a write needs only a quorum, so clients feel it least there. The local replica is
+//! preferred, and the leader is the last choice. A replica that refuses, or delivers nothing, is passed over for a while. Followers of
+//! earlier releases always refuse.
+//!
+//! These parts share nothing with a client's but their completion. They are never `sent` or `unsent` for [`super::route`], so a slow
+//! or dead source causes no failover, which would delay the writes of the same gateway.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use cairn_api::block::BlockError;
+use cairn_api::ids::{DiskId, ReplicaId};
+use cairn_api::units::Lba;
+use cairn_format::peer::{BACKGROUND_REQUEST, GatewayOp, GatewayResult};
+
+use super::plan::RequestPiece;
+use super::{Client, Gateway, Part, PartKind, SentRequest};
+use crate::disk::Shared;
+use crate::event::Member;
+use crate::time::Timestamp;
+
+/// Blocks of one part: a client may have to wait for a whole one.
+const PART_BLOCKS: u32 = 16;
+/// Parts in flight: 2 MiB, which keep an idle disk busy.
+const WINDOW: usize = 32;
+/// For so long a replica that refused is passed over. It may just not have applied the snapshot yet.
+const REFUSED_PAUSE: Duration = Duration::from_millis(500);
+/// The same, if it did not deliver.
+const SILENT_PAUSE: Duration = Duration::from_secs(10);
+/// The pause after `Retry`.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// How often the time for a part doubles, so that slow disks are read in the end.
+const DOUBLINGS_MAX: u32 = 4;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Background {
+    unsent: VecDeque<u64>,
+    /// Parts by the numbers of their requests, and so by age.
+    sent: BTreeMap<u64, (u64, SentRequest)>,
+    /// Replicas that are passed over, and until when.
+    avoided: BTreeMap<ReplicaId, Timestamp>,
+    not_before: Timestamp,
+    /// Since when there have been only `Retry` replies.
+    retrying_since: Option<Timestamp>,
+    doublings: u32,
+}
+
+impl Background {
+    pub(super) fn push(&mut self, part: u64) {
+        self.unsent.push_back(part);
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        !self.unsent.is_empty() || !self.sent.is_empty()
+    }
+
+    /// What was sent to this disk will not be answered.
+    pub(super) fn recall(&mut self, disk: DiskId) {
+        self.sent.retain(|_, (part, sent)| {
+            if sent.disk == disk {
+                self.unsent.push_front(*part);
+            }
+            sent.disk != disk
+        });
+    }
+}
+
+/// Cuts a read into parts for the background.
+pub(super) fn cut(part: &PartKind) -> Vec<PartKind> {
+    let PartKind::Blocks(RequestPiece::Read { lba, blocks, snapshot }) = *part else {
+        return vec![part.clone()];
+    };
+    let from = |skipped: u32| RequestPiece::Read {
+        lba: Lba(lba.0 + u64::from(skipped)),
+        blocks: (blocks - skipped).min(PART_BLOCKS),
+        snapshot,
+    };
+    (0..blocks)
+        .step_by(PART_BLOCKS as usize)
+        .map(from)
+        .map(PartKind::Blocks)
+        .collect()
+}
+
+impl Gateway {
+    /// Sends as many parts as the window allows.
+    pub(super) fn send_background(&mut self, shared: &mut Shared) {
+        while let Some(&part) = self.background.unsent.front() {
+            let Some(op) = self.wanted_read(part) else {
+                self.background.unsent.pop_front();
+                self.end_part(shared, part, GatewayResult::Failed(BlockError::ShuttingDown));
+                continue;
+            };
+            if self.background.sent.len() >= WINDOW || shared.now < self.background.not_before {
+                return;
+            }
+            let source: Option<Member> = self.source(shared);
+            let Some(sent) = source.and_then(|to| self.send_to(shared, to, op, BACKGROUND_REQUEST)) else {
+                return;
+            };
+            self.background.unsent.pop_front();
+            self.background.sent.insert(sent.request, (part, sent));
+        }
+    }
+
+    /// The request for a part, unless its reader is gone.
+    fn wanted_read(&self, part: u64) -> Option<GatewayOp> {
+        let part: &Part = self.parts.get(part)?;
+        match (self.operations.get(part.operation)?.client, &part.piece) {
+            (Client::Device(device, _), &PartKind::Blocks(RequestPiece::Read { lba, blocks, snapshot })) => {
+                (self.devices.contains_key(&device)).then_some(GatewayOp::Read { lba, blocks, snapshot })
+            }
+            _ => None,
+        }
+    }
+
+    /// The replica to read from. Those that were silent are tried again early if there is no other.
+    fn source(&self, shared: &Shared) -> Option<Member> {
+        let is_local = |member: &Member| member.disk == shared.config.disk;
+        let avoided_until = |member: &Member| {
+            let until: Option<Timestamp> = self.background.avoided.get(&member.replica).copied();
+            until.filter(|until| *until > shared.now)
+        };
+        let voters = self.voters.iter().copied();
+        voters
+            .filter(|member| is_local(member) || shared.links.is_up(member.disk))
+            .min_by_key(|member| (avoided_until(member), self.is_leader(member.replica), !is_local(member)))
+    }
+
+    /// A replica's reply to a part.
+    pub(super) fn background_reply(&mut self, shared: &mut Shared, request: u64, result: GatewayResult) {
+        let state: &mut Background = &mut self.background;
+        let Some((part, sent)) = state.sent.remove(&request) else {
+            return;
+        };
+        match result {
+            GatewayResult::Read(_) | GatewayResult::Failed(_) => {
+                (state.retrying_since, state.doublings) = (None, 0);
+                return self.end_part(shared, part, result);
+            }
+            GatewayResult::NotLeader { .. } => {
+                state.avoided.insert(sent.to, shared.now.after(REFUSED_PAUSE));
+            }
+            _ => {
+                let since: Timestamp = *state.retrying_since.get_or_insert(shared.now);
+                if shared.now.since(since) > shared.config.timing.request_timeout {
+                    state.retrying_since = None;
+                    state.avoided.insert(sent.to, shared.now.after(SILENT_PAUSE));
+                }
+            }
+        }
+        state.unsent.push_front(part);
+        state.not_before = shared.now.after(RETRY_PAUSE);
+    }
+
+    /// Gives up on a replica that has not answered in time.
+    pub(super) fn check_background(&mut self, shared: &Shared) {
+        let state: &mut Background = &mut self.background;
+        state.avoided.retain(|_, until| *until > shared.now);
+        let timeout: Duration = shared.config.timing.request_timeout * (1 << state.doublings);
+        if let Some(&(_, oldest)) = state.sent.values().next()
+            && shared.now.since(oldest.at) > timeout
+        {
+            state.doublings = (state.doublings + 1).min(DOUBLINGS_MAX);
+            state.avoided.insert(oldest.to, shared.now.after(SILENT_PAUSE));
+            state.recall(oldest.disk);
+        }
+    }
+}

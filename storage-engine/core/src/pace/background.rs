@@ -1,0 +1,160 @@
+//! The rate of background reads, such as a backup's: the rebuild throttle's AIMD, with a lower threshold and a lower minimum.
+//!
+//! The goal is that clients' 99th percentile stays within 1.2 times its baseline: at most 1% of their requests may be slower than
+//! that. So close to the baseline, a single window exceeds 1% by chance all the time, and halving the rate for each would starve
+//! harmless reads. Each kind of request therefore has a *credit*: it gains one for every hundred requests, and loses one for every slow
+//! request. The rate is halved only when a window exceeds 1% and the credit is used up, and grows only while no credit is negative.
+//! Over many windows, the share of slow requests is then at most 1%, unless even [`RATE_MIN`] is too much.
+//!
+//! Until it is first halved, the rate doubles instead of growing by steps, so that a short backup is not spent on finding it.
+
+use std::time::Duration;
+
+use crate::time::Timestamp;
+
+/// Bytes a second that are read whatever clients feel, so that a backup ends.
+const RATE_MIN: u64 = 1 << 20;
+/// Bytes a second at the start, and more after each window that allows it.
+const RATE_STEP: u64 = 4 << 20;
+/// What a slow request costs. Every request earns 1.
+const SLOW_COST: i64 = 100;
+/// The bounds of a credit: how many slow requests a quiet past excuses, and how many must be made up for.
+const CREDIT_MAX: i64 = 32 * SLOW_COST;
+const CREDIT_MIN: i64 = -8 * SLOW_COST;
+/// When nothing was read for so long, the rate starts again.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
+
+/// What one kind of client request has felt.
+#[derive(Clone, Copy, Debug, Default)]
+struct Account {
+    /// What takes longer is slow.
+    threshold: Duration,
+    /// What this window has earned, less what it has cost.
+    balance: i64,
+    credit: i64,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct BackgroundRate {
+    accounts: [Account; 3],
+    bytes_per_s: u64,
+    was_halved: bool,
+    window_bytes: u64,
+    /// When the next read may start.
+    ready: Timestamp,
+}
+
+impl Default for BackgroundRate {
+    fn default() -> Self {
+        Self {
+            accounts: [Account::default(); 3],
+            bytes_per_s: RATE_STEP,
+            was_halved: false,
+            window_bytes: 0,
+            ready: Timestamp::default(),
+        }
+    }
+}
+
+impl BackgroundRate {
+    /// A client's request of the kind with this number has ended.
+    pub(super) fn served(&mut self, kind: usize, took: Duration) {
+        let account: &mut Account = &mut self.accounts[kind];
+        account.balance += if took > account.threshold { 1 - SLOW_COST } else { 1 };
+    }
+
+    /// The baseline of a kind is this, as its histogram rounds it up. The threshold is below the goal, to allow for that rounding and
+    /// for the slow requests that [`CREDIT_MIN`] forgives.
+    pub(super) fn set_baseline(&mut self, kind: usize, p99: Duration) {
+        self.accounts[kind].threshold = p99 * 9 / 8;
+    }
+
+    /// A window of this length has ended.
+    pub(super) fn end_window(&mut self, now: Timestamp, window: Duration) {
+        let (mut is_felt, mut is_in_debt): (bool, bool) = (false, false);
+        for account in &mut self.accounts {
+            let balance: i64 = std::mem::take(&mut account.balance);
+            // Requests of a kind that has ceased repay nothing, and feel nothing.
+            let earned: i64 = if balance == 0 && account.credit < 0 {
+                SLOW_COST
+            } else {
+                balance
+            };
+            account.credit = (account.credit + earned).clamp(CREDIT_MIN, CREDIT_MAX);
+            is_felt |= balance < 0 && account.credit < 0;
+            is_in_debt |= account.credit < 0;
+        }
+        // A rate of which less than half is used has not been tried.
+        let is_tried: bool = self.time_for(self.window_bytes) >= window / 2;
+        self.window_bytes = 0;
+        if now.since(self.ready) >= FORGOTTEN_AFTER {
+            self.accounts.iter_mut().for_each(|account| account.credit = 0);
+            (self.bytes_per_s, self.was_halved) = (RATE_STEP, false);
+        } else if is_felt {
+            (self.bytes_per_s, self.was_halved) = ((self.bytes_per_s / 2).max(RATE_MIN), true);
+        } else if is_tried && !is_in_debt {
+            let step_max: u64 = if self.was_halved { RATE_STEP } else { u64::MAX };
+            self.bytes_per_s += self.bytes_per_s.min(step_max);
+        }
+    }
+
+    fn time_for(&self, bytes: u64) -> Duration {
+        Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_s)
+    }
+
+    pub(super) const fn ready(&self) -> Timestamp {
+        self.ready
+    }
+
+    /// A read of so many bytes starts among clients.
+    pub(super) fn charge(&mut self, now: Timestamp, bytes: u64) {
+        self.window_bytes += bytes;
+        self.ready = self.ready.max(now).after(self.time_for(bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WINDOW: Duration = Duration::from_millis(250);
+
+    /// Runs 400 windows of 250 requests, each slow with a chance per thousand that depends on the rate in MiB/s. The reader takes
+    /// at most 512 MiB/s. Gives the mean rate, and the slow requests per thousand.
+    fn run(slow_per_thousand: impl Fn(u64) -> u64) -> (u64, u64) {
+        let mut rate: BackgroundRate = BackgroundRate::default();
+        rate.set_baseline(0, Duration::from_millis(1));
+        let (mut now, mut random, mut mib_sum, mut slow): (Timestamp, u64, u64, u64) = (Timestamp::default(), 1, 0, 0);
+        for _ in 0..400 {
+            let mib: u64 = (rate.bytes_per_s >> 20).min(512);
+            rate.charge(now, (mib << 20) / 4);
+            for _ in 0..250 {
+                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                let is_slow: bool = (random >> 33) % 1000 < slow_per_thousand(mib);
+                rate.served(0, Duration::from_millis(if is_slow { 2 } else { 1 }));
+                slow += u64::from(is_slow);
+            }
+            (now, mib_sum) = (now.after(WINDOW), mib_sum + mib);
+            rate.end_window(now, WINDOW);
+        }
+        (mib_sum / 400, slow / 100)
+    }
+
+    #[test]
+    fn slow_requests_that_happen_anyway_do_not_hold_reads_back() {
+        let (mib, _): (u64, u64) = run(|_| 7);
+        assert!(mib > 300, "{mib} MiB/s");
+    }
+
+    #[test]
+    fn the_rate_settles_where_one_request_in_a_hundred_is_slow() {
+        let (mib, slow): (u64, u64) = run(|mib| 2 + mib / 8);
+        assert!((40..=72).contains(&mib) && slow <= 10, "{mib} MiB/s, {slow} slow");
+    }
+
+    #[test]
+    fn reads_go_on_however_slow_clients_are() {
+        assert_eq!(run(|_| 500).0, 1);
+    }
+}
