@@ -16,7 +16,7 @@ use tonic::Status;
 /// The class parameter, and the key in a volume's context.
 pub(crate) const SECTOR_SIZE: &str = "sectorSize";
 /// The volume's label.
-pub(crate) const LABEL: &str = "cairn.storage/sector-size";
+pub(crate) const LABEL: &str = cairn_backup::SECTOR_SIZE_LABEL;
 
 /// Ordered by size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Hold, Manifest, Order, Repository, Targets, restore};
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use super::jobs::Jobs;
@@ -124,30 +125,30 @@ impl Backups {
             .map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// A backup that is not known to be damaged, whether its volume was encrypted, and its sector size. The check lists the repository's
-    /// packs, which may take longer than the provisioner waits. Then the restore begins without its result, and reports damage when it reads.
+    /// A backup that is not known to be damaged, whether its volume was encrypted, and its sector size. The check of a very large one may
+    /// take longer than the provisioner waits. Then the restore begins without its result, and reports damage when it reads.
     pub(super) async fn find(&self, path: &BackupPath) -> Result<(BackupId, bool, SectorSize), Status> {
-        let (id, manifest): (BackupId, Manifest) = self
-            .ask(path, |_, repository, path| {
-                let id: BackupId = path.find(repository)?;
-                repository.manifest(&id).map(|manifest| (id, manifest))
-            })
-            .await?;
-        let sector_size: SectorSize = SectorSize::of_label(manifest.subject.labels.get(sector::LABEL));
-        let found: (BackupId, bool, SectorSize) = (id.clone(), manifest.subject.encrypted, sector_size);
-        let check = self.ask(path, move |_, repository, path| {
+        let (tell, told) = oneshot::channel::<(BackupId, bool, SectorSize)>();
+        let check = tokio::task::spawn_blocking(self.job(path, move |_, repository, path| {
+            let id: BackupId = path.find(repository)?;
+            let manifest: Manifest = repository.manifest(&id)?;
+            let sector_size: SectorSize = SectorSize::of_label(manifest.subject.labels.get(sector::LABEL));
+            // The caller may have given up.
+            let _ = tell.send((id.clone(), manifest.subject.encrypted, sector_size));
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
                     "backup {path} is damaged: {error}; bring back a copy of that, or take another backup"
                 ))),
                 checked => checked,
             }
-        });
+        }));
+        // Nothing is told only if the job has failed.
+        let found: Option<(BackupId, bool, SectorSize)> = told.await.ok();
         match tokio::time::timeout(CHECK_TIME_MAX, check).await {
-            Ok(checked) => checked?,
+            Ok(checked) => checked.map_err(|error| Status::internal(error.to_string()))??,
             Err(_) => tracing::warn!(%path, "restoring before all of the backup's objects were found"),
         }
-        Ok(found)
+        found.ok_or_else(|| Status::internal(format!("the search for backup {path} ended without a result")))
     }
 
     pub(super) async fn describe(&self, path: &BackupPath) -> Result<csi::Snapshot, Status> {

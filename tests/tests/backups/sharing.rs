@@ -1,14 +1,17 @@
 //! Two clusters at one target, and claims that have had two volumes: nothing is chosen for the user.
 
 use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions};
+use cairn_tests::{Cluster, ClusterOptions, Tool};
 use serde_json::{Value, json};
 
 use crate::label;
-use crate::user::{MIB, alone, backup, json, listed, noisy, read, refused};
+use crate::user::{MIB, alone, backup, files, json, listed, noisy, read, refused};
+
+const SECTORS: &str = "cairn.storage/sector-size";
 
 /// Backs a volume up as a schedule does for the claim `shop/db`, and returns the cluster's id.
 fn back_up_claim(cluster: &Cluster, volume: &str, name: &str) -> Result<String> {
@@ -31,6 +34,7 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
             cluster.dir().join("nas").display()
         );
         json(cluster, &add)?;
+        label::set(cluster, "data", SECTORS, "512")?;
         let own: String = back_up_claim(cluster, "data", "monday")?;
         let mut other: String = String::new();
         with_fresh(&options, |lab| {
@@ -60,6 +64,16 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
         let objects: Value = json(cluster, &format!("{claims} --volume data"))?;
         let restored: &str = objects["items"][0]["metadata"]["name"].as_str().context("no volume")?;
         ensure!(read(cluster, restored)? == data);
+        json(cluster, &format!("create {restored} --to nas --name again"))?;
+        let again: Value = json(cluster, &format!("show nas/{restored}"))?;
+        ensure!(again["labels"][SECTORS] == "512", "{again}");
+
+        let older: Vec<PathBuf> = files(&cluster.dir().join("nas/backups/data"));
+        back_up_claim(cluster, "data", "friday")?;
+        let mut newest = files(&cluster.dir().join("nas/backups/data")).into_iter();
+        fs::remove_file(newest.find(|file| !older.contains(file)).context("no new manifest")?)?;
+        let chosen: Tool = backup(cluster, &format!("{claims} --volume data"));
+        refused(chosen, 4, &["data@friday may be the newest"])?;
         fs::remove_dir_all(cluster.dir().join("nas/backups/data"))?;
         refused(backup(cluster, claims), 4, &["data@monday", "is missing", "--volume"])?;
         Ok(())

@@ -6,7 +6,7 @@ use cairn_api::control::Volume;
 use cairn_api::units::ByteSize;
 use cairn_backup::restore::origin_of;
 use cairn_backup::{
-    BackupId, Candidate, Cluster, Error, Filter, KUBERNETES_LABEL, Manifest, Origin, Repository, time_text,
+    BackupId, Candidate, Cluster, Error, Filter, KUBERNETES_LABEL, Manifest, Matches, Origin, Repository, time_text,
 };
 use serde_json::{Value, json};
 
@@ -22,6 +22,7 @@ struct Found {
     id: BackupId,
     origin: Origin,
     data_bytes: u64,
+    labels: BTreeMap<String, String>,
     /// The claim and its PersistentVolume.
     objects: [Value; 2],
 }
@@ -66,6 +67,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         let (name, description): (String, String) = (found.claim().to_owned(), found.describe());
         let Found {
             id,
+            labels,
             objects: [mut claim, mut volume],
             ..
         } = found;
@@ -81,6 +83,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         origin_of(&made)
             .filter(|origin| origin.backup == id)
             .ok_or_else(|| taken(&new))?;
+        cluster.keep_sector_size(&new, &labels).map_err(told)?;
         if !args.no_wait {
             fill(&cluster, &repository, &made, args)?;
         }
@@ -132,15 +135,13 @@ fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>,
 
 /// A volume whose backups are all missing may be any claim's, since only a manifest names the claim. So that is refused, unless the
 /// user has chosen volumes.
-fn check_missing(repository: &Repository, all: &[Candidate], filter: &Filter, is_chosen: bool) -> Result<(), Error> {
+fn check_missing(all: &Matches, is_chosen: bool) -> Result<(), Error> {
     let volumes: BTreeSet<(&str, u64)> = all
+        .candidates
         .iter()
         .filter_map(|one| Some(one.origin.as_ref()?.volume()))
         .collect();
-    for (id, origin) in repository.missing(None)? {
-        if !filter.admits(&id, Some(&origin)) {
-            continue;
-        }
+    for (id, origin) in &all.missing {
         if !is_chosen && !volumes.contains(&origin.volume()) {
             return Err(Error::Conflict(format!(
                 "backup {id} may be of one of these claims, but its manifest is missing, so nothing is restored: bring that back, delete that backup, or name a volume that is meant with --volume"
@@ -153,11 +154,11 @@ fn check_missing(repository: &Repository, all: &[Candidate], filter: &Filter, is
 
 /// For each volume of the namespace. A backup of one instant counts only if all of its volumes have it.
 fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: bool) -> Result<Vec<Found>, Error> {
-    let all: Vec<Candidate> = repository.candidates(None, filter)?;
-    check_missing(repository, &all, filter, is_chosen)?;
+    let all: Matches = repository.matches(None, filter)?;
+    check_missing(&all, is_chosen)?;
     let mut volumes: BTreeMap<(&str, (&str, u64)), Vec<&BackupId>> = BTreeMap::new();
     let mut names: BTreeSet<[&str; 3]> = BTreeSet::new();
-    for Candidate { id, origin } in &all {
+    for Candidate { id, origin } in &all.candidates {
         let Some(origin) = origin else {
             remark(&format!("warning: {id} is left out: its manifest is damaged"));
             continue;
@@ -200,12 +201,13 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: 
                     volume_id: Some(volume_id),
                     ..filter.clone()
                 };
-                repository.choose(&id.volume, &own)?;
+                repository.choose_among(&all, &id.volume, &own)?;
             }
             found.extend(is_meant.then(|| Found {
                 id: id.clone(),
                 origin: Origin::of(subject),
                 data_bytes: manifest.data_bytes(),
+                labels: subject.labels.clone(),
                 objects,
             }));
             break;

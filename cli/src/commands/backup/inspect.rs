@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_backup::{BackupId, BackupPath, Candidate, Error, Filter, Listed, Manifest, Origin, Repository, now_unix_s};
+use cairn_backup::{
+    BackupId, BackupPath, Candidate, Error, Filter, Listed, Manifest, Matches, Origin, Repository, now_unix_s,
+};
 
 use super::job::{Job, told};
 use crate::error::CliError;
@@ -31,22 +33,17 @@ pub(super) fn list(job: &Job<'_>, path: Option<&BackupPath>, filter: &Filter) ->
 
 fn rows(repository: &Repository, path: &BackupPath, filter: &Filter) -> Result<Vec<ListedBackupView>, Error> {
     let volume: Option<&str> = path.volume.as_deref();
-    for (id, origin) in repository.missing(volume)? {
-        if filter.admits(&id, Some(&origin)) {
-            remark(&format!(
-                "warning: {}/{id} is missing: bring its manifest back, or delete it",
-                path.target
-            ));
-        }
+    let Matches { candidates, missing } = repository.matches(volume, filter)?;
+    for id in missing.keys() {
+        remark(&format!(
+            "warning: {}/{id} is missing: bring its manifest back, or delete it",
+            path.target
+        ));
     }
     let listed: Vec<Listed> = repository.list(volume)?;
     let health: BTreeMap<&BackupId, &Listed> = listed.iter().map(|listed| (&listed.id, listed)).collect();
     let row = |Candidate { id, origin }| Some(ListedBackupView::new(&path.target, health.get(&id)?, origin));
-    Ok(repository
-        .candidates(volume, filter)?
-        .into_iter()
-        .filter_map(row)
-        .collect())
+    Ok(candidates.into_iter().filter_map(row).collect())
 }
 
 /// Where backups of several volumes match, this takes that of the volume that has the name now, and says so.

@@ -41,6 +41,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     {
         return Err(taken(new));
     }
+    cluster.keep_sector_size(new, &manifest.subject.labels).map_err(told)?;
     if manifest.subject.cluster != cluster.id() {
         remark(&format!(
             "{} is a backup of another cluster, {}.",

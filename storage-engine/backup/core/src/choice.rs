@@ -46,6 +46,31 @@ pub struct Candidate {
     pub origin: Option<Origin>,
 }
 
+/// The backups that match a filter, by one listing: each is a candidate or missing.
+#[derive(Debug)]
+pub struct Matches {
+    /// By volume name, and the oldest first.
+    pub candidates: Vec<Candidate>,
+    /// Those that were committed and not deleted, and whose manifests are gone.
+    pub missing: BTreeMap<BackupId, Origin>,
+}
+
+impl Matches {
+    /// A missing backup that would have been chosen instead, or would have made the choice ambiguous.
+    fn missing_rival(&self, volume: &str, chosen: Option<&Candidate>, filter: &Filter) -> Option<&BackupId> {
+        let own: Option<&Origin> = chosen.and_then(|chosen| chosen.origin.as_ref());
+        let is_harmless = |origin: &Origin| {
+            own.is_some_and(|own| {
+                origin == own || filter.name.is_none() && own.volume() == origin.volume() && origin < own
+            })
+        };
+        self.missing
+            .iter()
+            .rfind(|(id, origin)| id.volume == volume && filter.admits(id, Some(origin)) && !is_harmless(origin))
+            .map(|(id, _)| id)
+    }
+}
+
 /// Backups are numbered when they are attempted, and one that is resumed late holds an earlier snapshot than its number says.
 fn order_by_snapshot(candidates: &mut [Candidate]) {
     let mut places: BTreeMap<(String, String, u64), Vec<usize>> = BTreeMap::new();
@@ -77,12 +102,12 @@ fn check_one_instant(namesakes: &[Candidate], remedy: &str) -> Result<()> {
 }
 
 impl Repository {
-    /// The backups of a volume name, or of all, by that name and the oldest first.
-    pub fn candidates(&self, volume: Option<&str>, filter: &Filter) -> Result<Vec<Candidate>> {
+    /// The backups of a volume name, or of all.
+    pub fn matches(&self, volume: Option<&str>, filter: &Filter) -> Result<Matches> {
         let mut origins: BTreeMap<BackupId, Origin> = self.receipts(volume)?;
         let mut all: BTreeSet<BackupId> = self.backups(volume)?;
         all.retain(|id| filter.admits_key(id));
-        // A backup that this listing omits and the next one shows would be neither a candidate nor missing.
+        // A listing may omit what is there.
         for id in origins.keys().filter(|id| filter.admits_key(id)) {
             if !all.contains(id) && self.has_manifest(id)? {
                 all.insert(id.clone());
@@ -105,13 +130,21 @@ impl Repository {
             .filter(|candidate| filter.admits(&candidate.id, candidate.origin.as_ref()))
             .collect();
         order_by_snapshot(&mut candidates);
-        Ok(candidates)
+        origins.retain(|id, origin| filter.admits(id, Some(origin)));
+        let missing: BTreeMap<BackupId, Origin> = self.undeleted(volume, origins)?;
+        Ok(Matches { candidates, missing })
     }
 
     /// The newest backup that matches. [`Error::Conflict`] if backups of several volumes do, if a name means several instants, or if
     /// the one that is meant may be missing.
     pub fn choose(&self, volume: &str, filter: &Filter) -> Result<BackupId> {
-        let candidates: Vec<Candidate> = self.candidates(Some(volume), filter)?;
+        self.choose_among(&self.matches(Some(volume), filter)?, volume, filter)
+    }
+
+    /// The same without a request, among the matches of this filter or of a wider one.
+    pub fn choose_among(&self, matches: &Matches, volume: &str, filter: &Filter) -> Result<BackupId> {
+        let is_meant = |one: &&Candidate| one.id.volume == volume && filter.admits(&one.id, one.origin.as_ref());
+        let candidates: Vec<Candidate> = matches.candidates.iter().filter(is_meant).cloned().collect();
         let newest: BTreeMap<(&str, u64), &BackupId> = candidates
             .iter()
             .filter_map(|candidate| Some((candidate.origin.as_ref()?.volume(), &candidate.id)))
@@ -128,7 +161,7 @@ impl Repository {
             )));
         }
         let chosen: Option<&Candidate> = candidates.last();
-        if let Some(rival) = self.missing_rival(volume, chosen, filter)? {
+        if let Some(rival) = matches.missing_rival(volume, chosen, filter) {
             let place: String = self.store.location();
             return Err(Error::Conflict(match chosen.filter(|_| filter.name.is_none()) {
                 Some(chosen) => format!(
@@ -151,15 +184,14 @@ impl Repository {
     /// The backups that a deletion means, missing ones included. They must be of one cluster. With a name they must be of one volume, and
     /// unless `takes_all` of one instant.
     pub fn to_delete(&self, volume: &str, filter: &Filter, takes_all: bool) -> Result<Vec<BackupId>> {
-        let mut all: Vec<Candidate> = self.candidates(Some(volume), filter)?;
-        for (id, origin) in self.missing(Some(volume))? {
-            if filter.admits(&id, Some(&origin)) && all.iter().all(|one| one.id != id) {
-                all.push(Candidate {
-                    id,
-                    origin: Some(origin),
-                });
-            }
-        }
+        let Matches {
+            candidates: mut all,
+            missing,
+        } = self.matches(Some(volume), filter)?;
+        all.extend(missing.into_iter().map(|(id, origin)| Candidate {
+            id,
+            origin: Some(origin),
+        }));
         let Some(first) = all.first() else {
             return Err(self.no_such_backup(volume, filter));
         };
@@ -191,20 +223,6 @@ impl Repository {
             ..Filter::default()
         };
         self.choose(volume, &filter)
-    }
-
-    /// A missing backup that would have been chosen instead, or would have made the choice ambiguous.
-    fn missing_rival(&self, volume: &str, chosen: Option<&Candidate>, filter: &Filter) -> Result<Option<BackupId>> {
-        let own: Option<&Origin> = chosen.and_then(|chosen| chosen.origin.as_ref());
-        let is_harmless = |origin: &Origin| {
-            own.is_some_and(|own| {
-                origin == own || filter.name.is_none() && own.volume() == origin.volume() && origin < own
-            })
-        };
-        let mut missing = self.missing(Some(volume))?.into_iter();
-        Ok(missing
-            .rfind(|(id, origin)| filter.admits(id, Some(origin)) && !is_harmless(origin))
-            .map(|(id, _)| id))
     }
 
     fn no_such_backup(&self, volume: &str, filter: &Filter) -> Error {

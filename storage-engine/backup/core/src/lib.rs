@@ -36,7 +36,7 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 
-pub use choice::{Candidate, Filter};
+pub use choice::{Candidate, Filter, Matches};
 pub use error::{Error, Result};
 pub use holds::Hold;
 pub use index::Index;

@@ -1,4 +1,5 @@
-//! Checks that all objects of a backup are in the store, and long enough. It costs a request for a thousand packs.
+//! Checks that all objects of a backup are in the store, and long enough. It lists the whole repository, at a request for a thousand
+//! packs, or each session that the backup uses, whichever is cheaper.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +8,10 @@ use crate::format::{BackupId, Id, Manifest, ObjectId};
 use crate::repository::Repository;
 use crate::store::{AHEAD, Object, Span, pipelined};
 
-/// The folders of so many sessions are listed one by one; for more, all are listed at once.
+/// The folders of so many sessions are always listed one by one.
 const FOLDERS_MAX: usize = 4;
+/// Objects in one answer to a listing.
+const PAGE: usize = 1000;
 
 impl Repository {
     /// Fails if an object that a backup needs is missing, cut short or archived, or was noted as damaged and still is.
@@ -35,24 +38,44 @@ impl Repository {
         }
     }
 
+    /// Visits at least the objects of these sessions, some perhaps twice. The size of the repository is not known beforehand, so its
+    /// listing is given up once other sessions' objects have cost as many requests as listing each session would.
+    fn list_sessions(&self, kind: &str, sessions: &BTreeSet<Id>, visit: &mut dyn FnMut(Object)) -> Result<()> {
+        if sessions.len() > FOLDERS_MAX {
+            let mut others_left: usize = sessions.len() * PAGE;
+            let whole: Result<()> = self.store.list(&format!("{kind}/"), &mut |listed: Object| {
+                if ObjectId::parse(&listed.key).is_some_and(|id| sessions.contains(&id.0)) {
+                    visit(listed);
+                } else {
+                    others_left -= 1;
+                }
+                (others_left > 0)
+                    .then_some(())
+                    .ok_or_else(|| Error::Failed("the listing is too long".to_owned()))
+            });
+            if others_left > 0 {
+                return whole;
+            }
+        }
+        sessions.iter().try_for_each(|session| {
+            self.store.list(&format!("{kind}/{session}/"), &mut |listed: Object| {
+                visit(listed);
+                Ok(())
+            })
+        })
+    }
+
     /// What is wrong with objects that are sorted, and come with their least lengths. Those that are listed get their real ones.
     fn lacking(&self, kind: &str, objects: &mut [(ObjectId, u64)]) -> Result<Vec<Error>> {
         let sessions: BTreeSet<Id> = objects.iter().map(|(object, _)| object.0).collect();
-        let folders: Vec<String> = match sessions.len() {
-            ..=FOLDERS_MAX => sessions.iter().map(|session| format!("{kind}/{session}/")).collect(),
-            _ => vec![format!("{kind}/")],
-        };
         let mut is_listed: Vec<bool> = vec![false; objects.len()];
-        for folder in folders {
-            self.store.list(&folder, &mut |listed: Object| {
-                let place: Option<usize> = ObjectId::parse(&listed.key)
-                    .and_then(|id| objects.binary_search_by_key(&id, |(object, _)| *object).ok());
-                if let Some(place) = place.filter(|place| listed.bytes >= objects[*place].1 && !listed.is_archived) {
-                    (is_listed[place], objects[place].1) = (true, listed.bytes);
-                }
-                Ok(())
-            })?;
-        }
+        self.list_sessions(kind, &sessions, &mut |listed: Object| {
+            let place: Option<usize> = ObjectId::parse(&listed.key)
+                .and_then(|id| objects.binary_search_by_key(&id, |(object, _)| *object).ok());
+            if let Some(place) = place.filter(|place| listed.bytes >= objects[*place].1 && !listed.is_archived) {
+                (is_listed[place], objects[place].1) = (true, listed.bytes);
+            }
+        })?;
         // A listing may be wrong: the last byte of each is asked for.
         let doubtful: BTreeMap<String, u64> = objects
             .iter()

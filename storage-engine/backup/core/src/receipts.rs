@@ -120,6 +120,15 @@ impl Repository {
         let mut missing: BTreeMap<BackupId, Origin> = self.receipts(volume)?;
         let listed: BTreeSet<BackupId> = self.backups(volume)?;
         missing.retain(|id, _| !listed.contains(id));
+        self.undeleted(volume, missing)
+    }
+
+    /// Of receipts whose manifests were not found, those that no deletion explains.
+    pub(crate) fn undeleted(
+        &self,
+        volume: Option<&str>,
+        mut missing: BTreeMap<BackupId, Origin>,
+    ) -> Result<BTreeMap<BackupId, Origin>> {
         if !missing.is_empty() {
             // In this order: a collector deletes the receipt before the deletion record.
             let (deleted, left) = (self.deletions()?, self.receipts(volume)?);

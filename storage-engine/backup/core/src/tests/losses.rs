@@ -36,6 +36,25 @@ fn no_backup_builds_on_a_pack_that_is_gone_or_cut_short() {
     }
 }
 
+#[test]
+fn the_check_of_a_backup_costs_no_more_in_a_larger_repository() {
+    let requests = |others: u32| -> u64 {
+        let mut scene = Scene::new();
+        small_packs(&mut scene);
+        scene.change(3);
+        let made: Committed = scene.change(5);
+        let other = |number: u32| (format!("packs/0/{number}"), (Bytes::new(), 0));
+        scene.put_back((0..others).map(other).collect());
+        let before: u64 = scene.world.state().now;
+        assert_eq!(scene.repository.check_restorable(&made.id, &made.manifest), Ok(()));
+        let requests: u64 = scene.world.state().now - before;
+        scene.take(&ObjectId(made.id.session, 0).pack());
+        assert!(scene.repository.check_restorable(&made.id, &made.manifest).is_err());
+        requests
+    };
+    assert_eq!(requests(10_000), requests(30_000));
+}
+
 /// The volume has 256 extents, which are four turns. What the store holds differs from the volume in one of them.
 #[test]
 fn a_row_of_backups_compares_all_that_it_inherits() {

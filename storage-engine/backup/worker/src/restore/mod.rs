@@ -9,6 +9,7 @@ mod link;
 mod rehearse;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use cairn_api::control as api;
 use cairn_backup_core::format::{BackupId, Id, Manifest};
@@ -18,6 +19,9 @@ use tonic::Code;
 
 use crate::cluster::Cluster;
 pub use attend::attend;
+
+/// The label of a volume whose block device has other sectors than 4096 bytes. Its content may be unusable with another size.
+pub const SECTOR_SIZE_LABEL: &str = "cairn.storage/sector-size";
 
 /// What a volume was restored from, or is being.
 pub fn origin_of(volume: &api::Volume) -> Option<Hold> {
@@ -73,6 +77,21 @@ impl Cluster {
             restore_bytes: manifest.data_bytes(),
             ..Default::default()
         }
+    }
+
+    /// Gives a restored volume the sector size in its backup's labels, so that its own clones and backups have it too.
+    pub fn keep_sector_size(&self, volume: &str, labels: &BTreeMap<String, String>) -> Result<()> {
+        let Some(size) = labels.get(SECTOR_SIZE_LABEL) else {
+            return Ok(());
+        };
+        let request = api::UpdateVolumeRequest {
+            name: volume.to_owned(),
+            labels: [(SECTOR_SIZE_LABEL.to_owned(), size.clone())].into(),
+            strict_spread: None,
+        };
+        let doing: String = format!("cannot label volume '{volume}'");
+        self.call(&doing, async |client| client.update_volume(request.clone()).await)
+            .map(drop)
     }
 
     /// Makes a volume of a backup that is held and called `path`, unless it is there. Somebody has to [`Self::fill`] it.
