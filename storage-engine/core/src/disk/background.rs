@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 
-use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::peer::GatewayResult;
 
@@ -36,11 +35,6 @@ impl BackgroundReads {
 
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
-    }
-
-    /// Drops a group's reads. Their gateways send them again.
-    pub(crate) fn forget(&mut self, group: GroupId) {
-        self.waiting.retain(|(read, _)| read.group != group);
     }
 
     /// A read of the disk has ended, in the background or not.

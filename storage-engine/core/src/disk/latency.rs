@@ -6,7 +6,9 @@
 //! - The **wait** is for how long one operation has been the oldest of its direction. On a busy disk the oldest operation changes all
 //!   the time, however long each one has queued. A disk is *stalled* when the wait reaches [`STALLED_AFTER`], and *hung* at
 //!   [`HUNG_AFTER`].
-//! - The **service time** is the time with any operation outstanding, divided by the work that was completed in it.
+//! - The **service time** is the time with any operation outstanding, divided by the work that was completed in it. It depends on the mix:
+//!   where flushes are slow, a disk that mostly reads seems far faster than an equal one that only writes. So a disk offers itself as a
+//!   successor with no better a figure than that of its writes alone.
 
 use std::time::Duration;
 
@@ -52,6 +54,33 @@ impl Outstanding {
     }
 }
 
+/// Samples a service time.
+#[derive(Debug, Default)]
+struct Service {
+    /// Of this window: the time with an operation outstanding, as far as it is counted, and the work that was completed.
+    busy: Duration,
+    counted_to: Timestamp,
+    work: u64,
+    window_end: Timestamp,
+    /// Service times of the last windows in which anything was completed.
+    samples: [Duration; SAMPLES],
+}
+
+impl Service {
+    fn ended(&mut self, work: u64, now: Timestamp) {
+        self.busy += now.since(std::mem::replace(&mut self.counted_to, now));
+        self.work += work;
+    }
+
+    fn tick(&mut self, now: Timestamp) {
+        if now >= self.window_end && self.work > 0 {
+            self.samples.rotate_right(1);
+            self.samples[0] = self.busy / u32::try_from(self.work).unwrap_or(u32::MAX);
+            (self.busy, self.work, self.window_end) = (Duration::ZERO, 0, now.after(WINDOW));
+        }
+    }
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Latency {
@@ -60,13 +89,9 @@ pub(crate) struct Latency {
     /// The longest wait that ended in this period of [`WAIT_REMEMBERED`], and in the one before.
     waits: [Duration; 2],
     period_end: Timestamp,
-    /// Of this window: the time with an operation outstanding, as far as it is counted, and the work that was completed.
-    busy: Duration,
-    counted_to: Timestamp,
-    work: u64,
-    window_end: Timestamp,
-    /// Service times of the last windows in which anything was completed.
-    samples: [Duration; SAMPLES],
+    /// Of all operations, and of writes alone.
+    service: Service,
+    write_service: Service,
     /// The service time at which the disk gave up leadership, and until when that counts.
     slowness: Option<(Duration, Timestamp)>,
 }
@@ -94,7 +119,10 @@ impl Latency {
 
     fn begin(&mut self, is_write: bool, io: IoId, work: u64, now: Timestamp) {
         if self.reads.work.is_empty() && self.writes.work.is_empty() {
-            self.counted_to = now;
+            self.service.counted_to = now;
+        }
+        if is_write && self.writes.work.is_empty() {
+            self.write_service.counted_to = now;
         }
         let outstanding: &mut Outstanding = self.direction(is_write);
         if outstanding.work.is_empty() {
@@ -114,8 +142,10 @@ impl Latency {
             let wait: Duration = now.since(std::mem::replace(&mut outstanding.oldest_since, now));
             self.waits[0] = self.waits[0].max(wait);
         }
-        self.busy += now.since(std::mem::replace(&mut self.counted_to, now));
-        self.work += work;
+        self.service.ended(work, now);
+        if is_write {
+            self.write_service.ended(work, now);
+        }
     }
 
     /// Time passes.
@@ -123,11 +153,8 @@ impl Latency {
         if now >= self.period_end {
             (self.waits, self.period_end) = ([Duration::ZERO, self.waits[0]], now.after(WAIT_REMEMBERED));
         }
-        if now >= self.window_end && self.work > 0 {
-            self.samples.rotate_right(1);
-            self.samples[0] = self.busy / u32::try_from(self.work).unwrap_or(u32::MAX);
-            (self.busy, self.work, self.window_end) = (Duration::ZERO, 0, now.after(WINDOW));
-        }
+        self.service.tick(now);
+        self.write_service.tick(now);
         let present: Duration = self.steady_service_time();
         self.slowness.take_if(|(then, until)| {
             now >= *until && (present < *then / 4 || now.since(*until) >= SLOWNESS_REMEMBERED_MAX)
@@ -155,13 +182,14 @@ impl Latency {
 
     /// The lowest of the last service times: a disk is slow only if it is slow all the time.
     pub(crate) fn steady_service_time(&self) -> Duration {
-        self.samples.into_iter().min().unwrap_or_default()
+        self.service.samples.into_iter().min().unwrap_or_default()
     }
 
     /// The highest of them: what a leader should expect of this disk as its successor.
     pub(crate) fn worst_service_time(&self) -> Duration {
         let remembered = self.slowness.map(|(then, _)| then);
-        self.samples.into_iter().chain(remembered).max().unwrap_or_default()
+        let samples = self.service.samples.into_iter().chain(self.write_service.samples);
+        samples.chain(remembered).max().unwrap_or_default()
     }
 
     /// The disk gives up leadership because it is slow.
@@ -193,6 +221,19 @@ mod tests {
         }
         assert_eq!(latency.recent_wait(at(4999)), Duration::from_millis(1));
         assert_eq!(latency.worst_service_time(), Duration::from_millis(1));
+    }
+
+    #[test]
+    fn quick_reads_do_not_hide_slow_writes_from_a_leader() {
+        let mut latency: Latency = Latency::default();
+        for io in 0..3000 {
+            let (is_write, begun): (bool, Timestamp) = (io % 50 == 0, at(io * 5));
+            latency.begin(is_write, IoId(io), if is_write { 1 } else { READ_WEIGHT }, begun);
+            latency.ended(is_write, IoId(io), at(io * 5 + if is_write { 4 } else { 1 }));
+            latency.tick(at(io * 5 + 4));
+        }
+        assert!(latency.steady_service_time() < Duration::from_micros(200));
+        assert_eq!(latency.worst_service_time(), Duration::from_millis(4));
     }
 
     #[test]

@@ -34,14 +34,21 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How often the time for a part doubles, so that slow disks are read in the end.
 const DOUBLINGS_MAX: u32 = 4;
 
+/// Why a replica is passed over. If all are, the first reason is the more promising one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Failure {
+    Silent,
+    Refused,
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Background {
     unsent: VecDeque<u64>,
     /// Parts by the numbers of their requests, and so by age.
     sent: BTreeMap<u64, (u64, SentRequest)>,
-    /// Replicas that are passed over, and until when.
-    avoided: BTreeMap<ReplicaId, Timestamp>,
+    /// Replicas that are passed over: why, and until when.
+    avoided: BTreeMap<ReplicaId, (Failure, Timestamp)>,
     not_before: Timestamp,
     /// Since when there have been only `Retry` replies.
     retrying_since: Option<Timestamp>,
@@ -120,14 +127,11 @@ impl Gateway {
     /// The replica to read from. Those that were silent are tried again early if there is no other.
     fn source(&self, shared: &Shared) -> Option<Member> {
         let is_local = |member: &Member| member.disk == shared.config.disk;
-        let avoided_until = |member: &Member| {
-            let until: Option<Timestamp> = self.background.avoided.get(&member.replica).copied();
-            until.filter(|until| *until > shared.now)
-        };
+        let avoided = |member: &Member| self.background.avoided.get(&member.replica).copied();
         let voters = self.voters.iter().copied();
         voters
             .filter(|member| is_local(member) || shared.links.is_up(member.disk))
-            .min_by_key(|member| (avoided_until(member), self.is_leader(member.replica), !is_local(member)))
+            .min_by_key(|member| (avoided(member), self.is_leader(member.replica), !is_local(member)))
     }
 
     /// A replica's reply to a part.
@@ -142,13 +146,17 @@ impl Gateway {
                 return self.end_part(shared, part, result);
             }
             GatewayResult::NotLeader { .. } => {
-                state.avoided.insert(sent.to, shared.now.after(REFUSED_PAUSE));
+                state
+                    .avoided
+                    .insert(sent.to, (Failure::Refused, shared.now.after(REFUSED_PAUSE)));
             }
             _ => {
                 let since: Timestamp = *state.retrying_since.get_or_insert(shared.now);
                 if shared.now.since(since) > shared.config.timing.request_timeout {
                     state.retrying_since = None;
-                    state.avoided.insert(sent.to, shared.now.after(SILENT_PAUSE));
+                    state
+                        .avoided
+                        .insert(sent.to, (Failure::Silent, shared.now.after(SILENT_PAUSE)));
                 }
             }
         }
@@ -159,13 +167,15 @@ impl Gateway {
     /// Gives up on a replica that has not answered in time.
     pub(super) fn check_background(&mut self, shared: &Shared) {
         let state: &mut Background = &mut self.background;
-        state.avoided.retain(|_, until| *until > shared.now);
+        state.avoided.retain(|_, (_, until)| *until > shared.now);
         let timeout: Duration = shared.config.timing.request_timeout * (1 << state.doublings);
         if let Some(&(_, oldest)) = state.sent.values().next()
             && shared.now.since(oldest.at) > timeout
         {
             state.doublings = (state.doublings + 1).min(DOUBLINGS_MAX);
-            state.avoided.insert(oldest.to, shared.now.after(SILENT_PAUSE));
+            state
+                .avoided
+                .insert(oldest.to, (Failure::Silent, shared.now.after(SILENT_PAUSE)));
             state.recall(oldest.disk);
         }
     }

@@ -246,6 +246,13 @@ impl Group {
         read: MapRead,
         shown: Result<ReadAnswer, Unseen<GatewayResult>>,
     ) {
+        // While it waited, the replica may have been given another state.
+        if read.origin.is_background()
+            && !self.leads_with_all_applied()
+            && !self.serves_snapshot_alone(shared, read.origin, read.query)
+        {
+            return shared.reply(self.spec.group, read.origin, GatewayResult::Retry);
+        }
         let result = match shown {
             Ok(ReadAnswer::Blocks(found)) => {
                 if let Some(refusal) = self.demand.refuse(&found, shared.now) {

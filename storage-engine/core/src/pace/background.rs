@@ -4,7 +4,11 @@
 //! that. So close to the baseline, a single window exceeds 1% by chance all the time, and halving the rate for each would starve
 //! harmless reads. Each kind of request therefore has a *credit*: it gains one for every hundred requests, and loses one for every slow
 //! request. The rate is halved only when a window exceeds 1% and the credit is used up, and grows only while no credit is negative.
-//! Over many windows, the share of slow requests is then at most 1%, unless even [`RATE_MIN`] is too much.
+//! Over many windows, the share of slow requests is then at most 1%, unless even [`RATE_MIN`] is too much. A kind with fewer than
+//! [`REQUESTS_MIN`] in a window earns as if it had that many, or one outlier of an almost idle client would hold reads back for minutes.
+//!
+//! Each halving is followed by a pause. Small reads leave no calm moment even at the minimum, and without calm requests the baseline
+//! could not follow clients that have become slower by themselves.
 //!
 //! Until it is first halved, the rate doubles instead of growing by steps, so that a short backup is not spent on finding it.
 
@@ -12,12 +16,16 @@ use std::time::Duration;
 
 use crate::time::Timestamp;
 
-/// Bytes a second that are read whatever clients feel, so that a backup ends.
+/// Bytes a second that are read whatever clients feel, pauses apart, so that a backup ends.
 const RATE_MIN: u64 = 1 << 20;
 /// Bytes a second at the start, and more after each window that allows it.
 const RATE_STEP: u64 = 4 << 20;
 /// What a slow request costs. Every request earns 1.
 const SLOW_COST: i64 = 100;
+/// What a window earns at least: 40 IOPS.
+const REQUESTS_MIN: i64 = 10;
+/// After a halving.
+const PAUSE: Duration = Duration::from_millis(50);
 /// The bounds of a credit: how many slow requests a quiet past excuses, and how many must be made up for.
 const CREDIT_MAX: i64 = 32 * SLOW_COST;
 const CREDIT_MIN: i64 = -8 * SLOW_COST;
@@ -29,8 +37,9 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
 struct Account {
     /// What takes longer is slow.
     threshold: Duration,
-    /// What this window has earned, less what it has cost.
-    balance: i64,
+    /// Requests of this window, and the slow ones among them.
+    all: i64,
+    slow: i64,
     credit: i64,
 }
 
@@ -61,7 +70,8 @@ impl BackgroundRate {
     /// A client's request of the kind with this number has ended.
     pub(super) fn served(&mut self, kind: usize, took: Duration) {
         let account: &mut Account = &mut self.accounts[kind];
-        account.balance += if took > account.threshold { 1 - SLOW_COST } else { 1 };
+        account.all += 1;
+        account.slow += i64::from(took > account.threshold);
     }
 
     /// The baseline of a kind is this, as its histogram rounds it up. The threshold is below the goal, to allow for that rounding and
@@ -74,25 +84,23 @@ impl BackgroundRate {
     pub(super) fn end_window(&mut self, now: Timestamp, window: Duration) {
         let (mut is_felt, mut is_in_debt): (bool, bool) = (false, false);
         for account in &mut self.accounts {
-            let balance: i64 = std::mem::take(&mut account.balance);
-            // Requests of a kind that has ceased repay nothing, and feel nothing.
-            let earned: i64 = if balance == 0 && account.credit < 0 {
-                SLOW_COST
-            } else {
-                balance
-            };
-            account.credit = (account.credit + earned).clamp(CREDIT_MIN, CREDIT_MAX);
+            let balance: i64 = account.all.max(REQUESTS_MIN) - account.slow * SLOW_COST;
+            (account.all, account.slow) = (0, 0);
+            account.credit = (account.credit + balance).clamp(CREDIT_MIN, CREDIT_MAX);
             is_felt |= balance < 0 && account.credit < 0;
             is_in_debt |= account.credit < 0;
         }
         // A rate of which less than half is used has not been tried.
         let is_tried: bool = self.time_for(self.window_bytes) >= window / 2;
-        self.window_bytes = 0;
+        let was_used: bool = std::mem::take(&mut self.window_bytes) > 0;
         if now.since(self.ready) >= FORGOTTEN_AFTER {
             self.accounts.iter_mut().for_each(|account| account.credit = 0);
             (self.bytes_per_s, self.was_halved) = (RATE_STEP, false);
         } else if is_felt {
             (self.bytes_per_s, self.was_halved) = ((self.bytes_per_s / 2).max(RATE_MIN), true);
+            if was_used {
+                self.ready = self.ready.max(now.after(PAUSE));
+            }
         } else if is_tried && !is_in_debt {
             let step_max: u64 = if self.was_halved { RATE_STEP } else { u64::MAX };
             self.bytes_per_s += self.bytes_per_s.min(step_max);
@@ -151,6 +159,19 @@ mod tests {
     fn the_rate_settles_where_one_request_in_a_hundred_is_slow() {
         let (mib, slow): (u64, u64) = run(|mib| 2 + mib / 8);
         assert!((40..=72).contains(&mib) && slow <= 10, "{mib} MiB/s, {slow} slow");
+    }
+
+    #[test]
+    fn an_almost_idle_client_is_forgiven_in_seconds() {
+        let (mut rate, mut now): (BackgroundRate, Timestamp) = Default::default();
+        rate.set_baseline(0, Duration::from_millis(1));
+        for window in 0..20 {
+            rate.charge(now, rate.bytes_per_s / 4);
+            rate.served(0, Duration::from_millis(if window == 0 { 2 } else { 1 }));
+            now = now.after(WINDOW);
+            rate.end_window(now, WINDOW);
+        }
+        assert!(rate.bytes_per_s > 32 << 20, "{rate:?}");
     }
 
     #[test]

@@ -227,6 +227,23 @@ mod tests {
     }
 
     #[test]
+    fn small_background_reads_leave_calm_moments_in_which_the_baseline_follows_clients() {
+        let mut throttle: Throttle = Throttle::default();
+        let mut last_second_bytes: u64 = 0;
+        for step in 0..200_000 {
+            let since: Timestamp = Timestamp::from_nanos(step * 100_000);
+            let now: Timestamp = since.after(Duration::from_micros(if step < 20_000 { 100 } else { 900 }));
+            throttle.served(Kind::Append, since, now);
+            throttle.tick(now);
+            if now >= throttle.background_ready() {
+                throttle.background_read(now, 4096);
+                last_second_bytes += 4096 * u64::from(step >= 190_000);
+            }
+        }
+        assert!(last_second_bytes > 16 * MIB, "{last_second_bytes}");
+    }
+
+    #[test]
     fn groups_wait_only_for_clients_and_take_turns() {
         let (mut throttle, now): (Throttle, Timestamp) = (Throttle::default(), Timestamp::from_nanos(1));
         throttle.moved(now, 1000 * MIB);

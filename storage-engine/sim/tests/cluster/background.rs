@@ -117,10 +117,14 @@ struct Scene {
 
 impl Scene {
     fn new(seed: u64, replicas: usize) -> Self {
+        Self::of(Setup::new(seed), replicas)
+    }
+
+    fn of(setup: Setup, replicas: usize) -> Self {
         let mut cluster: Cluster = Cluster::new(Setup {
             nodes: 4,
             disk_bytes_per_s: Some(200 * MIB),
-            ..Setup::new(seed)
+            ..setup
         });
         let spec: GroupSpec = cluster.spec_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);
         cluster.create(&spec);
@@ -240,6 +244,23 @@ fn a_follower_serves_a_backup_wherever_its_gateway_is() {
 }
 
 #[test]
+fn a_follower_that_reads_is_not_taken_for_a_faster_disk_where_flushes_are_slow() {
+    let write_latency: (u64, u64) = (8 * MILLISECOND, 10 * MILLISECOND);
+    let mut scene: Scene = Scene::of(
+        Setup {
+            write_latency,
+            ..Setup::new(56)
+        },
+        3,
+    );
+    let (mut client, mut backup): (User, User) = (User::new(0, scene.device, 1, write), scene.backup(0));
+    let term = scene.cluster.status(0, VOLUME).term;
+    scene.run(&mut [&mut client, &mut backup], 6 * SECOND);
+    assert_eq!(scene.cluster.status(0, VOLUME).term, term);
+    assert!(backup.mib_read() > 60);
+}
+
+#[test]
 fn a_source_that_fails_is_left_without_delaying_the_writer_of_the_same_gateway() {
     let faults: [fn(&mut Cluster); 4] = [
         |cluster| cluster.crash(1),
@@ -259,6 +280,27 @@ fn a_source_that_fails_is_left_without_delaying_the_writer_of_the_same_gateway()
         assert!(client.latencies().last() < Some(&(20 * MILLISECOND)));
         assert_eq!(scene.cluster.status(0, VOLUME).epoch, epoch, "no write was in doubt");
     }
+}
+
+/// Followers that were just started do not know yet that their snapshots are complete.
+#[test]
+fn a_leader_that_was_silent_is_asked_again_at_once_if_the_followers_refuse() {
+    let mut scene: Scene = Scene::new(55, 3);
+    for node in [1, 2] {
+        scene.cluster.run(Duration::from_secs(1));
+        scene.cluster.crash(node);
+        scene.cluster.start(node);
+        scene.cluster.await_recovery();
+    }
+    let mut backup: User = scene.backup(3);
+    scene.run(&mut [&mut backup], SECOND);
+    assert!(scene.disk_reads()[0] > 1000, "{:?}", scene.disk_reads());
+    scene.cluster.block(0, 3);
+    scene.run(&mut [&mut backup], 2200 * MILLISECOND);
+    scene.cluster.heal();
+    backup.mib_read();
+    scene.run(&mut [&mut backup], 2 * SECOND);
+    assert!(backup.mib_read() > 0);
 }
 
 #[test]

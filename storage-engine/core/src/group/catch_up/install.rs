@@ -72,7 +72,6 @@ impl Group {
         // All of it is contained in the state.
         self.unapplied.clear();
         (self.completeness.has_installed, self.completeness.first_append) = (true, None);
-        shared.background.forget(self.spec.group);
         self.early_acks.applied(index);
         self.staging_since = None;
         shared.is_checkpoint_void = true;
