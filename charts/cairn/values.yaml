@@ -6,6 +6,7 @@ image:
   repository: localhost/cairn
   # The default is the chart's appVersion. A released chart then also pins the image's digest.
   tag: ""
+  # Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
 # Names of image pull Secrets in the release's namespace.
 imagePullSecrets: []
@@ -38,6 +39,7 @@ storageClasses:
   - name: cairn
     # Whether this is the default StorageClass, for PVCs that name none.
     default: false
+    # Delete removes a volume with its PVC; Retain keeps it.
     reclaimPolicy: Delete
     # WaitForFirstConsumer puts one replica on the node of the volume's first pod.
     volumeBindingMode: Immediate
@@ -65,9 +67,11 @@ csi:
   # Interval between trims of each mounted filesystem, which return the space of deleted files to the pool; 0 disables
   # trimming.
   trimIntervalSeconds: 86400
+  # The CSI controller Deployment: its number of pods, and the resource requests and limits of its driver.
   controller:
     replicas: 2
     resources: {}
+  # The CSI node DaemonSet: the resource requests and limits of its driver.
   node:
     resources: {}
 
@@ -121,7 +125,7 @@ tracing:
 operator:
   # Two replicas, so that one takes over when the other's node fails.
   replicas: 2
-  # error, warn, info, debug or trace
+  # The log level: error, warn, info, debug or trace.
   logLevel: info
   resources:
     requests: {cpu: 20m, memory: 32Mi}

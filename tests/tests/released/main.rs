@@ -6,6 +6,7 @@
 //! - `surface.txt`: commands, flags, JSON fields, metrics, fields of the control API, and settings.
 #![forbid(unsafe_code)]
 
+mod chart;
 mod kubernetes;
 mod references;
 mod stored;

@@ -1,4 +1,4 @@
-//! The pages of the manual that are made of what programs say of themselves: commands, metrics, and settings.
+//! The pages of the manual that are made of what programs say of themselves: commands, metrics, settings, resources and Helm values.
 //!
 //! `cargo xtask references` writes them; this suite refuses those that are out of date.
 
@@ -12,6 +12,8 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::{ClusterOptions, Tool, metrics};
 
+use crate::chart;
+
 /// With this in the environment the pages are written, not looked at.
 const WRITES: &str = "CAIRN_UPDATE";
 const MADE: &str = "<!-- Made by `cargo xtask references`. -->\n";
@@ -21,6 +23,10 @@ fn references_are_fresh() -> Result<()> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let settings = fs::read_to_string(source.join("storage-engine/engine/src/config/default.toml"))?;
     let mut pages = vec![("docs/reference/configuration.md", configuration(&settings))];
+    let values: String = chart::values(&fs::read_to_string(source.join("charts/cairn/values.yaml"))?);
+    pages.push(("docs/reference/helm-values.md", format!("{MADE}{values}")));
+    let resources: String = chart::resources(&source.join("crds"))?;
+    pages.push(("docs/reference/custom-resources.md", format!("{MADE}{resources}")));
     // Engines with certificates have metrics of those, too.
     let options = ClusterOptions {
         is_certified: true,
