@@ -50,7 +50,7 @@ pub(crate) async fn hand_out(context: &Context) -> Result<(), Error> {
     )?;
     let sharing: BTreeSet<&str> = sharing(&pods, &shared.data);
     let mut there: Vec<&Files> = vec![&controller.data, &viewer.data];
-    there.extend(applicants.iter().map(|applicant| &applicant.granted));
+    there.extend(applicants.iter().filter_map(Applicant::installed));
     there.extend((!sharing.is_empty()).then_some(&shared.data));
     let step: Step = context.certificates.step(&there);
     // One pod that cannot be written holds up nobody else.

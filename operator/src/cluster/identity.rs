@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde_json::{Value, json};
 
 use crate::pki::host::{GRANTED_DIR, INSTALLED_DIR, PENDING_DIR};
-use crate::pki::pods::{self, CERTIFICATE, REQUEST, WAIT};
+use crate::pki::pods::{self, CERTIFICATE, KEEP, REQUEST, WAIT};
 use crate::pki::rotation::BUNDLE;
 
 /// The volume from which the engine reads its certificate.
@@ -38,7 +38,7 @@ pub(super) fn sidecar(image: &str, engine: &ResourceRequirements) -> Value {
             }
         }
     }
-    container("renew-certificate", "keep", image, &resources)
+    container(KEEP, "keep", image, &resources)
 }
 
 fn container(name: &str, task: &str, image: &str, resources: &Value) -> Value {

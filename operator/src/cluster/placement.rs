@@ -10,7 +10,7 @@
 //!   if no volume, pod or replica of the catalogue needs the engine.
 //! - The DaemonSet tolerates every taint. Taints that `spec.tolerations`, if set, does not cover keep new engines away and evict none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairn_api::control::{ClusterStatus, NodeInfo};
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
@@ -56,8 +56,6 @@ pub(super) struct Placement {
     /// Nodes that are not selected, each with the reason why its engine stays.
     needed: Vec<String>,
     selected: usize,
-    /// All nodes that have an engine or are to have one.
-    pub(super) engines: BTreeSet<String>,
 }
 
 /// The affinity of engines' pods to nodes.
@@ -102,9 +100,6 @@ fn decide(places: &[Place], is_moving: bool, need: impl Fn(&str) -> Option<Strin
         selected: places.iter().filter(|place| place.is_selected).count(),
         ..Placement::default()
     };
-    let has_engine = |place: &&Place| place.is_selected || place.has_pod || place.label.as_deref() == Some(STAYS);
-    let engines = places.iter().filter(has_engine).map(|place| place.name.clone());
-    placement.engines = engines.collect();
     let is_going = |place: &Place| place.label.as_deref() == Some(GONE) && !place.is_selected && place.has_pod;
     let is_moving = is_moving || places.iter().any(is_going);
     for place in places {
@@ -286,7 +281,6 @@ mod tests {
             place("d", false, "", false),
         ];
         let placement = decide(&places, false, nothing);
-        assert!(placement.engines.iter().eq(["a", "b", "c"]), "{placement:?}");
         assert_eq!(
             (placement.keep, placement.release),
             (vec!["a".into(), "b".into(), "c".into()], None)

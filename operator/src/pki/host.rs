@@ -11,7 +11,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use cairn_tls::{Credentials, Paths, PublicKey, pem};
 
 use super::pods::CERTIFICATE;
@@ -28,6 +28,9 @@ const PENDING_KEY: &str = "key.pem";
 /// The pauses between two looks at the annotations: before the engine starts, and afterwards.
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
 const KEEP_PAUSE: Duration = Duration::from_secs(1);
+/// After so many failures in a row the sidecar exits. The operator and the user see that, and its restart mounts the host's directory
+/// again, which may have been deleted.
+const FAILURES_MAX: u32 = 30;
 
 /// What a container does.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -61,9 +64,13 @@ pub(crate) async fn run(task: Task, node: String) -> Result<()> {
         Task::Wait => WAIT_PAUSE,
         Task::Keep => KEEP_PAUSE,
     };
-    let mut logged: Option<String> = None;
+    let (mut logged, mut failures): (Option<String>, u32) = (None, 0);
     loop {
         let installed: Result<(), String> = host.install().map_err(|error| error.to_string());
+        failures = if installed.is_ok() { 0 } else { failures + 1 };
+        if let (Task::Keep, Err(problem), FAILURES_MAX) = (task, &installed, failures) {
+            bail!("cannot install the engine's certificate in /var/lib/cairn/certificates on this node: {problem}");
+        }
         let problem: Option<String> = match task {
             Task::Wait if host.is_usable() => return Ok(()),
             Task::Wait => installed.err().or_else(|| Some("waiting for the operator".to_owned())),

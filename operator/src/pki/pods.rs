@@ -4,12 +4,13 @@
 //! the engine's own pod, and carries only public data:
 //!
 //! 1. The init container [`REQUEST`] generates a key, and exits with the public half as its termination message ([`super::host`]).
-//! 2. The kubelet copies that message to the pod's status, which no other node may write.
+//! 2. The kubelet copies that message to the pod's status, which no other kubelet may write under the NodeRestriction admission plugin.
 //! 3. The operator certifies the key for the pod's `spec.nodeName`, and annotates the pod with the certificate and the CA bundle.
 //! 4. The downward API shows both to a sidecar, which installs them with the key in a directory on the host. The engine reloads them.
 //!
 //! **Who can get a certificate.** Only pods with the engines' service account are served. A kubelet can create mirror pods, but none with
-//! a service account, so a node without an engine gets nothing. Whoever may create such pods can also mount the CA's Secret.
+//! a service account, so a node without an engine gets nothing. Whoever may create such pods can also mount the CA's Secret. Whoever
+//! may write the status of pods in this namespace can get an engine's certificate, too.
 //!
 //! **Without the operator** a new or rebooted pod starts with the files on the host. Only a node's first engine has to wait.
 //!
@@ -34,6 +35,8 @@ pub(crate) const ACCOUNT: &str = "cairn-engine";
 pub(crate) const REQUEST: &str = "request-certificate";
 /// The init container that waits until the host has a certificate.
 pub(crate) const WAIT: &str = "await-certificate";
+/// The sidecar that installs each new certificate. It exits if it cannot.
+pub(crate) const KEEP: &str = "renew-certificate";
 /// The file with the pod's certificate, beside [`BUNDLE`].
 pub(crate) const CERTIFICATE: &str = "certificate.pem";
 
@@ -52,6 +55,8 @@ pub(crate) struct Applicant {
     pub(crate) request: String,
     /// What its annotations have now.
     pub(crate) granted: Files,
+    /// Its sidecar has failed and does not run, so the host may lack what was granted.
+    is_failing: bool,
 }
 
 impl Applicant {
@@ -72,9 +77,30 @@ impl Applicant {
             node: spec.node_name.clone()?,
             request: request(pod).unwrap_or_default(),
             granted: [BUNDLE, CERTIFICATE].into_iter().filter_map(file).collect(),
+            is_failing: is_failing(pod),
         };
         (!applicant.request.is_empty() || !applicant.granted.is_empty()).then_some(applicant)
     }
+
+    /// What a CA rotation may assume that the engine has: nothing, if its sidecar fails. `None` for a new pod, which gets the right files
+    /// for any step and must not make the rotation wait again.
+    pub(crate) fn installed(&self) -> Option<&Files> {
+        static NOTHING: Files = Files::new();
+        match self.is_failing {
+            true => Some(&NOTHING),
+            false => (!self.granted.is_empty()).then_some(&self.granted),
+        }
+    }
+}
+
+fn is_failing(pod: &Pod) -> bool {
+    let statuses = pod
+        .status
+        .iter()
+        .filter_map(|status| status.container_statuses.as_ref());
+    let sidecar: Option<&ContainerStatus> = statuses.flatten().find(|status| status.name == KEEP);
+    let waiting = sidecar.and_then(|status| status.state.as_ref()?.waiting.as_ref());
+    waiting.is_some_and(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"))
 }
 
 fn request(pod: &Pod) -> Option<String> {
@@ -96,6 +122,33 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn a_rotation_waits_for_a_failing_sidecar_but_not_for_a_new_pod() {
+        let files = |annotations: Value, sidecar: Value| {
+            let status = |name: &str, state: Value| json!([{"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]);
+            let pod: Value = json!({
+                "metadata": {"name": "p", "uid": "u", "annotations": annotations},
+                "spec": {"nodeName": "a", "serviceAccountName": ACCOUNT, "initContainers": [{"name": REQUEST}], "containers": []},
+                "status": {
+                    "initContainerStatuses": status(REQUEST, json!({"terminated": {"exitCode": 0, "message": "a key"}})),
+                    "containerStatuses": status(KEEP, sidecar),
+                },
+            });
+            let applicant: Applicant = Applicant::of(&serde_json::from_value(pod).unwrap()).unwrap();
+            applicant.installed().map(Files::len)
+        };
+        let granted: Value = json!({annotation(BUNDLE): "a bundle"});
+        assert_eq!(
+            files(json!({}), json!({"waiting": {"reason": "PodInitializing"}})),
+            None
+        );
+        assert_eq!(files(granted.clone(), json!({"running": {}})), Some(1));
+        assert_eq!(
+            files(granted, json!({"waiting": {"reason": "CrashLoopBackOff"}})),
+            Some(0)
+        );
+    }
 
     #[test]
     fn only_a_finished_request_from_the_engines_account_counts() {
