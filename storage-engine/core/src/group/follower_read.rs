@@ -25,26 +25,35 @@ use crate::event::Base;
 #[derive(Debug, Default)]
 pub(super) struct Completeness {
     /// A state was installed since the replica started.
-    pub(super) has_installed: bool,
+    has_installed: bool,
     /// The term and commit index of the first append since the start, or since the last installation.
-    pub(super) first_append: Option<(u64, u64)>,
+    first_append: Option<(u64, u64)>,
+}
+
+impl Completeness {
+    pub(super) const fn after_installation() -> Self {
+        Self {
+            has_installed: true,
+            first_append: None,
+        }
+    }
 }
 
 impl Group {
     /// A message is about to be stepped, with the commit index that its sender gave it.
     pub(super) fn note_first_append(&mut self, wire: &RaftMessage) {
-        if self.completeness.first_append.is_none()
+        if self.reads.completeness.first_append.is_none()
             && wire.kind == RaftKind::Append
             && wire.term.get() >= self.term()
             && wire.index.get() >= self.node.store().truncated()
         {
-            self.completeness.first_append = Some((wire.term.get(), wire.commit.get()));
+            self.reads.completeness.first_append = Some((wire.term.get(), wire.commit.get()));
         }
     }
 
     fn are_snapshots_complete(&self) -> bool {
         let is_applied = |(term, commit): (u64, u64)| self.applied_term >= term && self.applied >= commit;
-        self.completeness.first_append.is_some_and(is_applied)
+        self.reads.completeness.first_append.is_some_and(is_applied)
     }
 
     /// Whether this replica answers a query without asking a quorum or holding a lease.
@@ -57,7 +66,7 @@ impl Group {
             return false;
         }
         if self.leader().is_none() {
-            return !self.completeness.has_installed || self.are_snapshots_complete();
+            return !self.reads.completeness.has_installed || self.are_snapshots_complete();
         }
         // Only the leader can ask for blocks that are still in a backup.
         origin.is_background()

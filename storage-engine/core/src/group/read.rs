@@ -16,6 +16,7 @@ use raft::ReadState;
 
 use super::Group;
 use super::flatten::FillPlan;
+use super::follower_read::Completeness;
 use crate::disk::base::{self, MapRead, Query, Shown, ShownContent};
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
@@ -105,6 +106,7 @@ pub(super) struct Reads {
     confirming: Vec<Confirming>,
     gathering: Ring<Gathering>,
     read_last: u64,
+    pub(super) completeness: Completeness,
 }
 
 impl Group {

@@ -5,6 +5,7 @@ use cairn_format::entry::EntryId;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::super::Group;
+use super::super::follower_read::Completeness;
 use super::super::members::PendingRevision;
 use super::super::storage::snapshot_for;
 use super::staging::membership_of;
@@ -71,7 +72,7 @@ impl Group {
         shared.discard_map(self.spec.group, &mut std::mem::replace(&mut self.map, map));
         // All of it is contained in the state.
         self.unapplied.clear();
-        (self.completeness.has_installed, self.completeness.first_append) = (true, None);
+        self.reads.completeness = Completeness::after_installation();
         self.early_acks.applied(index);
         self.staging_since = None;
         shared.is_checkpoint_void = true;

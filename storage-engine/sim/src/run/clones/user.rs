@@ -6,12 +6,12 @@ use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
 use cairn_api::ids::SnapshotId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
-use cairn_core::event::{Command, CommandReply, DeviceId};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
 use cairn_core::map;
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
 
-use crate::cluster::{SECOND, read_bytes};
+use crate::cluster::{Cluster, SECOND, read_bytes};
 
 use super::super::ScenarioRun;
 use super::super::asking::ANSWERS_WITHIN;
@@ -100,12 +100,7 @@ impl ScenarioRun<'_> {
                 {
                     self.cluster.close(user.node, device);
                 }
-                let device: DeviceId = match snapshot.filter(|_| user.node % 2 == 1) {
-                    Some(snapshot) => self
-                        .cluster
-                        .open_in_background(user.node, &clone.spec, blocks, snapshot),
-                    None => self.cluster.open_as(user.node, &clone.spec, blocks, snapshot),
-                };
+                let device: DeviceId = open(&mut self.cluster, user.node, &clone.spec, blocks, snapshot);
                 user.device = Some((device, life, snapshot));
                 device
             }
@@ -286,5 +281,13 @@ impl ScenarioRun<'_> {
             }
             self.cluster.close(node, device);
         }
+    }
+}
+
+/// Every other node reads snapshots in the background.
+fn open(cluster: &mut Cluster, node: usize, spec: &GroupSpec, blocks: u64, snapshot: Option<SnapshotId>) -> DeviceId {
+    match snapshot.filter(|_| node % 2 == 1) {
+        Some(snapshot) => cluster.open_in_background(node, spec, blocks, snapshot),
+        None => cluster.open_as(node, spec, blocks, snapshot),
     }
 }
