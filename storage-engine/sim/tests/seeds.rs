@@ -47,6 +47,8 @@ fn seeds_that_failed_once_hold() {
     assert_eq!(run(&Scenario::draw(27_140_530), Watch::default()).violation, None);
     // A replica that led for a gateway's sake handed leadership back at once, because its disk seemed slow.
     assert_eq!(run(&Scenario::draw(27_141_478), Watch::default()).violation, None);
+    // The final scrub only sped up a pass that had already passed a block when it was damaged.
+    assert_eq!(run(&Scenario::draw(27_170_868), Watch::default()).violation, None);
     for seed in [
         // A node registered again after its only disk was lost, died, and was never forgotten.
         26_123_642,

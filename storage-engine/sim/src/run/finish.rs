@@ -268,7 +268,11 @@ impl ScenarioRun<'_> {
         };
         let present = self.present();
         for node in &present {
-            let begun = self.cluster.command(*node, Command::Scrub(request));
+            // A pass that is under way would only be sped up, and may have passed a block before that was damaged.
+            let begun = self
+                .cluster
+                .command(*node, Command::Scrub(ScrubRequest::Stop))
+                .and_then(|_| self.cluster.command(*node, Command::Scrub(request)));
             assert_eq!(
                 begun,
                 Ok(CommandReply::Done),
