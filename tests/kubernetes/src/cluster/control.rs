@@ -151,6 +151,8 @@ fn services(plan: &Plan) -> Vec<Service> {
             .needs(&certificate),
         program("kube-scheduler")
             .args("--leader-elect=false --bind-address 127.0.0.1")
+            // It can miss that a pod's claim was bound, and then tries that pod again only after five minutes.
+            .args("--pod-max-in-unschedulable-pods-duration=10s")
             .path("--kubeconfig", plan.kubeconfig("scheduler"))
             .needs(&certificate),
         program("snapshot-controller")
