@@ -117,14 +117,14 @@ struct Scene {
 
 impl Scene {
     fn new(seed: u64, replicas: usize) -> Self {
-        Self::of(Setup::new(seed), replicas)
+        Self::of(&Setup::new(seed), replicas)
     }
 
-    fn of(setup: Setup, replicas: usize) -> Self {
+    fn of(setup: &Setup, replicas: usize) -> Self {
         let mut cluster: Cluster = Cluster::new(Setup {
             nodes: 4,
             disk_bytes_per_s: Some(200 * MIB),
-            ..setup
+            ..setup.clone()
         });
         let spec: GroupSpec = cluster.spec_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);
         cluster.create(&spec);
@@ -247,7 +247,7 @@ fn a_follower_serves_a_backup_wherever_its_gateway_is() {
 fn a_follower_that_reads_is_not_taken_for_a_faster_disk_where_flushes_are_slow() {
     let write_latency: (u64, u64) = (8 * MILLISECOND, 10 * MILLISECOND);
     let mut scene: Scene = Scene::of(
-        Setup {
+        &Setup {
             write_latency,
             ..Setup::new(56)
         },
