@@ -31,6 +31,8 @@ pub(crate) struct Context {
     pub(crate) client: Client,
     /// The client for watches, which may be silent for longer.
     pub(crate) watching: Client,
+    /// The client for leader election and failure detection, which times out early.
+    pub(crate) urgent: Client,
     pub(crate) args: OperatorArgs,
     /// The way to engines, and who else gets one.
     pub(crate) certificates: Certificates,
@@ -49,7 +51,12 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) async fn new(client: Client, watching: Client, args: OperatorArgs) -> Result<Self, Error> {
+    pub(crate) async fn new(
+        client: Client,
+        watching: Client,
+        urgent: Client,
+        args: OperatorArgs,
+    ) -> Result<Self, Error> {
         let reporter = Reporter {
             controller: "cairn-operator".to_owned(),
             instance: Some(args.pod.clone()),
@@ -66,6 +73,7 @@ impl Context {
             protection: Mutex::default(),
             client,
             watching,
+            urgent,
             args,
         })
     }

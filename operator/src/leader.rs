@@ -41,7 +41,7 @@ enum Move {
 pub(crate) fn lease(context: &Context) -> (Receiver<bool>, Holder) {
     let (sender, leads) = watch::channel(false);
     let candidate = Candidate {
-        leases: Api::namespaced(context.client.clone(), &context.args.namespace),
+        leases: Api::namespaced(context.urgent.clone(), &context.args.namespace),
         name: context.args.pod.clone(),
         seen: None,
         renewed: None,

@@ -36,6 +36,7 @@ mod metrics;
 mod node;
 mod owners;
 mod pki;
+mod pods;
 mod pool;
 mod quorums;
 mod run;

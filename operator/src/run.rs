@@ -17,10 +17,12 @@ use crate::{
     volume,
 };
 
-/// A connection can be dead without a word, such as one that was begun before the node knew the way. Who waits on it for ever leads
-/// nobody.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
+/// A connection can die silently, such as one that was opened before the node had its routes. The limit includes the TLS handshake.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+/// A write may wait 30 s for admission webhooks, and the API server cancels it when its client hangs up.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(35);
+/// Leader election and failure detection cannot wait that long on a dead connection.
+const URGENT_ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 /// A watch hears something about once a minute.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(150);
 /// How often the authority is looked at.
@@ -29,9 +31,9 @@ const AUTHORITY_PAUSE: Duration = Duration::from_secs(30);
 /// A client that gives up a connection which is silent for so long.
 pub(crate) fn client(config: &Config, silence_max: Duration) -> anyhow::Result<Client> {
     let mut config = config.clone();
-    config.connect_timeout = Some(CONNECT_TIME_MAX);
+    config.connect_timeout = Some(CONNECT_TIME_MAX.min(silence_max / 2));
     config.read_timeout = Some(silence_max);
-    config.write_timeout = Some(ANSWER_TIME_MAX);
+    config.write_timeout = Some(ANSWER_TIME_MAX.min(silence_max));
     Ok(Client::try_from(config)?)
 }
 
@@ -67,7 +69,8 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         .context("no way to the Kubernetes API: run this in a pod, or set KUBECONFIG")?;
     let client = client(&config, ANSWER_TIME_MAX)?;
     let watching = self::client(&config, WATCH_SILENCE_MAX)?;
-    let context = Context::new(client, watching, args)
+    let urgent: Client = self::client(&config, URGENT_ANSWER_TIME_MAX)?;
+    let context = Context::new(client, watching, urgent, args)
         .await
         .context("the operator has no certificate")?;
     let context = Arc::new(context);

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error};
 use crate::engines::{EnginePod, MILLI, TEMPLATE_ANNOTATION};
 use crate::hash::hash;
+use crate::pods;
 
 /// After so long a trial that failed is made anew: somebody may have brought the image.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
@@ -132,14 +133,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
             "command": ["/usr/local/bin/cairn-engine", "--version"],
             "resources": {"requests": requests},
             "terminationMessagePolicy": "FallbackToLogsOnError",
-            "securityContext": {
-                "allowPrivilegeEscalation": false,
-                "readOnlyRootFilesystem": true,
-                "runAsNonRoot": true,
-                "runAsUser": 65532,
-                "capabilities": {"drop": ["ALL"]},
-                "seccompProfile": {"type": "RuntimeDefault"},
-            },
+            "securityContext": pods::restricted(),
         }],
     }});
     // A pinned engine's pod also needs the operator's image.

@@ -23,18 +23,13 @@ use super::validate::Settings;
 use crate::conditions::{Finding, State};
 use crate::context::{Context, Error};
 use crate::failover;
+use crate::pods;
 
 /// The label of nodes whose engine stays, whatever is selected.
 const LABEL: &str = "cairn.storage/engine";
 const STAYS: &str = "true";
 /// Its value where the engine was let go.
 const GONE: &str = "false";
-/// Taints that come and go with a node's health, and do not say whom it is for.
-const PASSING: [&str; 3] = [
-    "node.kubernetes.io/",
-    "node.cloudprovider.kubernetes.io/",
-    "cairn.storage/",
-];
 
 /// A node, as far as its engine is concerned.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -129,7 +124,7 @@ fn is_selected(settings: &Settings, node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     let keeps_away = |taint: &Taint| {
         taint.effect != "PreferNoSchedule"
-            && !PASSING.iter().any(|prefix| taint.key.starts_with(prefix))
+            && !pods::is_transient(&taint.key)
             && !settings.tolerations.iter().any(|toleration| bears(toleration, taint))
     };
     settings

@@ -16,6 +16,7 @@ use crate::budgets::NODE;
 use crate::context::{Context, Error};
 use crate::hash::hash;
 use crate::owners;
+use crate::pods;
 
 /// The label that tells the kinds apart, and its values.
 pub(super) const COMPONENT: &str = "app.kubernetes.io/component";
@@ -69,14 +70,7 @@ impl<'a> Maker<'a> {
                 "image": self.context.args.image,
                 "command": ["/usr/local/bin/cairn-operator", "guard"],
                 "resources": {"requests": {"cpu": "1m", "memory": "16Mi"}, "limits": {"memory": "16Mi"}},
-                "securityContext": {
-                    "allowPrivilegeEscalation": false,
-                    "readOnlyRootFilesystem": true,
-                    "runAsNonRoot": true,
-                    "runAsUser": 65532,
-                    "capabilities": {"drop": ["ALL"]},
-                    "seccompProfile": {"type": "RuntimeDefault"},
-                },
+                "securityContext": pods::restricted(),
             }],
         }})
     }

@@ -17,16 +17,11 @@ use super::observe::ObservedNodes;
 use super::signs;
 use crate::context::Error;
 use crate::crds::StorageClusterSpec;
+use crate::pods;
 
 const NAME: &str = "cairn-placeholder";
 const ZONE: &str = "topology.kubernetes.io/zone";
 const INSTANCE_TYPE: &str = "node.kubernetes.io/instance-type";
-/// Taints that say how a node is, and not whom it is for.
-const PASSING: [&str; 3] = [
-    "node.kubernetes.io/",
-    "node.cloudprovider.kubernetes.io/",
-    "cairn.storage/",
-];
 
 /// The last request for a machine, while as many replicas have no place as when it was made.
 #[derive(Clone, Copy)]
@@ -94,9 +89,7 @@ fn constraints(model: &Node, zone: &str, spec: &StorageClusterSpec) -> Value {
         selector[key] = json!(value);
     }
     let lasts = |taint: &&Taint| {
-        taint.effect != "PreferNoSchedule"
-            && !signs::marks_the_end(&taint.key)
-            && !PASSING.iter().any(|prefix| taint.key.starts_with(prefix))
+        taint.effect != "PreferNoSchedule" && !signs::marks_the_end(&taint.key) && !pods::is_transient(&taint.key)
     };
     let taints = model.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let tolerations: Vec<Value> = taints

@@ -58,7 +58,7 @@ impl Watch {
         leases: &Mutex<Leases>,
     ) -> Result<Option<ObservedNodes>, Error> {
         // A quiet watch does not tell whether kubelets can reach the API server. This one small read does.
-        let own: Api<Lease> = Api::namespaced(context.client.clone(), &context.args.namespace);
+        let own: Api<Lease> = Api::namespaced(context.urgent.clone(), &context.args.namespace);
         own.get_opt(leader::LEASE).await?;
         leases.lock().await.note([], Instant::now());
         let pods: Vec<EnginePod> = engines::pods(context);
@@ -136,7 +136,7 @@ fn renewal(lease: &Lease) -> Option<(String, Timestamp)> {
 
 /// Reads the leases of these nodes from the API server, and notes what they say.
 async fn read(context: &Context, ages: &Mutex<Leases>, names: &[&str]) -> Result<(), Error> {
-    let api: Api<Lease> = Api::namespaced(context.client.clone(), LEASES);
+    let api: Api<Lease> = Api::namespaced(context.urgent.clone(), LEASES);
     let leases: Vec<Lease> = if names.len() > SINGLE_READS_MAX {
         api.list(&ListParams::default()).await?.items
     } else {
