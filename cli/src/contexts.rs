@@ -40,7 +40,7 @@ pub(crate) fn path() -> Result<PathBuf, CliError> {
     let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let folder = folder.or_else(|| Some(std::env::home_dir()?.join(".config")));
     let folder = folder.ok_or_else(|| {
-        let what = "nobody says where the configuration of this user is";
+        let what = "cannot locate this user's configuration file";
         CliError::failed(what, "set HOME, or CAIRN_CONFIG to a file")
     })?;
     Ok(folder.join("cairn").join("config.toml"))
@@ -76,7 +76,7 @@ impl Contexts {
         use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
         let refuse = |reason: String| {
             let what = format!("cannot use {}: {reason}", path.display());
-            CliError::new(Kind::Usage, what, "mend the file, or remove it and `cairn login` again")
+            CliError::new(Kind::Usage, what, "fix the file, or remove it and `cairn login` again")
         };
         match fs::read_to_string(path) {
             Ok(text) => toml::from_str(&text).map_err(|error| refuse(error.to_string())),

@@ -186,7 +186,7 @@ fn of_disk(error: DiskError) -> CliError {
         DiskError::Open { source, .. } if source.kind() == std::io::ErrorKind::PermissionDenied => {
             "run it as root, or as the owner of the disk"
         }
-        DiskError::Readable { .. } => "start the engine again: it reads the whole of its log anew",
+        DiskError::Readable { .. } => "start the engine again: it reads its entire log again",
         DiskError::NotInLog { .. } => "give the byte that the engine's message names",
         _ => "",
     };

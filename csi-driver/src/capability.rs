@@ -137,13 +137,16 @@ impl Use {
             Some(AccessType::Mount(mount)) => Access::Mount {
                 filesystem: Filesystem::named(&mount.fs_type).ok_or_else(|| {
                     let there = Filesystem::ALL.map(Filesystem::name).join(" and ");
-                    Status::invalid_argument(format!("filesystem '{}': there are {there}", mount.fs_type))
+                    Status::invalid_argument(format!(
+                        "unsupported filesystem '{}': supported are {there}",
+                        mount.fs_type
+                    ))
                 })?,
                 flags: mount.mount_flags.clone(),
             },
             None => {
                 return Err(Status::invalid_argument(
-                    "neither a block device nor a filesystem is asked for",
+                    "the volume capability requests neither a block device nor a filesystem",
                 ));
             }
         };
@@ -243,7 +246,7 @@ mod tests {
         let refused = |capability| Use::read(Some(&capability)).unwrap_err().message().to_owned();
         assert_eq!(
             refused(capability(Mode::SingleNodeWriter, Some("btrfs"))),
-            "filesystem 'btrfs': there are ext4 and xfs"
+            "unsupported filesystem 'btrfs': supported are ext4 and xfs"
         );
         assert!(refused(capability(Mode::MultiNodeMultiWriter, None)).contains("ReadWriteOnce"));
         assert!(refused(VolumeCapability::default()).contains("neither"));

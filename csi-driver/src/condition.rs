@@ -20,18 +20,18 @@ fn problem(volume: &api::Volume) -> Option<VolumeHealthEntry> {
         "unavailable" => (
             VolumeHealthErrorType::Inaccessible,
             "NoMajority",
-            "most of its replicas do not answer: requests wait until they do",
+            "it has no quorum: I/O waits until a majority of its replicas is reachable",
         ),
         _ => (
             VolumeHealthErrorType::Degraded,
             "ReplicaMissing",
-            "it serves, and a replica is missing or behind",
+            "it is degraded: a replica is missing or behind",
         ),
     };
     Some(VolumeHealthEntry {
         status: status.into(),
         reason: reason.to_owned(),
-        message: format!("{message}; `cairn volume show {}` tells which", volume.name),
+        message: format!("{message}; `cairn volume show {}` shows which", volume.name),
     })
 }
 

@@ -82,7 +82,7 @@ impl Kind {
             return Ok(Self::Ublk);
         }
         let second = Self::Fuse.check().map(|()| Self::Fuse);
-        second.map_err(|also| format!("this node can have no volumes: {missing}; {also}"))
+        second.map_err(|also| format!("this node cannot attach volumes: {missing}; {also}"))
     }
 }
 
@@ -239,7 +239,7 @@ impl Devices {
         if opened.as_ref().is_err_and(kubelet::is_final)
             && let Err(error) = self.close(volume).await
         {
-            tracing::warn!(volume, reason = error.message(), "it is given back later");
+            tracing::warn!(volume, reason = error.message(), "the volume will be detached later");
         }
         opened
     }
@@ -350,7 +350,7 @@ impl Devices {
         let status = ask(&self.folder(volume), Question::Grow(bytes)).await;
         let status = status.map_err(|error| silent(volume, &error))?;
         if status.size_bytes < bytes {
-            let reason = format!("volume {volume} does not grow: {}", status.problem);
+            let reason = format!("volume {volume} cannot be expanded: {}", status.problem);
             return Err(match status.is_passing {
                 true => Status::unavailable(reason),
                 false => Status::internal(reason),
@@ -421,10 +421,10 @@ impl Devices {
             ended.map_err(|error| Status::internal(format!("{error:#}")))?;
         }
         if loops::on(&plan.file_name()).is_empty() {
-            tracing::debug!(volume = %plan.volume, "nobody uses its device");
+            tracing::debug!(volume = %plan.volume, "the volume's device is not in use");
         } else {
             // A container that the kubelet has not ended yet: nothing that it writes lands any more.
-            tracing::warn!(volume = %plan.volume, "somebody uses its device still: all his I/O fails from now on");
+            tracing::warn!(volume = %plan.volume, "the volume's device is still in use: all I/O on it fails from now on");
         }
         let newest = plan.asked_generation.max(plan.attachment.generation);
         Ok(found.map_or(newest, |status| status.generation.max(newest)))

@@ -92,7 +92,10 @@ impl Engines {
                 }
             }
             if Instant::now() + RETRY_PAUSE >= deadline {
-                return Err(Status::unavailable(format!("no engine can: {}", reasons.join("; "))));
+                return Err(Status::unavailable(format!(
+                    "no engine can serve the request: {}",
+                    reasons.join("; ")
+                )));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -43,7 +43,7 @@ pub(crate) async fn ready(engines: &Engines) -> Result<(), String> {
         NodeState::Uninitialised => Err(format!("engine {} belongs to no cluster yet", node.name)),
         NodeState::Recovering => Err(format!("engine {} is reading its disks", node.name)),
         NodeState::Draining => Err(format!("engine {} is about to stop", node.name)),
-        NodeState::Unspecified => Err(format!("engine {} does not say how it is", node.name)),
+        NodeState::Unspecified => Err(format!("engine {} does not report its state", node.name)),
     }
 }
 

@@ -141,7 +141,9 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     kubelet::check(&settings.kubelet_dir).map_err(|reason| anyhow!(reason))?;
     let kind = Kind::choose(settings.device).map_err(|reason| anyhow!(reason))?;
     if std::process::id() == 1 {
-        bail!("the pod lacks `hostPID: true`: without, its end would take the volumes of all pods on this node along");
+        bail!(
+            "the pod lacks `hostPID: true`: without it, stopping this pod would disconnect the volumes of all pods on this node"
+        );
     }
     tracing::info!(node = %settings.name, devices = %kind, engines = ?settings.engines, "node");
     let engines = Engines::new(&settings.engines, PATIENCE);
@@ -186,7 +188,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
 
 /// Serves on a unix socket until the program is told to end.
 async fn serve(socket: &Path, router: Router) -> Result<()> {
-    kubelet::make_room(socket).with_context(|| format!("cannot make room for {}", socket.display()))?;
+    kubelet::make_room(socket).with_context(|| format!("cannot prepare the socket path {}", socket.display()))?;
     let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let mut terminate = signal(SignalKind::terminate())?;
     let ended = async move {

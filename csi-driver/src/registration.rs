@@ -41,7 +41,7 @@ const TRAILER: &[u8] = b"\x00\x0bgrpc-status\x010";
 /// # Errors
 /// If the socket cannot be made.
 pub(crate) async fn serve(socket: &Path, endpoint: &Path) -> Result<()> {
-    kubelet::make_room(socket).with_context(|| format!("cannot make room for {}", socket.display()))?;
+    kubelet::make_room(socket).with_context(|| format!("cannot prepare the socket path {}", socket.display()))?;
     let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let info = PluginInfo {
         r#type: "CSIPlugin".to_owned(),
@@ -101,7 +101,7 @@ async fn converse(mut stream: UnixStream, answer: &[u8]) -> io::Result<()> {
 fn note(payload: &[u8]) {
     let message = payload.get(PREFIX_BYTES..).filter(|message| !message.is_empty());
     match message.map(RegistrationStatus::decode) {
-        Some(Ok(status)) if status.plugin_registered => tracing::info!("the kubelet knows this driver"),
+        Some(Ok(status)) if status.plugin_registered => tracing::info!("the kubelet registered this driver"),
         Some(Ok(status)) => tracing::error!(error = %status.error, "the kubelet refuses this driver"),
         _ => {}
     }

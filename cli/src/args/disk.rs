@@ -162,7 +162,7 @@ pub struct PoolsArgs {
 fn parse_place(text: &str) -> Result<(String, String), String> {
     match text.split_once(':') {
         Some((node, path)) if !node.is_empty() && path.starts_with('/') => Ok((node.to_owned(), path.to_owned())),
-        _ => Err("write the node's name, a colon and the whole path, such as node-b:/dev/sdb".to_owned()),
+        _ => Err("write the node's name, a colon and the absolute path, such as node-b:/dev/sdb".to_owned()),
     }
 }
 

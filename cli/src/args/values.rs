@@ -22,7 +22,7 @@ pub fn parse_size(text: &str) -> Result<ByteSize, String> {
         .parse()
         .map_err(|error: cairn_api::units::ParseSizeError| error.to_string())?;
     if size.0 == 0 {
-        return Err("a size of 0 bytes is of no use: give at least 4KiB".to_owned());
+        return Err("the size cannot be 0 bytes: give at least 4KiB".to_owned());
     }
     if !size.0.is_multiple_of(BLOCK_BYTES) {
         let below = size.0 / BLOCK_BYTES * BLOCK_BYTES;
@@ -86,7 +86,7 @@ pub(super) fn parse_absence(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("'{text}' is not a time: write a whole number and a unit, such as 30m or 2h"))?;
     if !(Duration::from_secs(1)..=ABSENCE_MAX).contains(&time) {
         return Err(format!(
-            "{text} is out of bounds: at least 1s and at most 24h; retire a node that is away for longer"
+            "{text} is out of bounds: at least 1s and at most 24h; retire a node that is offline for longer"
         ));
     }
     Ok(time)
@@ -118,7 +118,7 @@ pub fn parse_engine(text: &str) -> Result<String, String> {
         return match path.starts_with('/') {
             true => Ok(format!("unix:{path}")),
             false => Err(format!(
-                "'{text}' is not an address: write unix: and the whole path of the engine's socket"
+                "'{text}' is not an address: write unix: and the absolute path of the engine's socket"
             )),
         };
     }

@@ -358,7 +358,7 @@ fn ceiling(text: &str, read: impl Fn(&str) -> Result<VolumeLimits, String>) -> R
 pub(super) fn parse_iops(text: &str) -> Result<Ceiling, String> {
     let read = |text: &str| {
         let iops = text.trim().parse();
-        let iops = iops.map_err(|_| format!("'{text}' is not a number of requests a second"))?;
+        let iops = iops.map_err(|_| format!("'{text}' is not a valid number of IOPS"))?;
         Ok(VolumeLimits {
             iops: Some(iops),
             ..VolumeLimits::default()

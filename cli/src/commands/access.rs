@@ -32,7 +32,7 @@ pub(crate) fn create(output: Output, args: &AuthorityCreateArgs) -> Result<(), C
     let key_file = args.folder.join(AUTHORITY_KEY_FILE);
     if key_file.exists() {
         let what = format!(
-            "{} is there already: without it nobody can be named any more",
+            "{} already exists, and is needed to issue certificates",
             key_file.display()
         );
         return Err(CliError::new(Kind::Conflict, what, "choose another folder"));
@@ -60,7 +60,7 @@ pub(crate) fn issue(output: Output, args: &AuthorityIssueArgs) -> Result<(), Cli
     )
     .map_err(|error| refuse(&error))?;
     let cluster = args.cluster.as_deref().or(authority.cluster()).ok_or_else(|| {
-        let what = "the authority's certificate does not say which cluster it is for";
+        let what = "the CA certificate does not say which cluster it is for";
         CliError::new(Kind::Usage, what, "name the cluster with --cluster")
     })?;
     let identity = named(cluster, &args.identity)?;
@@ -174,7 +174,7 @@ pub(crate) async fn login(global: &GlobalArgs, args: &LoginArgs) -> Result<(), C
     let current = credentials.current();
     let asked = progress::engines(engines.clone(), global.timeout).known_by(Some(credentials));
     let node = asked
-        .call("the login was not tried out", async |client| {
+        .call("the login was not verified", async |client| {
             client.get_node(GetNodeRequest {}).await.map(Response::into_inner)
         })
         .await?;

@@ -144,12 +144,14 @@ async fn engines(context: &Context) -> Result<Vec<Engine>, CliError> {
     }
     let mut engines = Vec::new();
     for address in context.engines.addresses() {
-        let answer = context.engines.ask(address, "cannot ask who it is", async |client| {
-            client
-                .get_node(control::GetNodeRequest {})
-                .await
-                .map(Response::into_inner)
-        });
+        let answer = context
+            .engines
+            .ask(address, "cannot identify the engine", async |client| {
+                client
+                    .get_node(control::GetNodeRequest {})
+                    .await
+                    .map(Response::into_inner)
+            });
         match answer.await {
             Ok(node) => engines.push(Engine {
                 node: node.name,

@@ -149,7 +149,7 @@ fn pick(disks: &[&DiskView], name: &str) -> Result<String, CliError> {
         several => Err(CliError::new(
             Kind::Usage,
             format!("'{name}' may be any of {} disks: {}", several.len(), several.join(", ")),
-            "give the whole id",
+            "give the full id",
         )),
     }
 }

@@ -47,7 +47,7 @@ pub(crate) async fn remove(context: &Context, args: &RemoveDiskArgs) -> Result<(
     while !view.done && !args.no_wait && !args.cancel {
         waiting.say(view.progress());
         if context.engines.is_over() {
-            let remedy: &str = "the removal goes on, and the same command goes on waiting; --cancel ends it";
+            let remedy: &str = "the removal continues; run the same command to keep waiting, or use --cancel";
             return Err(context.engines.too_late(
                 &format!("disk '{}' is not empty", args.disk),
                 &view.progress(),

@@ -30,20 +30,21 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
             .first()
             .filter(|_| args.from.is_some())
             .map(|new| new.replica_id);
-        let remedy =
-            format!("it goes on by itself; `cairn volume explain {name}` says what it waits for, and --cancel ends it");
+        let remedy = format!(
+            "the move continues in the background; `cairn volume explain {name}` shows what it waits for, and --cancel cancels it"
+        );
         let missing: fn(&control::Volume) -> Option<String> = if args.cancel { leaving } else { missing };
         volume = wait::until(
             context,
             volume,
             missing,
-            &format!("volume '{name}' has not arrived"),
+            &format!("volume '{name}' has not finished moving"),
             &remedy,
         )
         .await?;
         if awaited.is_some_and(|id| volume.replicas.iter().all(|replica| replica.replica_id != id)) {
             return Err(CliError::failed(
-                format!("the move of volume '{name}' was called off"),
+                format!("the move of volume '{name}' was cancelled"),
                 "`cairn disk list` shows whether the new disk is missing or full",
             ));
         }
@@ -56,13 +57,13 @@ pub(crate) async fn request(context: &Context, args: &MoveArgs) -> Result<(), Cl
 /// A cancellation does not wait for the replicas that go back.
 fn leaving(volume: &control::Volume) -> Option<String> {
     let is_leaving: bool = !volume.departing_replica_ids.is_empty() && volume.health != "unavailable";
-    is_leaving.then(|| "a replica is going".to_owned())
+    is_leaving.then(|| "a replica is being removed".to_owned())
 }
 
 fn missing(volume: &control::Volume) -> Option<String> {
     match volume.joining.first() {
         Some(new) => Some(format!("a new replica on {} is being filled", new.node)),
-        None if !volume.departing_replica_ids.is_empty() => Some("a replica is going".to_owned()),
+        None if !volume.departing_replica_ids.is_empty() => Some("a replica is being removed".to_owned()),
         None if !volume.moving_to_pool.is_empty() => {
             Some(format!("not all replicas are in pool '{}'", volume.moving_to_pool))
         }

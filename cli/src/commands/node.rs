@@ -65,8 +65,9 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Cli
     while !drain.granted && !args.no_wait {
         waiting.say(drain.reason.clone());
         if context.engines.is_over() {
-            let remedy =
-                format!("the drain goes on, and the same command goes on waiting; `cairn node return {node}` ends it");
+            let remedy = format!(
+                "the drain continues; run the same command to keep waiting, or end it with `cairn node return {node}`"
+            );
             return Err(context
                 .engines
                 .too_late(&format!("node '{node}' may not stop"), &drain.reason, &remedy));
@@ -119,7 +120,7 @@ pub(crate) async fn without(engines: &Engines, without: Vec<String>) -> Result<W
 }
 
 async fn forecast(engines: &Engines, request: control::WhatIfRequest) -> Result<WhatIfView, CliError> {
-    let reply = engines.call("cannot tell what would be", async move |client| {
+    let reply = engines.call("cannot evaluate the scenario", async move |client| {
         client.what_if(request.clone()).await
     });
     Ok(WhatIfView::new(reply.await?.into_inner()))

@@ -21,8 +21,8 @@ pub(crate) async fn replace(context: &Context, args: &ReplaceArgs) -> Result<(),
     if new == old && !args.cancel {
         return Err(CliError::new(
             Kind::Usage,
-            format!("disk {old} cannot take its own place"),
-            "format it anew, and it comes back under another id; --cancel ends a replacement",
+            format!("disk {old} cannot replace itself"),
+            "reformat it to give it a new id; --cancel cancels a replacement",
         ));
     }
     let old_node: Option<String> = disk::find(context, &old).await.map(|disk| disk.node);
@@ -71,7 +71,7 @@ async fn wait(context: &Context, begun: ReplacementView) -> Result<ReplacementVi
             return Err(context.engines.too_late(
                 &format!("disk {} is being replaced but not", view.old_disk_id),
                 &format!("{done} of {all} groups moved; {progress}"),
-                "it goes on by itself; the same command goes on waiting, and --timeout gives it longer",
+                "the replacement continues in the background; run the same command to keep waiting, with a longer --timeout if needed",
             ));
         }
         pauses.next().await;
@@ -81,7 +81,7 @@ async fn wait(context: &Context, begun: ReplacementView) -> Result<ReplacementVi
             Err(error) if error.kind == Kind::NotFound => {
                 return Err(CliError::failed(
                     format!("the replacement of disk {} was cancelled", view.old_disk_id),
-                    "`cairn audit` shows whether somebody did that; otherwise it stood in the way of a rebuild",
+                    "`cairn audit` shows whether a user cancelled it; otherwise it was blocking a rebuild",
                 ));
             }
             Err(_) => {}
@@ -96,7 +96,7 @@ async fn get(context: &Context, old: &str) -> Result<control::Replacement, CliEr
     };
     context
         .engines
-        .call("cannot see how far it is", async |client| {
+        .call("cannot get the replacement's progress", async |client| {
             client.get_replacement(request.clone()).await.map(Response::into_inner)
         })
         .await

@@ -38,7 +38,7 @@ async fn wait_until_reached(context: &Context, volume: control::Volume) -> Resul
         "the number of replicas of volume '{}' is accepted but not reached",
         volume.name
     );
-    let remedy = "it goes on by itself while a majority of the volume's replicas answers; the same command goes on waiting, and the earlier --count cancels it";
+    let remedy = "the change continues while the volume has a quorum; run the same command to keep waiting, or give the previous --count to cancel";
     wait::until(context, volume, missing, &unfinished, remedy).await
 }
 
@@ -51,7 +51,10 @@ fn missing(volume: &control::Volume) -> Option<String> {
             volume.replicas.len(),
             volume.replicas_wanted
         )),
-        (0, going) => Some(format!("{going} of {} replicas have to go", volume.replicas.len())),
-        (coming, _) => Some(format!("{coming} replicas receive what it holds")),
+        (0, going) => Some(format!(
+            "{going} of {} replicas are still to be removed",
+            volume.replicas.len()
+        )),
+        (coming, _) => Some(format!("{coming} replicas are being built")),
     }
 }

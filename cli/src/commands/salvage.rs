@@ -28,7 +28,10 @@ pub(crate) async fn volume(context: &Context, args: &VolumeSalvageArgs) -> Resul
     };
     let plan: control::SalvageReply = ask(&context.engines, args.from.clone().unwrap_or_default(), false).await?;
     confirm(
-        &format!("Volume '{}' would go on from its replica on {}.", args.name, plan.node),
+        &format!(
+            "Volume '{}' would be salvaged from its replica on {}.",
+            args.name, plan.node
+        ),
         &plan,
         args.yes,
     )?;
@@ -66,7 +69,7 @@ fn confirm(title: &str, plan: &control::SalvageReply, is_confirmed: bool) -> Res
         .for_each(|sentence| remark(&format!("  - {sentence}")));
     let mut answer: String = String::new();
     if !is_confirmed && io::stdin().is_terminal() {
-        remark("This cannot be undone. Type 'yes' to go on:");
+        remark("This cannot be undone. Type 'yes' to continue:");
         // What cannot be read confirms nothing.
         let _ = io::stdin().read_line(&mut answer);
     }

@@ -75,9 +75,10 @@ async fn look(context: &Context, disk: &str) -> Result<ScrubView, CliError> {
     };
     let scrub = context
         .engines
-        .call_once(&format!("cannot see how far disk {disk} is"), async |client| {
-            client.scrub_disk(request.clone()).await.map(Response::into_inner)
-        })
+        .call_once(
+            &format!("cannot get the scrub progress of disk {disk}"),
+            async |client| client.scrub_disk(request.clone()).await.map(Response::into_inner),
+        )
         .await?;
     Ok(ScrubView::new(&scrub))
 }
@@ -105,9 +106,9 @@ async fn wait(context: &Context, begun: ScrubView) -> Result<ScrubView, CliError
         shown = pass.bytes;
         if context.engines.is_over() {
             return Err(context.engines.too_late(
-                &format!("disk {} is being read through but not", view.disk_id),
+                &format!("disk {} is being scrubbed but not", view.disk_id),
                 &view.state(),
-                "it goes on by itself; the same command goes on waiting, and --timeout gives it longer",
+                "the scrub continues in the background; run the same command to keep waiting, with a longer --timeout if needed",
             ));
         }
         pauses.next().await;

@@ -45,7 +45,7 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
             return Err(context.engines.too_late(
                 &format!("snapshot '{name}' of volume '{volume}' is accepted but not made"),
                 "the volume's leader has not made it",
-                "look at `cairn volume show`; the same command goes on waiting",
+                "check `cairn volume show`; run the same command to keep waiting",
             ));
         }
         pauses.next().await;
@@ -65,7 +65,7 @@ async fn create_together(context: &Context, args: &SnapshotCreateArgs) -> Result
         name: args.name.clone(),
     };
     let count = args.volumes.len();
-    let what = format!("cannot make snapshot '{}' of {count} volumes together", args.name);
+    let what = format!("cannot create group snapshot '{}' of {count} volumes", args.name);
     let created = context.engines.call(&what, async |client| {
         let made = client.create_snapshots_together(request.clone()).await;
         made.map(Response::into_inner)
@@ -115,8 +115,8 @@ pub(crate) async fn list(context: &Context, args: &SnapshotListArgs) -> Result<(
 pub(crate) async fn diff(context: &Context, args: &SnapshotDiffArgs) -> Result<(), CliError> {
     let Compared { volume, from, to } = args.compared()?;
     let what = match from {
-        Some(from) => format!("cannot tell what changed from snapshot '{from}' of volume '{volume}' to '{to}'"),
-        None => format!("cannot tell what snapshot '{to}' of volume '{volume}' holds"),
+        Some(from) => format!("cannot list the changes from snapshot '{from}' of volume '{volume}' to '{to}'"),
+        None => format!("cannot list the allocated blocks of snapshot '{to}' of volume '{volume}'"),
     };
     let told: RefCell<Vec<control::DiffSnapshotsReply>> = RefCell::default();
     let all = context.engines.call(&what, async |client| {
@@ -177,7 +177,7 @@ async fn wait_until_gone(context: &Context, volume: &str, name: &str) -> Result<
             return Err(context.engines.too_late(
                 &format!("the deletion of snapshot '{name}' of volume '{volume}' is accepted but not complete"),
                 "",
-                "it goes on by itself once the volume has a leader; --no-wait does not wait for that",
+                "the deletion continues once the volume has a leader; --no-wait does not wait for that",
             ));
         }
         pauses.next().await;

@@ -79,15 +79,15 @@ pub(crate) async fn clone(context: &Context, args: &CloneArgs) -> Result<(), Cli
 
 /// Waits until a clone needs its source no more.
 async fn wait_until_whole(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
-    let unfinished = format!("volume '{}' is ready but not whole", volume.name);
-    let remedy = "look at `cairn volume show`; the same command goes on waiting";
+    let unfinished = format!("volume '{}' is ready but not flattened", volume.name);
+    let remedy = "check `cairn volume show`; run the same command to keep waiting";
     wait::until(context, volume, missing_for_whole, &unfinished, remedy).await
 }
 
 fn missing_for_whole(volume: &control::Volume) -> Option<String> {
     let origin = volume.origin.as_ref().filter(|origin| !origin.whole)?;
     let (filled, size) = (ByteSize(origin.filled_bytes), ByteSize(origin.size_bytes));
-    Some(format!("{filled} of {size} are its own"))
+    Some(format!("{filled} of {size} are copied"))
 }
 
 /// Asks for a volume; succeeds if it is there already.
@@ -115,7 +115,7 @@ pub(crate) async fn request_volume(
 /// Waits until every replica of `volume` is made and one of them leads.
 pub(crate) async fn wait_until_ready(context: &Context, volume: control::Volume) -> Result<control::Volume, CliError> {
     let unfinished = format!("volume '{}' is accepted but not ready", volume.name);
-    let remedy = "look at `cairn cluster status`; the same command goes on waiting";
+    let remedy = "check `cairn cluster status`; run the same command to keep waiting";
     wait::until(context, volume, missing_for_ready, &unfinished, remedy).await
 }
 
@@ -126,12 +126,12 @@ fn missing_for_ready(volume: &control::Volume) -> Option<String> {
     let unmade = volume.replicas.iter().filter(|replica| !replica.created);
     let nodes: Vec<&str> = unmade.map(|replica| replica.node.as_str()).collect();
     Some(if nodes.is_empty() {
-        "no replica leads yet".to_owned()
+        "the volume has no leader yet".to_owned()
     } else {
         let made = volume.replicas.len() - nodes.len();
         let all = volume.replicas.len();
         format!(
-            "{made} of {all} replicas are made, it waits for node {}",
+            "{made} of {all} replicas are created, waiting for node {}",
             nodes.join(" and ")
         )
     })
@@ -153,8 +153,8 @@ pub(crate) async fn limit(context: &Context, args: &LimitArgs) -> Result<(), Cli
     if limits_of(flags).is_none() {
         return Err(CliError::new(
             Kind::Usage,
-            format!("nothing is to be changed of the limits of volume '{name}'"),
-            "name at least one of --iops, --bandwidth and --burst; `cairn volume show` tells what they are",
+            format!("no limit was given for volume '{name}'"),
+            "name at least one of --iops, --bandwidth and --burst; `cairn volume show` shows the current limits",
         ));
     }
     let request = control::LimitVolumeRequest {
@@ -209,15 +209,14 @@ async fn wait_until_grown(context: &Context, volume: control::Volume) -> Result<
     let missing = |volume: &control::Volume| {
         (volume.served_bytes < wanted).then(|| {
             if volume.leader.is_empty() {
-                "no replica leads".to_owned()
+                "the volume has no leader".to_owned()
             } else {
                 format!("{} of {} are served", ByteSize(volume.served_bytes), ByteSize(wanted))
             }
         })
     };
     let unfinished = format!("the size of volume '{}' is accepted but not served", volume.name);
-    let remedy =
-        "it goes on by itself once a majority of the volume's replicas answers; the same command goes on waiting";
+    let remedy = "the expansion continues once the volume has a quorum; run the same command to keep waiting";
     wait::until(context, volume, missing, &unfinished, remedy).await
 }
 
@@ -235,13 +234,13 @@ async fn wait_until_heard(context: &Context, name: &str, revision: u64) -> Resul
         if behind.is_empty() {
             return Ok(());
         }
-        let behind = format!("node {} has not heard of it", behind.join(", "));
+        let behind = format!("node {} has not applied it yet", behind.join(", "));
         waiting.say(format!("volume {name}: {behind}"));
         if context.engines.is_over() {
             return Err(context.engines.too_late(
-                &format!("the change of volume '{name}' is made but not known everywhere"),
+                &format!("the change of volume '{name}' is committed but not applied on all nodes"),
                 &behind,
-                "it goes on by itself; look at `cairn cluster status` if it does not",
+                "it propagates automatically; check `cairn cluster status` if it does not",
             ));
         }
         pauses.next().await;
@@ -375,7 +374,7 @@ async fn wait_until_gone(context: &Context, name: &str) -> Result<(), CliError> 
             return Err(context.engines.too_late(
                 &format!("the deletion of volume '{name}' is accepted but not complete"),
                 "",
-                "it goes on by itself once every node with a replica runs; --no-wait does not wait for that",
+                "the deletion continues once every node with a replica runs; --no-wait does not wait for that",
             ));
         }
         pauses.next().await;

@@ -39,7 +39,7 @@ pub(super) enum Verdict<'a> {
 fn secret() -> Result<String, CliError> {
     let mut bytes: [u8; 16] = [0; 16];
     getrandom::fill(&mut bytes)
-        .map_err(|error| CliError::failed(format!("the system gives no random numbers: {error}"), ""))?;
+        .map_err(|error| CliError::failed(format!("cannot get random numbers from the system: {error}"), ""))?;
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }
 

@@ -50,7 +50,7 @@ const ALL: [Action; 11] = [
     Action {
         id: "create",
         title: "Create a volume",
-        about: "It takes room only as it is written. It can grow later, but never shrink.",
+        about: "It is thin-provisioned: it uses space only as it is written. It can be expanded later, but never shrunk.",
         template: "volume create {new} --size {size} --replicas {replicas} --pool {pool}",
         inputs: &[
             NEW,
@@ -62,8 +62,8 @@ const ALL: [Action; 11] = [
     },
     Action {
         id: "grow",
-        title: "Grow the volume",
-        about: "It stays in use meanwhile, and can never shrink again. Its filesystem is yours to grow.",
+        title: "Expand the volume",
+        about: "It stays online, and can never be shrunk. You must expand its filesystem yourself.",
         template: "volume resize {volume} --size {size}",
         inputs: &[SIZE],
         destroys: None,
@@ -71,18 +71,18 @@ const ALL: [Action; 11] = [
     Action {
         id: "limit",
         title: "Set its limits",
-        about: "They hold at once. Requests beyond them wait.",
+        about: "Limits apply immediately. Requests above them are throttled.",
         template: "volume limit {volume} --iops {iops} --bandwidth {bandwidth}",
         inputs: &[
-            input("iops", "Requests a second", "a number, or none", "none"),
-            input("bandwidth", "Bytes a second", "such as 100MiB, or none", "none"),
+            input("iops", "IOPS", "a number, or none", "none"),
+            input("bandwidth", "Bytes per second", "such as 100MiB, or none", "none"),
         ],
         destroys: None,
     },
     Action {
         id: "snapshot",
         title: "Take a snapshot",
-        about: "It holds all that was acknowledged until now, and costs what is overwritten later.",
+        about: "It contains all writes acknowledged so far, and uses space as the volume is overwritten.",
         template: "snapshot create {volume} --name {snapshot}",
         inputs: &[input("snapshot", "Name of the snapshot", "such as before-upgrade", "")],
         destroys: None,
@@ -106,7 +106,7 @@ const ALL: [Action; 11] = [
     Action {
         id: "delete",
         title: "Delete the volume",
-        about: "Its data is destroyed on all replicas; snapshots and backups stay. It is refused while somebody uses it. This cannot be undone.",
+        about: "Its data is destroyed on all replicas; snapshots and backups stay. A volume that is in use is not deleted. This cannot be undone.",
         template: "volume delete {volume} --keep-snapshots",
         inputs: &[],
         destroys: Some("volume"),
@@ -114,7 +114,7 @@ const ALL: [Action; 11] = [
     Action {
         id: "drain",
         title: "Drain the node",
-        about: "Leaderships, and replicas that a majority needs, move away. When that is done, the node may stop for half an hour.",
+        about: "Leaders, and replicas needed for a quorum, move to other nodes. The node may then be offline for half an hour.",
         template: "node drain {node}",
         inputs: &[],
         destroys: None,
@@ -130,7 +130,7 @@ const ALL: [Action; 11] = [
     Action {
         id: "add-disk",
         title: "Add a disk",
-        about: "The device is formatted and used from now on. One that holds anything is refused.",
+        about: "The device is formatted and used from now on. A device that is not empty is refused.",
         template: "disk add {node}:{path} --pool {pool}",
         inputs: &[
             input("path", "Device", "best by its name below /dev/disk/by-id", ""),
@@ -141,12 +141,12 @@ const ALL: [Action; 11] = [
     Action {
         id: "replace-disk",
         title: "Replace the disk",
-        about: "Its replicas move to the other disk, and it is given up for good.",
+        about: "Its replicas move to the other disk, and it is removed permanently.",
         template: "disk replace {disk} {new}",
         inputs: &[input(
             "new",
-            "The disk that takes its place",
-            "NODE:PATH of one that the cluster has",
+            "Replacement disk",
+            "NODE:PATH of a disk in the cluster",
             "",
         )],
         destroys: Some("disk"),

@@ -310,7 +310,7 @@ fn unreadable(path: &Path, error: &toml::de::Error) -> CliError {
             path.display(),
             error.message()
         ),
-        "mend it, or remove it to have it written anew",
+        "fix it, or remove it to have it regenerated",
     )
 }
 

@@ -165,8 +165,8 @@ async fn wait_until_answering(asked: &Engines, engines: &[EnginePlan]) -> Result
 fn died_at_start(death: &Death) -> CliError {
     let log = death.log.display();
     let said = match death.last_words.as_str() {
-        "" => "it said nothing".to_owned(),
-        words => format!("its last words were: {words}"),
+        "" => "its log is empty".to_owned(),
+        words => format!("its last output was: {words}"),
     };
     CliError::failed(
         format!("engine {} ended while it started ({}); {said}", death.name, death.how),

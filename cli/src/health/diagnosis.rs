@@ -54,8 +54,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         ["does not serve", "do not serve"],
     );
     if look.cluster.meta_leader.is_none() {
-        let sentence: &str =
-            "The meta group has no leader: volumes cannot be created or deleted until a majority of its members runs";
+        let sentence: &str = "The meta group has no leader: volumes cannot be created or deleted until it has a quorum";
         found.add("NoMajority", sentence.to_owned(), &[]);
     }
     if !look.health.outage.is_empty() {
@@ -178,7 +177,7 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
         "missing" => add("DiskFailed", "is missing"),
         state if state.starts_with("failed") => add("DiskFailed", &format!("has {state}")),
         state if state.starts_with("unresponsive") => add("DiskFailed", &format!("is {state}")),
-        "ok, full" => add("DiskNearlyFull", "is full, and refuses writes that need room"),
+        "ok, full" => add("DiskNearlyFull", "is full, and refuses writes that need free space"),
         "ok, nearly full" => add("DiskNearlyFull", &format!("is {percent} % full")),
         _ => {
             if let Some(seconds) = full_in.filter(|seconds| *seconds < FULL_WITHIN_S && percent > FULL_FROM_PERCENT) {
@@ -191,7 +190,7 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
         add(
             "NoRoomForReplica",
             &format!(
-                "has no room for {} of its replicas to keep up",
+                "has no space for {} of its replicas to keep up",
                 activity.replicas_without_room
             ),
         );

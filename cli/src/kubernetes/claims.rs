@@ -65,17 +65,17 @@ fn volume_of<'a>(volumes: &'a [control::Volume], claim: &str) -> Result<&'a str,
         ([only], _) => Ok(&only.name),
         ([], true) => Err(CliError::new(
             Kind::NotFound,
-            format!("no volume has the claim '{claim}'"),
-            "`cairn volume list` shows the claims",
+            format!("no volume has the PVC '{claim}'"),
+            "`cairn volume list` shows the PVCs",
         )),
         ([], false) => Err(CliError::new(
             Kind::NotFound,
-            format!("the claim '{claim}' is gone, and has left {}", names(&orphans)),
+            format!("the PVC '{claim}' is gone, and has left {}", names(&orphans)),
             "name the volume itself",
         )),
         _ => Err(CliError::new(
             Kind::Conflict,
-            format!("several volumes have had the claim '{claim}': {}", names(&bound)),
+            format!("several volumes have had the PVC '{claim}': {}", names(&bound)),
             "name the volume itself",
         )),
     }

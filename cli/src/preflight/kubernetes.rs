@@ -48,7 +48,7 @@ pub(super) fn checks(kubectl: &Kubectl, args: &PreflightArgs, image: &str) -> Re
             .warn_if(!away.is_empty(), "start the others, and check again"),
         Check::new("snapshots", if has_snapshots { "API present" } else { "API missing" }).warn_if(
             !has_snapshots,
-            "for VolumeSnapshots, install their definitions and a snapshot controller",
+            "for VolumeSnapshots, install their CRDs and a snapshot controller",
         ),
     ];
     if nodes.is_empty() || !may_install {

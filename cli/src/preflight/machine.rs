@@ -96,7 +96,7 @@ fn processors(read: Files<'_>) -> Check {
         !is_fast,
         "checksums or encryption will be slow; give a virtual machine the CPU type of its host",
     )
-    .warn_if(count < 2, "add a processor: a busy disk takes one")
+    .warn_if(count < 2, "add a CPU: a busy disk uses one")
 }
 
 fn memory(read: Files<'_>) -> Check {
@@ -114,7 +114,7 @@ fn selinux(read: Files<'_>) -> Check {
     let is_enforcing: bool = read("/sys/fs/selinux/enforce") == "1";
     Check::new("selinux", if is_enforcing { "enforcing" } else { "not enforcing" }).warn_if(
         is_enforcing,
-        "Cairn was not tested with it: try a claim, and look for denials with `ausearch -m avc`",
+        "Cairn was not tested with it: try a PVC, and look for denials with `ausearch -m avc`",
     )
 }
 

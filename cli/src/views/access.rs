@@ -18,8 +18,9 @@ impl View for AuthorityView {
     fn table(&self) -> String {
         let Self { cluster, folder } = self;
         format!(
-            "Made the authority of cluster {cluster} in {folder}. Whoever has authority.key can name anybody: keep it safe.\n\nNext: `cairn authority \
-             issue engine/NODE --authority {folder} --to FOLDER` for each engine, and administrator/YOU for yourself"
+            "Created the certificate authority (CA) of cluster {cluster} in {folder}. Anyone with authority.key can \
+             issue certificates for any identity: keep it safe.\n\nNext: `cairn authority issue engine/NODE \
+             --authority {folder} --to FOLDER` for each engine, and administrator/YOU for yourself"
         )
     }
 }
@@ -38,7 +39,7 @@ pub struct IssuedView {
 impl View for IssuedView {
     fn table(&self) -> String {
         let Self { identity, folder, days } = self;
-        format!("{folder} says for {days} days that somebody is {identity}.")
+        format!("{folder} contains a certificate, valid for {days} days, for {identity}.")
     }
 }
 
@@ -66,7 +67,7 @@ impl View for TokenView {
             "cairn login NAME --token"
         };
         format!(
-            "{how} {token}\n\nmakes whoever runs it {identity}, once, within {} minutes.",
+            "{how} {token}\n\nobtains a certificate for {identity}. It works once, within {} minutes.",
             valid_s.div_ceil(60)
         )
     }

@@ -223,7 +223,7 @@ impl View for RestoredView {
     fn table(&self) -> String {
         if !self.whole {
             return format!(
-                "Volume '{}' is made of {}: {} are still to be fetched.",
+                "Volume '{}' is being restored from {}: {} are still to be fetched.",
                 self.volume,
                 self.backup,
                 ByteSize(self.data_bytes)

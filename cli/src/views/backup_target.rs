@@ -102,7 +102,7 @@ impl View for CollectedView {
         lines.extend(
             given_up
                 .iter()
-                .map(|backup| format!("Gave up the unfinished backup {backup}.")),
+                .map(|backup| format!("Abandoned the unfinished backup {backup}.")),
         );
         lines.push(format!("Freed {}.", ByteSize(*freed_bytes)));
         lines.extend((*locked_bytes > 0).then(|| format!("{} stay until their locks end.", ByteSize(*locked_bytes))));

@@ -124,7 +124,7 @@ impl ChangeListView {
     pub(crate) fn gap(&self) -> Option<String> {
         (!self.silent.is_empty()).then(|| {
             format!(
-                "What was asked of {} is missing: no audit log could be read there.",
+                "Changes requested through {} are missing: no audit log could be read there.",
                 self.silent.join(", ")
             )
         })

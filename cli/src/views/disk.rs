@@ -148,7 +148,7 @@ impl DiskView {
             Some(given_up) if given_up.replaced_by.is_empty() => match given_up.done {
                 true => "removed".to_owned(),
                 false => format!(
-                    "lost; {} of {} replicas made anew on other disks",
+                    "lost; {} of {} replicas rebuilt on other disks",
                     given_up.groups_done, given_up.groups
                 ),
             },

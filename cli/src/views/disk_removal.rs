@@ -58,7 +58,7 @@ impl View for DiskRemovalView {
         }
         if !self.done {
             return format!(
-                "Disk {disk} is being emptied: {}. The same command tells how far it is.",
+                "Disk {disk} is being emptied: {}. The same command shows the progress.",
                 self.progress()
             );
         }

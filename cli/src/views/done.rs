@@ -45,7 +45,7 @@ impl View for RemovedView {
             0 if self.lost_volumes.is_empty() => ": nothing of it was left.".to_owned(),
             0 => ".".to_owned(),
             left => format!(
-                ". {} {} made anew on other nodes; `cairn disk list` tells how far that is.",
+                ". {} {} rebuilt on other nodes; `cairn disk list` shows the progress.",
                 super::count(left, "replica"),
                 if left == 1 { "is" } else { "are" }
             ),
@@ -95,8 +95,8 @@ impl View for AttachedView {
             export,
         } = self;
         format!(
-            "Volume {volume} is {client}'s, in generation {generation}.\nConnect to the NBD export {export}, at any engine \
-             (`cairn volume export {volume}` lists them)."
+            "Volume {volume} is attached to {client}, in generation {generation}.\nConnect to the NBD export \
+             {export}, at any engine (`cairn volume export {volume}` lists them)."
         )
     }
 }

@@ -128,8 +128,8 @@ impl ExportListView {
             ),
         ];
         format!(
-            "These engines want TLS. DIR is a folder with ca-cert.pem (the authority of the server's certificate), client-cert.pem and client-key.pem:\n\
-             `cairn authority issue volume/{name}` makes them. Try:\n  {}",
+            "These engines require TLS. DIR is a folder with ca-cert.pem (the CA of the server's certificate), \
+             client-cert.pem and client-key.pem:\n`cairn authority issue volume/{name}` makes them. Try:\n  {}",
             lines.join("\n  ")
         )
     }

@@ -186,7 +186,7 @@ impl View for KeyStatusView {
         let head = properties(&[
             ("Engine", self.engine.clone()),
             ("Key service", services),
-            ("Usual key", or_nothing(self.default_key.as_deref())),
+            ("Default key", or_nothing(self.default_key.as_deref())),
         ]);
         if self.keys.is_empty() {
             return head;

@@ -126,10 +126,10 @@ impl View for HealthView {
         ];
         let rest: String = match self.balance_resumes_in_s {
             Some(in_s) => format!(
-                "; the balance goes on in {}, with volumes that have moved recently",
+                "; rebalancing resumes in {}, with volumes that have moved recently",
                 span(in_s)
             ),
-            None if self.at_rest => "; the balance is at rest".to_owned(),
+            None if self.at_rest => "; no rebalancing is in progress".to_owned(),
             None => String::new(),
         };
         let outage: String = self
@@ -183,10 +183,10 @@ impl View for DrainView {
         match (&self.reason, self.valid_s) {
             (Some(reason), _) => format!("Node {node} may not stop yet: {reason}"),
             (None, Some(valid_s)) => format!(
-                "Node {node} may be away for {}. When it is back: cairn node return {node}",
+                "Node {node} may be offline for {}. When it is back: cairn node return {node}",
                 span(valid_s.into())
             ),
-            (None, None) => format!("Node {node} holds nothing any more. Stop its engine, and the cluster forgets it."),
+            (None, None) => format!("Node {node} has no replicas left. Stop its engine, and the cluster forgets it."),
         }
     }
 }

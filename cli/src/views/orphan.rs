@@ -59,7 +59,7 @@ impl View for OrphanListView {
             Column::Number("SIZE"),
             Column::Number("STORED"),
             Column::Number("ORPHANED FOR"),
-            Column::Words("LAST CLAIM"),
+            Column::Words("LAST PVC"),
         ];
         layout(&columns, self.volumes.iter().map(row).collect())
     }

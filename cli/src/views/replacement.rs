@@ -91,7 +91,7 @@ impl ReplacementItemView {
             "make" => "its new replica is being made",
             "join" => "its new replica is to become a member",
             "catch-up" => "its new replica catches up",
-            "switch" => "the new replica takes the old one's place",
+            "switch" => "the new replica replaces the old one",
             other => other,
         };
         format!(
@@ -132,7 +132,7 @@ impl View for ReplacementView {
         };
         if self.done {
             return format!(
-                "{old} is replaced by {new}: {} of {} groups moved. Nothing on the old disk counts any more.",
+                "{old} is replaced by {new}: {} of {} groups moved. The old disk is no longer used.",
                 self.groups_done, self.groups
             );
         }
@@ -155,8 +155,8 @@ impl View for ReplacementView {
             ]
         };
         format!(
-            "{old} is being replaced by {new}: {} of {} groups moved. It goes on by itself; the same command tells how \
-             far it is.\n\n{}",
+            "{old} is being replaced by {new}: {} of {} groups moved. This continues in the background; the same \
+             command shows the progress.\n\n{}",
             self.groups_done,
             self.groups,
             layout(&columns, self.items.iter().map(row).collect())

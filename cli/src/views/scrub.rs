@@ -79,7 +79,7 @@ impl ScrubView {
                 format!("{percent} % of {}", ByteSize(self.expected_bytes))
             }
             (None, Some(next)) => format!("next in {}", HumanDuration(Duration::from_secs(next))),
-            (None, None) => "when asked for".to_owned(),
+            (None, None) => "on demand".to_owned(),
         }
     }
 

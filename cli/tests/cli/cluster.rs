@@ -164,7 +164,7 @@ fn a_node_is_removed_by_name_and_what_it_had_is_counted() {
     let remove = |node: &str| run(&format!("cluster remove {node} --engine {}", fake.address));
     let text = remove(&name).ok();
     assert!(
-        text.contains("is removed. 2 replicas are made anew on other nodes"),
+        text.contains("is removed. 2 replicas are rebuilt on other nodes"),
         "{text}"
     );
     let ran = remove("nobody");

@@ -42,7 +42,7 @@ fn an_engine_that_ends_while_it_starts_is_named_with_its_last_words() {
     );
     let ran = run(&line);
     assert_eq!(ran.code, 1, "{ran:?}");
-    let expected = "engine a ended while it started (exit code 3); its last words were: io_uring is not permitted";
+    let expected = "engine a ended while it started (exit code 3); its last output was: io_uring is not permitted";
     assert!(ran.stderr.contains(expected), "{}", ran.stderr);
     assert!(!dir.path().join("a/engine.pid").exists());
     assert!(dir.path().join("a/engine.toml").exists());

@@ -136,7 +136,10 @@ fn replace_finds_the_disks_waits_and_tells_how_far_it_is() {
     let fake = member();
     let at = format!("--engine {}", fake.address);
     let text = run(&format!("disk replace disk-1 2:/disks/2.img {at}")).ok();
-    assert!(text.contains("0 of 3 groups moved. It goes on by itself"), "{text}");
+    assert!(
+        text.contains("0 of 3 groups moved. This continues in the background"),
+        "{text}"
+    );
     assert!(text.contains("data    catch-up       40  100"), "{text}");
     let json = run(&format!("-o json disk replace disk-1 disk-2 --wait {at}")).json();
     assert_eq!((&json["done"], &json["groups_done"]), (&true.into(), &3.into()));
@@ -199,7 +202,7 @@ fn replace_that_takes_too_long_goes_on_by_itself() {
         "{}",
         ran.stderr
     );
-    assert!(ran.stderr.contains("try: it goes on by itself"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("try: the replacement continues"), "{}", ran.stderr);
 }
 
 #[test]
@@ -285,7 +288,7 @@ fn scrub_lists_the_disks_whose_engines_answer_and_waits_for_no_other() {
     let ran = list();
     assert_eq!((ran.code, listed(&ran)), (0, Some(1)), "{ran:?}");
     assert!(
-        ran.stderr.contains("cannot see how far disk disk-2 is"),
+        ran.stderr.contains("cannot get the scrub progress of disk disk-2"),
         "{}",
         ran.stderr
     );
@@ -307,11 +310,11 @@ fn scrub_that_takes_too_long_goes_on_by_itself() {
     ));
     assert_eq!(ran.code, 5, "{ran:?}");
     assert!(
-        ran.stderr.contains("is being read through but not within"),
+        ran.stderr.contains("is being scrubbed but not within"),
         "{}",
         ran.stderr
     );
-    assert!(ran.stderr.contains("try: it goes on by itself"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("try: the scrub continues"), "{}", ran.stderr);
     for (line, words) in [
         ("disk scrub --wait", "<DISK>"),
         ("disk scrub disk-1 --stop --rate 1MiB", "cannot be used with"),

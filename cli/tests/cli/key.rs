@@ -114,7 +114,7 @@ fn the_keys_are_shown_with_what_depends_on_them() {
         "\
 Engine:       a
 Key service:  none: the configuration has no [encryption]
-Usual key:    -
+Default key:  -
 "
     );
     let key = |version, volumes, current, problem: &str| MasterKeyUse {
@@ -145,7 +145,7 @@ Usual key:    -
         "\
 Engine:       a
 Key service:  file /etc/cairn/master-keys
-Usual key:    main
+Default key:  main
 
 MASTER KEY  SERVICE  VERSION  VOLUMES  STATE
 main        file           1       12  old: `cairn volume rewrap --all`

@@ -68,7 +68,7 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     assert_eq!(ran.code, 5);
     assert!(
         ran.stderr
-            .contains("is ready but not whole within 700ms: 2 GiB of 8 GiB are its own"),
+            .contains("is ready but not flattened within 700ms: 2 GiB of 8 GiB are copied"),
         "{}",
         ran.stderr
     );
@@ -112,7 +112,7 @@ fn create_that_is_not_ready_in_time_says_what_is_missing() {
     assert_eq!(ran.code, 5);
     assert!(
         ran.stderr
-            .contains("accepted but not ready within 700ms: 2 of 3 replicas are made, it waits for node c"),
+            .contains("accepted but not ready within 700ms: 2 of 3 replicas are created, waiting for node c"),
         "{}",
         ran.stderr
     );
@@ -137,15 +137,15 @@ fn limits_are_set_changed_one_by_one_and_lifted() {
     assert_eq!(json["limits"], expected);
     assert!(volume("list").ok().contains("50 MiB/s\n"));
     for (rest, words) in [
-        ("limit v", "nothing is to be changed of the limits of volume 'v'"),
+        ("limit v", "no limit was given for volume 'v'"),
         (
             "limit v --iops 0",
-            "a volume is limited to 10 to 10000000 requests a second, or to none; write `none`",
+            "the IOPS limit must be 10 to 10000000, or none; write `none`",
         ),
-        ("limit v --iops many", "'many' is not a number of requests a second"),
+        ("limit v --iops many", "'many' is not a valid number of IOPS"),
         (
             "limit v --bandwidth 4KiB",
-            "a volume is limited to 1 MiB to 1 TiB a second",
+            "the bandwidth limit must be 1 MiB to 1 TiB per second",
         ),
         ("limit v --burst 61s", "a burst is 0 to 60 s of the limits"),
         ("limit v --burst 5", "'5' is not a time"),
@@ -198,7 +198,7 @@ fn replicas_waits_until_they_are_there() {
     fake.state().looks_until_ready = u32::MAX;
     let ran = replicas("v --count 3 --timeout 900ms");
     assert_eq!(ran.code, 5);
-    let words = "accepted but not reached within 900ms: 2 replicas receive what it holds";
+    let words = "accepted but not reached within 900ms: 2 replicas are being built";
     assert!(ran.stderr.contains(words), "{}", ran.stderr);
     fake.state().looks_until_ready = 2;
     replicas("v --count 3").ok();

@@ -65,7 +65,7 @@ fn made_before(cluster: &Cluster, repository: &Repository, path: &BackupPath) ->
     let manifest: Manifest = repository.manifest(&id)?;
     if manifest.subject.cluster != cluster.id() {
         return Err(Error::Invalid(format!(
-            "backup {path} is there already, of cluster {}: give the snapshot another name",
+            "backup {path} already exists, from cluster {}: give the snapshot another name",
             manifest.subject.cluster
         )));
     }
@@ -137,7 +137,7 @@ impl Backups {
             let _ = tell.send((id.clone(), manifest.subject.encrypted, sector_size));
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
-                    "backup {path} is damaged: {error}; bring back a copy of that, or take another backup"
+                    "backup {path} is damaged: {error}; recover a copy of that object, or take another backup"
                 ))),
                 checked => checked,
             }
@@ -197,7 +197,7 @@ impl Backups {
     pub(super) async fn delete(&self, path: &BackupPath) -> Result<(), Status> {
         if self.jobs.is_running(&path.to_string()).await {
             return Err(Status::aborted(format!(
-                "backup {path} is being made, and is deleted after that"
+                "backup {path} is in progress, and will be deleted when it finishes"
             )));
         }
         self.ask(path, |cluster, repository, path| {

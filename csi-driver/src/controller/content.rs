@@ -124,7 +124,7 @@ impl Source {
             return Ok(wanted);
         }
         Err(Status::out_of_range(format!(
-            "{} has {}, and what is made of it cannot be smaller",
+            "{} has {}, and a volume created from it cannot be smaller",
             self.name,
             ByteSize(self.size_bytes)
         )))

@@ -46,7 +46,7 @@ impl ControllerService {
                 return Ok(group(&id, &there));
             }
             return Err(Status::already_exists(format!(
-                "group snapshot '{id}' is there, of other volumes"
+                "group snapshot '{id}' already exists, for other volumes"
             )));
         }
         let wanted = api::CreateSnapshotsTogetherRequest {

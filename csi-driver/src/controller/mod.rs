@@ -225,7 +225,9 @@ impl ControllerService {
         }
         if is_reader {
             if there.attached_to == node {
-                return Err(Status::already_exists(format!("node {node} has volume {id} to write")));
+                return Err(Status::already_exists(format!(
+                    "volume {id} is attached read-write to node {node}"
+                )));
             }
             // It takes the volume from nobody, so that engines have nothing to remember.
             self.readers.add(id, node);

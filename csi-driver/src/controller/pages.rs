@@ -13,7 +13,7 @@ pub(super) fn page<T>(
     entries_max: i32,
 ) -> Result<(Vec<T>, String), Status> {
     let entries_max = usize::try_from(entries_max)
-        .map_err(|_| Status::invalid_argument(format!("a page of {entries_max} entries is none")))?;
+        .map_err(|_| Status::invalid_argument(format!("invalid page size: {entries_max} entries")))?;
     entries.sort_by(|a, b| id(a).cmp(id(b)));
     let last = after(token)?;
     entries.retain(|entry| id(entry) > last);
@@ -42,7 +42,11 @@ pub(super) fn after(token: &str) -> Result<&str, Status> {
         return Ok("");
     }
     let last = token.strip_prefix(MARK);
-    last.ok_or_else(|| Status::aborted(format!("'{token}' is no token of this list: begin anew")))
+    last.ok_or_else(|| {
+        Status::aborted(format!(
+            "'{token}' is not a valid token for this list: restart the listing"
+        ))
+    })
 }
 
 #[cfg(test)]

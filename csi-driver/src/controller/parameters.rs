@@ -227,12 +227,12 @@ impl Parameters {
             let Some(parameter) = PARAMETERS.iter().find(|parameter| parameter.name == name) else {
                 let there = PARAMETERS.map(|parameter| parameter.name).join(", ");
                 return Err(Status::invalid_argument(format!(
-                    "the storage class has a parameter '{name}', which does not exist: there are {there} and {SIDECARS}fstype"
+                    "the storage class has a parameter '{name}', which does not exist: valid parameters are {there} and {SIDECARS}fstype"
                 )));
             };
             (parameter.take)(&mut parameters, value).ok_or_else(|| {
                 Status::invalid_argument(format!(
-                    "the storage class's parameter {name} is '{value}': it has to be {}; without it, {} counts",
+                    "the storage class's parameter {name} is '{value}': it must be {}; the default is {}",
                     parameter.rule, parameter.default
                 ))
             })?;
@@ -406,7 +406,7 @@ mod tests {
     fn what_does_not_exist_is_refused_with_what_does() {
         assert_eq!(
             read(&[("replica", "3")]).unwrap_err(),
-            "the storage class has a parameter 'replica', which does not exist: there are pool, replicas, encrypted, iops, \
+            "the storage class has a parameter 'replica', which does not exist: valid parameters are pool, replicas, encrypted, iops, \
              bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality, spread, growUpTo, sectorSize and csi.storage.k8s.io/fstype"
         );
     }
@@ -414,21 +414,21 @@ mod tests {
     #[test]
     fn a_value_that_is_none_is_refused_with_what_it_may_be() {
         for (name, value, said) in [
-            ("replicas", "2", "it has to be 1, 3 or 5"),
-            ("encrypted", "yes", "it has to be \"true\" or \"false\""),
-            ("iops", "fast", "it has to be IOPS"),
-            ("iops", "1", "iops is 1: a volume is limited to 10 to"),
+            ("replicas", "2", "it must be 1, 3 or 5"),
+            ("encrypted", "yes", "it must be \"true\" or \"false\""),
+            ("iops", "fast", "it must be IOPS"),
+            ("iops", "1", "iops is 1: the IOPS limit must be 10 to"),
             (
                 "bandwidth",
                 "1KiB",
-                "bandwidth is 1 KiB: a volume is limited to 1 MiB to",
+                "bandwidth is 1 KiB: the bandwidth limit must be 1 MiB to",
             ),
-            ("spread", "wide", "it has to be \"best\""),
-            ("sectorSize", "1024", "it has to be \"512\" or \"4096\""),
-            ("growUpTo", "much", "it has to be the size"),
-            ("pool", "", "it has to be the name of a StoragePool"),
-            ("locality", "near", "it has to be \"preferred\", or \"strict\""),
-            ("iopsPerGiB", "0", "it has to be IOPS for each GiB"),
+            ("spread", "wide", "it must be \"best\""),
+            ("sectorSize", "1024", "it must be \"512\" or \"4096\""),
+            ("growUpTo", "much", "it must be the size"),
+            ("pool", "", "it must be the name of a StoragePool"),
+            ("locality", "near", "it must be \"preferred\", or \"strict\""),
+            ("iopsPerGiB", "0", "it must be IOPS for each GiB"),
         ] {
             let refused = read(&[(name, value)]).unwrap_err();
             assert!(refused.contains(said), "{name}={value}: {refused}");

@@ -28,7 +28,7 @@ pub(super) fn near(
         let has_data = |node: &String| source.nodes.contains(node);
         if is_local && !nodes.is_empty() && !nodes.iter().any(has_data) {
             return Err(Status::resource_exhausted(format!(
-                "what is made of {source} is where that is, on {}: the class has locality \"strict\", and {} was asked for",
+                "with locality \"strict\", a clone must be on the nodes of its source {source} ({}), but {} was requested",
                 source.nodes.join(", "),
                 nodes.join(", ")
             )));

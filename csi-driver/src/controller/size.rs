@@ -24,7 +24,7 @@ impl Range {
     pub(crate) fn read(range: Option<&CapacityRange>) -> Result<Self, Status> {
         let range = range.copied().unwrap_or_default();
         let bytes = |value: i64| {
-            u64::try_from(value).map_err(|_| Status::invalid_argument(format!("a capacity of {value} bytes is none")))
+            u64::try_from(value).map_err(|_| Status::invalid_argument(format!("invalid capacity: {value} bytes")))
         };
         let (least, most) = (bytes(range.required_bytes)?, bytes(range.limit_bytes)?);
         let range = Self {
@@ -69,7 +69,7 @@ impl Range {
         };
         if wanted == 0 || !self.has(wanted) {
             return Err(Status::out_of_range(format!(
-                "volumes are a multiple of {BLOCK_BYTES} bytes large: none has between {} and {}",
+                "a volume's size must be a multiple of {BLOCK_BYTES} bytes, and there is none between {} and {}",
                 ByteSize(self.least),
                 ByteSize(self.most.unwrap_or(u64::MAX))
             )));

@@ -111,7 +111,7 @@ impl ControllerService {
             .keys()
             .find(|name| !name.starts_with(SIDECARS) && *name != TARGET)
         {
-            let reason = format!("the snapshot class has a parameter '{parameter}': there is only '{TARGET}'");
+            let reason = format!("the snapshot class has a parameter '{parameter}': the only valid one is '{TARGET}'");
             return Err(Status::invalid_argument(reason));
         }
         if let Some(target) = request.parameters.get(TARGET) {
@@ -127,7 +127,7 @@ impl ControllerService {
             .iter()
             .find(|other| other.name == id.name && other.volume != id.volume)
         {
-            let reason = format!("snapshot '{}' is there, of volume '{}'", id.name, other.volume);
+            let reason = format!("snapshot '{}' already exists, for volume '{}'", id.name, other.volume);
             return Err(Status::already_exists(reason));
         }
         let request = api::CreateSnapshotRequest {

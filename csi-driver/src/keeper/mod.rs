@@ -100,7 +100,7 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     let plan = Plan::load(dir).with_context(|| format!("no plan in {}", dir.display()))?;
     tracing::info!(volume = %plan.volume, kind = %plan.kind, pid = std::process::id(), "keeping the volume");
     crash::linger("kept");
-    let listener = talk::inherited().context("its standard input is no socket: only the driver starts keepers")?;
+    let listener = talk::inherited().context("its standard input is not a socket: only the driver starts keepers")?;
     let mut kept = vec![dir];
     kept.extend(plan.nbd_socket.parent());
     let sockets = plan.engines.iter().filter_map(|address| address.strip_prefix("unix:"));
@@ -174,7 +174,7 @@ impl Keeper {
                 .unwrap_or_default();
         }
         if done.is_ok() && question == Question::End {
-            tracing::info!("the volume is let go");
+            tracing::info!("the volume is released");
         }
         told
     }

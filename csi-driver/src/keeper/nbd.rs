@@ -254,7 +254,7 @@ impl Device for KernelDevice {
                 Ok(()) => tracing::info!("a connection has ended"),
                 Err(error) if error.raw_os_error() == Some(GONE) && *lock(&self.index) != Index::None => {
                     *lock(&self.index) = Index::Ended;
-                    keeper.say(State::Fenced, "the kernel has the volume's device no more");
+                    keeper.say(State::Fenced, "the volume's device no longer exists in the kernel");
                     return;
                 }
                 Err(error) => {

@@ -93,7 +93,9 @@ impl Device for UblkDevice {
 
     fn grow(&self, bytes: u64) -> Result<()> {
         let grown = lock(&self.device).grow(bytes);
-        grown.context("the kernel's ublk driver makes no device larger before Linux 6.16: it has its new size when its pod starts again")
+        grown.context(
+            "the kernel's ublk driver cannot expand a device before Linux 6.16: restart the pod to get the new size",
+        )
     }
 
     fn end(&self) -> Result<()> {

@@ -41,7 +41,7 @@ impl Busy {
             .insert(volume.to_owned());
         if !is_free {
             return Err(Status::aborted(format!(
-                "something is being done with volume {volume} already"
+                "an operation on volume {volume} is already in progress"
             )));
         }
         let turn = Turn {

@@ -58,7 +58,9 @@ impl Inline {
         context: &HashMap<String, String>,
     ) -> Result<(), Status> {
         if wanted.access == Access::Block {
-            return Err(Status::invalid_argument("a pod's own volume has a filesystem"));
+            return Err(Status::invalid_argument(
+                "an inline ephemeral volume must have a filesystem",
+            ));
         }
         let (parameters, size_bytes) = read(context)?;
         let request = api::CreateVolumeRequest {
@@ -174,11 +176,13 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
     let size = size
         .filter(|size| *size > 0)
         .and_then(|size| size.checked_next_multiple_of(4096));
-    let size = size.ok_or_else(|| Status::invalid_argument("the volume's attribute size is none: 10Gi is one"))?;
+    let size = size.ok_or_else(|| {
+        Status::invalid_argument("the volume attribute size is missing or invalid: write a size such as 10Gi")
+    })?;
     let parameters = Parameters::read(&parameters)?;
     if parameters.grow_bytes_max.is_some() {
         return Err(Status::invalid_argument(
-            "growUpTo needs a claim: use a generic ephemeral volume",
+            "growUpTo needs a PVC: use a generic ephemeral volume",
         ));
     }
     Ok((parameters, size))

@@ -50,7 +50,7 @@ pub(crate) async fn mount(
         }
         found @ (Content::Nothing | Content::Unfinished) => {
             if found == Content::Unfinished {
-                tracing::info!(device, "beginning anew with a filesystem that was not finished");
+                tracing::info!(device, "recreating a filesystem whose creation was interrupted");
                 clear(device).await?;
             }
             make(device, wanted, options.mkfs).await?;
@@ -226,7 +226,7 @@ async fn check(device: &str, wanted: Filesystem, is_read_only: bool) -> Result<(
         // Clean, or repaired.
         Some(0 | 1) => Ok(()),
         _ => Err(Status::failed_precondition(format!(
-            "the volume's ext4 is damaged, and needs a person's decision (`e2fsck {device}`): {}",
+            "the volume's ext4 is corrupt, and needs manual repair (`e2fsck {device}`): {}",
             said(&ran)
         ))),
     }
@@ -238,7 +238,7 @@ pub(crate) async fn grow(device: &Path, path: &Path, filesystem: &str) -> Result
     match filesystem {
         "ext4" => run("resize2fs", &[&device.to_string_lossy()]).await.map(|_| ()),
         "xfs" => run("xfs_growfs", &[&path]).await.map(|_| ()),
-        other => Err(Status::internal(format!("{path} is {other}, which does not grow"))),
+        other => Err(Status::internal(format!("{path} is {other}, which cannot be expanded"))),
     }
 }
 

@@ -83,7 +83,7 @@ impl NodeService {
     }
 
     fn inline(&self) -> Result<&Inline, Status> {
-        let refusal = "volumes in a pod's own specification are off: use a generic ephemeral volume, or install the chart with csi.inlineVolumes";
+        let refusal = "inline ephemeral volumes are disabled: use a generic ephemeral volume, or install the chart with csi.inlineVolumes";
         self.has_inline
             .then_some(&self.inline)
             .ok_or_else(|| Status::failed_precondition(refusal))
@@ -117,7 +117,7 @@ impl NodeService {
 async fn look_at(devices: Arc<Devices>, volume: String, was_unfinished: bool) -> Result<bool, Status> {
     if !devices.mend(&volume).await? {
         // The node was restarted, so that nobody can have the volume in use.
-        tracing::info!(volume, "giving back what no device is left of");
+        tracing::info!(volume, "detaching a volume that has no device any more");
         devices.close(&volume).await?;
         return Ok(false);
     }
@@ -307,7 +307,7 @@ impl Node for NodeService {
         &self,
         _: Request<csi::NodeGetInfoRequest>,
     ) -> Result<Response<csi::NodeGetInfoResponse>, Status> {
-        tracing::info!(node = %self.name, devices = %self.devices.kind, "the kubelet asks who this is");
+        tracing::info!(node = %self.name, devices = %self.devices.kind, "the kubelet requested the plugin's information");
         Ok(Response::new(csi::NodeGetInfoResponse {
             node_id: self.name.clone(),
             max_volumes_per_node: i64::from(self.volumes_max),

@@ -37,7 +37,11 @@ impl NodeService {
                 match self.report_room(&name, &path, before.contains(&name)).await {
                     Ok(true) => {}
                     Ok(false) => _ = unlabelled.insert(name),
-                    Err(status) => tracing::info!(volume = name, reason = status.message(), "its room is not reported"),
+                    Err(status) => tracing::info!(
+                        volume = name,
+                        reason = status.message(),
+                        "the volume's available space is not reported"
+                    ),
                 }
             }
         }

@@ -49,7 +49,11 @@ impl NodeService {
                 }
                 match self.trim_if_due(name, interval).await {
                     Ok(left) => *at = Instant::now() + left,
-                    Err(status) => tracing::info!(volume = name, reason = status.message(), "it is trimmed later"),
+                    Err(status) => tracing::info!(
+                        volume = name,
+                        reason = status.message(),
+                        "the volume will be trimmed later"
+                    ),
                 }
             }
         }

@@ -76,7 +76,7 @@ pub(super) async fn stage(
         Ok(()) => devices.finish(volume)?,
         Err(status) if kubelet::is_final(status) => {
             if let Err(error) = give_up(devices, volume, staging).await {
-                tracing::warn!(volume, reason = error.message(), "it is given back later");
+                tracing::warn!(volume, reason = error.message(), "the volume will be detached later");
             }
         }
         Err(_) => {}
@@ -97,9 +97,9 @@ impl Staging<'_> {
         let mut device = match devices.find(volume).await? {
             Some(device) if !device.is_fenced && device.is_reader == wanted.is_read_only => device,
             Some(device) if !device.is_fenced && is_shown(&device.path, path)? => {
-                let access = if device.is_reader { "only to read" } else { "to write" };
+                let access = if device.is_reader { "read-only" } else { "read-write" };
                 return Err(Status::failed_precondition(format!(
-                    "a pod on this node has volume {volume} {access}: it cannot be had otherwise until that pod has ended"
+                    "a pod on this node uses volume {volume} {access}: the access mode cannot change until that pod has ended"
                 )));
             }
             _ => {
@@ -129,7 +129,7 @@ impl Staging<'_> {
                     tracing::info!(
                         volume,
                         problem = problem.message(),
-                        "its journal has to be written back first"
+                        "the filesystem's journal must be replayed first"
                     );
                     device = self.recover(*filesystem).await?;
                     filesystem::mount(&device.path, path, *filesystem, options, true).await?;
@@ -180,7 +180,7 @@ pub(super) async fn give_up(devices: &Devices, volume: &str, staging: &Path) -> 
     // It is found by this if it cannot be given back now.
     devices.begin(volume, staging)?;
     unstage(devices, volume, staging).await?;
-    tracing::info!(volume, "given back, as it could not be staged");
+    tracing::info!(volume, "detached the volume, because staging failed");
     Ok(())
 }
 
@@ -240,7 +240,7 @@ pub(super) async fn publish(
         if let Some(other) = shown.iter().find(|place| *place != staging && *place != target) {
             let other = other.display();
             return Err(Status::failed_precondition(format!(
-                "volume {volume} is for one pod, which has it at {other}"
+                "volume {volume} is limited to one pod, and is already published at {other}"
             )));
         }
     }
@@ -311,7 +311,7 @@ async fn served_bytes(engines: &Engines, volume: &str) -> Result<u64, Status> {
             return Ok(found.size_bytes);
         }
         if Instant::now() > deadline {
-            return Err(Status::unavailable(format!("volume {volume} is growing still")));
+            return Err(Status::unavailable(format!("volume {volume} is still being expanded")));
         }
         sleep(PAUSE).await;
     }

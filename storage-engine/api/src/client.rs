@@ -31,10 +31,10 @@ pub struct ClientId {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
     /// The name.
-    #[error("'{0}' is no client's name: it has 1 to 253 of a-z, 0-9, '.' and '-', as the name of a node")]
+    #[error("'{0}' is not a valid client name: use 1 to 253 of a-z, 0-9, '.' and '-', as the name of a node")]
     Name(String),
     /// The generation.
-    #[error("{0} is no generation: it is a number from 1 to 2305843009213693951")]
+    #[error("{0} is not a valid generation: use a number from 1 to 2305843009213693951")]
     Generation(u64),
 }
 

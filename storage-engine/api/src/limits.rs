@@ -63,7 +63,7 @@ impl VolumeLimits {
     pub fn check(&self) -> Result<(), LimitError> {
         if let Some(iops) = self.iops.filter(|iops| !IOPS_RANGE.contains(iops)) {
             let rule = format!(
-                "a volume is limited to {} to {} requests a second, or to none",
+                "the IOPS limit must be {} to {}, or none",
                 IOPS_RANGE.start(),
                 IOPS_RANGE.end()
             );
@@ -71,7 +71,7 @@ impl VolumeLimits {
         }
         if let Some(bytes) = self.bytes_per_s.filter(|bytes| !BYTES_PER_S_RANGE.contains(bytes)) {
             let rule = format!(
-                "a volume is limited to {} to {} a second, or to none",
+                "the bandwidth limit must be {} to {} per second, or none",
                 ByteSize(*BYTES_PER_S_RANGE.start()),
                 ByteSize(*BYTES_PER_S_RANGE.end())
             );
@@ -109,14 +109,14 @@ mod tests {
         let refused = |limits: VolumeLimits| limits.check().unwrap_err().to_string();
         assert_eq!(
             refused(VolumeLimits { iops: Some(0), ..good }),
-            "iops is 0: a volume is limited to 10 to 10000000 requests a second, or to none"
+            "iops is 0: the IOPS limit must be 10 to 10000000, or none"
         );
         assert_eq!(
             refused(VolumeLimits {
                 bytes_per_s: Some(4096),
                 ..good
             }),
-            "bandwidth is 4 KiB: a volume is limited to 1 MiB to 1 TiB a second, or to none"
+            "bandwidth is 4 KiB: the bandwidth limit must be 1 MiB to 1 TiB per second, or none"
         );
         assert_eq!(
             refused(VolumeLimits {

@@ -83,7 +83,10 @@ fn a_pod_keeps_its_volume_when_somebody_asks_for_it_wrongly() -> Result<()> {
         // As a reader, which would need another device.
         pod.mode = Mode::MultiNodeReaderOnly;
         let refused = pod.start().err().context("it was staged again")?;
-        ensure!(format!("{refused:#}").contains("a pod on this node has"), "{refused:#}");
+        ensure!(
+            format!("{refused:#}").contains("a pod on this node uses"),
+            "{refused:#}"
+        );
         pod.mode = Mode::SingleNodeWriter;
         write(&pod.path().join("after"), b"after")?;
         pod.stop()

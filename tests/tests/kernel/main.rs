@@ -356,7 +356,7 @@ fn a_ublk_device_outlives_engine_driver_and_keeper_and_fails_once_fenced() -> Re
             .ok()?;
         let refused = kubelet.expand().err().context("Linux 6.12 has made a device larger")?;
         ensure!(
-            format!("{refused:#}").contains("when its pod starts again"),
+            format!("{refused:#}").contains("restart the pod to get the new size"),
             "{refused:#}"
         );
         stop_writer(guest, &dir)?;

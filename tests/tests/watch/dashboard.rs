@@ -124,7 +124,9 @@ impl Visitor {
         browser.run("document.querySelector('[name=new]').value = 'scratch'")?;
         self.visit(&["Create a volume"], "Done", "done")?;
         ensure!(cluster.volume("scratch")?["size_bytes"] == 16 << 20);
-        ["Go on", "Delete"].iter().try_for_each(|click| browser.click(click))?;
+        ["Continue", "Delete"]
+            .iter()
+            .try_for_each(|click| browser.click(click))?;
         browser.fill("confirm", "scr")?;
         self.visit(&["Delete the volume"], "Nothing was done", "delete")?;
         cluster.volume("scratch")?;
@@ -143,8 +145,8 @@ impl Visitor {
     /// The page does not refresh itself, and rightly warns if another engine has just missed a probe.
     fn see_what_if(&self) -> Result<()> {
         let browser: &Browser = &self.browser;
-        browser.click("What if it goes? a")?;
-        browser.sees("If node a goes now")?;
+        browser.click("What if it fails? a")?;
+        browser.sees("If node a fails now")?;
         let url: Value = browser.run("return location.href")?;
         wait::until("nothing would stop", PATIENCE, || {
             browser.open(url.as_str().context("no address")?)?;
@@ -167,7 +169,7 @@ impl Visitor {
             "problem",
         )?;
         cluster.start_engines()?;
-        self.browser.sees("nothing like it now")
+        self.browser.sees("do not report this problem now")
     }
 
     fn see_it_fail(&self, cluster: &mut Cluster) -> Result<()> {
@@ -293,7 +295,7 @@ fn one_that_may_only_look_runs_nothing() -> Result<()> {
             .ok()?
             .stdout;
         ensure!(
-            page.contains("can only look") && page.contains("kubectl cairn volume delete v "),
+            page.contains("is read-only") && page.contains("kubectl cairn volume delete v "),
             "{page}"
         );
         cluster.volume("v").map(drop)

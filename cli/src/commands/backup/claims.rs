@@ -34,7 +34,7 @@ impl Found {
 
     fn describe(&self) -> String {
         format!(
-            "claim {}: {} of cluster {}, {} of data at {}",
+            "PVC {}: {} of cluster {}, {} of data at {}",
             self.claim(),
             self.id,
             self.origin.cluster,
@@ -75,9 +75,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         let made: Volume = match cluster.volume(&new) {
             Err(Error::NotFound(_)) => create(&cluster, &repository, (target, &id), &new, args)?,
             there => there.map_err(told).inspect(|_| {
-                remark(&format!(
-                    "claim {name}: volume {new} is there already, and keeps what was written to it"
-                ));
+                remark(&format!("PVC {name}: volume {new} already exists, and keeps its data"));
             })?,
         };
         origin_of(&made)
@@ -104,7 +102,7 @@ fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>,
     {
         return Err(CliError::new(
             Kind::NotFound,
-            format!("volume '{unknown}' has no such backup of a claim in this namespace"),
+            format!("volume '{unknown}' has no such backup of a PVC in this namespace"),
             "leave --volume out to see which volumes match",
         ));
     }
@@ -128,7 +126,7 @@ fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>,
     rivals.iter().for_each(|rival| remark(rival));
     Err(CliError::new(
         Kind::Conflict,
-        "backups of several clusters or volumes match these claims, so nothing is restored",
+        "backups of several clusters or volumes match these PVCs, so nothing is restored",
         "choose with --cluster ID, --before TIME or --volume VOLUME",
     ))
 }
@@ -144,7 +142,7 @@ fn check_missing(all: &Matches, is_chosen: bool) -> Result<(), Error> {
     for (id, origin) in &all.missing {
         if !is_chosen && !volumes.contains(&origin.volume()) {
             return Err(Error::Conflict(format!(
-                "backup {id} may be of one of these claims, but its manifest is missing, so nothing is restored: bring that back, delete that backup, or name a volume that is meant with --volume"
+                "backup {id} may be of one of these PVCs, but its manifest is missing, so nothing is restored: recover the manifest, delete that backup, or select a volume with --volume"
             )));
         }
         remark(&format!("warning: {id} is left out: its manifest is missing"));

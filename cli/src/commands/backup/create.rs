@@ -40,7 +40,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
         .back_up(&repository, &order, &|what, done, all| bar.say(what, done, all))
         .map_err(|error| match error {
             Error::Unavailable(_) => told(error).with_remedy(format!(
-                "the same command with --name {} goes on where this one ended",
+                "the same command with --name {} resumes this backup",
                 order.name
             )),
             error => told(error),
@@ -52,7 +52,7 @@ pub(super) fn create(job: &Job<'_>, args: &BackupCreateArgs) -> Result<(), CliEr
             .iter()
             .for_each(|warning| remark(&format!("warning: {}: {warning}", backup.id)));
         if !is_new {
-            remark(&format!("{} was there already, and is left as it is", backup.id));
+            remark(&format!("{} already exists, and is unchanged", backup.id));
         }
     }
     job.output.show(&BackupsMadeView {

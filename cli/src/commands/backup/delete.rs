@@ -56,7 +56,7 @@ pub(super) fn delete(
 
 pub(super) fn collect(job: &Job<'_>, target: &str, idle_max: Duration, forgets_missing: bool) -> Result<(), CliError> {
     let waiting = Waiting::start();
-    waiting.say("looking for what no backup needs");
+    waiting.say("looking for unreferenced data");
     let collected = cairn_backup::collect(&job.open(target)?, idle_max, forgets_missing).map_err(told)?;
     drop(waiting);
     job.output.show(&CollectedView {

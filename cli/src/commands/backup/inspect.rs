@@ -114,7 +114,9 @@ pub(super) fn verify(
     }
     verified.map_err(told)?;
     if let Err(error) = repository.note_verified(&id, &manifest, now_unix_s()) {
-        remark(&format!("warning: it is whole, but that cannot be noted: {error}"));
+        remark(&format!(
+            "warning: the backup is intact, but the result cannot be recorded: {error}"
+        ));
     }
     let mut view = BackupView::made(&path.target, &id, &manifest);
     view.listed.verified_unix_s = Some(now_unix_s());

@@ -71,8 +71,8 @@ pub(super) fn credentials(provider: Provider) -> Option<Credentials> {
 pub(super) fn told(error: Error) -> CliError {
     let (kind, what): (Kind, String) = match error {
         Error::Damaged { .. } => {
-            let remedy: &str = "bring back a copy of that object, or take another backup (`cairn backup list`); the volume's next backup does without it";
-            return CliError::failed(format!("the backup is not whole: {error}"), remedy);
+            let remedy: &str = "recover a copy of that object, or take another backup (`cairn backup list`); the volume's next backup does not depend on it";
+            return CliError::failed(format!("the backup is not intact: {error}"), remedy);
         }
         Error::NotFound(what) => (Kind::NotFound, what),
         Error::Invalid(what) => (Kind::Usage, what),

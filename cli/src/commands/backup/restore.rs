@@ -50,7 +50,7 @@ pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &Restor
     }
     if !args.no_wait {
         remark(&format!(
-            "Volume '{new}' can be used now. Let this run until it is whole."
+            "Volume '{new}' can be used now. Let this run until it is fully restored."
         ));
         fill(&cluster, &repository, &volume, args)?;
     }
@@ -115,10 +115,10 @@ pub(super) fn fill(
         let how: &str = match error {
             Error::NotFound(_) => return told(error),
             Error::Damaged { .. } => "with --salvage to read what is intact",
-            _ => "to go on",
+            _ => "to resume",
         };
         let what: String = format!(
-            "{error} (volume '{}' is not whole, and its reads wait: ask again {how}, or delete it)",
+            "{error} (volume '{}' is not fully restored, and its reads wait: retry {how}, or delete it)",
             volume.name
         );
         CliError { what, ..told(error) }

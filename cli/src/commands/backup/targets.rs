@@ -41,7 +41,7 @@ impl KeyKeeper for KeyFile<'_> {
         let write = || {
             let mut file: File = pem::private_options().append(true).create(true).open(self.0)?;
             if !file.metadata().is_ok_and(|known| known.is_file() && known.len() == 0) {
-                return Err(io::Error::other("it is no empty file"));
+                return Err(io::Error::other("it is not an empty file"));
             }
             #[cfg(unix)]
             file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
@@ -125,7 +125,7 @@ fn location(args: &TargetAddArgs) -> Result<Location, CliError> {
     let path: Option<PathBuf> = absolute(&args.place).ok().filter(|_| !args.place.contains("://"));
     let path: PathBuf = path.ok_or_else(|| {
         refuse(
-            format!("'{}' is no directory", args.place),
+            format!("'{}' is not a directory", args.place),
             "mount it and name the path, or write s3, gcs or azure for a bucket",
         )
     })?;
@@ -157,7 +157,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
             let remedy: String = format!("choose another name, or `cairn backup target remove {name}` first");
             return Err(CliError::new(
                 Kind::Conflict,
-                format!("target '{name}' is there already, at {}", known.location),
+                format!("target '{name}' already exists at {}", known.location),
                 remedy,
             ));
         }

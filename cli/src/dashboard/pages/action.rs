@@ -80,7 +80,7 @@ fn caution(scene: &Scene<'_>, action: &Action) -> Markup {
             } }
         }
         @if is_claimed && matches!(action.id, "delete" | "grow") {
-            p { b { "A claim of Kubernetes has this volume, and would not learn of this. Change or delete the claim instead." } }
+            p { b { "This volume belongs to a Kubernetes PVC, which would not reflect this change. Change or delete the PVC instead." } }
         }
     }
 }
@@ -106,12 +106,12 @@ fn fill_in(scene: &Scene<'_>, action: &Action, error: Option<&str>) -> Markup {
                     a .button href=(back(scene, action, false)) { "Cancel" }
                 }
             } @else {
-                p .quiet { "This dashboard can only look. Copy the command, and run it yourself." }
+                p .quiet { "This dashboard is read-only. Copy the command, and run it yourself." }
             }
         }
         // Not while somebody types: it is a question to all engines.
         @if action.id == "drain" && scene.fields.get("preview").is_empty() {
-            h2 { "If it went without a drain" }
+            h2 { "Impact of stopping it without a drain" }
             (nodes::consequences(scene, scene.fields.get("node")))
         }
     }
@@ -138,7 +138,7 @@ pub(super) fn carry_out(scene: &Scene<'_>) -> Page {
                     h2 { "Done" }
                     (scene.command(&action.line(scene.fields)))
                     pre tabindex="0" { (printed) }
-                    a .button .primary href=(back(scene, action, true)) { "Go on" }
+                    a .button .primary href=(back(scene, action, true)) { "Continue" }
                 }
             };
             page(scene, action, StatusCode::OK, &done)

@@ -37,9 +37,10 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
 fn card(scene: &Scene<'_>, node: &NodeView) -> Markup {
     let health = scene.look.health_of(node).cloned().unwrap_or_default();
     let state: Markup = match () {
-        () if !node.reachable && health.silent_ms > 0 => {
-            badge("critical", &format!("silent for {}", span(health.silent_ms / 1000)))
-        }
+        () if !node.reachable && health.silent_ms > 0 => badge(
+            "critical",
+            &format!("unreachable for {}", span(health.silent_ms / 1000)),
+        ),
         () if !node.reachable => badge("critical", "silent"),
         () if health.retiring => badge("notice", "retiring"),
         () if health.permitted => badge("notice", "drained"),
@@ -70,7 +71,7 @@ fn card(scene: &Scene<'_>, node: &NodeView) -> Markup {
             div .heading {
                 h2 { (node.name) } (state)
                 div .actions {
-                    a .button href=(link("without", &own)) { "What if it goes?" span .unseen { " " (node.name) } }
+                    a .button href=(link("without", &own)) { "What if it fails?" span .unseen { " " (node.name) } }
                     @if health.holders.is_empty() { (scene.action("drain", "Drain", &node.name, &own)) }
                     @else { (scene.action("return", "End the drain", &node.name, &own)) }
                     (scene.action("add-disk", "Add a disk", &node.name, &own))
@@ -114,7 +115,7 @@ pub(super) fn without(scene: &Scene<'_>) -> Page {
     if scene.look.cluster.nodes.iter().all(|node| node.name != name) {
         return Page::missing("such node");
     }
-    let title: String = format!("If node {name} goes now");
+    let title: String = format!("If node {name} fails now");
     let body: Markup = html! {
         div .heading { h1 { (title) } div .actions { (scene.action("drain", "Drain it", "", &[("node", name)])) } }
         (consequences(scene, name))
@@ -153,23 +154,23 @@ pub(super) fn consequences(scene: &Scene<'_>, name: &str) -> Markup {
         (
             "Would stop",
             "critical",
-            "They would have no majority. A drain first moves what they need.",
+            "They would lose quorum. A drain first moves the replicas that they need.",
             &told.stopped,
         ),
         (
             "Would lose a replica",
             "",
-            "They go on serving. If the node stays away, their replicas are made anew.",
+            "They stay available. If the node stays offline, their replicas are rebuilt.",
             &told.degraded,
         ),
         (
-            "Could get no new one",
+            "Could not be rebuilt",
             "warning",
-            "There is no other place for a replica: add a node, or room.",
+            "No other disk can take a replica: add a node, or free up space.",
             &told.unrestorable,
         ),
         (
-            "Are used there",
+            "Attached there",
             "",
             "Their clients have to move to another node.",
             &users,
@@ -188,7 +189,7 @@ pub(super) fn consequences(scene: &Scene<'_>, name: &str) -> Markup {
     };
     html! {
         p .lead {
-            @if told.stopped.is_empty() { "Nothing would stop." } @else { b { "Do not take it away without a drain." } }
+            @if told.stopped.is_empty() { "Nothing would stop." } @else { b { "Do not stop it without a drain." } }
             @if unharmed > 0 { " " (count(unharmed, "volume")) " would keep all replicas." }
         }
         dl .figures .card { @for (title, .., found) in kinds { (figure(title, &number(volumes(found)), &html! {})) } }

@@ -68,10 +68,10 @@ fn tiles(scene: &Scene<'_>) -> Markup {
                 (fullness(room.used, room.capacity))
                 small { (room.forecast().unwrap_or_else(|| format!("{} of {}", ByteSize(room.used), ByteSize(room.capacity)))) }
             }))
-            (tile("nodes", "Nodes that answer", &format!("{} of {}", nodes().filter(|node| node.reachable).count(), nodes().count()), html! {
+            (tile("nodes", "Nodes online", &format!("{} of {}", nodes().filter(|node| node.reachable).count(), nodes().count()), html! {
                 small { (count(scene.disks().count(), "disk")) }
             }))
-            (tile("volumes?sort=requests", "Requests a second", &rate(load.reads + load.writes), html! {
+            (tile("volumes?sort=requests", "IOPS", &rate(load.reads + load.writes), html! {
                 small { (bytes(load.read_bytes + load.write_bytes)) "/s" @if let Some(each) = mean_of(&load) { ", " (latency(each)) " each" } }
             }))
         }

@@ -34,7 +34,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         section .card {
             h2 { "In this cluster" }
             @if found.is_empty() {
-                p { "The engines tell of nothing like it now." }
+                p { "The engines do not report this problem now." }
                 (scene.command(&runbook.command))
             }
             @for problem in shown { p { b { (problem.sentence) } } (scene.command(&problem.command)) }

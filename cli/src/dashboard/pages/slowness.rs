@@ -15,8 +15,7 @@ const LIMITED_PART: f64 = 0.2;
 pub(super) type Cause = (String, String);
 
 fn standstill(volume: &VolumeView) -> Cause {
-    let mut sentence: String =
-        "It does not serve: no majority of its replicas follows a leader. Its clients wait.".to_owned();
+    let mut sentence: String = "It is unavailable: it has no leader with a quorum. Its clients' I/O waits.".to_owned();
     for replica in volume.replicas.iter().filter(|replica| !replica.answering) {
         sentence += &format!(" Node {} is missing.", replica.node);
     }
@@ -48,7 +47,7 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
     {
         if volume.replicas.iter().any(|replica| replica.disk_id == disk.disk_id) {
             let sentence: String = format!(
-                "Its disk on node {} is {}: writes wait until room is collected.",
+                "Its disk on node {} is {}: writes wait until garbage collection frees space.",
                 disk.node,
                 &disk.state["ok, ".len()..]
             );
@@ -69,7 +68,7 @@ pub(super) fn causes(scene: &Scene<'_>, volume: &VolumeView, load: &Load) -> Vec
     }
     if volume.health == "degraded" {
         causes.push((
-            "A replica is away or behind, so each write waits for the slowest of the others.".to_owned(),
+            "A replica is offline or behind, so each write waits for the slowest of the others.".to_owned(),
             explain(),
         ));
     }

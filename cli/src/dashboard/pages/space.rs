@@ -80,7 +80,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     let pools: BTreeSet<Option<&str>> = scene.disks().map(|disk| disk.pool.as_deref()).collect();
     let body: Markup = html! {
         h1 { "Space" }
-        p .lead { "Each replica counts. Volumes take room only as they are written." }
+        p .lead { "Each replica counts. Volumes use space only as they are written." }
         @for name in pools { (pool(scene, name, &history)) }
         div .columns {
             section .card { h2 { "Fullest disks" } (fullest(scene)) }
@@ -145,12 +145,12 @@ fn pool(scene: &Scene<'_>, name: Option<&str>, history: &BTreeMap<String, Vec<Sp
             h2 { "Pool " (name.unwrap_or("default")) }
             dl .figures {
                 (figure("Used", &room.percent(), &html! { small { (ByteSize(room.used)) " of " (ByteSize(room.capacity)) } }))
-                (figure("Promised to volumes", &ByteSize(promised).to_string(), &html! { small { "if all were written in full" } }))
+                (figure("Provisioned", &ByteSize(promised).to_string(), &html! { small { "if all were written in full" } }))
                 @match (room.growth, room.forecast()) {
                     (Some(growth), Some(forecast)) => {
-                        (figure("Growth a day", &format!("{}{}", if growth < 0.0 { "−" } else { "" }, bytes(growth.abs() * DAY_S as f64)), &html! { small { (forecast) } }))
+                        (figure("Growth per day", &format!("{}{}", if growth < 0.0 { "−" } else { "" }, bytes(growth.abs() * DAY_S as f64)), &html! { small { (forecast) } }))
                     }
-                    _ => (figure("Growth a day", NOTHING, &html! { small { "known after six hours" } })),
+                    _ => (figure("Growth per day", NOTHING, &html! { small { "known after six hours" } })),
                 }
             }
             (fullness(room.used, room.capacity))

@@ -44,15 +44,15 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         p .lead { (summary(volume)) }
         @if !causes.is_empty() {
             section class={ "card " (if volume.health == "unavailable" { "critical" } else { "warning" }) } {
-                h2 { "What slows it" }
+                h2 { "Performance bottlenecks" }
                 @for (sentence, command) in &causes { p { b { (sentence) } } (scene.command(command)) }
             }
         }
         section .card {
             h2 { "Load" }
             dl .figures {
-                (traffic("Reads a second", load.reads, load.read_bytes, load.read_seconds))
-                (traffic("Writes a second", load.writes, load.write_bytes, load.write_seconds))
+                (traffic("Read IOPS", load.reads, load.read_bytes, load.read_seconds))
+                (traffic("Write IOPS", load.writes, load.write_bytes, load.write_seconds))
                 (figure("Limits", volume.limits.words().as_deref().unwrap_or("none"), &html! {}))
             }
             (charts(scene, volume))
@@ -100,7 +100,7 @@ fn charts(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
             .for_each(|(sum, more)| look::add(sum, more));
     }
     if windows.is_empty() {
-        return html! { p .quiet { "Nobody has read or written it in the last five minutes." } };
+        return html! { p .quiet { "No reads or writes in the last five minutes." } };
     }
     let series = |name: &'static str, value: fn(&Load) -> Option<f64>| -> Series<'static> {
         (
@@ -123,7 +123,7 @@ fn charts(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
     };
     html! {
         div .columns {
-            (chart("Requests a second", rate, &[series("reads", |load| Some(load.reads)), series("writes", |load| Some(load.writes))]))
+            (chart("IOPS", rate, &[series("reads", |load| Some(load.reads)), series("writes", |load| Some(load.writes))]))
             (chart("Mean latency", latency, &[
                 series("reads", |load| mean(load.read_seconds, load.reads)),
                 series("writes", |load| mean(load.write_seconds, load.writes)),

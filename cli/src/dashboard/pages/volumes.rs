@@ -91,7 +91,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             div .actions { (scene.action("create", "Create a volume", "", &[])) }
         }
         form .filter action="volumes" role="search" {
-            input type="search" name="q" value=(text) placeholder="Claim, volume or node" aria-label="Claim, volume or node";
+            input type="search" name="q" value=(text) placeholder="PVC, volume or node" aria-label="PVC, volume or node";
             select name="health" aria-label="Health" {
                 option value="" { "any health" }
                 @for health in HEALTHS { option selected[health == wanted] { (health) } }

@@ -121,7 +121,7 @@ pub(super) fn rehearse(
     class: &str,
     users: &[Value],
 ) -> Result<Option<u32>, CliError> {
-    session.say("starting the pod that copies with the new volume alone, as a test");
+    session.say("starting the copy pod with the new volume alone, as a test");
     launch(session, claim, class, users, without_source)?;
     let [_, new]: Sizes = sector_sizes(session, claim);
     session.remove("pod", &plan::temporary_name(claim)).map(|()| new)
@@ -130,7 +130,7 @@ pub(super) fn rehearse(
 impl<'a> Copier<'a> {
     /// On the node of the claim's users. The copy of an earlier attempt is built on.
     pub(super) fn start(session: &'a Session, claim: &Value, class: &str, users: &[Value]) -> Result<Self, CliError> {
-        session.say("starting the pod that copies");
+        session.say("starting the copy pod");
         launch(session, claim, class, users, std::convert::identity)?;
         let exec = session
             .kubectl
@@ -152,7 +152,7 @@ impl<'a> Copier<'a> {
     }
 
     pub(super) fn pass(&mut self, pass: Pass) -> Result<(), CliError> {
-        let broken = || CliError::failed("the connection to the pod that copies has ended", "");
+        let broken = || CliError::failed("the connection to the copy pod has ended", "");
         let (input, output) = self
             .exec
             .stdin

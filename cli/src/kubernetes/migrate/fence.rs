@@ -53,7 +53,7 @@ pub(super) fn raise(session: &Session, claim: &Value) -> Result<Value, CliError>
     }
     let mut intruder: Value = plan::temporary(claim, &session.args.class, &session.args);
     intruder["metadata"]["name"] = quoted.clone();
-    session.until("new pods are kept from the claim", || {
+    session.until("new pods are blocked from using the PVC", || {
         Ok(session
             .kubectl
             .send(&["create", "--dry-run=server"], &intruder)

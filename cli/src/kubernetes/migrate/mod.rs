@@ -82,7 +82,7 @@ fn migrate(session: &Session) -> Result<MigrationView, CliError> {
         if args.abort || args.dry_run {
             return Err(CliError::new(
                 Kind::Conflict,
-                format!("claim '{}' is being switched to its verified copy", session.claim),
+                format!("PVC '{}' is being switched to its verified copy", session.claim),
                 "finish that: run the command without --abort and --dry-run",
             ));
         }
@@ -176,7 +176,7 @@ fn prepare<'a>(
     {
         return Err(CliError::new(
             Kind::Refused,
-            format!("claim '{temporary}' of an earlier attempt has class '{other}', not '{class}'"),
+            format!("PVC '{temporary}' of an earlier attempt has class '{other}', not '{class}'"),
             "run the command with --abort first",
         ));
     }
@@ -244,7 +244,7 @@ fn copy_and_commit(
     if now["metadata"]["uid"] != claim["metadata"]["uid"] || !session.users(claim)?.is_empty() {
         return Err(CliError::new(
             Kind::Conflict,
-            "the claim was used or replaced during the last pass",
+            "the PVC was used or replaced during the last pass",
             "",
         ));
     }
@@ -260,12 +260,12 @@ fn retreat(session: &Session, claim: &Value, error: CliError) -> CliError {
         .delete("pod", &plan::temporary_name(claim))
         .and(fence::lift(session));
     let state: &str = if undone.is_ok() {
-        "the claim is as it was"
+        "the PVC is unchanged"
     } else {
-        "pods may still be kept from the claim"
+        "pods may still be blocked from using the PVC"
     };
     let remedy: String = format!(
-        "{}; {state}: run the command again to go on, or with --abort to delete the copy",
+        "{}; {state}: run the command again to resume, or with --abort to delete the copy",
         error.remedy
     );
     error.with_remedy(remedy.trim_start_matches("; "))

@@ -36,7 +36,7 @@ pub(super) fn owner(pod: &Value) -> Result<String, CliError> {
         CliError::new(
             Kind::Refused,
             format!(
-                "pod '{}' uses the claim, and no controller would create it again",
+                "pod '{}' uses the PVC, and no controller would create it again",
                 name(pod)
             ),
             "delete the pod, migrate, and create it again",
@@ -65,13 +65,13 @@ pub(super) fn check(claim: &Value, class: &Value, users: &[Value]) -> Result<(),
     if claim["status"]["phase"] != "Bound" || !claim["metadata"]["deletionTimestamp"].is_null() {
         return refuse(
             "has no volume, or is being deleted",
-            "create it anew with a class of Cairn",
+            "recreate it with a Cairn StorageClass",
         );
     }
     if has_mode(claim, "ReadWriteMany") || (can_be_shared(claim) && !has_mode(claim, "ReadWriteOnce")) {
         return refuse(
             "is for many nodes at once",
-            "only ReadWriteOnce and ReadWriteOncePod claims can be migrated",
+            "only ReadWriteOnce and ReadWriteOncePod PVCs can be migrated",
         );
     }
     if items(&claim["metadata"]["ownerReferences"])

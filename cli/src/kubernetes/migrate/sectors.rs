@@ -55,7 +55,7 @@ pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<V
         return Err(CliError::new(
             Kind::Refused,
             format!(
-                "the sector sizes of claim '{}' and its new volume cannot be read",
+                "the sector sizes of PVC '{}' and its new volume cannot be read",
                 name(claim)
             ),
             "run the command again, or pass --ignore-sector-size if you know that they are equal",
@@ -69,7 +69,7 @@ pub(super) fn judge(claim: &Value, sizes: Sizes, variants: &[Value]) -> Result<V
         return Ok(Verdict::Class(name(class).to_owned()));
     }
     let what: String = format!(
-        "claim '{}' has sectors of {old} bytes, and its new volume of {new}",
+        "PVC '{}' has sectors of {old} bytes, and its new volume of {new}",
         name(claim)
     );
     let remedy: String = format!("give --class a class with {PARAMETER}: \"{old}\"");
@@ -150,7 +150,7 @@ mod tests {
         let refused: CliError = judge(&raw, larger, &[]).unwrap_err();
         assert_eq!(
             refused.what,
-            "claim 'db' has sectors of 512 bytes, and its new volume of 4096"
+            "PVC 'db' has sectors of 512 bytes, and its new volume of 4096"
         );
         assert!(judge(&raw, smaller, &variants).is_err());
         assert_eq!(judge(&files, smaller, &[]).unwrap(), Verdict::Fits);

@@ -81,7 +81,7 @@ impl Session {
             if begun.elapsed() > PATIENCE {
                 return Err(CliError::new(
                     Kind::Unavailable,
-                    format!("gave up waiting until {what}{why}"),
+                    format!("timed out waiting until {what}{why}"),
                     format!("kubectl get events --namespace {}", self.namespace),
                 ));
             }

@@ -51,7 +51,7 @@ impl Switch {
                 &json!({"spec": {"claimRef": {"name": session.claim, "uid": null, "resourceVersion": null}}}),
             )?;
         }
-        session.until("the claim is bound to the new volume", || match claim()? {
+        session.until("the PVC is bound to the new volume", || match claim()? {
             // A quota may still count the old one.
             Value::Null => kubectl.send(&["create"], &self.successor).map(|_| false),
             claim => Ok(claim["status"]["phase"] == "Bound" && claim["spec"]["volumeName"] == new),

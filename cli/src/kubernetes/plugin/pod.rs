@@ -86,7 +86,7 @@ impl Pod {
             // What cannot be read was not said, and nobody may wait for it any more.
             let _ = pipes
                 .map(|(mut out, mut error)| out.read_to_string(&mut help).and(error.read_to_string(&mut complaint)));
-            let why = || complaint.lines().last().unwrap_or("it has said nothing").to_owned();
+            let why = || complaint.lines().last().unwrap_or("it produced no output").to_owned();
             let _ = answer.send((index, Some(help).filter(|help| !help.is_empty()).ok_or_else(why)));
         });
         Ok(child)

@@ -142,7 +142,7 @@ mod tests {
                     iops: Some(Some(9)),
                     ..none
                 },
-                "iops is '9': a volume is limited to 10 to",
+                "iops is '9': the IOPS limit must be 10 to",
             ),
             (
                 LimitChange {
