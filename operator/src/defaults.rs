@@ -31,12 +31,12 @@ pub(crate) async fn make(context: &Context) {
     for mut wish in wishes {
         let [kind, name] = ["/kind", "/metadata/name"].map(|field| text(&wish, field).to_owned());
         match apply_what_is_ours(context, &mut wish).await {
-            Ok(left) if left.is_empty() => tracing::info!(kind, name, "made what the installation wishes for"),
+            Ok(left) if left.is_empty() => tracing::info!(kind, name, "applied the installation's objects"),
             Ok(left) => tracing::info!(
                 kind,
                 name,
                 fields = left.join(" "),
-                "made what the installation wishes for, but for fields that somebody has changed"
+                "applied the installation's objects, except for fields that were changed by others"
             ),
             Err(error) => tracing::error!(kind, name, %error, "an object of the installation was refused"),
         }

@@ -15,8 +15,8 @@ pub(crate) enum Error {
     Credentials(#[from] cairn_tls::CredentialsError),
     #[error("{0}")]
     Secret(String),
-    #[error("the chart is being uninstalled: nothing of it is left that could own the engines")]
+    #[error("the chart is being uninstalled: none of its objects is left to own the engines")]
     Uninstalled,
-    #[error("the selector of claims is none: {0}")]
+    #[error("invalid PVC selector: {0}")]
     Selector(String),
 }

@@ -74,9 +74,11 @@ async fn ask_one(context: &Context, address: String, after: Duration) -> Result<
     tokio::time::sleep(after).await;
     let engines: Engines = context.certificates.engines(Vec::new(), QUESTION_TIME_MAX);
     let answer = engines
-        .ask(&address, "the engines do not say who is silent", async |client| {
-            client.get_health(api::GetHealthRequest::default()).await
-        })
+        .ask(
+            &address,
+            "the engines do not report which nodes are unreachable",
+            async |client| client.get_health(api::GetHealthRequest::default()).await,
+        )
         .await;
     match answer {
         Ok(health) => Ok((address, Some(health.into_inner()))),
@@ -139,7 +141,7 @@ impl Heard {
             check_room: false,
         };
         self.engines(context)
-            .call("no permit was given", async move |client| {
+            .call("no drain approval was granted", async move |client| {
                 client.drain_node(request.clone()).await.map(Response::into_inner)
             })
             .await
@@ -156,12 +158,12 @@ impl Heard {
         };
         let given = self
             .engines(context)
-            .call("a permit was not given back", async move |client| {
+            .call("a drain approval was not released", async move |client| {
                 client.return_node(request.clone()).await
             })
             .await;
         match given {
-            Ok(_) => tracing::info!(node = node.name, holder = holder.name(), "gave a permit back"),
+            Ok(_) => tracing::info!(node = node.name, holder = holder.name(), "released a drain approval"),
             Err(error) => tracing::warn!(node = node.name, %error, "trying again"),
         }
     }

@@ -71,7 +71,9 @@ impl Candidate {
             match tokio::time::timeout(RENEWED_MAX / 2, self.look()).await {
                 Ok(Ok(true)) => self.renewed = Some(asked),
                 Ok(Ok(false)) => self.renewed = None,
-                Ok(Err(error)) => tracing::debug!(%error, "the lease was not reached, or another replica was faster"),
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "cannot reach the lease, or another replica acquired it first")
+                }
                 Err(_) => tracing::debug!("the lease was not reached in time"),
             }
             let has_it = self.renewed.is_some_and(|renewed| renewed.elapsed() < RENEWED_MAX);
@@ -80,7 +82,7 @@ impl Candidate {
         if self.renewed.is_some()
             && let Err(error) = self.give_back().await
         {
-            tracing::info!(%error, "the lease was not given back: the next replica waits for its end");
+            tracing::info!(%error, "the lease was not released: the next replica waits until it expires");
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) fn loss(cluster: &ClusterStatus, node: &str, away: &BTreeSet<String>)
             return Some(format!("{} is missing already", missing.name));
         }
         return Some(format!(
-            "without {node} the cluster would have no majority: delete its engine's pod yourself when a pause of some seconds suits you"
+            "without {node} the cluster would lose quorum: delete its engine's pod yourself when a pause of some seconds suits you"
         ));
     }
     let absent: BTreeSet<&str> = specs()
@@ -36,7 +36,7 @@ pub(crate) fn loss(cluster: &ClusterStatus, node: &str, away: &BTreeSet<String>)
         .collect();
     let volume = cluster.volumes.iter().find(|volume| would_stop(volume, id, &absent))?;
     Some(format!(
-        "without {node} volume '{}' would have no majority ({} replicas, {})",
+        "without {node} volume '{}' would lose quorum ({} replicas, {})",
         volume.name,
         volume.replicas.len(),
         volume.health

@@ -66,7 +66,7 @@ pub(crate) async fn until_ended() -> anyhow::Result<()> {
 async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result<()> {
     let config = Config::infer()
         .await
-        .context("no way to the Kubernetes API: run this in a pod, or set KUBECONFIG")?;
+        .context("cannot reach the Kubernetes API: run this in a pod, or set KUBECONFIG")?;
     let client = client(&config, ANSWER_TIME_MAX)?;
     let watching = self::client(&config, WATCH_SILENCE_MAX)?;
     let urgent: Client = self::client(&config, URGENT_ANSWER_TIME_MAX)?;
@@ -96,7 +96,7 @@ async fn refresh(context: &Context) {
     loop {
         tokio::time::sleep(AUTHORITY_PAUSE).await;
         if let Err(error) = context.certificates.refresh(&context.client, &context.args).await {
-            tracing::warn!(%error, "the authority could not be read: the one before stays");
+            tracing::warn!(%error, "cannot read the CA: the previous one stays in use");
         }
     }
 }

@@ -60,10 +60,7 @@ async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     let _restorer = pod.attend_restores();
     loop {
         if let Err(error) = look(&pod, &mut targets, &mut worker, metrics).await {
-            tracing::warn!(
-                error = format!("{error:#}"),
-                "backups could not be looked after; trying again"
-            );
+            tracing::warn!(error = format!("{error:#}"), "cannot reconcile backups; retrying");
         }
         if let Some(target) = worker.work_for(PAUSE).await {
             targets.outdate(&target);

@@ -29,7 +29,7 @@ pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets
             State::Bad,
             "NoTarget",
             format!(
-                "the BackupTarget {0} is not there, or unusable: `kubectl describe backuptarget {0}`",
+                "the BackupTarget {0} is missing or unusable: `kubectl describe backuptarget {0}`",
                 spec.target
             ),
         )],
@@ -109,13 +109,13 @@ fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Op
             "Verified",
             State::Good,
             "Restored",
-            format!("every claim has a verified backup of {} or later", last.0),
+            format!("every PVC has a verified backup of {} or later", last.0),
         ),
         None => Finding::new(
             "Verified",
             State::Underway,
             "Unverified",
-            "not every claim has a verified backup",
+            "not every PVC has a verified backup",
         ),
     };
     let parts: [Finding; 2] = [recent(plan, all).about("Recent"), verified];
@@ -152,14 +152,14 @@ fn recent(plan: &Plan, all: &[Listed]) -> Finding {
             "Ready",
             State::Bad,
             "NoClaims",
-            "no claim with a volume of Cairn matches spec.claims",
+            "no PVC with a Cairn volume matches spec.claims",
         ),
         (Some(claim), _) => Finding::new(
             "Ready",
             State::Bad,
             "Damaged",
             format!(
-                "the last backup of claim {} is damaged; the next one does without what is",
+                "the last backup of PVC {} is damaged; the next one will not reuse the damaged data",
                 claim.name
             ),
         ),
@@ -167,14 +167,14 @@ fn recent(plan: &Plan, all: &[Listed]) -> Finding {
             "",
             State::Good,
             "AsScheduled",
-            format!("every claim has its backup of {}", plan.due),
+            format!("every PVC has its backup of {}", plan.due),
         ),
         (None, count) => Finding::new(
             "",
             State::Underway,
             "BackingUp",
             format!(
-                "the backup of {} is not there yet for {count} of {} claims",
+                "the backup of {} is still missing for {count} of {} PVCs",
                 plan.due,
                 plan.claims.len()
             ),

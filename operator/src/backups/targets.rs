@@ -116,7 +116,7 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
             State::Bad,
             "RecoveryKeyLost",
             format!(
-                "recoveryKey in the Secret {} is missing, or does not open the repository; backups go on: put your copy back, or make a key with `kubectl cairn backup target add-key {} --recovery-key-file -`",
+                "recoveryKey in the Secret {} is missing, or does not open the repository; backups continue: put your copy back, or make a key with `kubectl cairn backup target add-key {} --recovery-key-file -`",
                 secrets::name_of(wished),
                 wished.name_any()
             ),
@@ -125,7 +125,7 @@ fn judge(wished: &BackupTarget, open: &Open, worker: &Worker) -> Finding {
             State::Bad,
             "Damaged",
             format!(
-                "backup {} cannot be restored: `cairn backup list` shows all such, and `cairn backup verify` names the object; bring that back, or delete them",
+                "backup {} cannot be restored: `cairn backup list` shows all such backups, and `cairn backup verify` names the object; recover that object, or delete the backups",
                 backup.id
             ),
         ),

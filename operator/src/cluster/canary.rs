@@ -70,7 +70,7 @@ async fn remove(pods: &Api<Pod>, name: &str) -> Result<(), Error> {
 }
 
 fn underway(node: &str) -> String {
-    format!("{node} tries whether it can run the new one")
+    format!("{node} is testing whether it can run the new one")
 }
 
 /// What a trial says.

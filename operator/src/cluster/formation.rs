@@ -50,7 +50,7 @@ pub(super) fn next(
             format!("cluster {id} is there, and none of its engines answers yet")
         } else {
             format!(
-                "cluster {id} was founded here, and the engines that answer do not belong to it and have none of its disks: start the nodes that do. If its data is to be given up, delete this object and make it anew"
+                "cluster {id} was initialized here, and the engines that answer do not belong to it and have none of its disks: start the nodes that do. To abandon its data, delete and recreate this object"
             )
         };
         return Formation::Wait {
@@ -88,7 +88,7 @@ fn grow(outside: &[&(String, NodeInfo)], cluster: Option<&ClusterStatus>) -> For
     let Some(cluster) = cluster else {
         return Formation::Wait {
             reason: "NoMajority",
-            message: "the engines cannot say what their cluster is: wait until a majority of them runs".to_owned(),
+            message: "the engines cannot report their cluster's state: wait until they have a quorum".to_owned(),
             needs_somebody: false,
         };
     };

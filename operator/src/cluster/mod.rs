@@ -68,6 +68,6 @@ async fn reconcile(cluster: Arc<StorageCluster>, context: Arc<Context>) -> Resul
 }
 
 fn on_error(_: Arc<StorageCluster>, error: &Error, _: Arc<Context>) -> Action {
-    tracing::warn!(%error, "the storage cluster could not be looked after; trying again");
+    tracing::warn!(%error, "cannot reconcile the StorageCluster; retrying");
     Action::requeue(RETRY_PAUSE)
 }

@@ -213,7 +213,7 @@ impl Placement {
                 .map(|(key, value)| format!("{key}={value}"))
                 .collect();
             let message = format!(
-                "no node has the labels {} of spec.nodeSelector, or all that have them bear a taint that spec.tolerations does not name. Engines that run stay: correct the wish, or label nodes",
+                "no node has the labels {} of spec.nodeSelector, or all that have them have a taint that spec.tolerations does not name. Engines that run stay: correct the spec, or label nodes",
                 wish.join(",")
             );
             return Finding::new(about, State::Bad, "NoNodeSelected", message);

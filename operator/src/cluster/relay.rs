@@ -87,7 +87,7 @@ fn awaited(relay: &Pod, turn: &str, now: Timestamp) -> Option<String> {
         return None;
     }
     match relay.status.as_ref().and_then(|status| status.phase.as_deref()) {
-        _ if name != turn || ends.is_some() => Some(format!("the relay of {name} gives its volumes back")),
+        _ if name != turn || ends.is_some() => Some(format!("the relay of {name} is handing its volumes back")),
         None | Some("Pending") => Some(format!("{name} starts a relay for its volumes")),
         Some(_) => None,
     }

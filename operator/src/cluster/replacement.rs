@@ -42,7 +42,7 @@ pub(super) fn next(
     };
     // An engine that was told to stop still answers for a while: the next one must not be told before the first is back.
     if let Some(other) = leaving.first().or_else(|| staying.iter().find(|pod| !pod.running)) {
-        return wait(format!("the engine of {} is on its way", other.node));
+        return wait(format!("the engine of {} is starting", other.node));
     }
     let Some(cluster) = cluster else {
         return if is_founded {

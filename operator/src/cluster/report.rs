@@ -30,7 +30,7 @@ pub(super) async fn report(
         volumes_whole(seen),
         up_to_date(&applied.replacement),
     ];
-    let good = Finding::new("Ready", State::Good, "Serving", "volumes can be made and used");
+    let good = Finding::new("Ready", State::Good, "Serving", "volumes can be created and used");
     // Outdated engines serve.
     let ready = ready(&findings[..3], good);
     let is_ready = findings.iter().all(|finding| finding.state == State::Good);
@@ -67,11 +67,7 @@ pub(super) async fn report(
     )
     .await?;
     context.tell(object, &news(&old.conditions, &findings)).await;
-    tracing::debug!(
-        cluster = object.name_any(),
-        is_ready,
-        "looked after the storage cluster"
-    );
+    tracing::debug!(cluster = object.name_any(), is_ready, "reconciled the StorageCluster");
     Ok(pause)
 }
 
@@ -126,7 +122,7 @@ fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
             Finding::new(about, state, reason, message.clone())
         }
         Formation::Found(addresses) => {
-            let message = format!("{} nodes were made a cluster", addresses.len());
+            let message = format!("{} nodes formed a cluster", addresses.len());
             Finding::new(about, State::Underway, "Founding", message)
         }
         Formation::Join(_) | Formation::Whole => match cluster_id(seen) {
@@ -135,7 +131,7 @@ fn founded(seen: &ObservedCluster, applied: &Applied) -> Finding {
                 about,
                 State::Underway,
                 "NoMajority",
-                "the cluster has no leader: wait until a majority of its first nodes runs",
+                "the cluster has no leader: wait until a quorum of its initial nodes is running",
             ),
         },
     }
@@ -170,5 +166,5 @@ fn refused(refusal: &str) -> String {
     } else {
         ""
     };
-    format!("Kubernetes makes no pods for engines: {refusal}{remedy}")
+    format!("Kubernetes cannot create engine pods: {refusal}{remedy}")
 }

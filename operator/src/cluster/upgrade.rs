@@ -116,7 +116,7 @@ async fn ask(context: &Context, heard: &Heard, health: &Health, name: &str, away
     let node = health::node(health, name)?;
     let mut let_go = away.iter().filter_map(|other| health::node(health, other));
     if let Some(other) = let_go.find(|other| !other.permitted) {
-        return Some(format!("{} was let go, and the engines do not know yet", other.name));
+        return Some(format!("{} was released, and the engines do not know yet", other.name));
     }
     match heard.drain(context, node, Holder::Upgrade).await {
         Ok(Drain { granted: true, .. }) => None,

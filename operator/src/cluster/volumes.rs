@@ -21,7 +21,7 @@ pub(super) fn finding(cluster: &ClusterStatus) -> Finding {
     let all = cluster.volumes.len();
     if !stopped.is_empty() {
         let message = format!(
-            "{} of {all} volumes do not serve, since a majority of their replicas is missing: {}. {}",
+            "{} of {all} volumes are unavailable, because they have no quorum: {}. {}",
             stopped.len(),
             names(&stopped),
             missing(cluster, &stopped)
@@ -109,7 +109,7 @@ fn missing(cluster: &ClusterStatus, volumes: &[&Volume]) -> String {
             false,
             "does not answer: start it, or delete its Node if it does not come back",
         ),
-        words(true, "is gone, and its replicas are made anew on other nodes"),
+        words(true, "is gone, and its replicas are rebuilt on other nodes"),
     ];
     let told: Vec<String> = told.into_iter().flatten().collect();
     if told.is_empty() {
@@ -185,14 +185,9 @@ mod tests {
             (nodes(up, up), "healthy", "AllWhole", "1 volumes have all"),
             (nodes(up, up), "degraded", "VolumesDegraded", "catching up"),
             (nodes(down, up), "degraded", "VolumesDegraded", "c does not answer"),
-            (
-                nodes(gone, up),
-                "degraded",
-                "VolumesDegraded",
-                "made anew on other nodes",
-            ),
+            (nodes(gone, up), "degraded", "VolumesDegraded", "rebuilt on other nodes"),
             (nodes(gone, down), "degraded", "TooFewNodes", "add one"),
-            (nodes(down, up), "unavailable", "VolumesUnavailable", "do not serve"),
+            (nodes(down, up), "unavailable", "VolumesUnavailable", "have no quorum"),
         ] {
             let found = finding(&cluster(&nodes, health));
             assert_eq!(found.reason, reason, "{found:?}");

@@ -40,7 +40,7 @@ impl Domains {
             if told.get(&request.node) != Some(&request) {
                 let located = heard
                     .engines(context)
-                    .call("zone and rack were not taken", async |client| {
+                    .call("the node's zone and rack were not applied", async |client| {
                         client.locate_node(request.clone()).await
                     })
                     .await;

@@ -75,7 +75,7 @@ pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     let _telling = context.metrics.tell("drains", page);
     loop {
         if let Err(error) = look(&context, &mut absences, &mut memory).await {
-            tracing::warn!(%error, "nodes that leave could not be looked after; trying again");
+            tracing::warn!(%error, "cannot reconcile node drains; retrying");
         }
         let waits: bool = context
             .leaving
@@ -143,6 +143,6 @@ async fn remove(context: &Context, seen: &ObservedNodes, id: &str) -> Result<(),
             client.remove_node(request.clone()).await.map(|_| ())
         })
         .await?;
-    tracing::info!(node = id, "a node is gone, and what it held is made anew on others");
+    tracing::info!(node = id, "a node is gone, and its replicas are rebuilt on other nodes");
     Ok(())
 }

@@ -71,7 +71,7 @@ pub(super) async fn apply(
         for (field, value) in wanted.as_object().into_iter().flatten() {
             pod["spec"][field] = value.clone();
         }
-        tracing::info!("a replica has no place: asking for a node");
+        tracing::info!("a replica has no destination: requesting a node");
         maker.create(pod).await?;
         *asked = Some(Request {
             unplaced,

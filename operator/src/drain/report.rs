@@ -38,7 +38,7 @@ fn finding(name: &str, verdict: &Verdict) -> Option<Finding> {
         Verdict::Permitted => (
             State::Good,
             "MayLeave",
-            "may leave: every volume keeps its majority without it".to_owned(),
+            "may leave: every volume keeps its quorum without it".to_owned(),
         ),
         Verdict::Alone => (
             State::Good,
@@ -48,7 +48,7 @@ fn finding(name: &str, verdict: &Verdict) -> Option<Finding> {
         Verdict::Emptying(why) => (
             State::Underway,
             "Emptying",
-            format!("is emptied before it leaves for good: {why}"),
+            format!("is emptied before it leaves permanently: {why}"),
         ),
         Verdict::Refused(why) => (State::Bad, "NeededByVolumes", format!("cannot leave now: {why}")),
     };

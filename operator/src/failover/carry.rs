@@ -79,7 +79,7 @@ async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[St
             force: true,
             ..DetachVolumeRequest::default()
         };
-        let doing = format!("volume '{volume}' could not be taken from {name}");
+        let doing = format!("volume '{volume}' could not be detached from {name}");
         let engines = context.certificates.engines(seen.heard.engines.clone(), FENCE_TIME_MAX);
         let taken = engines
             .call(&doing, async move |client| {

@@ -65,7 +65,7 @@ pub(crate) async fn run(context: Arc<Context>, leads: Receiver<bool>) {
             if let Err(error) = looked
                 && *leads.borrow()
             {
-                tracing::warn!(%error, "dead nodes could not be looked after; trying again");
+                tracing::warn!(%error, "cannot reconcile failovers; retrying");
             }
         }
     };
@@ -110,7 +110,7 @@ async fn look(
         repeats.insert(node.clone(), (decision, now + pause));
         // Other nodes do not wait for this one.
         if let Err(error) = done {
-            tracing::warn!(node, %error, "not everything could be done about a node; trying again");
+            tracing::warn!(node, %error, "a node's failover is incomplete; retrying");
         }
     }
     Ok(decide::next_death(&seen.nodes).map_or(PAUSE, |left| left.clamp(PAUSE_MIN, PAUSE)))

@@ -125,7 +125,7 @@ pub(super) async fn follow(context: &Context, ages: &Mutex<Leases>) {
             }
             Ok(watcher::Event::Delete(lease)) => ages.lock().await.forget(&lease.name_any()),
             Ok(watcher::Event::Init | watcher::Event::InitDone) => {}
-            Err(error) => tracing::debug!(%error, "leases are not followed: their renewals are seen later"),
+            Err(error) => tracing::debug!(%error, "cannot watch leases: their renewals are seen with a delay"),
         }
     }
 }

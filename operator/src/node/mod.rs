@@ -131,6 +131,6 @@ async fn report(context: &Context, node: &StorageNode, seen: &ObservedNode) -> R
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]
 fn on_error(node: Arc<StorageNode>, error: &Error, _: Arc<Shared>) -> Action {
-    tracing::warn!(node = node.name_any(), %error, "a storage node could not be shown; trying again");
+    tracing::warn!(node = node.name_any(), %error, "cannot update a StorageNode; retrying");
     Action::requeue(RETRY_PAUSE)
 }

@@ -50,7 +50,7 @@ pub(super) fn status(
 
 pub(super) fn findings(seen: &ObservedNode) -> Vec<Finding> {
     let fenced = if seen.is_fenced {
-        let message = "the node was silent: its volumes were taken from it, and new pods go elsewhere until it is back for a while";
+        let message = "the node was unreachable: its volumes were detached, and new pods are scheduled elsewhere until it has been back for a while";
         Finding::new("Reachable", State::Bad, "Fenced", message)
     } else {
         Finding::new("Reachable", State::Good, "NotFenced", "")
@@ -74,7 +74,7 @@ fn serving(seen: &ObservedNode) -> Finding {
     };
     if let Some(disk) = engine.disks.iter().find(|disk| disk.state.starts_with("failed")) {
         let message = format!(
-            "disk {} {}: its replicas are made anew on other disks. If none has room, add one, or name it with `cairn disk replace {} NEW`",
+            "disk {} {}: its replicas are rebuilt on other disks. If none has space, add one, or name it with `cairn disk replace {} NEW`",
             disk.path, disk.state, disk.disk_id
         );
         return Finding::new(about, State::Bad, "DiskFailed", message);
@@ -95,12 +95,17 @@ fn serving(seen: &ObservedNode) -> Finding {
             };
             Finding::new(about, State::Good, "Serving", message)
         }
-        NodeState::Recovering => Finding::new(about, State::Underway, "ReadingDisks", "the engine reads its disks"),
+        NodeState::Recovering => Finding::new(
+            about,
+            State::Underway,
+            "ReadingDisks",
+            "the engine is reading its disks",
+        ),
         NodeState::Draining => Finding::new(
             about,
             State::Underway,
             "Stopping",
-            "the engine hands over before it stops",
+            "the engine is transferring leadership before it stops",
         ),
         NodeState::Uninitialised | NodeState::Unspecified => Finding::new(
             about,
@@ -128,7 +133,9 @@ fn device(device: &Device, volume: Option<String>) -> DeviceStatus {
     // A disk that Cairn once had is nobody else's.
     let doubt = match &device.doubt {
         _ if !device.usable || !device.disk_id.is_empty() => None,
-        None => Some("its engine is of an older release, which cannot tell whose it may be".to_owned()),
+        None => Some(
+            "its engine is of an older release, which cannot tell whether another driver owns the device".to_owned(),
+        ),
         Some(doubt) => Some(doubt.clone()).filter(|doubt| !doubt.is_empty()).or(volume),
     };
     DeviceStatus {

@@ -75,7 +75,7 @@ impl Volumes {
             self.attachments.wait_until_ready().map_ok(|()| ()).now_or_never(),
         ];
         if listed.iter().any(|listed| !matches!(listed, Some(Ok(())))) {
-            let unknown = "Kubernetes has not told yet which volumes are attached here";
+            let unknown = "Kubernetes has not reported yet which volumes are attached here";
             return vec![Some(unknown.to_owned()); devices.len()];
         }
         let strangers = strangers(node, &self.volumes.state(), &self.attachments.state());

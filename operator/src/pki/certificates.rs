@@ -216,9 +216,7 @@ impl Own {
     fn take_up(&mut self, authority: Authority, known: &str, paths: &Paths, now: Instant) -> Result<(), Error> {
         let certificate = authority.certificate().to_owned();
         if certificate != self.authority.certificate() {
-            tracing::info!(
-                "there is another authority: engines are told of it, and get certificates from it after that"
-            );
+            tracing::info!("there is a new CA: engines are first made to trust it, and then get certificates from it");
             self.authority = Arc::new(authority);
             self.told = None;
         }

@@ -157,6 +157,6 @@ async fn ask(context: &Context, name: &str, seen: &ObservedPool) -> Option<Pool>
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]
 fn on_error(pool: Arc<StoragePool>, error: &Error, _: Arc<Context>) -> Action {
-    tracing::warn!(pool = pool.name_any(), %error, "a storage pool could not be looked after; trying again");
+    tracing::warn!(pool = pool.name_any(), %error, "cannot reconcile a StoragePool; retrying");
     Action::requeue(RETRY_PAUSE)
 }

@@ -96,7 +96,7 @@ fn claimed(plan: &Plan, applied: &Applied) -> Finding {
     }
     if !plan.doubtful.is_empty() {
         let message = format!(
-            "empty devices that may be somebody's are taken only if spec.selector.devices names them: {}",
+            "empty devices that may belong to something else are claimed only if spec.selector.devices names them: {}",
             plan.doubtful.join("; ")
         );
         let state = if plan.disks.is_empty() {
@@ -140,7 +140,7 @@ fn usable(seen: &ObservedPool, plan: &Plan, applied: &Applied) -> Finding {
     }
     if pool.largest_volume_bytes == 0 && i64::from(pool.nodes_with_room) >= seen.members {
         let message = format!(
-            "volumes were promised {} of {}, replicas included, and {} are used: more volumes can be made, and writes fail once the disks are full. Add disks before that",
+            "volumes are provisioned with {} of {}, replicas included, and {} are used: more volumes can be created, and writes fail once the disks are full. Add disks before that",
             ByteSize(pool.promised_bytes),
             ByteSize(pool.capacity_bytes),
             ByteSize(pool.used_bytes)

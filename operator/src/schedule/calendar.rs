@@ -47,7 +47,7 @@ impl Calendar {
             ));
         }
         let times = cronexpr::parse_crontab(&format!("{fields} {name}"));
-        let times = times.map_err(|error| format!("the schedule \"{schedule}\" is none: {error}"))?;
+        let times = times.map_err(|error| format!("the schedule \"{schedule}\" is invalid: {error}"))?;
         Ok(Self { times, zone })
     }
 
@@ -121,7 +121,7 @@ mod tests {
     fn what_is_no_schedule_is_refused_with_what_is() {
         for (schedule, zone, words) in [
             ("hourly", None, "is every hour"),
-            ("61 * * * *", None, "\"61 * * * *\" is none"),
+            ("61 * * * *", None, "\"61 * * * *\" is invalid"),
             ("0 0 * * * *", None, "has to have five fields"),
             ("0 * * * *", Some("Berlin"), "no time zone \"Berlin\""),
         ] {

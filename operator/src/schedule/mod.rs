@@ -85,7 +85,8 @@ async fn carry_out(
     let (namespace, name) = (schedule.namespace().unwrap_or_default(), schedule.name_any());
     let spec = &schedule.spec;
     let Some(mut taken) = claims::taken(context, &namespace, &name).await? else {
-        let remedy = "Kubernetes knows no VolumeSnapshots: install their definitions and a snapshot controller, then `helm upgrade` Cairn";
+        let remedy =
+            "the VolumeSnapshot API is missing: install its CRDs and a snapshot controller, then `helm upgrade` Cairn";
         let finding = Finding::new("Ready", State::Bad, "NoSnapshots", remedy);
         return Ok((vec![finding], LATER));
     };
@@ -197,14 +198,17 @@ fn recent(
     // One reason for all that is well: snapshots come and go without an event each.
     let good = |message: String| Finding::new("Recent", State::Good, "AsScheduled", message);
     let Some(asked) = asked else {
-        return (good("it was not time yet since this was made".to_owned()), true);
+        return (
+            good("no snapshot has been due since this schedule was created".to_owned()),
+            true,
+        );
     };
     let lacks = |claim: &&Claim| {
         claim.since <= asked && last_good(claim, taken).is_none_or(|last| asked.duration_since(last) > SKEW)
     };
     let missing: Vec<&Claim> = claims.iter().filter(lacks).collect();
     let Some(first) = missing.first() else {
-        return (good(format!("every claim has its snapshot of {asked}")), true);
+        return (good(format!("every PVC has its snapshot of {asked}")), true);
     };
     if now.duration_since(first_due.unwrap_or(asked).min(asked)) < GRACE {
         let message = format!("{} snapshots of {asked} are being made", missing.len());
@@ -214,9 +218,10 @@ fn recent(
         .iter()
         .filter(|snapshot| snapshot.claim == first.name && snapshot.at >= asked)
         .find_map(|snapshot| snapshot.problem.as_deref());
-    let problem = problem.unwrap_or("the snapshot controller says nothing about it: does it run?");
+    let problem =
+        problem.unwrap_or("the snapshot controller reports no status for it: check that the controller is running");
     let message = format!(
-        "{} claims have no snapshot of {asked}, the first is {}: {problem}",
+        "{} PVCs have no snapshot of {asked}, the first is {}: {problem}",
         missing.len(),
         first.name
     );
@@ -226,7 +231,7 @@ fn recent(
 #[expect(clippy::needless_pass_by_value, reason = "the controller gives it away")]
 fn on_error(schedule: Arc<SnapshotSchedule>, error: &Error, _: Arc<Context>) -> Action {
     let (namespace, name) = (schedule.namespace().unwrap_or_default(), schedule.name_any());
-    tracing::warn!(namespace, schedule = name, %error, "a schedule could not be carried out; trying again");
+    tracing::warn!(namespace, schedule = name, %error, "cannot reconcile a snapshot schedule; retrying");
     Action::requeue(RETRY_PAUSE)
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) ->
     }
     let full = format!("the filesystem of {} is nearly full", ByteSize(volume.size_bytes));
     let Some(bytes) = next_bytes(volume.size_bytes, limit_bytes) else {
-        let message = format!("{full}: enlarge the claim, or allow more with its annotation {CLAIM_LIMIT}");
+        let message = format!("{full}: expand the PVC, or allow more with its annotation {CLAIM_LIMIT}");
         return Finding::new(ABOUT, State::Bad, "NearlyFull", message);
     };
     match enlarge(context, claim, bytes).await {
@@ -71,7 +71,7 @@ pub(super) async fn look(context: &Context, volume: &Volume, claims: &Claims) ->
         Ok(()) => {
             let has = |key: &str| claim.labels().contains_key(key) || claim.annotations().contains_key(key);
             let warning: String = manifest_warning("size", has).map_or_else(String::new, |text| format!(". {text}"));
-            let message: String = format!("{full}, and grows to {}{warning}", ByteSize(bytes));
+            let message: String = format!("{full}, and is expanded to {}{warning}", ByteSize(bytes));
             Finding::new(ABOUT, State::Underway, "Growing", message)
         }
     }
@@ -129,7 +129,7 @@ fn limit_bytes(object: &PersistentVolume, claim: &PersistentVolumeClaim) -> Resu
         .or_else(of_class)
         .map_or(Ok(0), |text| {
             quantity(text).ok_or_else(|| {
-                format!("'{text}' is no size: set the claim's {CLAIM_LIMIT} to one such as 100Gi, or to 0")
+                format!("'{text}' is not a size: set the PVC's {CLAIM_LIMIT} to one such as 100Gi, or to 0")
             })
         })
 }

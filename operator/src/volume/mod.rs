@@ -58,7 +58,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         }
         loop {
             if let Err(error) = look(&context, &mirrors, || Claims::new(volumes.state(), claims.state())).await {
-                tracing::warn!(%error, "volumes could not be looked after; trying again");
+                tracing::warn!(%error, "cannot reconcile volumes; retrying");
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -78,7 +78,7 @@ where
         .reflect(writer);
     let keep = changes.for_each(|change| {
         if let Err(error) = change {
-            tracing::warn!(kind = %K::kind(&()), %error, "objects cannot be followed; trying again");
+            tracing::warn!(kind = %K::kind(&()), %error, "cannot watch objects; retrying");
         }
         std::future::ready(())
     });
@@ -99,7 +99,7 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
         let name: String = status::object_name(&volume.name);
         let mirror: Option<Arc<Volume>> = mirrors.get(&ObjectRef::new(&name));
         if let Err(error) = Box::pin(look_at(context, &heard, &claims, volume, mirror)).await {
-            tracing::warn!(volume = volume.name, %error, "a volume could not be looked after; trying again");
+            tracing::warn!(volume = volume.name, %error, "cannot reconcile a volume; retrying");
         }
         names.insert(name);
     }
