@@ -168,7 +168,7 @@ fn only_the_identity_that_a_target_names_is_asked() -> Result<()> {
             ),
             ("GOOGLE_SERVICE_ACCOUNT_KEY=key.json", "gcs", "content of"),
             ("AZURE_STORAGE_KEY=!", "azure", "Base64"),
-            ("AZURE_STORAGE_SAS_TOKEN=sv=1", "azure", "no SAS token"),
+            ("AZURE_STORAGE_SAS_TOKEN=sv=1", "azure", "not a SAS token"),
         ] {
             refused(platform.add(cluster, variables, kind), 2, &[told])?;
             ensure!(platform.take().is_empty(), "{kind} has asked somebody");

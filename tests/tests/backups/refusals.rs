@@ -50,7 +50,7 @@ fn wrong_buckets_keys_credentials_and_clocks() -> Result<()> {
         ensure!(!cluster.dir().join("key").exists(), "a key was written for nothing");
         add("s3", "bucket/one", "key").ok()?;
         add("other", "bucket/two", "other-key").ok()?;
-        refused(add("s3", "bucket/two", "other-key"), 4, &["there already"])?;
+        refused(add("s3", "bucket/two", "other-key"), 4, &["already exists"])?;
         refused(
             add("again", "bucket/one", "other-key"),
             2,
@@ -114,7 +114,7 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
         refused(
             backup(cluster, "restore nas/data broken"),
             1,
-            &["packs/", "'broken' is not whole"],
+            &["packs/", "'broken' is not fully restored"],
         )?;
         let mut salvage: Child = backup(cluster, "restore nas/data broken --salvage").start()?;
         let mut client = Client::connect(&cluster.engines[0].nbd_unix(), "broken")?;

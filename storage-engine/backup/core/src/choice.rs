@@ -165,11 +165,11 @@ impl Repository {
             let place: String = self.store.location();
             return Err(Error::Conflict(match chosen.filter(|_| filter.name.is_none()) {
                 Some(chosen) => format!(
-                    "backup {rival} may be the newest, but its manifest is missing at {place}: bring that back, or name another backup, such as {}",
+                    "backup {rival} may be the newest, but its manifest is missing at {place}: recover the manifest, or name another backup, such as {}",
                     chosen.id
                 ),
                 None => format!(
-                    "backup {rival} was made, but its manifest is missing at {place}: bring that back, delete that backup, or use another name"
+                    "backup {rival} was made, but its manifest is missing at {place}: recover the manifest, delete that backup, or use another name"
                 ),
             }));
         }

@@ -47,7 +47,7 @@ impl Evidence {
 fn unreadable(id: &BackupId, error: Error) -> Error {
     match error {
         Error::Damaged { .. } => Error::Failed(format!(
-            "nothing is collected: {error}; bring back a copy of it, or delete backup {id}"
+            "nothing is collected: {error}; recover a copy of it, or delete backup {id}"
         )),
         error => error,
     }

@@ -81,7 +81,7 @@ fn header(store: &dyn Store) -> Result<Header> {
             "the repository is not there: {place} has no {HEADER}; see that it is the right place, and that it is mounted; if only that object is lost, add the target again"
         )),
         Some(_) => Error::Failed(format!(
-            "{HEADER} at {place} is damaged, or not that of a repository: bring back a copy of it, or add the target again"
+            "{HEADER} at {place} is damaged, or not that of a repository: recover a copy of it, or add the target again"
         )),
     })
 }

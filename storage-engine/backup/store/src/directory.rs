@@ -252,7 +252,7 @@ fn explain(root: &Path, path: &Path, error: &io::Error) -> Error {
     Error::Failed(match is_full(error) {
         true => {
             format!(
-                "the directory {} is full ({error}): make room, and ask again; or delete backups, and collect with --give-up-after 0",
+                "the directory {} is full ({error}): free up space and retry; or delete backups, and collect with --give-up-after 0",
                 root.display()
             )
         }

@@ -31,7 +31,7 @@ pub fn contents(store: &dyn Store) -> Result<Contents> {
             return Ok(());
         }
         Err(Error::Conflict(format!(
-            "{} is not empty and no repository: it holds '{}' and no {HEADER}; name an empty bucket, prefix or directory",
+            "{} is not empty and is not a repository: it holds '{}' and no {HEADER}; name an empty bucket, prefix or directory",
             store.location(),
             key.escape_debug()
         )))

@@ -22,7 +22,7 @@ pub fn spawn<T: Send + 'static>(
 pub fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes: [u8; N] = [0; N];
     getrandom::fill(&mut bytes)
-        .map_err(|error| Error::Failed(format!("the system gives no random numbers: {error}")))?;
+        .map_err(|error| Error::Failed(format!("cannot get random numbers from the system: {error}")))?;
     Ok(bytes)
 }
 

@@ -140,7 +140,7 @@ impl Cluster {
         }
         if lacking.is_empty() && !order.keeps_existing {
             return Err(Error::Conflict(format!(
-                "backup '{}' of {} is there already, so nothing was saved: choose another name, leave --name out, or add --keep-existing if that is what you want",
+                "backup '{}' of {} already exists, so nothing was saved: choose another name, leave --name out, or add --keep-existing if that is what you want",
                 order.name,
                 order.volumes.keys().cloned().collect::<Vec<String>>().join(", ")
             )));
@@ -191,7 +191,7 @@ impl Cluster {
                 return Ok(true);
             };
         Err(Error::Conflict(format!(
-            "backup {id} is there already, {difference}: choose another name"
+            "backup {id} already exists, {difference}: choose another name"
         )))
     }
 

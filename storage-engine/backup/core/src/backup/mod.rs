@@ -181,7 +181,7 @@ impl Repository {
 
 fn given_up(id: &BackupId) -> Error {
     Error::Conflict(format!(
-        "backup {id} was given up meanwhile, by a collection or by another worker that made it: ask for it again"
+        "backup {id} was abandoned meanwhile, by a collection or by another worker that made it: start it again"
     ))
 }
 

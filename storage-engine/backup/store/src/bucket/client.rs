@@ -130,7 +130,7 @@ impl Client {
                 .saturating_sub(failing.get_or_insert(pulse.last()).elapsed());
             if left.is_zero() || reason.contains("certificate") {
                 let remedy: &str = match reason.contains("certificate") {
-                    true => "name its authority by SSL_CERT_FILE, or by the chart's value backups.authorities",
+                    true => "name its CA with SSL_CERT_FILE, or by the chart's value backups.authorities",
                     false => "see that it runs and can be reached, and ask again",
                 };
                 return Err(Error::Unavailable(format!(

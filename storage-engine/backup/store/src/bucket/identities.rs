@@ -65,7 +65,7 @@ fn variable(name: &str) -> Result<Option<String>> {
         Some(url) if URLS.contains(&name) => match url.parse::<Uri>().is_ok_and(|uri| uri.scheme().is_some()) {
             true => Ok(Some(url.trim_end_matches('/').to_owned())),
             false => Err(Error::Invalid(format!(
-                "{name} is '{}', which is no URL: write https://HOST, or unset it",
+                "{name} is '{}', which is not a URL: write https://HOST, or unset it",
                 url.escape_debug()
             ))),
         },
@@ -107,7 +107,7 @@ pub(super) fn aws(identity: Identity, region: &str, transport: &Transport) -> Re
     // It becomes part of the host name that the identity's token is sent to.
     if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
         return Err(Error::Invalid(format!(
-            "the target's region '{}' is no AWS region: write it like eu-west-1",
+            "the target's region '{}' is not an AWS region: write it like eu-west-1",
             region.escape_debug()
         )));
     }
@@ -157,7 +157,7 @@ pub(super) fn google(key: Option<&str>, transport: &Transport) -> Result<GcpCred
         // The crate's error may quote the key.
         (Some(key), _) => builder.with_service_account_key(key).build().map_err(|_| {
             Error::Invalid(
-                "GOOGLE_SERVICE_ACCOUNT_KEY is no key of a service account: give it the content of the key's JSON file"
+                "GOOGLE_SERVICE_ACCOUNT_KEY is not a service account key: give it the content of the key's JSON file"
                     .to_owned(),
             )
         }),

@@ -50,7 +50,7 @@ impl<'a> Listing<'a> {
         };
         entries.map(Some).ok_or_else(|| {
             Error::Failed(format!(
-                "{} answers with something that is no list of objects: see that the URL is that of {}",
+                "{} answers with something that is not a list of objects: see that the URL is that of {}",
                 self.client.bucket,
                 self.client.bucket.provider.api()
             ))

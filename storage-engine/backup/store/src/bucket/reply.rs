@@ -163,7 +163,7 @@ impl Reply {
             (_, Some(region)) if region != bucket.region => format!("give the target the region {region}"),
             ("PermanentRedirect" | "AuthorizationQueryParametersError" | "AuthorizationHeaderMalformed", _) => format!("give the target the bucket's region instead of {}", bucket.region),
             ("AccessDenied", _) => "give the credentials that right".to_owned(),
-            _ if self.status == 507 => "the store is full: make room, or delete backups".to_owned(),
+            _ if self.status == 507 => "the store is full: free up space, or delete backups".to_owned(),
             _ if self.status / 100 == 3 => format!("it redirects to {}: give the target that address", self.header("location").and_then(|place| place.split('?').next()).unwrap_or("another place")),
             _ if self.status == 407 => "the proxy wants a password: write it as http://USER:PASSWORD@HOST:PORT in HTTP_PROXY".to_owned(),
             ("", _) => format!("see that the URL is that of {}", bucket.provider.api()),

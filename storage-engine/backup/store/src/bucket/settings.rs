@@ -40,7 +40,7 @@ impl Bucket {
     pub fn parse(provider: Provider, text: &str, region: &str, endpoint: Option<&str>) -> Result<Self> {
         let refuse = |why: &str| {
             Error::Invalid(format!(
-                "'{}' is no URL of a bucket: {why}; write {}",
+                "'{}' is not a bucket URL: {why}; write {}",
                 text.escape_debug(),
                 provider.forms()
             ))

@@ -68,7 +68,7 @@ impl Signer {
                     .ok()
                     .filter(|pairs| pairs.iter().any(|(name, _)| name == "sig") && !sas_token.contains("://"))
                     .map(AzureCredential::SASToken),
-                "AZURE_STORAGE_SAS_TOKEN is no SAS token: give it what follows the '?' of a signed URL",
+                "AZURE_STORAGE_SAS_TOKEN is not a SAS token: give it what follows the '?' of a signed URL",
             ),
             (Provider::Azure, Secret::None { identity }) => identities::azure(identity, transport).map(Self::Azure),
             (provider, _) => Err(Error::Invalid(format!(

@@ -28,7 +28,7 @@ pub fn attend(engines: Engines, targets: Targets, runtime: Handle) -> SyncSender
             if !targets.names().is_empty()
                 && let Err(error) = look(&engines, &targets, &runtime, &mut jobs)
             {
-                tracing::debug!(%error, "no restores were looked for");
+                tracing::debug!(%error, "cannot check for pending restores");
             }
         }
     });
@@ -71,6 +71,6 @@ fn fill(cluster: &Cluster, target: &Target, volume: &api::Volume) {
     let repository = target.open(&cluster.runtime, cluster.engines.timeout());
     match repository.and_then(|repository| cluster.fill_or_serve(&repository, volume, &|_, _, _| {})) {
         Ok(()) => tracing::info!(volume = volume.name, "restored"),
-        Err(error) => tracing::warn!(volume = volume.name, %error, "a restore broke off"),
+        Err(error) => tracing::warn!(volume = volume.name, %error, "a restore was interrupted"),
     }
 }

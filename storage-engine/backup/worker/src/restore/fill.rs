@@ -63,7 +63,7 @@ impl Cluster {
         on_damage: OnDamage,
     ) -> Result<()> {
         let hold: Hold = origin_of(volume)
-            .ok_or_else(|| Error::Conflict(format!("volume '{}' was not made of a backup", volume.name)))?;
+            .ok_or_else(|| Error::Conflict(format!("volume '{}' was not restored from a backup", volume.name)))?;
         let job = Job {
             cluster: self,
             repository,
@@ -145,7 +145,7 @@ impl Job<'_> {
     fn await_whole(&self) -> Result<()> {
         self.cluster.persist(|| match self.checkpoint()? {
             Some(_) => Err(Error::Unavailable(format!(
-                "no engine has reported that volume '{}' is whole",
+                "no engine has reported that volume '{}' is fully restored",
                 self.volume.name
             ))),
             None => self.note(String::new()),
@@ -169,7 +169,7 @@ impl Job<'_> {
 
     fn go_on(&self) -> Result<()> {
         match self.is_over.load(Ordering::SeqCst) {
-            true => Err(Error::Failed("the restore was broken off".to_owned())),
+            true => Err(Error::Failed("the restore was interrupted".to_owned())),
             false => Ok(()),
         }
     }
@@ -224,7 +224,7 @@ impl Job<'_> {
             }
             match self.copy(progress) {
                 Err(error @ Error::Damaged { .. }) if self.on_damage == OnDamage::GoOn => {
-                    tracing::warn!(volume = self.volume.name, %error, ?rest, "a restore stands still; trying again");
+                    tracing::warn!(volume = self.volume.name, %error, ?rest, "a restore is stalled; retrying");
                     (due, rest) = (Instant::now() + rest, (rest * 2).min(REST_MAX));
                 }
                 copied => return copied,

@@ -45,7 +45,7 @@ pub fn hold(repository: &Repository, backup: &BackupId) -> Result<(Hold, Option<
         Err(error) => Ok((
             hold,
             Some(format!(
-                "nobody may delete backup {backup} until it is restored, for it cannot be held: {error}"
+                "do not delete backup {backup} until it is restored: it cannot be protected from deletion: {error}"
             )),
         )),
     }

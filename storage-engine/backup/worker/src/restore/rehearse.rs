@@ -47,7 +47,7 @@ impl Cluster {
         let deleted = self.discard(&name);
         if found.inspect_err(|error| repository.note_all_damage(id, &manifest, error))? != manifest.digest {
             return Err(Error::Failed(format!(
-                "backup {id} was read whole, but the volume that it was restored to holds something else"
+                "backup {id} was read completely, but the volume that it was restored to has different content"
             )));
         }
         deleted

@@ -76,5 +76,5 @@ fn no_token_goes_to_a_host_in_a_region_s_name_or_without_encryption() {
     let refusal: String = identities::aws(Identity::Workload, "other.invalid/", &transport)
         .unwrap_err()
         .to_string();
-    assert!(refusal.contains("no AWS region"), "{refusal}");
+    assert!(refusal.contains("not an AWS region"), "{refusal}");
 }
