@@ -152,7 +152,7 @@ impl Observation {
         };
         match (report.role, self.leader(group)) {
             (ReplicaRole::Void, _) => Some("has lost its replica"),
-            _ if report.lacks_room => Some("has no room to keep up"),
+            _ if report.lacks_room => Some("has no space to keep up"),
             (_, None) => Some("knows no leader"),
             (ReplicaRole::Learner, _) => Some(CATCHING_UP),
             (_, Some((_, leader))) => leader.lagging.contains(&member.replica).then_some(CATCHING_UP),

@@ -27,7 +27,7 @@ pub(crate) fn loss(
 ) -> Option<String> {
     let trouble = |member: &Member| {
         if without.contains(&member.node) {
-            Some("would be away")
+            Some("would be offline")
         } else if catalogue.is_permitted(member.node) && !mutated!(PermitsAddUp) {
             Some("is drained")
         } else if mutated!(PermitCountsLaggards) {

@@ -112,7 +112,9 @@ fn an_outage_moves_nothing_and_five_nodes_become_three_by_a_loss_and_a_retiremen
             health["nodes"][4]["silent_ms"].as_u64() > Some(16_000)
         })?;
         until(cluster, "volume explain v", |told| {
-            told["plan"].to_string().contains("all nodes of zone 'w' are silent")
+            told["plan"]
+                .to_string()
+                .contains("all nodes of zone 'w' are unreachable")
         })?;
         cluster.engines[3].resume()?;
         until(cluster, "node list", |health| health["nodes"][4].is_null())?;

@@ -147,7 +147,7 @@ fn refusals(cluster: &Cluster, volumes: &[&str]) -> Result<()> {
         (&volumes[..2], "s3", 4, "choose another name, or delete it"),
         (&["chain-a", "nothing"], "x", 3, "there is no volume 'nothing'"),
         (&["chain-a", "chain-a"], "x", 2, "name 1 to 64 volumes, each once"),
-        (&volumes[..1], "s3", 4, "was made together with those of other volumes"),
+        (&volumes[..1], "s3", 4, "belongs to a group snapshot"),
     ] {
         let ran = cluster.cairn().args(create(of, name)).run()?;
         ensure!(ran.code == Some(code) && ran.stderr.contains(words), "{ran:?}");

@@ -43,7 +43,7 @@ fn without(catalogue: &Catalogue, group: &Group<'_>, moves: &[&ReplicaMove]) -> 
 /// Decides on [`crate::PlacementCommand::CancelMoves`]. Additions go together: one alone would leave an even number of voters.
 pub(crate) fn of_moves(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> Decision {
     let name: String = catalogue.group_name(id);
-    let missing = || Refusal::NotFound(format!("replica {joining} of {name} is not coming any more"));
+    let missing = || Refusal::NotFound(format!("replica {joining} of {name} is no longer being added"));
     let group: Group<'_> = catalogue.group(id).ok_or_else(missing)?;
     let named: &ReplicaMove = group.changes.move_of(joining).ok_or_else(missing)?;
     let is_meant = |own: &&ReplicaMove| *own == named || group.is_addition(named) && group.is_addition(own);
@@ -92,7 +92,7 @@ pub(crate) fn of_replacement(catalogue: &Catalogue, old: DiskId, stays_lost: boo
     let regions: Vec<&Replacement> = catalogue.replaced_regions(old).collect();
     if let Some(known) = regions.first().filter(|_| regions.iter().all(|known| known.is_done())) {
         return Err(Refusal::Precondition(format!(
-            "disk {} was replaced by {} already: format it anew to use it again",
+            "disk {} was replaced by {} already: reformat it to use it again",
             old.whole(),
             known.new.whole()
         )));

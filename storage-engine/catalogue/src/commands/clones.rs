@@ -47,7 +47,7 @@ pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), 
     }
     let found = match &volume.origin {
         Some(origin) => format!("it is a clone of '{}'", origin.name),
-        None => "it is no clone".to_owned(),
+        None => "it is not a clone".to_owned(),
     };
     Err(Refusal::Exists(format!(
         "volume '{}' exists and differs: {found}",
@@ -79,8 +79,8 @@ pub(crate) fn begin(
     let present: Vec<(NodeId, DiskId)> = volume.replicas.iter().map(|one| (one.node, one.disk)).collect();
     if present != places || volume.member_changes.is_under_way() {
         return Err(Refusal::Precondition(format!(
-            "replicas of volume '{name}' are coming or going, and its clones are made where its replicas are: ask \
-             again when that is done"
+            "replicas of volume '{name}' are being added or removed, and its clones are created where its replicas \
+             are: retry when that is done"
         )));
     }
     if volume.encryption.is_some() != planned.is_some() {
@@ -94,7 +94,7 @@ pub(crate) fn begin(
     let depth = depth(catalogue, volume) + 1;
     if depth > BASES_MAX {
         return Err(Refusal::Precondition(format!(
-            "volume '{name}' is a clone of a clone, {BASES_MAX} deep, none of which is whole yet: ask again when it is"
+            "volume '{name}' is a clone of a clone, {BASES_MAX} deep, none of which is flattened yet: retry when one is"
         )));
     }
     let (snapshot, shown_bytes, name, made) = match source.snapshot {
@@ -196,8 +196,8 @@ pub(crate) fn refuse_to_move(catalogue: &Catalogue, volume: &VolumeRecord) -> Re
         .filter(|origin| !origin.is_whole() && !volume.is_restoring())
     {
         return Err(Refusal::Precondition(format!(
-            "volume '{name}' is a clone of '{}' that is not whole yet, and reads from it on the same disks: ask again when \
-             `cairn volume show {name}` says that it is",
+            "volume '{name}' is a clone of '{}' that is not flattened yet, and reads from it on the same disks: \
+             retry when `cairn volume show {name}` says that it is",
             origin.name
         )));
     }
@@ -205,8 +205,8 @@ pub(crate) fn refuse_to_move(catalogue: &Catalogue, volume: &VolumeRecord) -> Re
     if let Some((clone, _)) = clone {
         let hidden = if volume.hidden { " (deleted)" } else { "" };
         return Err(Refusal::Precondition(format!(
-            "volume '{}' reads from volume '{name}'{hidden} on the same disks until it is whole: ask again when `cairn volume show \
-             {0}` says that it is",
+            "volume '{}' reads from volume '{name}'{hidden} on the same disks until it is flattened: retry when \
+             `cairn volume show {0}` says that it is",
             clone.name
         )));
     }
@@ -233,7 +233,7 @@ pub(crate) fn report_whole(catalogue: &Catalogue, group: GroupId, replica: Repli
         return Ok((Outcome::Done, Vec::new()));
     };
     let Some(origin) = &volume.origin else {
-        return Err(Refusal::Precondition(format!("volume {group} is no clone")));
+        return Err(Refusal::Precondition(format!("volume {group} is not a clone")));
     };
     if origin.is_released || origin.whole.contains(&replica) {
         return Ok((Outcome::Done, Vec::new()));

@@ -24,7 +24,7 @@ const FORMER_MAX: usize = 256;
 /// Changes the cluster's record, if that makes a difference.
 fn update(catalogue: &Catalogue, change: impl FnOnce(&mut Cluster)) -> Decision {
     let Some(known) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     let mut cluster: Cluster = known.clone();
     change(&mut cluster);

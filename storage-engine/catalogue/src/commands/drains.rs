@@ -27,7 +27,8 @@ pub(crate) fn set(catalogue: &Catalogue, node: NodeId, holder: &str, request: Op
             return Err(invalid("holder", holder, "write 1 to 63 of a-z, 0-9 and '-'"));
         }
         if !(1..=VALID_S_MAX).contains(&request.valid_s) {
-            let rule = format!("a permit lasts 1 to {VALID_S_MAX} seconds; retire a node that is away for longer");
+            let rule =
+                format!("a drain approval lasts 1 to {VALID_S_MAX} seconds; retire a node that is offline for longer");
             return Err(invalid("valid_s", request.valid_s, rule));
         }
         node.drain.requests.insert(holder.to_owned(), request);
@@ -47,7 +48,7 @@ pub(crate) fn grant(catalogue: &Catalogue, id: NodeId, beside: &[NodeId]) -> Dec
     let mut permitted = catalogue.nodes.values().filter(|other| other.drain.is_permitted);
     if let Some(other) = permitted.find(|other| other.id != id && !beside.contains(&other.id)) {
         return Err(Refusal::Precondition(format!(
-            "node '{}' has just got a permit: ask again",
+            "node '{}' has just received a drain approval: retry",
             other.name
         )));
     }

@@ -45,7 +45,7 @@ pub(crate) fn create(
         check_new(catalogue, *group)?;
     }
     let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     let mut cluster = cluster.clone();
     let first = cluster.next_snapshot;
@@ -96,8 +96,8 @@ fn existing(catalogue: &Catalogue, groups: &[GroupId], name: &str) -> Result<Opt
     match one.together {
         Some(together) if is_whole(together) => Ok(Some(together.first)),
         _ => Err(Refusal::Exists(format!(
-            "{} has a snapshot '{name}' already, which was not made together with one of each of these volumes: \
-             choose another name, or delete it",
+            "{} has a snapshot '{name}' already, which was not taken as a group snapshot of these volumes: choose \
+             another name, or delete it",
             volume(one)
         ))),
     }
@@ -135,7 +135,7 @@ pub(crate) fn complete(catalogue: &Catalogue, token: u64, made: &[Made]) -> Deci
 
 fn given_up() -> Refusal {
     Refusal::Precondition(
-        "the attempt was given up, or one of the volumes or snapshots was deleted meanwhile".to_owned(),
+        "the attempt was abandoned, or one of the volumes or snapshots was deleted meanwhile".to_owned(),
     )
 }
 

@@ -24,7 +24,7 @@ use crate::records::NodeRecord;
 /// Decides on [`crate::Command::GiveUpDisk`].
 pub(crate) fn give_up(catalogue: &Catalogue, disk: DiskId) -> Decision {
     if catalogue.cluster.is_none() {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     }
     let known = catalogue.replacements.get(&disk);
     if let Some(known) = known.filter(|known| !known.is_spread()) {
@@ -68,7 +68,7 @@ pub(crate) fn keep(catalogue: &Catalogue, disk: DiskId) -> Decision {
         None => return Ok((Outcome::Done, Vec::new())),
         Some(known) if !known.is_spread() => {
             return Err(Refusal::Precondition(format!(
-                "disk {disk} was replaced by {}: format it anew, and it comes back as another one",
+                "disk {disk} was replaced by {}: reformat it to use it as a new disk",
                 known.new
             )));
         }
@@ -77,7 +77,7 @@ pub(crate) fn keep(catalogue: &Catalogue, disk: DiskId) -> Decision {
     let node = catalogue.node_of(disk).ok_or_else(|| replacement::unknown_disk(disk))?;
     if let Some(other) = namesake(catalogue, node) {
         return Err(Refusal::Exists(format!(
-            "disk {disk} stays given up: the name of its node, '{}', is now that of node {}",
+            "disk {disk} stays lost: the name of its node, '{}', is now that of node {}",
             node.name, other.id
         )));
     }

@@ -33,7 +33,7 @@ fn begin(
     check: impl Fn(&VolumeRecord) -> Result<(), Refusal>,
 ) -> Decision {
     let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     drains::check_places(catalogue, &[place])?;
     let mut cluster = cluster.clone();
@@ -87,7 +87,7 @@ fn plan(
     // A newcomer that fails gets a successor at any time: others may be waiting for it.
     if changes.is_under_way() && changes.move_of(replica).is_none() {
         return Err(Refusal::Precondition(format!(
-            "another replica of {group} is coming or going: ask again when that is done"
+            "another replica of {group} is being added or removed: retry when that is done"
         )));
     }
     if let Some(member) = changes
@@ -107,7 +107,7 @@ fn plan(
 /// Decides on [`crate::MaintenanceCommand::CancelMove`].
 pub(crate) fn cancel(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> Decision {
     let name: String = catalogue.group_name(id);
-    let missing = || Refusal::NotFound(format!("replica {joining} of {name} is not coming any more"));
+    let missing = || Refusal::NotFound(format!("replica {joining} of {name} is no longer being added"));
     let group = catalogue.group(id).ok_or_else(missing)?;
     let replica_move = group.changes.move_of(joining).ok_or_else(missing)?;
     // The replacement of a disk by one other has counted its moves, and plans none anew.
@@ -119,7 +119,7 @@ pub(crate) fn cancel(catalogue: &Catalogue, id: GroupId, joining: ReplicaId) -> 
     };
     if !group.can_cancel(replica_move) || replica_move.leaving.iter().any(is_replaced) {
         return Err(Refusal::Precondition(format!(
-            "the coming of replica {joining} of {name} cannot be called off any more: let it end, and change the volume then"
+            "adding replica {joining} of {name} can no longer be cancelled: wait until it finishes, then change the volume"
         )));
     }
     let change: Change = if let Some(mut volume) = group.volume.cloned() {

@@ -104,7 +104,7 @@ fn check_node(catalogue: &Catalogue, node: &NodeRecord) -> Result<(), Refusal> {
 
 pub(crate) fn register(catalogue: &Catalogue, node: &NodeRecord) -> Decision {
     if catalogue.cluster.is_none() {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     }
     if catalogue.is_retired(node.id) {
         return Err(Refusal::Precondition(format!(
@@ -130,7 +130,7 @@ pub(crate) fn register(catalogue: &Catalogue, node: &NodeRecord) -> Decision {
         }
     } else if catalogue.nodes.len() >= NODES_MAX {
         return Err(Refusal::Precondition(format!(
-            "the cluster has {NODES_MAX} nodes, the most there can be"
+            "the cluster has {NODES_MAX} nodes, the maximum"
         )));
     }
     node.disks.sort_by_key(|disk| disk.id);

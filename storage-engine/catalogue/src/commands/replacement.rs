@@ -22,7 +22,7 @@ const REPLACEMENTS_MAX: usize = 100_000;
 /// Decides on [`crate::Command::ReplaceDisk`].
 pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decision {
     let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     if is_repeated(catalogue, old, new)? {
         return Ok((Outcome::Done, Vec::new()));
@@ -73,7 +73,7 @@ pub(crate) fn replace(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Decisi
 /// Whether the same was asked before; a refusal if something else was.
 fn is_repeated(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<bool, Refusal> {
     if old == new {
-        let rule = "a disk cannot take its own place; format it anew, and it comes back under another id";
+        let rule = "a disk cannot replace itself; reformat it to give it a new id";
         return Err(invalid("new disk", new, rule));
     }
     match catalogue.replacements.get(&old) {
@@ -105,11 +105,11 @@ fn check_disks(catalogue: &Catalogue, old: DiskId, new: DiskId) -> Result<(&Node
     })?;
     if let Some(known) = catalogue.replacements.get(&new) {
         let fate = match known.is_spread() || known.is_taken_out() {
-            true => "given up".to_owned(),
+            true => "declared lost".to_owned(),
             false => format!("replaced by {}", known.new),
         };
         return Err(Refusal::Precondition(format!(
-            "disk {new} is itself {fate}: choose another one, or format it anew"
+            "disk {new} is itself {fate}: choose another one, or reformat it"
         )));
     }
     check_room_for_another(catalogue)?;
@@ -158,7 +158,7 @@ impl ReplacementPlan<'_> {
         }
         if !self.cluster.member_changes.departing.is_empty() {
             return Err(Refusal::Precondition(
-                "a member of the meta group is going: ask again in a moment".to_owned(),
+                "a member of the meta group is being removed: retry in a moment".to_owned(),
             ));
         }
         let staying = self.cluster.member_changes.staying(&members, self.old);
@@ -189,7 +189,7 @@ impl ReplacementPlan<'_> {
         clones::refuse_to_move(self.catalogue, volume)?;
         if !volume.member_changes.departing.is_empty() {
             return Err(Refusal::Precondition(format!(
-                "replicas of volume '{0}' are going: ask again when `cairn volume show {0}` names none",
+                "replicas of volume '{0}' are being removed: retry when `cairn volume show {0}` names none",
                 volume.name
             )));
         }
@@ -254,7 +254,7 @@ pub(crate) fn advance(
 ) -> Decision {
     if group == GroupId::META {
         let Some(cluster) = &catalogue.cluster else {
-            return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+            return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
         };
         let mut cluster = cluster.clone();
         if step == catalogue.departure_step() && cluster.member_changes.depart(joining, revision) {
@@ -336,7 +336,7 @@ fn move_on(
             Ok(Moved::Nothing)
         } else {
             Err(Refusal::NotFound(format!(
-                "replica {joining} takes nobody's place in group {group}"
+                "replica {joining} replaces no replica in group {group}"
             )))
         };
     }

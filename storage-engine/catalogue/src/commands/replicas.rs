@@ -29,15 +29,19 @@ fn change(
     let volume = living(catalogue, group)?;
     let name = &volume.name;
     let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     if volume.phase() != VolumePhase::Ready || volume.member_changes.is_under_way() {
         return Err(Refusal::Precondition(format!(
-            "replicas of volume '{name}' are coming or going already: ask again when `cairn volume show {name}` names none"
+            "replicas of volume '{name}' are already being added or removed: retry when `cairn volume show {name}` names none"
         )));
     }
     if !coming.is_empty() && !going.is_empty() {
-        return Err(invalid("going", going.len(), "replicas come or go, not both at once"));
+        return Err(invalid(
+            "going",
+            going.len(),
+            "replicas cannot be added and removed at the same time",
+        ));
     }
     clones::refuse_to_move(catalogue, volume)?;
     let members = volume.members();
@@ -131,7 +135,7 @@ pub(crate) fn set_meta(catalogue: &Catalogue, coming: &[(NodeId, DiskId)], going
         .filter(|cluster| !cluster.member_changes.is_under_way())
     else {
         return Err(Refusal::Precondition(
-            "members of the meta group are coming or going already".to_owned(),
+            "members of the meta group are already being added or removed".to_owned(),
         ));
     };
     let members = cluster.members.clone();
@@ -140,7 +144,7 @@ pub(crate) fn set_meta(catalogue: &Catalogue, coming: &[(NodeId, DiskId)], going
         return Err(invalid(
             "members",
             count,
-            "members come or go, until the meta group has 3 to 5",
+            "members are either added or removed, and the meta group must end up with 3 to 5",
         ));
     }
     if let Some((node, _)) = coming.iter().find(|(node, _)| catalogue.is_meta_member(*node)) {

@@ -34,7 +34,7 @@ pub(crate) fn begin(catalogue: &Catalogue, group: GroupId, survivor: Member) -> 
     };
     let generation: u8 = before.generation().checked_add(1).ok_or_else(|| {
         Refusal::Precondition(format!(
-            "volume '{name}' was salvaged 255 times, the most there can be: use `cairn disk export`"
+            "volume '{name}' was salvaged 255 times, the maximum: use `cairn disk export`"
         ))
     })?;
     let mut removed: Vec<Member> = [volume.salvageable(), before.removed.clone()].concat();

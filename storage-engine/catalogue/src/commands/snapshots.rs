@@ -29,7 +29,7 @@ pub(crate) fn check_new(catalogue: &Catalogue, group: GroupId) -> Result<(), Ref
     }
     if catalogue.snapshots_of(group).count() >= SNAPSHOTS_MAX {
         return Err(Refusal::Precondition(format!(
-            "volume '{}' has {SNAPSHOTS_MAX} snapshots, the most there can be: delete some first",
+            "volume '{}' has {SNAPSHOTS_MAX} snapshots, the maximum: delete some first",
             volume.name
         )));
     }
@@ -43,7 +43,7 @@ pub(crate) fn create(catalogue: &Catalogue, group: GroupId, name: &str, created_
     }
     check_new(catalogue, group)?;
     let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     let mut cluster = cluster.clone();
     let id = cluster.next_snapshot;
@@ -73,7 +73,7 @@ fn asked_again(catalogue: &Catalogue, known: &SnapshotRecord) -> Decision {
     }
     if known.together.is_some() {
         return Err(Refusal::Exists(format!(
-            "snapshot '{name}' of {volume} was made together with those of other volumes: choose another name"
+            "snapshot '{name}' of {volume} belongs to a group snapshot: choose another name"
         )));
     }
     Ok((Outcome::Snapshot(known.id), Vec::new()))

@@ -116,7 +116,7 @@ pub(crate) fn create(
     source: Option<&Source>,
 ) -> Decision {
     let Some(cluster) = &catalogue.cluster else {
-        return Err(Refusal::Precondition("the cluster is not founded yet".to_owned()));
+        return Err(Refusal::Precondition("the cluster is not initialized yet".to_owned()));
     };
     check_volume(name, size_bytes, places.len())?;
     check_limits(&limits)?;
@@ -131,7 +131,7 @@ pub(crate) fn create(
     }
     if catalogue.volumes.len() >= VOLUMES_MAX {
         return Err(Refusal::Precondition(format!(
-            "the cluster has {VOLUMES_MAX} volumes, the most there can be"
+            "the cluster has {VOLUMES_MAX} volumes, the maximum"
         )));
     }
     drains::check_places(catalogue, places)?;

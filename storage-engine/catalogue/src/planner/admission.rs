@@ -46,8 +46,9 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measure
         let owed: u64 = targets.owed.all(own.disk.id);
         if targets.spare_bytes(own, owed) < bytes {
             return Err(format!(
-                "a clone of '{}' copies up to {} on the disks of its source, and disk {} of node {} has {} free, of which {} is promised to \
-                 unfinished work, and keeps a tenth to spare: make room, or move the source to larger disks",
+                "a clone of '{}' copies up to {} on the disks of its source, and disk {} of node {} has {} free, of \
+                 which {} is reserved for unfinished work, and keeps a tenth to spare: free up space, or move the \
+                 source to larger disks",
                 volume.name,
                 ByteSize(bytes),
                 own.disk.path,
@@ -188,13 +189,13 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
     };
     if to.node.drain.retires() {
         return Err(format!(
-            "node {0} retires: choose another disk, or say `cairn node return {0}`",
+            "node {0} is being retired: choose another disk, or run `cairn node return {0}`",
             to.node.name
         ));
     }
     if catalogue.is_leaving(new) {
         return Err(format!(
-            "disk {0} is being removed: choose another disk, or say `cairn disk remove {0} --cancel`",
+            "disk {0} is being removed: choose another disk, or run `cairn disk remove {0} --cancel`",
             new.whole()
         ));
     }
@@ -251,7 +252,7 @@ fn check_pool(
         return Ok(());
     }
     Err(format!(
-        "disk {} is in pool '{1}', and volume '{2}' belongs in pool '{pool}': choose a disk of that pool, or say `cairn volume move {2} --pool {1}`",
+        "disk {} is in pool '{1}', and volume '{2}' belongs in pool '{pool}': choose a disk of that pool, or run `cairn volume move {2} --pool {1}`",
         to.disk.id.whole(),
         to.disk.pool,
         volume.name

@@ -27,7 +27,7 @@ impl Planner {
         moves.find_map(|own| {
             let (id, joining) = (group.id, own.joining.replica);
             let stuck: Option<&'static str> = self.why_stuck(targets, group, &own.joining, now);
-            let blocking = || blocks_rebuild(targets, group, own).then_some("a rebuild goes first");
+            let blocking = || blocks_rebuild(targets, group, own).then_some("a rebuild has priority");
             let (command, why): (Command, &'static str) = if let Some(old) = catalogue.replaced_disk(own) {
                 // Somebody has chosen this disk, and other groups are on their way to it.
                 stuck?;
@@ -72,14 +72,14 @@ impl Planner {
             .get(&new.disk)
             .is_some_and(|since| now >= *since + NEWCOMER_PATIENCE);
         if is_missing || needs::evicts(targets.catalogue, group, new).is_some() {
-            return Some("the newcomer's disk is missing, or is to be emptied");
+            return Some("the new replica's disk is missing, or is to be emptied");
         }
         targets
             .seen
             .replicas
             .get(&new.replica)?
             .lacks_room
-            .then_some("the newcomer's disk is full")
+            .then_some("the new replica's disk is full")
     }
 }
 

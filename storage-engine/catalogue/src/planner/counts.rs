@@ -23,7 +23,7 @@ const RECORDS_MAX: usize = 64;
 
 /// Why no member of a group can change.
 pub(super) const NO_QUORUM: &str =
-    "no majority of the replicas answers, and a new one is made from that: bring their nodes back";
+    "the volume has no quorum, which is needed to build a new replica: bring its nodes back";
 
 /// Stores where the volumes of earlier releases are, as where they belong.
 pub(super) fn complete_records(catalogue: &Catalogue) -> Vec<Proposal> {

@@ -107,13 +107,13 @@ impl Planner {
                 .map(|old| format!(" from {}", name(old)))
                 .unwrap_or_default();
             return format!(
-                "a replica is coming{from} to {} (step: {})",
+                "a replica is being added{from} to {} (step: {})",
                 name(&own.joining),
                 own.step.name()
             );
         }
         if let Some(member) = group.changes.departing.first() {
-            return format!("the replica on {} is going", name(member));
+            return format!("the replica on {} is being removed", name(member));
         }
         if let Some(count) = counts::unmet(group) {
             return format!(
@@ -135,15 +135,18 @@ impl Planner {
         };
         match (&self.findings.outage, self.settings.lost_after) {
             _ if targets.catalogue.is_permitted(member.node) => {
-                format!("{} is drained, and is waited for while its permit lasts", name(member))
+                format!(
+                    "{} is drained, and is waited for until its drain approval expires",
+                    name(member)
+                )
             }
             (_, None) => format!(
-                "{} is waited for until somebody says `cairn cluster remove`: lost_after_s is 0",
+                "{} is waited for until you run `cairn cluster remove`: lost_after_s is 0",
                 name(member)
             ),
             (Some(outage), _) => outage.clone(),
             (None, Some(after)) => format!(
-                "the replica on {} is made anew when it has been missing for {} s",
+                "the replica on {} is rebuilt when it has been missing for {} s",
                 name(member),
                 after.as_secs()
             ),
@@ -238,7 +241,7 @@ pub fn what_if_drained(
             ),
             Ok(None) => result
                 .moved
-                .insert(group, format!("{name} would go on with fewer members")),
+                .insert(group, format!("{name} would continue with fewer members")),
             Err(why) => result.blocked.insert(group, why),
         };
     }

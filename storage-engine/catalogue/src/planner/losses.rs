@@ -86,7 +86,7 @@ impl Planner {
                     .moves()
                     .filter(|(_, own)| own.leaving.iter().any(|member| member.disk == known.old));
                 self.contested.extend(moves.map(|(_, own)| own.joining.replica));
-                proposals.push((Command::KeepDisk(known.old), "a disk that was given up is back"));
+                proposals.push((Command::KeepDisk(known.old), "a disk that was declared lost is back"));
             } else if !known.is_done() && catalogue.groups_on(known.old).next().is_none() {
                 proposals.push((Command::GiveUpDisk(known.old), "nothing is left on a lost disk"));
             }
@@ -162,7 +162,7 @@ fn left_behind(catalogue: &Catalogue, seen: &Observation, silent: &BTreeSet<Node
         let fate: Fate = noted.map_or(Fate::Lost, |former| former.fate);
         (
             PlacementCommand::SetFate { node: node.id, fate }.into(),
-            "a node whose disks are lost is silent",
+            "a node whose disks are lost is unreachable",
         )
     };
     catalogue.nodes.values().filter(is_left).map(forget).collect()
@@ -205,7 +205,7 @@ fn outage(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "{who} are silent, which looks like the network or the power: nothing is replaced for an hour. {}",
+        "{who} are unreachable, which suggests a network or power outage: nothing is replaced for an hour. {}",
         advice(catalogue, silent)
     ))
 }
@@ -224,7 +224,7 @@ fn advice(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> String {
     let stopped = catalogue.groups().filter(is_stopped).filter_map(|group| group.volume);
     let names: Vec<&str> = stopped.map(|volume| volume.name.as_str()).collect();
     if names.is_empty() {
-        return "If they are gone for good, say `cairn cluster remove NODE`".to_owned();
+        return "If they are permanently lost, run `cairn cluster remove NODE`".to_owned();
     }
     format!(
         "Do not remove or wipe them: these volumes have no quorum without them: {}",

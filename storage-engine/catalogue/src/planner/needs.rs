@@ -46,7 +46,7 @@ impl Need {
         match self {
             Self::Lost => "it is lost",
             Self::Stranded => "the volume that it is a clone of was rebuilt on another disk",
-            Self::Retire => "its node retires",
+            Self::Retire => "its node is being retired",
             Self::Remove => "its disk is being removed",
             Self::Drain => "its node is drained, and it is the only one",
             Self::Pool => "it belongs in another pool",
@@ -332,7 +332,7 @@ impl Planner {
             );
             self.findings.waiting.insert(
                 group.id,
-                format!("a replica of {name} is coming to {node}, but {why}{remedy}"),
+                format!("a replica of {name} is being added on {node}, but {why}{remedy}"),
             );
         }
     }

@@ -75,7 +75,7 @@ impl Planner {
             .iter()
             .find_map(|group| quorum::loss(catalogue, seen, group, &without))
         {
-            return Permit::Withheld(format!("{loss}; it may go when the others are back and up to date"));
+            return Permit::Withheld(format!("{loss}; it may stop when the others are back and up to date"));
         }
         if !node.drain.is_permitted {
             self.handing_over.remove(&node.id);
@@ -94,7 +94,7 @@ impl Planner {
             .filter_map(|group| seen.leader(group))
             .any(|(leader, _)| leader.node == node.id);
         if leads && now < *self.handing_over.entry(node.id).or_insert(now) + HAND_OVER_MAX {
-            return Permit::Withheld(format!("{} is handing its leaderships over", node.name));
+            return Permit::Withheld(format!("{} is transferring leadership to other nodes", node.name));
         }
         Permit::Granted
     }

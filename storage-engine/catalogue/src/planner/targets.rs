@@ -151,7 +151,7 @@ impl<'a> Targets<'a> {
         };
         keep(
             &|own| pool.is_none_or(|pool| own.disk.pool == pool) && is_free(own),
-            &|| format!("no other node has a healthy disk with room{}: add one", in_pool()),
+            &|| format!("no other node has a healthy disk with free space{}: add one", in_pool()),
         )?;
         keep(
             &|own| !own.node.drain.is_permitted && !own.node.drain.retires() && is_wanted(own),
@@ -193,7 +193,7 @@ impl<'a> Targets<'a> {
             &|own| group.volume.is_none() || self.spare_bytes(own, owed(&self.owed, own.disk.id)) > bytes,
             &|| {
                 format!(
-                    "no disk that could take it has {} free and a tenth to spare, after other unfinished work: add a disk, or make room",
+                    "no disk that could take it has {} free and a tenth to spare, after other unfinished work: add a disk, or free up space",
                     ByteSize(bytes)
                 )
             },

@@ -255,7 +255,12 @@ fn what_cannot_be_is_refused_and_says_why() {
             (source, Some(ready)),
             "exists and differs: its size is",
         ),
-        ("v", SIZE, (source, Some(ready)), "exists and differs: it is no clone"),
+        (
+            "v",
+            SIZE,
+            (source, Some(ready)),
+            "exists and differs: it is not a clone",
+        ),
     ] {
         let refusal = refused(name, size, of);
         assert!(refusal.contains(words), "{refusal}");
@@ -274,7 +279,7 @@ fn what_cannot_be_is_refused_and_says_why() {
         run(&mut catalogue, &report)
             .unwrap_err()
             .to_string()
-            .contains("is no clone")
+            .contains("is not a clone")
     );
 }
 
@@ -289,7 +294,7 @@ fn chains_have_a_bound_that_whole_clones_do_not_count_for() {
     }
     let command = clone_command(&catalogue, "more", SIZE, (last, None));
     let refusal = run(&mut catalogue, &command).unwrap_err().to_string();
-    assert!(refusal.contains("none of which is whole yet"), "{refusal}");
+    assert!(refusal.contains("none of which is flattened yet"), "{refusal}");
     whole(&mut catalogue, clones[3]);
     assert!(run(&mut catalogue, &command).is_ok());
 }

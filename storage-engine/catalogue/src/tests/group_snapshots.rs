@@ -154,8 +154,5 @@ fn a_name_is_of_the_same_volumes_or_taken() {
         created_unix_s: 0,
     };
     let refused = run(&mut catalogue, &Command::Snapshot(alone)).unwrap_err().to_string();
-    assert!(
-        refused.contains("was made together with those of other volumes"),
-        "{refused}"
-    );
+    assert!(refused.contains("belongs to a group snapshot"), "{refused}");
 }

@@ -171,7 +171,7 @@ fn what_makes_no_sense_is_refused_by_name() {
     };
     run(&mut catalogue, &Command::RegisterNode(two_disks)).unwrap();
     for (command, part) in [
-        (replace(3, 3), "cannot take its own place"),
+        (replace(3, 3), "cannot replace itself"),
         (replace(77, 4), "the cluster has no disk"),
         (replace(3, 77), "is not in the cluster"),
         (replace(3, 2), "node 'n2' holds replica 2 of the meta group"),
@@ -191,7 +191,7 @@ fn what_makes_no_sense_is_refused_by_name() {
         encryption: None,
     };
     assert!(refusal(&catalogue, &place).contains("takes no new replicas"));
-    assert!(refusal(&Catalogue::default(), &replace(3, 4)).contains("not founded"));
+    assert!(refusal(&Catalogue::default(), &replace(3, 4)).contains("not initialized"));
 }
 
 /// Nodes 4 and 5 are outside the meta group, so that only the volume decides.
@@ -252,7 +252,7 @@ fn a_new_disk_that_fails_half_way_is_replaced_in_its_turn() {
         (vec![disk(3), disk(4)], disk(5), MoveStep::Make)
     );
     // What the first new replica's engine still reports is of the past.
-    assert!(refusal(&catalogue, &advance(group, first, MoveStep::Settled)).contains("takes nobody's place"));
+    assert!(refusal(&catalogue, &advance(group, first, MoveStep::Settled)).contains("replaces no replica"));
     settle_all(&mut catalogue);
     assert!(catalogue.is_removed(disk(3)) && catalogue.is_removed(disk(4)));
     let disks: Vec<DiskId> = catalogue.volumes[&group]

@@ -99,7 +99,7 @@ fn a_volume_has_so_many_at_most() {
         create(&mut catalogue, group, &format!("s{number}")).unwrap();
     }
     let message = create(&mut catalogue, group, "more").unwrap_err().to_string();
-    assert!(message.contains("the most there can be"), "{message}");
+    assert!(message.contains("the maximum"), "{message}");
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn clones_and_restores_count_each_other() {
     });
     let refusal: String = admit(&scene).unwrap_err();
     assert!(
-        refusal.contains("node n2") && refusal.contains("5 GiB is promised"),
+        refusal.contains("node n2") && refusal.contains("5 GiB is reserved"),
         "{refusal}"
     );
 }

@@ -72,7 +72,7 @@ fn without_another_node_volumes_wait_for_one_that_may_have_the_old_name() {
 fn a_disk_that_returns_is_kept_with_what_it_still_has() {
     let mut scene = Scene::new(4, &[&[1, 2, 3], &[3]]);
     lose(&mut scene, &[3]);
-    assert!(scene.waiting().contains("no majority of the replicas answers"));
+    assert!(scene.waiting().contains("the volume has no quorum"));
     assert_eq!(scene.catalogue.moves().count(), 2);
     scene.run(Command::DeleteVolume {
         group: FIRST.next(),

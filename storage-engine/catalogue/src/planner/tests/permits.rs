@@ -45,7 +45,7 @@ fn permits_do_not_add_up_even_if_they_are_judged_at_once() {
     assert!(run(&mut scene.catalogue, &late).is_err());
     let reason: String = drain(&mut scene, 5, false).unwrap_err();
     assert!(
-        reason.starts_with("volume 'v0' would have 1 of 3 replicas: n4 is drained, n5 would be away"),
+        reason.starts_with("volume 'v0' would have 1 of 3 replicas: n4 is drained, n5 would be offline"),
         "{reason}"
     );
     drain(&mut scene, 1, false).unwrap();
