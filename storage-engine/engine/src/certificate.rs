@@ -21,7 +21,7 @@ const ENROL_TIME_MAX: Duration = Duration::from_secs(10);
 fn places(config: &Config) -> Result<(Paths, PathBuf)> {
     let tls = config.tls.clone().unwrap_or_else(|| ClusterTls::own(&config.data_dir));
     let key = tls.authority_key.context(
-        "[tls] says where the certificate is, and that somebody else looks after it: leave the section out, or name `authority_key` in it",
+        "[tls] names an externally managed certificate: leave the section out, or name `authority_key` in it",
     )?;
     Ok((tls.paths, key))
 }
@@ -34,7 +34,7 @@ pub fn create_authority(config: &Config, cluster: &str) -> Result<String> {
     let (paths, key) = places(config)?;
     for there in [&key, &paths.certificate] {
         if there.exists() {
-            bail!("{} is there already: this engine has a certificate", there.display());
+            bail!("{} already exists: this engine has a certificate", there.display());
         }
     }
     let identity: Identity = format!("{cluster}/{}/{}", Role::Engine.word(), config.name).parse()?;
@@ -126,7 +126,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         create_authority(&config(dir.path(), "a"), "prod").unwrap();
         let error = create_authority(&config(dir.path(), "a"), "prod").unwrap_err();
-        assert!(error.to_string().contains("is there already"), "{error}");
+        assert!(error.to_string().contains("already exists"), "{error}");
         let config = config(dir.path(), "a");
         let tls = config.tls.expect("the files are found");
         assert!(!renew(&tls).unwrap(), "it is new");

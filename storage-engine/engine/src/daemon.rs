@@ -182,7 +182,7 @@ pub fn outlive_hangups() -> impl Future<Output = ()> {
         let Ok(mut hangups) = hangups else { return };
         while hangups.recv().await.is_some() {
             tracing::info!(
-                "SIGHUP: the engine goes on. Certificates and keys that have changed are used without being told; for a changed configuration, restart it"
+                "SIGHUP: the engine keeps running. Certificates and keys that have changed are reloaded automatically; for a changed configuration, restart it"
             );
         }
     }

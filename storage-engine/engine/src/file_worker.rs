@@ -25,7 +25,7 @@ pub(crate) enum Unanswered {
     #[error("its filesystem does not answer")]
     Queued,
     /// It never will be.
-    #[error("its filesystem has not answered for long")]
+    #[error("its filesystem has not answered for a long time")]
     Dropped,
 }
 

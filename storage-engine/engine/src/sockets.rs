@@ -10,7 +10,7 @@ use tokio::net::UnixListener;
 pub(crate) fn bind(path: &Path) -> Result<UnixListener, String> {
     if let Ok(metadata) = fs::symlink_metadata(path) {
         if !metadata.file_type().is_socket() {
-            return Err("there is a file of that name that is no socket".to_owned());
+            return Err("there is a file of that name that is not a socket".to_owned());
         }
         match std::os::unix::net::UnixStream::connect(path) {
             Ok(_) => return Err("another process listens on it".to_owned()),

@@ -151,7 +151,7 @@ fn everybody_is_asked_and_gets_as_far_as_his_role_goes() -> Result<()> {
     let delete = ["volume", "delete", "data"];
     guarded
         .ask("viewer/bob", &delete)?
-        .refused("may not ask for DeleteVolume")?;
+        .refused("may not call DeleteVolume")?;
 
     guarded.log_in("csi-node/b", "authority")?.ok("login of a node")?;
     let attach_as = |client: &str| guarded.ask("csi-node/b", &["volume", "attach", "data", "--client", client]);

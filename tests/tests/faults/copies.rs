@@ -109,7 +109,7 @@ fn a_disk_that_was_put_back_to_an_older_copy_is_refused_by_name_at_each_start() 
                 .with_context(|| format!("start {start} is not refused"))?;
         }
         let log = cluster.engines[2].log();
-        ensure!(log.contains("put back to an older copy") && log.contains("cairn disk replace"));
+        ensure!(log.contains("rolled back to an older copy") && log.contains("cairn disk replace"));
         ensure!(!log.contains("panicked"), "an engine panics");
         fill(cluster, 1, 3)
     })

@@ -128,7 +128,7 @@ fn engines_outlive_sighup() -> Result<()> {
         }
         for engine in &cluster.engines {
             wait::until("the engine says that it goes on", scene::PATIENCE, || {
-                ensure!(engine.log().contains("SIGHUP: the engine goes on"), "not yet");
+                ensure!(engine.log().contains("SIGHUP: the engine keeps running"), "not yet");
                 Ok(())
             })?;
         }

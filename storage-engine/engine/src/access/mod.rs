@@ -69,7 +69,7 @@ impl Caller {
         match &self.identity {
             Some(identity) if !calls::nature(call).is_for(identity.role) => {
                 let role = identity.role.word();
-                let reason = format!("{identity} may not ask for {call}: that is not for a {role}");
+                let reason = format!("{identity} may not call {call}: the role {role} does not allow it");
                 Err(Status::permission_denied(reason))
             }
             _ => Ok(()),

@@ -109,7 +109,7 @@ impl Drop for Entry {
             "from": self.from,
             "call": self.call,
             "asked": self.asked,
-            "result": self.result.as_deref().unwrap_or("the asker did not wait for the end"),
+            "result": self.result.as_deref().unwrap_or("the caller did not wait for the result"),
             "took_ms": milliseconds,
         }));
     }

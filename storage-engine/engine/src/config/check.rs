@@ -283,10 +283,10 @@ fn disk(file: FileDisk) -> Result<DiskConfig, ConfigError> {
         return Err(invalid("disk.memory", text, rule));
     }
     let text = file.scrub_rate.as_deref().unwrap_or(SCRUB_RATE);
-    let zero = "to read the disk through only when that is asked for";
+    let zero = "to scrub the disk only on demand";
     let scrub_rate = rate("disk.scrub_rate", text, zero)?;
     let text = file.flatten_rate.as_deref().unwrap_or(FLATTEN_RATE);
-    let flatten_rate = rate("disk.flatten_rate", text, "for as fast as it can be")?;
+    let flatten_rate = rate("disk.flatten_rate", text, "for no limit")?;
     let text = file.map_memory.as_deref().unwrap_or(MAP_MEMORY);
     let map_memory = size("disk.map_memory", text)?;
     if map_memory.0 != 0 && !(MAP_MEMORY_MIN..=MAP_MEMORY_MAX).contains(&map_memory.0) {

@@ -56,7 +56,7 @@ fn vault(file: FileVault) -> Result<VaultConfig, ConfigError> {
     if endpoint.is_tls && file.ca.is_none() {
         return Err(ConfigError::Missing {
             key: "encryption.vault.ca",
-            remedy: "write ca = \"...\" with the PEM file of the authority of Vault's certificate",
+            remedy: "write ca = \"...\" with the PEM file of the CA of Vault's certificate",
         });
     }
     let mount = file.mount.unwrap_or_else(|| MOUNT.to_owned());

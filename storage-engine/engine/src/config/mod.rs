@@ -255,9 +255,9 @@ pub enum ConfigError {
     },
     /// A listener would be open to the network without protection.
     #[error(
-        "`{}` is {address}, which other machines can reach, and nothing there asks who connects: anyone could read and overwrite \
-         volumes. Listen on 127.0.0.1 or [::1], {}or write `allow_insecure_network = [\"{}\"]` if the network itself is closed to \
-         strangers",
+        "`{}` is {address}, which other machines can reach, and it has no authentication: anyone could read and \
+         overwrite volumes. Listen on 127.0.0.1 or [::1], {}or write `allow_insecure_network = [\"{}\"]` if the \
+         network itself is trusted",
         listener.key(),
         listener.remedy(),
         listener.name()

@@ -91,7 +91,7 @@ pub(super) async fn changes(
         count @ ..=CHANGES_MAX => count,
         count => {
             return Err(Status::invalid_argument(format!(
-                "{count} changes are more than the {CHANGES_MAX} that are told at once: name a volume, or read the engines' audit.log"
+                "{count} changes are more than the {CHANGES_MAX} that can be listed at once: name a volume, or read the engines' audit.log"
             )));
         }
     };

@@ -55,7 +55,7 @@ pub(crate) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
     };
     let generation: u64 = generation
         .parse()
-        .map_err(|_| format!("'{generation}' is no generation: it is a number"))?;
+        .map_err(|_| format!("'{generation}' is not a valid generation: it must be a number"))?;
     let client = ClientId::new(client, generation).map_err(|error| error.to_string())?;
     Ok((volume, Opener::Client(client)))
 }

@@ -165,7 +165,7 @@ fn explained(status: Status, data_bytes: u64, told: &[observe::Answer]) -> Statu
         return status;
     }
     let backup: Option<String> = (data_bytes > 0).then(|| format!(
-        "the backup holds {}, for which each replica needs room with a tenth of its disk to spare, after other unfinished work",
+        "the backup holds {}, for which each replica needs space with a tenth of its disk to spare, after other unfinished work",
         ByteSize(data_bytes)
     ));
     let parts = backup
@@ -194,7 +194,7 @@ async fn commit(engine: &Arc<Engine>, volume: &NewVolume) -> Result<GroupId, Sta
         }
     }
     Err(Status::aborted(format!(
-        "volume '{}' was not created: {RACES_MAX} others were at the same time; ask again",
+        "volume '{}' was not created: {RACES_MAX} others were being created at the same time; retry",
         volume.name
     )))
 }

@@ -173,7 +173,7 @@ async fn change_pool(
         .and_then(|view| Some((view.id()?, view)))
     else {
         return Err(Status::not_found(format!(
-            "'{path}' is no disk of engine '{name}': `cairn disk add` makes it one"
+            "'{path}' is not a disk of engine '{name}': `cairn disk add` makes it one"
         )));
     };
     if view.config.pool == pool {
@@ -241,7 +241,7 @@ impl Target {
         let refuse = |reason: &str| Status::failed_precondition(format!("'{}' {reason}", path.display()));
         let place = path.canonicalize().ok().filter(|_| path.is_absolute()).ok_or_else(|| {
             Status::not_found(format!(
-                "engine '{}' finds no device '{}': give the whole path, as `cairn disk devices` shows it",
+                "engine '{}' finds no device '{}': give the absolute path, as `cairn disk devices` shows it",
                 engine.config.name,
                 path.display()
             ))
@@ -265,7 +265,7 @@ impl Target {
                     label,
                 }
             }
-            None => return Err(refuse("is no device that can be a disk")),
+            None => return Err(refuse("is not a device that can be used as a disk")),
         };
         Ok(found)
     }

@@ -142,7 +142,7 @@ fn ready<'a>(catalogue: &'a Catalogue, volume: &VolumeRecord, name: &str) -> Res
 }
 
 async fn ask_for(engine: &Engine, disk: DiskId, wanted: ChangesRequest) -> Result<ChangesPart, Status> {
-    let unavailable = |why: String| Status::unavailable(format!("the changes cannot be told: {why}"));
+    let unavailable = |why: String| Status::unavailable(format!("the changes cannot be listed: {why}"));
     let thread = engine.disks.thread_of(disk);
     let thread = thread.ok_or_else(|| unavailable(format!("disk {disk} does not serve")))?;
     match ask(&thread, Command::Changes(wanted), PART_PATIENCE).await {

@@ -30,7 +30,7 @@ fn keep_retirement(engine: &Engine, id: NodeId, asked: &api::DrainNodeRequest) -
         .and_then(|node| node.drain.requests.get(&asked.holder));
     if !asked.retire && known.is_some_and(|known| known.retires) {
         return Err(Status::failed_precondition(format!(
-            "it is retiring, and a drain would end that: add --retire, or say `cairn node return {}` first",
+            "it is retiring, and a drain would end that: add --retire, or run `cairn node return {}` first",
             asked.node
         )));
     }
@@ -86,7 +86,7 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
             Permit::Withheld(reason) => reason,
             Permit::Due(command) => match engine.meta.execute(&command).await {
                 Ok(_) => {
-                    tracing::info!(node = node.name, holder = asked.holder, "a node may be away");
+                    tracing::info!(node = node.name, holder = asked.holder, "a node's drain is approved");
                     continue;
                 }
                 Err(MetaError::Refused(refusal)) => refusal.to_string(),

@@ -49,7 +49,7 @@ fn check_key_name(name: Option<&str>) -> Result<Option<&str>, Status> {
 /// Who a volume's key belongs to.
 pub fn owner(catalogue: &Catalogue, volume: GroupId) -> Result<Owner, Status> {
     let cluster = catalogue.cluster.as_ref();
-    let cluster = cluster.ok_or_else(|| Status::failed_precondition("the cluster is not founded yet"))?;
+    let cluster = cluster.ok_or_else(|| Status::failed_precondition("the cluster is not initialized yet"))?;
     Ok(Owner {
         cluster: cluster.id,
         volume,

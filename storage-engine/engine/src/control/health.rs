@@ -154,7 +154,7 @@ fn select(catalogue: &Catalogue, word: &str) -> Result<Vec<NodeId>, Status> {
         "rack" => NodeRecord::rack,
         _ => {
             return Err(Status::invalid_argument(format!(
-                "without is '{word}': write NODE, zone=ZONE or rack=RACK"
+                "invalid value '{word}' for without: write NODE, zone=ZONE or rack=RACK"
             )));
         }
     };

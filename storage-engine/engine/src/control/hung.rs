@@ -46,7 +46,7 @@ pub(super) async fn of_volume(
         return Ok(hung.into_keys().collect());
     }
     Err(Status::unavailable(format!(
-        "it goes on when volume '{}' can write again: {}",
+        "it continues when volume '{}' can write again: {}",
         volume.name,
         Vec::from_iter(hung.into_values()).join("; ")
     )))

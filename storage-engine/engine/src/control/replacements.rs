@@ -182,7 +182,7 @@ async fn check(
     let target = ask_disk(engine, catalogue, new).await;
     let target = target.map_err(|problem| {
         Status::failed_precondition(format!(
-            "disk {new} cannot take the place of another: {problem}; see to it that its engine runs and the disk is 'ok' \
+            "disk {new} cannot replace another disk: {problem}; check that its engine runs and the disk is 'ok' \
              (`cairn disk list`)"
         ))
     })?;
@@ -266,7 +266,7 @@ fn check_majorities(catalogue: &Catalogue, volumes: &[&VolumeRecord], survey: &S
         let all = volume.replicas.len();
         if (all - silent.len()) * 2 <= all {
             lacking.push(format!(
-                "volume '{}' has {} of {all} replicas (silent: {})",
+                "volume '{}' has {} of {all} replicas (unreachable: {})",
                 volume.name,
                 all - silent.len(),
                 silent.join(", ")
@@ -282,7 +282,7 @@ fn check_majorities(catalogue: &Catalogue, volumes: &[&VolumeRecord], survey: &S
     };
     lacking.truncate(NAMED_MAX);
     Err(Status::failed_precondition(format!(
-        "too few replicas answer for a new one to be made from them: {}{more}. Bring a majority back first",
+        "too few replicas answer to rebuild from: {}{more}. Restore the quorum first",
         lacking.join("; ")
     )))
 }

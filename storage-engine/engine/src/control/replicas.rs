@@ -78,8 +78,8 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), S
     let (members, planned): (usize, usize) = (group.members.len(), volume.replicas_planned());
     if wanted != members && !seen.has_quorum(&group) {
         return Err(Status::failed_precondition(format!(
-            "volume '{name}' has no quorum, and needs one to change its replica count: bring its nodes back. If they are gone for good, \
-             `cairn volume salvage {name}` goes on from a replica that is left"
+            "volume '{name}' has no quorum, and needs one to change its replica count: bring its nodes back. If they \
+             are permanently lost, `cairn volume salvage {name}` recovers it from a remaining replica"
         )));
     }
     let is_stored: bool = volume.policy.replicas.is_some() || rules::are_known(engine, catalogue, rules::PLACEMENT);

@@ -136,7 +136,7 @@ async fn next(requests: &mut Streaming<api::RestoreRequest>) -> Result<api::Rest
     timeout(SILENCE_MAX, requests.message())
         .await
         .unwrap_or(Ok(None))?
-        .ok_or_else(|| Status::unavailable("the worker was silent"))
+        .ok_or_else(|| Status::unavailable("the worker stopped responding"))
 }
 
 struct Session {
@@ -214,7 +214,7 @@ impl Session {
                     sleep(PAUSE).await;
                 }
                 Err(AskError::Core(CommandError::NoSpace)) => {
-                    return Err(Status::resource_exhausted("its pool is full; make room"));
+                    return Err(Status::resource_exhausted("its pool is full; free up space"));
                 }
                 result => return result.map_err(|error| Status::unavailable(error.to_string())),
             }

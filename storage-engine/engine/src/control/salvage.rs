@@ -84,9 +84,7 @@ async fn have_salvaged(engine: &Arc<Engine>, group: GroupId, survivor: Member) -
         order.filter(|order| order.survivor == survivor),
         view.nodes.get(&survivor.node),
     ) else {
-        return Err(Status::aborted(
-            "somebody else salvages or deletes the volume at the same time",
-        ));
+        return Err(Status::aborted("another request is salvaging or deleting the volume"));
     };
     let request = api::SalvageReplicaRequest {
         volume_id: group.get(),

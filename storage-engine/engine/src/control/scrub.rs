@@ -28,7 +28,7 @@ pub(super) async fn scrub(
     for view in regions {
         let Some((_, thread)) = view.serving() else {
             return Err(Status::failed_precondition(format!(
-                "disk {disk} of node '{}' is {}: it can be read through when it is ok",
+                "disk {disk} of node '{}' is {}: it can be scrubbed when it is ok",
                 engine.config.name,
                 view.state.describe()
             )));
@@ -75,10 +75,7 @@ fn action(request: &api::ScrubDiskRequest, regions: u64) -> Result<Option<ScrubR
         Ok(api::ScrubAction::Unspecified) => Ok(None),
         Ok(api::ScrubAction::Begin) => Ok(Some(ScrubRequest::Begin { bytes_per_s })),
         Ok(api::ScrubAction::Stop) => Ok(Some(ScrubRequest::Stop)),
-        Err(_) => Err(Status::invalid_argument(format!(
-            "action is {}, which is none",
-            request.action
-        ))),
+        Err(_) => Err(Status::invalid_argument(format!("unknown action {}", request.action))),
     }
 }
 

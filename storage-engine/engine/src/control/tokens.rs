@@ -24,7 +24,7 @@ pub(super) fn create(engine: &Engine, request: &api::CreateJoinTokenRequest) -> 
         .map_err(|error: cairn_tls::IdentityError| Status::invalid_argument(error.to_string()))?;
     let valid_s = if request.valid_s == 0 { VALID_S } else { request.valid_s };
     if valid_s > VALID_S_MAX {
-        let reason = format!("valid_s is {valid_s}: a token counts for {VALID_S_MAX} seconds at most");
+        let reason = format!("valid_s is {valid_s}: a token is valid for {VALID_S_MAX} seconds at most");
         return Err(Status::invalid_argument(reason));
     }
     let valid = Duration::from_secs(valid_s.into());

@@ -110,7 +110,7 @@ async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume:
     let message = survey::describe(catalogue, volume, &survey);
     if message.leader.is_empty() {
         return Err(Status::failed_precondition(format!(
-            "volume '{name}' has no leader now, so nobody can tell whether it is attached: delete it with --force, or \
+            "volume '{name}' has no leader now, so it is unknown whether it is attached: delete it with --force, or \
              wait until it serves"
         )));
     }

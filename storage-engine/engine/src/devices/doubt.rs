@@ -91,7 +91,7 @@ impl Sights {
         };
         (blank_for < SETTLED).then(|| {
             format!(
-                "has been there, empty, for {} s only: another driver may have just attached it, so it is taken after {} s",
+                "has been present and empty for only {} s: another driver may have just attached it, so it is claimed after {} s",
                 blank_for.as_secs(),
                 SETTLED.as_secs()
             )

@@ -98,7 +98,7 @@ impl SpaceWatch {
         );
         match now {
             _ if now == before => {}
-            Fullness::Roomy => tracing::info!(%disk, %used, %capacity, "the disk has room again"),
+            Fullness::Roomy => tracing::info!(%disk, %used, %capacity, "the disk has free space again"),
             Fullness::Filling => tracing::warn!(
                 %disk, %used, %capacity,
                 "the disk is filling up: delete snapshots or volumes, trim, or add disks"
@@ -110,7 +110,7 @@ impl SpaceWatch {
             ),
             Fullness::Full => tracing::error!(
                 %disk, %used, %capacity,
-                "the disk is full: writes that need space are refused, reads, trims and deletions go on"
+                "the disk is full: writes that need space are refused, reads, trims and deletions continue"
             ),
         }
     }

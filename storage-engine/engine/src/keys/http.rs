@@ -109,14 +109,14 @@ async fn connect_and_ask(call: Call<'_>) -> Result<(StatusCode, Zeroizing<Vec<u8
 fn explain(refusal: &rustls::Error) -> String {
     let text = format!("TLS: {refusal}");
     if text.contains("CaUsedAsEndEntity") {
-        text + ": its certificate is an authority's; let that authority sign one for the server"
+        text + ": its certificate is a CA certificate; let that CA sign one for the server"
     } else {
         text
     }
 }
 
 fn tls_config(ca: Option<&Path>) -> Result<rustls::ClientConfig, HttpError> {
-    let path = ca.ok_or_else(|| HttpError::Lasting("TLS needs the file of an authority".to_owned()))?;
+    let path = ca.ok_or_else(|| HttpError::Lasting("TLS needs a CA certificate file".to_owned()))?;
     let refuse = |reason: String| HttpError::Lasting(format!("{}: {reason}", path.display()));
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(path).map_err(|error| refuse(error.to_string()))? {

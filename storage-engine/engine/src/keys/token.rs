@@ -85,13 +85,13 @@ impl Keyring {
                         tracing::warn!(
                             service = service.describe(),
                             minutes_left = life.left.as_secs() / 60,
-                            "the token for the key service ends and cannot be renewed any more: write another one to `token_file`, or encrypted volumes cannot \
-                             be opened"
+                            "the token for the key service is about to expire and cannot be renewed any more: write \
+                             another one to `token_file`, or encrypted volumes cannot be opened"
                         );
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot see to it that the token for the key service lasts");
+                    tracing::warn!(%error, "cannot renew the token for the key service");
                     // Vault says nothing of a token that has ended: what was known stays, so that the alert does.
                     ends.extend(self.token_end());
                     pause = PAUSE_FAILED;

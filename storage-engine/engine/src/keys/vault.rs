@@ -243,7 +243,7 @@ impl Vault {
 
     /// `{"ciphertext": …}` of a wrapped key.
     fn ciphertext_of(&self, wrapped: &WrappedKey) -> Result<Zeroizing<Vec<u8>>, KeyError> {
-        let text = std::str::from_utf8(&wrapped.bytes).map_err(|_| self.refused("the wrapped key is no text"))?;
+        let text = std::str::from_utf8(&wrapped.bytes).map_err(|_| self.refused("the wrapped key is not text"))?;
         Ok(Zeroizing::new(
             serde_json::json!({ "ciphertext": text }).to_string().into_bytes(),
         ))
@@ -292,7 +292,7 @@ impl KeyService for Vault {
         let secret = STANDARD.decode(plaintext.as_bytes());
         secret
             .map(Zeroizing::new)
-            .map_err(|_| self.refused("its plaintext is no base64"))
+            .map_err(|_| self.refused("its plaintext is not base64"))
     }
 
     async fn rewrap(&self, wrapped: &WrappedKey) -> Result<WrappedKey, KeyError> {

@@ -32,7 +32,7 @@ enum Refused {
     Broken(std::io::Error),
     #[error("{0}")]
     Stranger(std::io::Error),
-    #[error("{0} is no engine")]
+    #[error("{0} is not an engine")]
     NoEngine(Identity),
     #[error("{0}")]
     Garbage(cairn_format::error::FormatError),
@@ -67,7 +67,7 @@ pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
                 &engine,
                 &limit,
                 remote,
-                &"too many connections are silent: the oldest was ended for this one",
+                &"too many connections have sent no greeting: closed the oldest to accept this one",
             );
         }
     }

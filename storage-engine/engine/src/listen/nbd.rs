@@ -325,7 +325,7 @@ mod tests {
         drop(bind_unix(&path).unwrap());
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, "data").unwrap();
-        assert!(bind_unix(&path).unwrap_err().to_string().contains("no socket"));
+        assert!(bind_unix(&path).unwrap_err().to_string().contains("not a socket"));
         assert_eq!(std::fs::read(&path).unwrap(), b"data");
     }
 }

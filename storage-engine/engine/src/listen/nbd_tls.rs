@@ -28,7 +28,7 @@ impl NbdTls {
         };
         let renewed = policy.get(|| {
             let renewed = read(config)?;
-            tracing::info!("NBD clients are shown another certificate from now on");
+            tracing::info!("reloaded the certificate for NBD clients");
             Ok::<_, TlsConfigError>(renewed)
         });
         renewed.clone()

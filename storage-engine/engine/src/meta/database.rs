@@ -218,7 +218,7 @@ impl Database {
     /// Whether all that was sent is written, or will be as far as is known.
     pub(super) fn is_complete(&mut self) -> bool {
         if self.is_complete && self.is_hung() {
-            tracing::warn!("data_dir does not answer: the engine goes on with the catalogue that it has in memory");
+            tracing::warn!("data_dir does not answer: the engine continues with the catalogue that it has in memory");
             self.is_complete = false;
         }
         self.is_complete &= !self.has_failed.load(Ordering::Acquire);
@@ -366,7 +366,7 @@ impl Writer {
         if !std::mem::replace(&mut self.is_told, true) {
             tracing::warn!(
                 problem,
-                "the catalogue cannot be written to data_dir: the engine goes on with what it has in memory, and tries again. Make room there"
+                "the catalogue cannot be written to data_dir: the engine continues with what it has in memory, and tries again. Free up space there"
             );
         }
     }

@@ -40,7 +40,7 @@ impl Meta {
                 )
                 .await
             {
-                tracing::debug!(%error, "a replica of the meta group does not cut its log yet");
+                tracing::debug!(%error, "a replica of the meta group cannot truncate its log yet");
             }
         }
         let mut entries: u64 = 0;

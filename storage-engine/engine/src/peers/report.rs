@@ -106,7 +106,7 @@ pub(crate) async fn advance_swap(
         advance_swap,
         |engine, request: api::AdvanceSwapRequest| async move {
             let step = MoveStep::from_name(&request.step)
-                .ok_or_else(|| Status::invalid_argument(format!("step is '{}', which is none", request.step)))?;
+                .ok_or_else(|| Status::invalid_argument(format!("unknown step '{}'", request.step)))?;
             let command = Command::AdvanceMove {
                 group: GroupId(request.volume_id),
                 joining: ReplicaId(request.replica_id),

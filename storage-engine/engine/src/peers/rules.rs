@@ -101,7 +101,7 @@ pub(crate) async fn catalogue_with(engine: &Engine, rules: u32) -> Result<Arc<Ca
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
     if let Some(node) = older_than(engine, &catalogue, rules).next() {
         return Err(Status::unimplemented(format!(
-            "engine '{0}' is of an earlier release, which does not know this yet: upgrade it, or say `cairn cluster remove {0}` if it is gone",
+            "engine '{0}' is of an earlier release, which does not know this yet: upgrade it, or run `cairn cluster remove {0}` if it is gone",
             node.name
         )));
     }

@@ -74,7 +74,7 @@ pub async fn groups_by_disk(engine: &Engine) -> BTreeMap<DiskId, Vec<GroupStatus
                 told.insert(disk, found);
             }
             Ok(other) => tracing::error!(%disk, ?other, "the disk's core answered an inspection with something else"),
-            Err(error) => tracing::warn!(%disk, %error, "the disk's core does not tell of its groups"),
+            Err(error) => tracing::warn!(%disk, %error, "the disk's core does not report its groups"),
         }
     }
     told
@@ -293,7 +293,7 @@ async fn ask_engines(
                     }
                 }
             }
-            Ok(Err(status)) => tracing::debug!(%node, %status, "an engine does not tell of its replicas"),
+            Ok(Err(status)) => tracing::debug!(%node, %status, "an engine does not report its replicas"),
             Err(error) => tracing::error!(%node, %error, "asking an engine for its replicas failed"),
         }
     }

@@ -42,7 +42,7 @@ impl Task for LogCutter {
             match self.shorten(engine).await {
                 Ok(true) => self.settled = present,
                 Ok(false) => self.not_before = Some(Instant::now() + RULES_PAUSE),
-                Err(error) => tracing::info!(%error, "the meta group's log is not cut yet"),
+                Err(error) => tracing::info!(%error, "the meta group's log is not truncated yet"),
             }
         }
         true

@@ -64,11 +64,11 @@ async fn report(engine: &Arc<Engine>, status: &GroupStatus) {
     match report::report_whole(engine, Request::new(request)).await {
         Ok(_) => tracing::info!(
             volume = engine.meta.view().group_name(group),
-            "a replica of a clone is whole"
+            "a replica of a clone is flattened"
         ),
         Err(status) => {
             let reason = status.message();
-            tracing::debug!(%group, reason, "a replica of a clone that is whole is not reported yet");
+            tracing::debug!(%group, reason, "a clone's replica is flattened, but not reported yet");
         }
     }
 }

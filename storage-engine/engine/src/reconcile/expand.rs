@@ -91,7 +91,7 @@ impl ExpansionDriver {
             };
             match ask(&thread, resize, PATIENCE).await {
                 Ok(_) => {
-                    tracing::info!(volume = volume.name, %group, size_bytes = volume.size_bytes, "a volume has grown");
+                    tracing::info!(volume = volume.name, %group, size_bytes = volume.size_bytes, "expanded a volume");
                     self.note(volume);
                 }
                 Err(error) => self.problem(volume, error.to_string()),
@@ -107,7 +107,7 @@ impl ExpansionDriver {
     /// Says what holds it up once, not ten times a second.
     fn problem(&mut self, volume: &VolumeRecord, problem: String) {
         if self.problems.get(&volume.group) != Some(&problem) {
-            tracing::info!(volume = volume.name, problem, "a volume has not grown yet");
+            tracing::info!(volume = volume.name, problem, "a volume is not expanded yet");
             self.problems.insert(volume.group, problem);
         }
     }

@@ -67,10 +67,10 @@ pub(crate) async fn create(
             Ok(snapshots) => return Ok(api::ListSnapshotsReply { snapshots }),
             Err(Failure::Final(status)) => return Err(status),
             Err(Failure::Again(why)) => {
-                tracing::info!(name = request.name, why, "snapshots were not made together yet");
+                tracing::info!(name = request.name, why, "a group snapshot is not taken yet");
                 if Instant::now() >= deadline {
                     return Err(Status::aborted(format!(
-                        "no snapshot was made, since they could not be made together: {why}; the same request tries again"
+                        "the group snapshot failed, and no snapshot was created: {why}; the same request tries again"
                     )));
                 }
             }
@@ -108,7 +108,7 @@ async fn attempt(
     if records.iter().any(is_others) {
         return match records.iter().all(|record| record.phase == SnapshotPhase::Ready) {
             true => Ok(describe(&engine.meta.view(), &wanted, &records)),
-            false => Err(Failure::Again("an earlier attempt is not given up yet".to_owned())),
+            false => Err(Failure::Again("an earlier attempt is not abandoned yet".to_owned())),
         };
     }
     let done = match take(engine, &wanted, &records, token).await {
@@ -119,7 +119,7 @@ async fn attempt(
         let command = SnapshotCommand::AbortTogether { token, groups };
         if let Err(error) = engine.meta.execute(&Command::Snapshot(command)).await {
             // Whoever leads the meta group then does it.
-            tracing::warn!(name = request.name, %error, "an attempt to make snapshots together was not given up yet");
+            tracing::warn!(name = request.name, %error, "an attempt at a group snapshot is not abandoned yet");
         }
         return Err(Failure::Again(why));
     }
@@ -201,7 +201,7 @@ async fn take(
         end_all(engine, held.collect(), token);
         return Err(why);
     }
-    tracing::info!(token, volumes = made.len(), took = ?began.elapsed(), "made snapshots together");
+    tracing::info!(token, volumes = made.len(), took = ?began.elapsed(), "created a group snapshot");
     Ok(made)
 }
 
@@ -290,9 +290,9 @@ pub(crate) async fn give_up_strangers(engine: &Arc<Engine>) {
     for (token, groups) in strangers {
         let command = SnapshotCommand::AbortTogether { token, groups };
         match engine.meta.execute(&Command::Snapshot(command)).await {
-            Ok(_) => tracing::info!(token, "gave up snapshots that somebody else had begun to make together"),
+            Ok(_) => tracing::info!(token, "abandoned a group snapshot that another request had begun"),
             Err(MetaError::NotLeader | MetaError::Refused(Refusal::Precondition(_))) => {}
-            Err(error) => tracing::warn!(token, %error, "cannot give up snapshots that were begun together"),
+            Err(error) => tracing::warn!(token, %error, "cannot abandon an unfinished group snapshot"),
         }
     }
 }

@@ -67,7 +67,9 @@ pub(crate) async fn serve(
 async fn size_of(thread: &Arc<dyn DiskThread>, wanted: HoldRequest) -> Result<u64, Status> {
     let told = ask(thread, Command::Snapshots(wanted.group), PATIENCE).await;
     let Ok(CommandReply::Snapshots(all)) = told else {
-        return Err(Status::unavailable("the snapshot was made, and its size is not told"));
+        return Err(Status::unavailable(
+            "the snapshot was made, and its size is not reported",
+        ));
     };
     let HoldStep::Take(snapshot) = wanted.step else {
         return Err(Status::internal("only what was taken has a size"));
@@ -141,7 +143,7 @@ pub(crate) async fn begin(
     }
     let reasons: Vec<String> = reasons.into_iter().collect();
     Err(format!(
-        "no leader of volume '{}' holds its writes: {}",
+        "no leader of volume '{}' has paused its writes: {}",
         volume.name,
         reasons.join("; ")
     ))

@@ -371,7 +371,7 @@ pub async fn found(engine: &Arc<Engine>) {
         members: cluster.members.clone(),
     };
     match engine.meta.commit(&command).await {
-        Ok(_) => tracing::info!(cluster = %cluster.id, name = cluster.name, "the cluster is founded"),
-        Err(error) => tracing::warn!(%error, "the cluster is not founded yet"),
+        Ok(_) => tracing::info!(cluster = %cluster.id, name = cluster.name, "the cluster is initialized"),
+        Err(error) => tracing::warn!(%error, "the cluster is not initialized yet"),
     }
 }

@@ -51,7 +51,7 @@ impl Task for MoveDriver {
                 tracing::info!(
                     group = view.group_name(id),
                     problem,
-                    "a replica neither comes nor goes yet"
+                    "a replica cannot be added or removed yet"
                 );
                 self.problems.insert(id, problem);
             }

@@ -44,7 +44,7 @@ pub async fn answer(engine: &Arc<Engine>, request: &api::OpenDiskRequest) -> Res
     let disk: DiskId = request
         .disk_id
         .parse()
-        .map_err(|_| tonic::Status::invalid_argument("disk_id is no id"))?;
+        .map_err(|_| tonic::Status::invalid_argument("disk_id is not a valid id"))?;
     let asked = Opening {
         incarnation: request.incarnation,
         process: request.process,
@@ -209,9 +209,9 @@ fn elsewhere(disk: DiskId, address: &str) -> String {
 
 fn forgotten(disk: DiskId, incarnation: u64, known: u64) -> String {
     format!(
-        "disk {disk} was opened {known} times before, and knows of {} only: it was put back to an older copy, and has lost what it had \
-         acknowledged since. Let another disk take its place (`cairn disk replace`); the same device will do once it was formatted \
-         (`cairn disk format --force`)",
+        "disk {disk} was opened {known} times before, and knows of {} only: it was rolled back to an older copy, and \
+         has lost what it had acknowledged since. Replace it (`cairn disk replace`); the same device will do once it \
+         was formatted (`cairn disk format --force`)",
         incarnation.saturating_sub(1)
     )
 }

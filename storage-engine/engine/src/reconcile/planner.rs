@@ -50,7 +50,7 @@ impl Task for PlanDriver {
             .is_none_or(|(at, revision)| at.elapsed() >= QUIET_PAUSE || is_due && revision != view.applied)
         {
             if let Err(status) = look(engine).await {
-                tracing::debug!(%status, "the planner could not look");
+                tracing::debug!(%status, "the planner's reconciliation failed");
             }
             self.looked = Some((Instant::now(), view.applied));
             self.log(planning.planner.lock().await.findings());
@@ -116,7 +116,7 @@ async fn propose(engine: &Arc<Engine>, proposals: Vec<Proposal>) {
     for (command, reason) in proposals {
         match execute(engine, &command).await {
             Ok(()) => tracing::info!(?command, reason, "planned"),
-            Err(status) => tracing::debug!(?command, reason, %status, "the catalogue does not take what was planned"),
+            Err(status) => tracing::debug!(?command, reason, %status, "the catalogue rejected a planned change"),
         }
     }
 }

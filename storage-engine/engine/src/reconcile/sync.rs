@@ -147,7 +147,7 @@ impl Task {
     /// Says what is wrong once, not every second.
     fn problem(&mut self, text: &str) {
         if self.last_problem != text {
-            tracing::info!(problem = text, "not in line with the catalogue yet");
+            tracing::info!(problem = text, "not in sync with the catalogue yet");
             text.clone_into(&mut self.last_problem);
         }
     }
@@ -272,8 +272,8 @@ impl Task {
             {
                 tracing::warn!(
                     %disk, by = %replacement.new,
-                    "this disk was replaced and holds nothing that counts: take it out of the configuration, or format it \
-                     anew and it comes back as an empty one"
+                    "this disk was replaced and is no longer used: remove it from the configuration, or reformat it \
+                     to use it as an empty disk"
                 );
             }
         }

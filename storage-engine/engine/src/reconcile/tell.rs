@@ -56,7 +56,7 @@ impl Task for Teller {
                     self.told.insert(volume.group, news);
                 }
                 Err(error) => {
-                    tracing::warn!(volume = volume.name, %error, "a disk's thread was not told of a volume's change yet");
+                    tracing::warn!(volume = volume.name, %error, "a volume's change has not reached a disk's thread yet");
                     return false;
                 }
             }

@@ -45,7 +45,7 @@ impl Channels {
             Some(channel) => channel.clone(),
             None => {
                 let channel = Endpoint::from_shared(format!("http://{address}"))
-                    .map_err(|error| Status::internal(format!("'{address}' is no control address: {error}")))?
+                    .map_err(|error| Status::internal(format!("'{address}' is not a control address: {error}")))?
                     .connect_timeout(CONNECT_TIMEOUT)
                     .timeout(CALL_TIMEOUT)
                     .http2_keep_alive_interval(KEEP_ALIVE)

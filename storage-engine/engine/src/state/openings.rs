@@ -57,7 +57,7 @@ impl Openings {
             Err(error) => Err(error.to_string()),
         };
         let file = file.unwrap_or_else(|problem| {
-            tracing::warn!(path = %path.display(), problem, "forgetting which disks were opened how often");
+            tracing::warn!(path = %path.display(), problem, "discarding the record of how often disks were opened");
             KeptOpenings::default()
         });
         Self {

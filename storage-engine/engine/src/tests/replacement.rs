@@ -183,7 +183,7 @@ async fn what_could_not_succeed_now_is_refused_and_the_way_out_named() {
         assert_eq!(silent.code(), Code::FailedPrecondition);
         silent
             .message()
-            .contains("cannot take the place of another: the engine of node 'n3'")
+            .contains("cannot replace another disk: the engine of node 'n3'")
     })
     .await;
     // Two replicas of three are gone from their disks: what is left is no majority. A planner that sees only one of the losses has no disk
@@ -194,13 +194,13 @@ async fn what_could_not_succeed_now_is_refused_and_the_way_out_named() {
     bench.start(new_replica).await;
     until("the new disk serves again", async || {
         let refusal = bench.replace(0, &old, &new).await.unwrap_err();
-        !refusal.message().contains("cannot take the place of another")
+        !refusal.message().contains("cannot replace another disk")
     })
     .await;
     let few = bench.replace(0, &old, &new).await.unwrap_err();
     assert_eq!(few.code(), Code::FailedPrecondition);
     assert!(
-        few.message().contains("volume 'v' has 1 of 3 replicas (silent: "),
+        few.message().contains("volume 'v' has 1 of 3 replicas (unreachable: "),
         "{}",
         few.message()
     );
