@@ -65,7 +65,7 @@ pub struct Founded {
 /// If the engines do not allow it, with the reason; or if the cluster is not whole when the time is over.
 pub async fn found(engines: &Engines, name: Option<&str>) -> Result<Founded, Failure> {
     let waiting = engines.begin_waiting();
-    waiting.say("asking the engines who they are".to_owned());
+    waiting.say("identifying the engines".to_owned());
     let mut answers = Vec::with_capacity(engines.addresses().len());
     for address in engines.addresses() {
         answers.push(await_answer(engines, address, waiting.as_ref()).await?);
@@ -278,7 +278,7 @@ fn refuse_other_members(answers: &[Answer], known: &KnownCluster) -> Result<(), 
             "the engines belong to {cluster} already, which has other members too: {}",
             absent.join(", ")
         ),
-        "name all of its members to finish its making, or none of them",
+        "name all of its members to finish initializing it, or none of them",
     ))
 }
 
@@ -423,7 +423,7 @@ async fn tell(engines: &Engines, answer: &Answer, request: control::InitClusterR
         .await
         .map_err(|error| {
             if error.remedy.is_empty() || error.kind == Kind::Unavailable {
-                error.with_remedy("mend that engine and run the same command again: it goes on where it stopped")
+                error.with_remedy("fix that engine and run the same command again: it resumes where it stopped")
             } else {
                 error
             }
@@ -461,9 +461,9 @@ async fn wait_until_whole(
         };
         if engines.is_over() {
             return Err(engines.too_late(
-                "the cluster is made but not whole",
+                "the cluster is created but not healthy",
                 &missing,
-                "see the engines' logs; the same command goes on waiting",
+                "see the engines' logs; run the same command to keep waiting",
             ));
         }
         waiting.say(missing);

@@ -221,7 +221,7 @@ impl Engines {
         let mut round = Round::default();
         for address in &self.addresses {
             if round.cut_short {
-                round.reasons.push(format!("{address}: not asked, the time was over"));
+                round.reasons.push(format!("{address}: not tried before the timeout"));
                 continue;
             }
             match self.attempt(address, request).await {
@@ -392,9 +392,9 @@ fn nobody_did(doing: &str, round: &Round) -> Failure {
 
 const NOBODY_REMEDY: &str = "start an engine (`cairn dev --dir DIR` starts three), or name one that runs with --engine HOST:PORT or CAIRN_ENGINE";
 const NO_QUORUM_REMEDY: &str =
-    "start the missing members, or mend the network. Only if they are gone for good: `cairn cluster salvage`";
+    "start the missing members, or fix the network. Only if they are permanently lost: `cairn cluster salvage`";
 const NOT_NOW_REMEDY: &str =
-    "see that a majority of the nodes runs (`cairn cluster status`), or wait longer with --timeout";
+    "check that a quorum of the nodes is running (`cairn cluster status`), or wait longer with --timeout";
 
 /// What an engine says, in lower case, whose clock is not within the time of the own certificate.
 const EXPIRED: &str = "certificateexpired";
@@ -409,9 +409,9 @@ fn stranger(address: &str, connector: &Connector, error: &dyn Error) -> Option<S
         let reason = dates.unwrap_or_else(|| alert.to_owned());
         format!("the engine at {address} does not accept this certificate ({reason})")
     } else if cause.contains(UNTIMELY) {
-        format!("the certificate of the engine at {address} does not hold now ({cause})")
+        format!("the certificate of the engine at {address} is not valid now ({cause})")
     } else if cause.contains("invalid peer certificate") || cause.contains("not an engine of cluster") {
-        format!("who answers at {address} is no engine of this cluster ({cause})")
+        format!("the server at {address} is not an engine of this cluster ({cause})")
     } else {
         return None;
     };
@@ -475,11 +475,11 @@ mod tests {
         let connector = Connector::new(Some(Arc::new(Credentials::load(paths).unwrap())), false);
         let say = |cause: &str| stranger("a:1", &connector, &std::io::Error::other(cause.to_owned()));
         let refused = say("received fatal alert: CertificateExpired").unwrap();
-        assert!(refused.message().contains("(it holds from 2"), "{refused}");
+        assert!(refused.message().contains("(it is valid from 2"), "{refused}");
         let unknown = say("received fatal alert: UnknownCA").unwrap();
         assert!(unknown.message().ends_with("(unknownca)"), "{unknown}");
-        let theirs = say("invalid peer certificate: it held until 1, and this machine's clock says 2").unwrap();
-        assert!(theirs.message().contains("does not hold now"), "{theirs}");
+        let theirs = say("invalid peer certificate: it was valid until 1, and this machine's clock says 2").unwrap();
+        assert!(theirs.message().contains("is not valid now"), "{theirs}");
         assert!(say("connection refused").is_none());
     }
 

@@ -96,7 +96,7 @@ impl Failure {
         };
         let remedy = match status.code() {
             Code::Unauthenticated => {
-                "say who you are: `cairn login NAME --token TOKEN`; `cairn authority token ROLE/NAME` on an engine's machine makes one"
+                "log in: `cairn login NAME --token TOKEN`; `cairn authority token ROLE/NAME` on an engine's machine makes one"
             }
             Code::Unimplemented => "the engine is older than this command: upgrade it",
             Code::Internal | Code::Unknown | Code::DataLoss => "the engine's log says more",

@@ -38,7 +38,7 @@ async fn status(engines: &Engines, nodes_only: bool) -> Result<control::ClusterS
 /// If it does not answer, belongs to another cluster, or refuses.
 pub async fn tell(engines: &Engines, cluster: &control::ClusterStatus, address: &str) -> Result<NodeInfo, Failure> {
     let node = engines
-        .ask(address, "cannot ask the new engine who it is", async |client| {
+        .ask(address, "cannot identify the new engine", async |client| {
             client
                 .get_node(control::GetNodeRequest {})
                 .await
@@ -116,7 +116,7 @@ pub async fn wait(engines: &Engines, added: &[NodeInfo]) -> Result<control::Clus
             return Err(engines.too_late(
                 &format!("{absent} joined, and the cluster does not see it"),
                 &problems,
-                "see its log, and `host` in its configuration; the same command goes on waiting",
+                "see its log, and `host` in its configuration; run the same command to keep waiting",
             ));
         }
         pauses.next().await;

@@ -35,7 +35,7 @@ const REFUSAL: [u8; 26] = [
 /// What he may have sent meanwhile.
 const REFUSED_BYTES_MAX: u64 = 64 << 10;
 /// Why somebody does not get in who speaks plainly.
-const UNNAMED: &str = "it does not say who it is";
+const UNNAMED: &str = "it does not identify itself";
 /// How long he may take to hear it.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 

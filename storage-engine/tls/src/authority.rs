@@ -30,7 +30,7 @@ pub enum AuthorityError {
     #[error(transparent)]
     File(#[from] PemError),
     /// Key or certificate cannot be used.
-    #[error("the authority cannot issue: {0}")]
+    #[error("the CA cannot issue the certificate: {0}")]
     Unusable(#[from] rcgen::Error),
 }
 

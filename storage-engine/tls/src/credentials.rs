@@ -70,7 +70,7 @@ pub enum CredentialsError {
     },
     /// The certificate does not hold now, as others will find, too.
     #[error(
-        "{} holds from {begins} to {ends}, and this machine's clock says {now}: set the clock, or renew the certificate",
+        "{} is valid from {begins} to {ends}, and this machine's clock says {now}: set the clock, or renew the certificate",
         file.display()
     )]
     Untimely {
@@ -174,7 +174,7 @@ impl Credentials {
                     now,
                 });
             }
-            tracing::info!(identity = %renewed.identity, "another certificate is used from now on");
+            tracing::info!(identity = %renewed.identity, "reloaded the certificate");
             Ok::<_, CredentialsError>(Arc::new(renewed))
         });
         Arc::clone(renewed)
@@ -298,7 +298,7 @@ fn own(chain: &[CertificateDer<'_>]) -> Result<(Identity, i64, i64), IdentityErr
     let ends_unix_s = parsed.validity().not_after.timestamp();
     let days = (ends_unix_s - OffsetDateTime::now_utc().unix_timestamp()) / 86_400;
     if days < WARNING_DAYS {
-        tracing::warn!(%identity, days, "the certificate ends soon: renew it");
+        tracing::warn!(%identity, days, "the certificate expires soon: renew it");
     }
     Ok((identity, begins_unix_s, ends_unix_s))
 }
@@ -364,7 +364,7 @@ impl Engines {
             .iter()
             .find(|authority| enrol::fingerprint(authority) == *fingerprint);
         let named = named.ok_or_else(|| {
-            rustls::Error::General("another authority answers than the one that the token is from".to_owned())
+            rustls::Error::General("the server's CA is not the one that the token is from".to_owned())
         })?;
         let mut roots = RootCertStore::empty();
         roots.add(named.clone().into_owned())?;

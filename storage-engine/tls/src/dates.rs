@@ -18,8 +18,8 @@ pub(crate) fn dated(error: io::Error) -> io::Error {
         return error;
     };
     let (holds, end, now) = match problem {
-        CertificateError::ExpiredContext { time, not_after } => ("held until", not_after, time),
-        CertificateError::NotValidYetContext { time, not_before } => ("holds from", not_before, time),
+        CertificateError::ExpiredContext { time, not_after } => ("was valid until", not_after, time),
+        CertificateError::NotValidYetContext { time, not_before } => ("is valid from", not_before, time),
         _ => return error,
     };
     let [end, now] = [end, now].map(|time| time_of(i64::try_from(time.as_secs()).unwrap_or(i64::MAX)));
@@ -31,5 +31,5 @@ pub(crate) fn dated(error: io::Error) -> io::Error {
 pub(crate) fn own(current: &Current) -> String {
     let [begins, ends] = [current.begins_unix_s, current.ends_unix_s].map(time_of);
     let now = time_of(OffsetDateTime::now_utc().unix_timestamp());
-    format!("it holds from {begins} to {ends}, and this machine's clock says {now}: {REMEDY}")
+    format!("it is valid from {begins} to {ends}, and this machine's clock says {now}: {REMEDY}")
 }

@@ -57,7 +57,7 @@ pub struct JoinToken {
 
 /// Why a text is no token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("this is no token of `cairn authority token`: one begins with {PREFIX} and ends with an engine's address")]
+#[error("this is not a token from `cairn authority token`: one begins with {PREFIX} and ends with an engine's address")]
 pub struct NoToken;
 
 /// What somebody has who was enrolled: all as PEM.
@@ -202,13 +202,11 @@ impl Issuer {
             CertificateDer::from_pem_slice(authority.certificate().as_bytes()).map_err(io::Error::other)?;
         let mut secret = [0; SECRET_BYTES];
         let filled = SystemRandom::new().fill(&mut secret);
-        filled.map_err(|_| io::Error::other("this machine gives no random numbers"))?;
+        filled.map_err(|_| io::Error::other("cannot get random numbers from the system"))?;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, waiting| waiting.until > Instant::now());
         if waiting.len() >= TOKENS_MAX {
-            return Err(io::Error::other(format!(
-                "{TOKENS_MAX} tokens wait for their use already"
-            )));
+            return Err(io::Error::other(format!("{TOKENS_MAX} unused tokens exist already")));
         }
         let until = Instant::now() + valid;
         waiting.insert(hash(&secret), Waiting { identity, until });
@@ -246,7 +244,7 @@ impl Issuer {
         let answer = match self.certify(&question) {
             Ok(enrolled) => Answer::Enrolled(enrolled),
             Err(reason) => {
-                tracing::warn!(reason, "somebody with a token got no certificate");
+                tracing::warn!(reason, "a request with a token got no certificate");
                 Answer::Refused(reason)
             }
         };
@@ -262,7 +260,7 @@ impl Issuer {
         let identity = self.take(question)?;
         let certificate = authority.certify(&identity, DAYS, &[], &public_key);
         let certificate = certificate.map_err(|error| error.to_string())?;
-        tracing::info!(%identity, "somebody with a token has a certificate now");
+        tracing::info!(%identity, "issued a certificate for a token");
         Ok(Enrolled {
             certificate,
             key: String::new(),

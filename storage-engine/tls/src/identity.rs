@@ -75,8 +75,8 @@ pub struct Identity {
 pub enum IdentityError {
     /// The text is no identity.
     #[error(
-        "'{0}' names nobody: write CLUSTER/ROLE/NAME, with a role of engine, administrator, viewer, operator, csi-controller, csi-node or volume, and \
-         names of a-z, A-Z, 0-9, '.', '-' and '_'"
+        "'{0}' is not a valid identity: write CLUSTER/ROLE/NAME, with a role of engine, administrator, viewer, \
+         operator, csi-controller, csi-node or volume, and names of a-z, A-Z, 0-9, '.', '-' and '_'"
     )]
     Malformed(String),
     /// The certificate cannot be read.
@@ -84,7 +84,7 @@ pub enum IdentityError {
     Damaged(String),
     /// It has no URI of a cluster.
     #[error(
-        "the certificate names nobody: it needs one URI like spiffe://CLUSTER/administrator/NAME among its alternative names, and has {0}"
+        "the certificate has no identity: it needs one URI like spiffe://CLUSTER/administrator/NAME among its alternative names, and has {0}"
     )]
     Nobody(usize),
 }

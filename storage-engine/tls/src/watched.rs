@@ -59,7 +59,7 @@ impl<T> Watched<T> {
             Ok(value) => (self.value, self.stamps, self.refused) = (value, stamps, None),
             Err(error) => {
                 if self.refused.as_ref() != Some(&stamps) {
-                    tracing::error!(%error, "the new certificate cannot be used: the one before it stays");
+                    tracing::error!(%error, "the new certificate cannot be used: the previous one stays in use");
                 }
                 self.refused = Some(stamps);
             }

@@ -126,7 +126,7 @@ async fn whose_time_is_over_is_told_with_dates() {
     let (_, answer) = knock(Some(&late_engine), Some(alice), PlainFrom::Nobody).await;
     for said in [refusal.unwrap_err(), answer.unwrap_err()] {
         assert!(
-            said.contains("it held until 2") && said.contains("clock says 2"),
+            said.contains("it was valid until 2") && said.contains("clock says 2"),
             "{said}"
         );
     }
@@ -255,7 +255,7 @@ async fn a_token_s_secret_is_told_to_nobody_but_its_authority() {
     let (issuer, _) = issuing(&others, &other, &other_key).await;
     let token = issuer.token(ALICE.parse().unwrap(), &address, MINUTE).unwrap();
     let error = token.redeem(None, MINUTE).await.err().unwrap().to_string();
-    assert!(error.contains("another authority answers"), "{error}");
+    assert!(error.contains("the server's CA is not the one"), "{error}");
     for text in ["", "cairn1.x.y", "cairn1.eA.eA@a:1", "cairn2.a.b@a:1"] {
         assert!(text.parse::<JoinToken>().is_err(), "{text}");
     }
