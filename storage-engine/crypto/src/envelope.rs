@@ -39,7 +39,7 @@ pub struct Owner {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EnvelopeError {
     /// Not an envelope.
-    #[error("what the key service unwrapped is no data key of Cairn")]
+    #[error("what the key service unwrapped is not a Cairn data key")]
     Malformed,
     /// Of another volume or cluster.
     #[error("the wrapped key is that of volume {} of cluster {}, not of volume {} of cluster {}",

@@ -334,7 +334,7 @@ pub enum ChooseError {
     #[error("one copy of the superblock is of a newer format ({0}): use the newer build")]
     Newer(FormatError),
     /// Both copies are valid, but of different disks: the device was cut from, or joined with, another.
-    #[error("the two copies of the superblock name different disks, {first} and {second}: format the disk anew")]
+    #[error("the two copies of the superblock name different disks, {first} and {second}: reformat the disk")]
     Different {
         /// The disk that the first copy names.
         first: DiskId,

@@ -366,7 +366,7 @@ impl Disk {
         Err(DiskError::Size {
             path: self.path.clone(),
             reason: format!(
-                "it needs {} more, and its filesystem has {} free: make room, or shorten the file",
+                "it needs {} more, and its filesystem has {} free: free up space, or shorten the file",
                 ByteSize(missing + SPARE_BYTES),
                 ByteSize(free)
             ),

@@ -32,7 +32,7 @@ pub(crate) fn open_exclusively(path: &Path, create: bool) -> Result<File, DiskEr
                 return Err(DiskError::InUse { path, holder });
             }
             if !std::mem::replace(&mut is_told, true) {
-                tracing::info!(path = %path.display(), "waiting for what a process that has ended was still doing with the disk");
+                tracing::info!(path = %path.display(), "waiting for the outstanding disk I/O of a process that has ended");
             }
         }
         std::thread::sleep(LOCK_PERIOD);

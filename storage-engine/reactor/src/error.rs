@@ -236,7 +236,7 @@ pub enum DiskError {
     },
     /// A place where no block of the log is.
     #[error(
-        "byte {offset} of disk {path} is no block of its log: those are the multiples of 4096 from {first} to below {end}"
+        "byte {offset} of disk {path} is not a block of its log: those are the multiples of 4096 from {first} to below {end}"
     )]
     NotInLog {
         /// The disk.

@@ -184,7 +184,7 @@ impl Inbounds {
             match end {
                 End::Closed(reason) => tracing::debug!(peer = %link.frames.from, reason, "an incoming link ended"),
                 End::Garbage(error) => tracing::warn!(
-                    peer = %link.frames.from, %error, "a peer sent what is no frame of this protocol; its connection is closed"
+                    peer = %link.frames.from, %error, "a peer sent an invalid frame; its connection is closed"
                 ),
             }
         }

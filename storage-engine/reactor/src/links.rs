@@ -378,7 +378,7 @@ impl Link {
         if let Err(error) = self.channel.stand(bytes_max) {
             return self.fail(context, &error.to_string());
         }
-        tracing::info!(peer = %self.peer, address = %self.address, "the link to a peer stands");
+        tracing::info!(peer = %self.peer, address = %self.address, "the link to a peer is established");
         self.state = State::Up {
             serial,
             file,
@@ -409,7 +409,7 @@ impl Link {
     /// Encodes and sends the next frame: as many messages as its bounds allow.
     fn send_frame(&mut self, context: &mut Context) {
         if self.channel.is_worn() {
-            self.fail(context, "its keys have encrypted as much as they may: it is made anew");
+            self.fail(context, "its keys have reached their usage limit: reconnecting");
             self.state = State::Waiting { until: context.now };
             return;
         }

@@ -159,7 +159,7 @@ impl Opener {
         let [kind, _, _, high, low] = *header;
         let length = usize::from(u16::from_be_bytes([high, low]));
         if ContentType::from(kind) != ContentType::ApplicationData || length > RECORD_BYTES_MAX + EXPANSION_BYTES_MAX {
-            return Err(io::Error::other("the peer sent what is no record of TLS 1.3"));
+            return Err(io::Error::other("the peer sent an invalid TLS 1.3 record"));
         }
         let Some(body) = rest.get_mut(..length) else {
             return Ok(false);

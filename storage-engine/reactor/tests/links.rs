@@ -378,10 +378,7 @@ fn garbage_from_a_peer_closes_its_link_only_and_names_peer_and_field() {
         until("the log names the peer", || lines().contains(&peer.to_string()));
         let lines = lines();
         let line = lines.lines().find(|line| line.contains(&peer.to_string())).unwrap();
-        assert!(
-            line.contains("no frame of this protocol") && line.contains(word),
-            "{line}"
-        );
+        assert!(line.contains("an invalid frame") && line.contains(word), "{line}");
     }
     good_near.write_all(&valid).unwrap();
     next(

@@ -205,8 +205,8 @@ fn what_cannot_be_read_is_not_taken_for_the_end_of_the_log() -> Result<()> {
         ensure!(cleared.code == Some(0), "{}", cleared.text());
         for (byte, code, words) in [
             (SEGMENTS[2], 6, "can be read: it is left as it is"),
-            (SEGMENTS[0] + 1, 2, "is no block of its log"),
-            (0, 2, "is no block of its log"),
+            (SEGMENTS[0] + 1, 2, "is not a block of its log"),
+            (0, 2, "is not a block of its log"),
         ] {
             let ran = clear(byte)?;
             ensure!(

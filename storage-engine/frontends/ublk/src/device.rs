@@ -190,7 +190,7 @@ fn recover(control: &mut Control, id: u32) -> io::Result<()> {
         let is_waiting = control.info(id)?.state == state::QUIESCED;
         let begun = match is_waiting {
             true => control.start_recovery(id),
-            false => Err(io::Error::other("somebody serves the device still")),
+            false => Err(io::Error::other("another process still serves the device")),
         };
         match begun {
             Err(_) if Instant::now() < deadline => sleep(PAUSE),
