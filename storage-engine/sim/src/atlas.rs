@@ -1,26 +1,25 @@
-//! The fault atlas: which disk may be damaged for good, and when a node with a damaged disk may lose power, so that whatever
-//! is lost in the end was lost by Cairn.
+//! The fault atlas: limits permanent disk damage to what Cairn must survive, so that any data loss in a run is a bug.
+//!
+//! It decides which disk may be damaged, and when a replica may be replaced.
 //!
 //! # What must remain
-//! Of every acknowledged block a good copy that a repair can reach, and a majority of logs in which no acknowledged entry
-//! is missing. An acknowledged entry is in the logs of some majority of the volume's members, no matter of which. So the
-//! damage of fewer than half of them leaves one good copy at least:
-//! - **Few at a time.** Fewer than half of the members of any volume are damaged at once: one of three, two of five, none of
-//!   one. The next one only when an earlier one has been replaced: by then its successor was promoted, by a majority of those
-//!   who stay, and what it does not hold yet it can fetch from them.
-//! - **None while one is replaced.** Between the removal of one replica and the promotion of the next there is one voter
-//!   less, and all those who stay may be needed. Only the one who leaves may be damaged then.
-//! - **Nobody counts on the damaged.** The majority that heals is chosen among the sound. A damaged replica may be the only
-//!   other one to hold a block; if the sound one is away for good, nobody has it.
-//! - **Damage is detectable.** A frame that nothing vouches for yet cannot be told from a torn one (docs/internals/recovery-table.md).
-//!   A replica that loses such a frame and restarts votes without knowing what it promised, and with a lagging peer it makes
-//!   a majority that never heard of an acknowledged write. So rot hits only what later frames vouch for
-//!   ([`WRITES_TO_VOUCH`]), and after a disk has lied its node keeps its power until a frame is on the disk that was
-//!   composed after the lie was believed.
+//! Every acknowledged block needs a good copy that a repair can reach, and every volume a quorum of logs that have lost no acknowledged
+//! entry. Such an entry is in the logs of some quorum, so damage to a minority of the members leaves at least one good copy.
+//! - **Only a minority is damaged.** That is one member of three, two of five, and none of one. Another may follow only when an earlier
+//!   one has been replaced. By then a quorum of the remaining members has promoted its successor, which can fetch what it lacks from them.
+//! - **No damage during a replacement.** Between the removal of one replica and the promotion of the next there is one voter less, and
+//!   all remaining ones may be needed. Only the departing replica may be damaged then.
+//! - **Liveness never depends on a damaged disk.** The quorum that heals is chosen among the undamaged nodes. A damaged replica may be
+//!   the only other one with a block, which is unavailable for as long as the undamaged one is offline.
+//! - **Damage is detectable.** Corruption of a frame that nothing vouches for yet looks like a torn write
+//!   (`docs/internals/recovery-table.md`). A replica that loses such a frame and restarts votes without knowing what it promised. With a
+//!   lagging peer it can then form a quorum that lacks an acknowledged write. So bit rot hits only what later frames vouch for
+//!   ([`WRITES_TO_VOUCH`]). After a lost or misdirected write, the node does not crash until a frame is durable that was composed after
+//!   that write was acknowledged.
 //!
-//! # What needs no permission
-//! Crashes of any number of nodes, with what was in flight torn: that is what the log is for. Reads that fail for a while,
-//! and writes that fail and say so.
+//! # Faults that are not restricted
+//! Any number of nodes may crash and tear their writes in flight: the log exists for that. Transient read errors and reported write
+//! errors are not restricted either.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Many seeds, one after the other, on a few threads: what was injected, what was covered, what failed.
+//! Runs many seeds on a few threads, and sums up the injected faults, the coverage and the failures.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,6 @@
-//! What a run checks, and how a violation is told apart from others: the first word of its message.
+//! The kinds of invariant that a run checks, and the conversion of a panic into a violation.
+//!
+//! A violation is classified by the tag that begins its message, such as `[durable]`, or else by the source file that panicked.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,5 +1,6 @@
-//! A whole cluster in one thread from a seed: real cores over simulated disks, network and clocks, and the checks of what
-//! clients were told. See [`cluster`] for what is simulated and [`cairn_history`] for what is checked.
+//! Deterministic simulation testing: a whole cluster of real cores in one thread, driven by a seed.
+//!
+//! Disks, network and clocks are simulated ([`cluster`]), and the replies to clients are checked for consistency ([`cairn_history`]).
 #![forbid(unsafe_code)]
 #![allow(
     clippy::unwrap_used,

@@ -1,5 +1,4 @@
-//! Clusters whose every core has the same seeded fault: what the checks are tested with. Without the feature `mutations`
-//! there is only the sound one.
+//! Mutation testing: gives every core of a cluster the same deliberate bug. Without the feature `mutations`, cores are never mutated.
 
 use bytes::Bytes;
 use cairn_core::Core;

@@ -1,9 +1,9 @@
-//! Simulated links: one per ordered pair of cores, as a TCP connection that its first end dials and only sends on.
+//! Simulated links: one per ordered pair of cores, modelled as a TCP connection on which only the dialling end sends.
 //!
-//! A message leaves the core into the driver's queue (bounded by the core), from there into the socket (bounded here),
-//! and arrives in order after a seeded delay. A blocked link (a partition, one way or both) holds what is in the socket;
-//! after a while the connection breaks: what was sent is lost, but for a prefix that may already be in the receiver's
-//! buffers and arrives late, even behind what a newer connection carries. A receiver that is paused stops draining.
+//! A message passes through the driver's queue (bounded by the core) and the socket (bounded here), and arrives in order after a random
+//! delay. A blocked link (a one-way or two-way partition) retains the socket's contents, and its connection breaks after a while. Those
+//! messages are then lost, except for a prefix that may already be in the receiver's buffers. That prefix arrives late, even after
+//! messages of a newer connection. A paused receiver stops draining its socket.
 
 use std::collections::VecDeque;
 

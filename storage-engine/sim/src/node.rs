@@ -1,4 +1,4 @@
-//! A simulated engine: a core, its disk, its clock, and what its driver holds.
+//! A simulated engine: a core, its disk, its clock and its driver's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The rows of the recovery table (`docs/internals/recovery-table.md`) that decided recoveries: how many recoveries met each.
+//! Coverage of the recovery table (`docs/internals/recovery-table.md`): counts the recoveries that each row decided.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Makes a failing scenario smaller while it still fails in the same way.
+//! Shrinks a failing scenario by delta debugging (Zeller and Hildebrandt, 2002), as long as it fails in the same way.
 //!
-//! Faults are taken away first, in halves, then quarters, and so on (delta debugging: Zeller and Hildebrandt, 2002); then
-//! clients and volumes, then time. What is tried is bounded, not what is found: a smaller scenario is always one that failed.
+//! Faults are removed first: in halves, then in quarters, and so on. Volumes, clients and time follow, and then unusual latencies and
+//! settings. The number of attempts is bounded, so the result may not be minimal, but it is always a scenario that failed.
 
 use crate::check::{Check, Violation};
 use crate::run::{Watch, run};

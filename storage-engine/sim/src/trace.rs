@@ -1,5 +1,6 @@
-//! A digest of everything that a run's cores asked for, in order: two runs of one seed must have the same. And, when asked
-//! for, a line of text for each.
+//! A digest of all effects of a run's cores, in order, to check determinism: two runs of one seed must have the same digest.
+//!
+//! On request, the effects are also printed, one per line.
 
 use std::fmt::{Arguments, Write};
 

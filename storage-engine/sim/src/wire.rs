@@ -1,4 +1,4 @@
-//! Messages to bytes and back, through the real codecs: what crosses a simulated link is what would cross a real one.
+//! Encodes and decodes messages with the real codecs, so that a simulated link carries the same bytes as a real one.
 
 use bytes::Bytes;
 use cairn_format::error::FormatError;

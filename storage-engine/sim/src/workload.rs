@@ -1,4 +1,4 @@
-//! Clients that read and write a volume at random through several gateways, and check all they are told.
+//! The random workload: clients that read and write a volume through several gateways, and check every reply.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! A few seeds of the simulator, and the scenarios that once failed.
+//! Runs a few seeds of the simulator, and the seeds and scenarios that once failed, as regression tests.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,6 +1,7 @@
-//! What the checkpoints on a disk say, read from the disk alone, and what must hold because of it: a segment is begun anew only if
-//! the last durable checkpoint says that nothing is in it. Else that checkpoint, or the log behind it, would name what
-//! is being overwritten, and a crash would bring it back.
+//! Checks that a segment is reused only if the last durable checkpoint lists it as free.
+//!
+//! The check runs at the first write to a segment, and reads the checkpoint from the disk alone; disks with injected damage are exempt.
+//! If it did not hold, recovery after a crash would follow that checkpoint, or the log after it, to overwritten data.
 
 use std::ops::AddAssign;
 

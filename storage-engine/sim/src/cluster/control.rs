@@ -1,4 +1,4 @@
-//! What a control plane and frontends do with the cluster, and what is compared when it is quiet.
+//! Drives the cluster as a control plane and frontends do, and compares the replicas once it is quiescent.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `cairn disk export` reads a disk by rules of its own. What it finds must be what the disk's core has, or it must say that it is not.
+//! Differential test of `cairn disk export`, which has its own reader: it must find what the disk's core has, or report the damage.
 
 use std::collections::BTreeMap;
 

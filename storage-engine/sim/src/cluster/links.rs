@@ -1,4 +1,4 @@
-//! The cluster's network: sending, arriving, breaking, partitions.
+//! The cluster's network: message delivery, broken connections and partitions.
 
 use cairn_api::ids::DiskId;
 use cairn_core::event::Event;

@@ -1,8 +1,9 @@
-//! A cluster of real cores over simulated disks, links and clocks, in one thread and from one seed.
+//! A discrete-event simulation of a cluster: real cores over simulated disks, links and clocks, in one thread and from one seed.
 //!
-//! Simulated: delays of disks and links, pauses, crashes that keep any subset of the sectors in flight, restarts,
-//! partitions one way and both, connections that break and lose or delay what they carried, clocks that drift.
-//! Not simulated here: bit rot beyond single flips, misdirected writes, disks that lie about durability, more members.
+//! It simulates disk and link latency, pauses, restarts, clock drift, and crashes that keep any subset of the sectors in flight.
+//! Partitions are one-way or two-way, and a connection that breaks loses or delays its messages. [`crate::disk`] has the disk faults.
+//!
+//! The cluster injects no faults itself: a test or [`crate::run`] does.
 
 mod checkpoints;
 mod control;

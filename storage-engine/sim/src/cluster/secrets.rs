@@ -1,9 +1,8 @@
-//! Encrypted volumes: their keys, and the search for what their clients have written in everything that leaves a core.
+//! Encrypted volumes: their keys, and a check that no plaintext leaves a core.
 //!
-//! A client's sector begins with a stamp that tells whose it is, followed by words that rise by one
-//! ([`cairn_history::content`]). No write to a disk and no message may contain the first three words of a sector of an
-//! encrypted volume, at whatever byte they begin. That the search finds them where they are is shown by a seeded fault, and by
-//! a test with a volume that is not encrypted.
+//! A client's sector begins with a stamp that identifies its volume, followed by words that increase by one
+//! ([`cairn_history::content`]). No disk write and no message may contain the first three words of an encrypted volume's sector, at any
+//! byte offset. A mutation, and a test with an unencrypted volume, show that the search does find plaintext.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! What the command takes.
+//! The simulator's command line.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `--control-plane`: seeds of clusters that the real catalogue and planner run, and the hunt for mistakes seeded into those.
+//! `--control-plane`: runs seeds with the real catalogue and planner, and the mutation tests of those.
 
 use std::time::Instant;
 

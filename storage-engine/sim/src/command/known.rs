@@ -1,5 +1,6 @@
-//! Seeds that have caught seeded faults: where a hunt begins, not what it relies on. A change of what is drawn makes them
-//! stale, and the hunt goes on from its first seed.
+//! The seeds that last caught each mutation, and scenarios written for the mutations that few seeds catch.
+//!
+//! The seeds only shorten the search. A change to scenario generation makes them stale, and the search then continues from its first seed.
 
 use cairn_core::mutation::Mutation;
 use cairn_sim::scenario::Scenario;

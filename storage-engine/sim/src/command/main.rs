@@ -1,4 +1,4 @@
-//! The simulator as a command: many seeds, one seed, or a scenario from a file. `cargo xtask sim` builds and runs it.
+//! The simulator's command: runs many seeds, one seed, or a scenario from a file. `cargo xtask sim` builds and runs it.
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "the output of this command is its purpose")]
 

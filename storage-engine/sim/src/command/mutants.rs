@@ -1,6 +1,6 @@
-//! The checks tested: each seeded fault of the core must be caught within so many seeds.
+//! Mutation testing of the checks: each deliberate bug in the core must be caught within a given number of seeds.
 //!
-//! A fault that is not caught is a hole in the checks or in the scenarios, and is closed there.
+//! A surviving mutant shows a gap in the checks or in the scenarios, and is fixed there.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

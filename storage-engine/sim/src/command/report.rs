@@ -1,4 +1,4 @@
-//! What is shown while seeds run, and after.
+//! Prints the progress while seeds run, and the summary and failures afterwards.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

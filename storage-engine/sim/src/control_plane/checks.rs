@@ -1,4 +1,4 @@
-//! What must hold of a cluster that runs itself, judged by what cores and machines are, not by what the catalogue says of them.
+//! The control plane's safety and liveness checks. They rely on the real state of cores and machines, not on the catalogue's view of it.
 
 use std::collections::BTreeSet;
 

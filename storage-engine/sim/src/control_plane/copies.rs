@@ -1,4 +1,4 @@
-//! How the catalogue gets from engine to engine, also across a salvage of the meta group.
+//! Propagation of the catalogue between engines, also across a salvage of the meta group.
 
 use std::rc::Rc;
 

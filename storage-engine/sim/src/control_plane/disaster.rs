@@ -1,8 +1,8 @@
-//! The meta group loses its quorum and is salvaged, as the manual says, and what was taken for lost returns.
+//! Disaster recovery: the meta group loses its quorum and is salvaged as the manual describes, and then the lost nodes return.
 //!
-//! The survivors may have been offline for a while before, and may have lost their copies of the catalogue. The others lose power, or
-//! are only cut off and go on as a cluster of their own. Some never return. Two salvages that know nothing of each other are not
-//! simulated: they stay apart for good.
+//! The survivors may have been offline for a while, and may have lost their copies of the catalogue. The other nodes either lose power, or
+//! are only partitioned and continue as a separate cluster (split brain). Some never return. Two independent salvages are not simulated:
+//! their clusters never merge.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! People take disks out, and put them into another pool. The default pool gets another machine, or its disk back.
+//! An administrator removes a disk or moves it to another pool. The default pool then gets a new machine, or the disk back.
 
 use cairn_catalogue::PlacementCommand;
 use cairn_catalogue::names::DEFAULT_POOL;

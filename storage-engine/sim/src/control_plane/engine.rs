@@ -1,4 +1,4 @@
-//! What stands for the daemon. It decides nothing.
+//! A stand-in for the engine daemon: it passes facts to the real decision functions, and executes their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -1,4 +1,6 @@
-//! What happens to a cluster. Any number of machines may be away at a time; one is lost for good only if every group can bear that.
+//! Random events: failures, partitions and administrators' requests.
+//!
+//! Any number of machines may be offline at once. One is lost permanently only if every group can tolerate that.
 
 use std::rc::Rc;
 

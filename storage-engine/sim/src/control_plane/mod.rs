@@ -1,16 +1,18 @@
-//! Clusters that run themselves: the real catalogue in a real meta group, with the real vote, planner, permits, steps and duties, on real cores.
+//! Simulation of the control plane: the real catalogue in a real meta group, on real cores.
 //!
-//! | file | what |
+//! The failure vote, the planner, drain approvals, membership steps and disks' duties are the real ones too.
+//!
+//! | file | content |
 //! |---|---|
-//! | `engine` | what stands for the daemon: it hands facts to those decisions, and carries out what they say |
-//! | `copies` | how the catalogue gets from engine to engine |
-//! | `events` | what happens: machines and disks fail and return, the network splits, people drain, retire, create and move |
-//! | `disks` | disks are taken out, and put into another pool |
-//! | `disaster` | the meta group loses its quorum and is salvaged, and its old members return |
-//! | `checks` | what must hold meanwhile, and in the end |
+//! | `engine` | a stand-in for the daemon, which passes facts to those decisions and executes the results |
+//! | `copies` | propagation of the catalogue between engines |
+//! | `events` | machine and disk failures, partitions, drains, retirements, and the creation and moves of volumes |
+//! | `disks` | disk removal, and moves to another pool |
+//! | `disaster` | quorum loss and salvage of the meta group, and the return of its old members |
+//! | `checks` | the invariants during a run and at its end |
 //!
-//! Not simulated: gRPC and the daemon's tasks. A call between engines is answered at once or not at all, but what it proposes may be late,
-//! and copies of the catalogue may be old. Each node has one disk.
+//! gRPC and the daemon's tasks are not simulated. A call between engines is answered at once or not at all, but its proposal may be
+//! delayed, and copies of the catalogue may be stale. Each node has one disk.
 
 mod checks;
 mod copies;

@@ -1,22 +1,21 @@
-//! A simulated disk: what was written and completed is durable; a power cut keeps any subset of the 512-byte sectors of
-//! what was in flight.
+//! A simulated disk: a completed write is durable, and a power failure keeps any subset of the 512-byte sectors in flight.
 //!
-//! # What it does when told to
-//! - **Write errors**: the next write fails, and any subset of its sectors is on the media, as after a power cut.
+//! # Faults on request
+//! - **Write errors**: the next write fails, and any subset of its sectors is on the media, as after a power failure.
 //! - **Torn sectors**: a block that was being written for the first time when the power failed may be unreadable.
-//! - **Read errors**: reads fail, some or all, for as long as they are asked to; a sector that cannot be read fails every
-//!   read that touches it until it is written again.
-//! - **Bit rot**: a bit of what is stored changes.
-//! - **Late writes**: what was in flight when the power failed gets to the media when the node is back, unless something
-//!   was written there since.
-//! - **Loss of its end**: it is shorter than it was.
-//! - **Lies**: a write is acknowledged, and is nowhere (phantom) or somewhere else (misdirected).
+//! - **Read errors**: some or all reads fail for a while. A bad sector fails every read that touches it until it is rewritten.
+//! - **Misreads**: a read returns a flipped bit, although the stored data is intact.
+//! - **Bit rot**: a stored bit flips.
+//! - **Delayed writes**: a write that was in flight when the power failed reaches the media after the restart, unless its location was
+//!   written since.
+//! - **Truncation**: the disk becomes shorter.
+//! - **Lost and misdirected writes** (*lies*): a write is acknowledged, but stored nowhere (*phantom*) or at another location.
 //!
-//! # What a fault may not be
-//! Nothing here tears below 512 bytes or reorders what was acknowledged one after the other: a completed write (the engine
-//! writes with `RWF_DSYNC`) stays, unless the disk is told to lie.
+//! # Limits of the fault model
+//! Nothing tears within a sector, and writes that were acknowledged in sequence are never reordered. The engine writes with `RWF_DSYNC`,
+//! so a completed write persists unless the disk is told to lie.
 //!
-//! Pages are kept as slices of the buffers that were written: storing a write copies nothing.
+//! Pages are kept as slices of the written buffers, so storing a write copies nothing.
 
 mod stamps;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Which stamps were ever made durable: a bit each, in chunks, because stamps of one volume rise.
+//! The set of stamps that ever became durable. It is a bitmap in chunks, because the stamps of one volume are consecutive.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What the disk does when it is told to, alone.
+//! Unit tests of the simulated disk's faults.
 
 use super::*;
 

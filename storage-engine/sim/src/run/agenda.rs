@@ -1,4 +1,4 @@
-//! What a run itself has planned: faults, their ends, and what its users do next.
+//! A run's event queue: faults, their ends, and the next actions of clients and the control plane.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -1,4 +1,4 @@
-//! Commands to a node that may die, or be too slow, before it answers.
+//! Commands with a timeout, for nodes that may crash or stall before they reply.
 
 use std::time::Duration;
 

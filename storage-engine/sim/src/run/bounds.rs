@@ -1,4 +1,4 @@
-//! What a core may hold, at most.
+//! Checks that queues stay bounded: writes in flight, pending events, and bytes queued for each link.
 
 use cairn_core::WRITE_BACKS_MAX;
 use cairn_core::log::FRAMES_IN_FLIGHT_MAX;

@@ -1,4 +1,4 @@
-//! The end of a run: a majority heals and must serve, then everything heals and must be as the history says.
+//! The end of a run: a quorum heals and must serve (liveness), then everything heals and must match the history (safety).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

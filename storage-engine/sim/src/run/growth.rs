@@ -1,8 +1,8 @@
-//! The control plane's part in the growth of a volume and in what else of it changes: every gateway is told of the new size
-//! at once, as from the catalogue, and whoever leads is asked for it, again and again, until it is applied somewhere.
+//! The control plane's part in volume expansion, and in changes of I/O limits.
 //!
-//! Clients ask for what is new from that moment on. What they write and read there is checked like everything else, and
-//! that they are refused anything is a violation.
+//! Every running gateway is told the new size and limits at once, as if by the catalogue. The leader is then asked to resize, repeatedly,
+//! until some replica has applied the size. Clients use the new range from the start. Their reads and writes there are checked like all
+//! others, and rejecting them as out of range is a violation.
 
 use std::time::Duration;
 

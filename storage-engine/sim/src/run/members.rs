@@ -1,9 +1,8 @@
-//! The control plane's part in a change of members: one replica after the other is replaced, step by step, by whatever
-//! leader there is, no matter what else happens.
+//! The control plane's part in membership changes: replaces a volume's replicas one at a time, through any leader and under faults.
 //!
-//! A volume's members as its users know them ([`ScenarioRun::members`]) change when the new replica is a voter. Until then a
-//! majority of any configuration on the way is found among those who stay and, where one voter more counts for a while, the one
-//! who leaves ([`ScenarioRun::needed`]).
+//! The members that clients know ([`ScenarioRun::members`]) change once the new replica is a voter. Until then, [`ScenarioRun::needed`]
+//! gives the nodes that form a quorum in every intermediate configuration. They are chosen among the remaining members, and also the
+//! departing one if the group temporarily has an extra voter. A volume with one replica needs both the old and the new node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

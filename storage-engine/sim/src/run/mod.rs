@@ -1,12 +1,13 @@
-//! Carries out a scenario: a cluster, its users, the faults as they come, and the checks.
+//! Runs a scenario: a cluster, its clients, the fault injection and the checks.
 //!
-//! # The course of a run
-//! 1. The volumes are made, and lead.
-//! 2. Clients read and write; faults come and go. Every reply is checked against what it can be.
-//! 3. A majority heals, and every other fault stays for good: the volumes must serve again within
-//!    [`finish::SERVES_WITHIN`].
-//! 4. Everything heals: whatever was asked for ends, the replicas become equal, block for block, and hold what the
-//!    history says; then all lose power, and what fresh cores make of the disks is the same again.
+//! # Phases
+//! 1. The volumes are created and elect leaders.
+//! 2. Clients read and write while faults come and go. Every reply is checked against the history.
+//! 3. A quorum heals while all other faults persist. The volumes must serve again within [`finish::SERVES_WITHIN`]. If one cannot
+//!    because a disk that its quorum needs is full, the run ends here without a violation.
+//! 4. Everything heals. All requests must complete, and the replicas must become identical and match the history.
+//! 5. All nodes lose power, except those with a lost write that is not yet detectable. Recovery must produce the same state.
+//! 6. Two short tests run on clusters of their own: `pages` and `salvage`.
 
 mod agenda;
 mod asking;

@@ -1,6 +1,6 @@
-//! The power fails during a write of several entries. What is left of it begins and ends at multiples of 1 MiB, so no aligned page is halved.
+//! Checks that a power failure tears a write of several entries only at multiples of 1 MiB, so that no aligned page is torn.
 //!
-//! The volumes of scenarios are too small for such writes: this has a cluster of its own.
+//! The scenarios' requests are too small for that, so this check has its own cluster.
 
 use std::time::Duration;
 

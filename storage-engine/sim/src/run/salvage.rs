@@ -1,8 +1,8 @@
-//! A volume loses its quorum under load and is salvaged, on a small cluster of its own beside each scenario.
+//! Salvage of a volume that loses its quorum under load. It runs after each scenario, on a small cluster of its own.
 //!
-//! The writer numbers its writes, one at a time and each to the next of a few blocks, so a volume's contents name the last write that
-//! it has. The survivor may have fallen behind, and missed a change of members. It may lose power during the salvage. Then new
-//! replicas join, and the old ones return as a quorum of their own, with their old client.
+//! The writer sends numbered writes one at a time, round robin over a few blocks, so the content identifies the last write that the
+//! volume has. The survivor may lag and may have missed a membership change. It may also lose power during the salvage. Afterwards the
+//! old client must be fenced, the old replicas return as a quorum of their own (split brain), and new replicas join the survivor.
 
 use std::time::Duration;
 

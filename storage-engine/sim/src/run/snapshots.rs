@@ -1,8 +1,8 @@
-//! Snapshots of the volumes: made, read and deleted, no matter what else happens, and checked against the history.
+//! The snapshot workload: creates, reads and deletes snapshots under faults, and checks them against the history.
 //!
-//! The control plane's part is played as an engine does it: whoever seems to lead is asked, and asked again until there is an
-//! answer. What a snapshot shows must be the state of the volume at one moment between the first request and that answer
-//! ([`cairn_history::register`]), the same for ever, through any node, on any replica.
+//! Like an engine, it sends each request to the apparent leader and retries until it succeeds. A snapshot must show the volume's state at
+//! one instant between the first request and that reply ([`cairn_history::register`]). It must never change, and must be the same through
+//! every node and on every replica.
 
 use std::time::Duration;
 

@@ -1,11 +1,10 @@
-//! Snapshots of several volumes at one instant, made as an engine makes them, no matter what else happens.
+//! The group snapshot workload: takes crash-consistent snapshots of several volumes under faults, as an engine does.
 //!
-//! The coordinator has the leaders hold their writes, and asks for the snapshots when all of them do. That moment is the instant:
-//! **each** snapshot must show the state that its volume was in just then, which says more than that they fit each other. What
-//! was acknowledged before is in it, and what begins later is not, however late the snapshot is made. Then they are kept, read
-//! and deleted like all others ([`super::snapshots`]).
+//! The coordinator has the leaders quiesce writes (a *hold*), and requests the snapshots once all have confirmed. **Each** snapshot must
+//! show its volume's state at that instant, which is stronger than mutual consistency. It contains every write acknowledged before, and
+//! none that began later, however late it is taken. The snapshots are then kept, read and deleted like others ([`super::snapshots`]).
 //!
-//! An attempt of which anything fails is given up as a whole, and its snapshots are deleted, whether they were made or not.
+//! If any step fails, the whole attempt is aborted, and its snapshots are deleted whether or not they were created.
 
 use cairn_api::ids::SnapshotId;
 use cairn_core::event::{Command, HOLD_TIME_MAX, HoldRequest, HoldStep};

@@ -1,4 +1,4 @@
-//! The users of the volumes: clients that come back after whatever happened to them, somewhere.
+//! The clients of a scenario's volumes. After a crash, a rejection or a move they reconnect, possibly on another node.
 
 use std::ops::Range;
 

@@ -1,8 +1,7 @@
-//! Scenarios from seeds.
+//! Generates a scenario from a seed, by swarm testing (Groce et al., 2012).
 //!
-//! Each seed draws first *which* faults it may have and how often, then the faults themselves (swarm testing: Groce et al.,
-//! 2012). A run with everything at once hides what only shows when something is absent: a cluster that is crashed all the
-//! time never gets far enough to be confused by anything else.
+//! Each seed first chooses *which* kinds of fault it may have and how often, and then the faults themselves. Enabling everything at once
+//! would hide the bugs that need some fault to be absent: a cluster that crashes constantly never gets far enough to meet them.
 
 use cairn_history::rng::Rng;
 

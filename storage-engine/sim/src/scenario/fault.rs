@@ -1,4 +1,4 @@
-//! The faults, each with what it needs to be injected again.
+//! The kinds of fault, each with the parameters that are needed to replay it.
 
 use serde::{Deserialize, Serialize};
 

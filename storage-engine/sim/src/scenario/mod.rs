@@ -1,8 +1,7 @@
-//! Everything about a run as plain data: what the cluster is made of, who uses it, and which faults come when.
+//! A scenario: the plain data that describes a run's cluster, its clients and its schedule of faults.
 //!
-//! A scenario is drawn from a seed ([`Scenario::draw`]), written down when it fails, and made smaller by taking things
-//! away ([`crate::shrink`]). Nothing else decides what is injected; what is left to the seed is what no shrinking needs to
-//! see: latencies, and what the clients ask for.
+//! It is generated from a seed ([`Scenario::draw`]), and is minimised ([`crate::shrink`]) and printed when it fails. It alone decides
+//! which faults are scheduled. Details that shrinking need not see, such as latencies and the clients' requests, are left to the seed.
 
 mod draw;
 mod fault;

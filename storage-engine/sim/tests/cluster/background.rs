@@ -1,4 +1,4 @@
-//! Background reads of a snapshot, as a backup makes them: what clients feel, which replica serves them, and what happens if it fails.
+//! Background reads of a snapshot, as for a backup: their impact on clients, which replica serves them, and failover.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A follower that was away comes back from the leader's log, also when the leader must read old entries from its disk.
+//! A follower that was offline catches up from the leader's log, also when the leader must read old entries from its disk.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A replica whose log ends before the leader's begins is given the state at a mark, and is then like any other.
+//! State transfer: a replica whose log ends before the leader's begins receives the state at a mark, and then replicates normally.
 
 use std::time::Duration;
 

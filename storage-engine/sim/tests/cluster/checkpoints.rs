@@ -1,4 +1,4 @@
-//! What a start makes of the last checkpoint, whole or damaged: the rows of the table of recovery that are about it.
+//! Recovery from an intact or corrupt checkpoint: the rows of the recovery table that concern checkpoints.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Clones: volumes that begin as a snapshot of another one, are written from the first moment on, and become whole.
+//! Clones: volumes that start as a snapshot of another one, are writable at once, and are flattened in the background.
 
 use std::time::Duration;
 

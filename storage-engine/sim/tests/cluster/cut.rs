@@ -1,4 +1,4 @@
-//! The meta group's log, cut: what the disk gets back, and what those are given who need what is gone.
+//! Compaction of the meta group's log: it frees disk space, and members that need discarded entries still catch up.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Damage stays small: a lost page costs one replica, and a damaged header of the log nothing if a running core finds it.
+//! Corruption is contained: a lost map page costs one replica, and a corrupt log header costs nothing if a running core finds it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The same seed gives the same effects, to the last bit.
+//! Determinism: the same seed gives the same digest of effects.
 
 use std::time::Duration;
 

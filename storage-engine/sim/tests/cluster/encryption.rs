@@ -1,4 +1,4 @@
-//! Encrypted volumes: what is written through one gateway is read through another, and is nowhere in between.
+//! Encrypted volumes: data written through one gateway is readable through another, and is never plaintext in between.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

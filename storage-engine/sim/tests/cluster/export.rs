@@ -1,4 +1,4 @@
-//! Reading a disk without its core: nothing that was acknowledged is missing, and damage is never silent.
+//! Exporting from a disk without its core: no acknowledged write is missing, and corruption is always reported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Crashes and stops under load: nothing acknowledged is lost, nobody is told an error, and service goes on.
+//! Failover under load: crashes and pauses lose no acknowledged write, clients get no error, and service continues.
 
 use std::time::Duration;
 

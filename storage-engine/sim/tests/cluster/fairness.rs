@@ -1,4 +1,4 @@
-//! Two volumes on one disk, one of which asks for far more than the other.
+//! Fair queueing between two volumes on one disk, one of which is a noisy neighbour.
 
 use std::collections::VecDeque;
 use std::time::Duration;

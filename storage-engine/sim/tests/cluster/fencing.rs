@@ -1,4 +1,4 @@
-//! Attachment epochs: who has lost the volume writes nothing any more, however late its requests arrive.
+//! Fencing by attachment epochs: a client that has lost the volume can no longer write, however late its requests arrive.
 
 use std::time::Duration;
 

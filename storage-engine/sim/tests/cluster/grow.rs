@@ -1,4 +1,4 @@
-//! Volumes that become larger while they are served.
+//! Online volume expansion.
 
 use std::time::Duration;
 

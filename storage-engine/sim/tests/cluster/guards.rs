@@ -1,4 +1,4 @@
-//! What later versions of the raft crate mended, guarded here for the version in use; and the meta group's commands.
+//! Regression tests for bugs that later versions of the raft crate fixed, and tests of the meta group's commands.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Disks that hang or are slow for good, and leaders that reach only some nodes: the volume goes on, and leadership comes to rest.
+//! Hung or permanently slow disks, and partial partitions: the volume stays available, and leadership stabilises.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a device does, against a model, without faults.
+//! Block device semantics, checked against a reference model.
 
 use std::time::Duration;
 

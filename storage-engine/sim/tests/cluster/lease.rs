@@ -1,4 +1,4 @@
-//! Reads under a lease are never stale: an old leader that is cut off, or stopped and woken, answers nothing old.
+//! Lease reads are never stale: a deposed leader that was partitioned or paused returns no old data.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Volumes with limits, in exact simulated time.
+//! IOPS and throughput limits, measured in exact simulated time.
 
 use std::time::Duration;
 

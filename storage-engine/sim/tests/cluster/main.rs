@@ -1,5 +1,6 @@
-//! Core on a deterministic cluster: whole volumes over simulated disks, links and clocks. See `cairn_sim::cluster` for what
-//! is simulated, and `cairn_history::register` for what is checked.
+//! Integration tests of the core on a deterministic cluster, with simulated disks, links and clocks.
+//!
+//! See `cairn_sim::cluster` for what is simulated, and `cairn_history::register` for what is checked.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! What clients read in many pieces is put in order on the disk, and stays what it was.
+//! Defragmentation: ranges that clients read in many fragments are rewritten sequentially, with their content unchanged.
 
 use std::time::Duration;
 

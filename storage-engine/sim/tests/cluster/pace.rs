@@ -1,4 +1,4 @@
-//! What clients feel while replicas are rebuilt, and how long that takes, on disks that move only so much.
+//! Rebuild throttling on disks with limited bandwidth: the impact on clients, and the duration of a rebuild.
 
 use std::time::Duration;
 

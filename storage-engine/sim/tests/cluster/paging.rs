@@ -1,4 +1,4 @@
-//! Maps that do not fit into their memory: what is not there is read back, whoever needs it.
+//! Paging of block maps that exceed their memory limit: evicted leaves are reloaded on demand.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

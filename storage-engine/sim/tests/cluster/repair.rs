@@ -1,4 +1,4 @@
-//! Blocks that a disk has lost come from a peer, and are written back.
+//! Read repair: corrupt or unreadable blocks are fetched from a peer and written back.
 
 use std::time::Duration;
 

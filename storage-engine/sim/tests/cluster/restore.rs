@@ -1,5 +1,7 @@
-//! A volume whose base is a backup. A client reads, writes and trims, workers bring the very blocks that it is changing, and replicas crash, are cut
-//! off, fall behind the log and page their maps. `CAIRN_RESTORE_SEEDS` asks for more seeds.
+//! Lazy restore of a volume whose base is a backup.
+//!
+//! A client reads, writes and trims while workers fetch the same blocks. Replicas crash, are partitioned, fall behind the log and page
+//! their maps. `CAIRN_RESTORE_SEEDS` sets the number of seeds.
 
 use std::ops::Range;
 use std::time::Duration;

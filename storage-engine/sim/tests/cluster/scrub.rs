@@ -1,4 +1,4 @@
-//! Disks that are read through for damage: what is covered, how fast, and what ends it.
+//! Scrubbing: its coverage, its rate, and what ends a pass.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Everything at once, at random, from many seeds. `CAIRN_SOAK_SEEDS=first..end` runs others than the usual ones.
+//! A soak test: random crashes, pauses, partitions, slow disks and detachments. `CAIRN_SOAK_SEEDS=first..end` selects other seeds.
 
 use std::time::Duration;
 

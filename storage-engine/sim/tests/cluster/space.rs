@@ -1,4 +1,4 @@
-//! Checkpoints and collection: what is overwritten and trimmed becomes room again, and a restart begins at the last checkpoint.
+//! Checkpoints and garbage collection: overwritten and trimmed space is reclaimed, and a restart begins at the last checkpoint.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! Snapshots of several volumes at one instant, while engines crash, stop and are cut off: what a client wrote to one volume
-//! after it was told that a write to another one is done is never shown without that.
+//! Group snapshots under crashes, pauses and partitions.
+//!
+//! They must preserve the order of dependent writes: if a write began after one to another volume was acknowledged, the snapshots never
+//! contain the later write without the earlier one.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Entries that stay uncommitted, on a disk that other volumes write to: they are kept, and the log is cut all the same.
+//! Long-uncommitted entries on a disk that other volumes write to: they are retained, and the disk's log is still truncated.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! Clones of the volumes: made of a snapshot, used and snapshotted while they become whole, and cloned again, no matter what
-//! else happens.
+//! The clone workload: clones snapshots under faults, and uses, snapshots and clones the clones while they are being flattened.
 //!
-//! A *family* is a snapshot of a volume and the clones that stand on it: one of the snapshot, and perhaps one of a snapshot of that
-//! clone. The control plane keeps the snapshot until all of them are whole; then it is deleted like any other. What a clone
-//! shows is held against a model of its own ([`model`]), which begins as the snapshot, or as the snapshot of the first clone.
+//! A *family* is a snapshot of a volume and the clones that depend on it: one of that snapshot, and possibly one of a snapshot of that
+//! clone. The snapshot is pinned until all of them are flattened (*whole* in the code), and is then deleted like any other. Each clone's
+//! content is checked against its own [`model`], which starts as the snapshot that it was cloned from.
 
 mod model;
 mod user;

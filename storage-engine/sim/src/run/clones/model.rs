@@ -1,7 +1,7 @@
-//! What each block of a clone may hold: as its snapshot shows it, or what its only user has written since.
+//! The reference model of a clone: each block has the snapshot's content, or what the clone's only client has written since.
 //!
-//! The user has one request under way at a time, of whole blocks. What it was told is done is what the block holds. What became of a
-//! request that it was told nothing of is not known: until the next one that is done, the block may hold either.
+//! The client has one request in flight at a time, of whole blocks. An acknowledged write determines a block's content. A write that
+//! failed or got no reply is indeterminate: until the next acknowledged one, the block may have either value.
 
 use std::ops::Range;
 

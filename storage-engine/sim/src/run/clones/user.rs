@@ -1,4 +1,4 @@
-//! The user of a clone: reads and writes it, one request after the other, takes snapshots of it and reads those.
+//! The client of a clone: reads and writes it at queue depth 1, takes snapshots of it, and reads those.
 
 use std::ops::Range;
 

@@ -1,5 +1,6 @@
-//! Faults that wait for their moment: for a vote, for an append, for a leader that has handed over. The worst moments are
-//! microseconds long, and no random time would hit them.
+//! Targeted faults: triggered by an event such as a vote, an append or a leadership transfer, or scripted as a sequence.
+//!
+//! The critical windows last microseconds, so faults at random times would miss them.
 
 use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, IoId};

@@ -1,4 +1,4 @@
-//! Damage to disks, as far as the fault atlas permits it.
+//! Permanent disk damage, as far as the fault atlas permits it.
 
 use crate::atlas::WRITES_TO_VOUCH;
 use crate::cluster::MICROSECOND;

@@ -1,4 +1,4 @@
-//! Disks that are slow, stand still, or fail and say so; and disks that are given up.
+//! Slow and hung disks, I/O errors and misreads, and the check that a core declares its disk failed only with cause.
 
 use crate::cluster::{MICROSECOND, MILLISECOND, SECOND};
 use crate::scenario::Fault;

@@ -1,7 +1,6 @@
-//! The faults as they come.
+//! Fault injection: dispatches each fault of the scenario when it is due.
 //!
-//! Each says first whether it can take effect now: a node that is down cannot crash. What did not take effect is not
-//! counted.
+//! A fault may be inapplicable: a node that is down cannot crash. Only faults that took effect are counted.
 
 mod ambush;
 mod damage;

@@ -1,4 +1,4 @@
-//! Faults of the network, and how several of one link add up.
+//! Network faults. Overlapping partitions of a link are counted, and it heals when the last one ends.
 
 use crate::cluster::MICROSECOND;
 use crate::scenario::{Direction, Fault};

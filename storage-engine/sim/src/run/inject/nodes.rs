@@ -1,4 +1,4 @@
-//! Nodes that lose power, are killed, stand still, hand over, or whose clocks are wrong.
+//! Node faults: power failures, killed and paused processes, leadership transfers, and clock jumps and drift.
 
 use cairn_core::event::Command;
 

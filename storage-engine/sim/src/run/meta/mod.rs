@@ -1,8 +1,10 @@
-//! The meta group beside the volumes: commands of any length are proposed to whoever leads it. They must come in one order everywhere, and none that
-//! was acknowledged may be missing. In two runs of three its log is cut all the time, stores are wiped, and members are replaced ([`upkeep`]); every
-//! member's state must be the same at each index all the same ([`store`]).
+//! The meta group's workload: proposes commands of random length to its leader, alongside the volumes' workloads.
 //!
-//! It is there in runs in which no disk is lost.
+//! All members must apply the commands in the same order, and no acknowledged command may be lost. In two runs of three the log is
+//! compacted continually, stores are wiped and members are replaced ([`upkeep`]). Every member must still have the same state at each
+//! index ([`store`]).
+//!
+//! The meta group exists only in scenarios without permanent disk damage.
 
 mod store;
 mod upkeep;

@@ -1,4 +1,4 @@
-//! A state machine of the meta group, behind the catalogue's own reader. Its state is a checksum of all commands in their order.
+//! A test state machine for the meta group, fed by the catalogue's real log reader. Its state is a running checksum of all commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What engines do for the meta group: they write its state into its log, cut the log behind that, and replace members.
+//! Maintains the meta group as engines do: writes a snapshot of its state into the log, compacts the log, and replaces members.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Crashes and partitions between the steps, and in the middle of them.
+//! Crashes and partitions during and between the steps of a membership change.
 
 use cairn_history::rng::Rng;
 

@@ -1,4 +1,4 @@
-//! Members that come and go: replaced when dead, wiped or in the way, one step at a time and under load.
+//! Membership changes under load, one step at a time: replacing dead, wiped and live replicas, and changing their number.
 
 mod faults;
 mod rules;

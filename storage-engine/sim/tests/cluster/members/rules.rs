@@ -1,4 +1,4 @@
-//! What a leader refuses, and what counts for nothing.
+//! The safety rules of membership changes: which ones a leader rejects, and that learners and removed replicas count in no quorum.
 
 use std::time::Duration;
 

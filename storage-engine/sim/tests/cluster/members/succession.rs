@@ -1,4 +1,4 @@
-//! Disks that avoid leading.
+//! A disk that avoids leadership leads only if no other replica can.
 
 use std::time::Duration;
 

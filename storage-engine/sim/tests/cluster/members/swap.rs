@@ -1,4 +1,4 @@
-//! A promotion and a removal by one command.
+//! Swapping a voter: a promotion and a removal in one command.
 
 use std::time::Duration;
 
