@@ -11,6 +11,10 @@
 //! began after the client had gone. From then on the attachment's epoch fences them: each has either taken effect already or never
 //! will. They are also ruled out in sectors for which the same process acknowledges a write that began after the client had left,
 //! because a closed connection must not undo a later write.
+//!
+//! A client that is a single open device ([`Writer::is_device`]) is fenced even while it is connected: once another process
+//! acknowledges a write that began after this client's first acknowledgement. Conversely, a write on a lost connection is never
+//! fenced unless the server is known to have had the attachment for that connection ([`History::lost`]).
 
 mod cut;
 #[cfg(test)]

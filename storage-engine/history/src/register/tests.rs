@@ -1,4 +1,4 @@
-//! What the history accepts and what it refuses.
+//! Tests of which histories the consistency checker accepts and which it rejects.
 
 use super::*;
 
