@@ -753,6 +753,7 @@ spec:
             - --default-fstype=ext4
             - --immediate-topology=false
             - --timeout=60s
+            - --retry-interval-max=30s
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

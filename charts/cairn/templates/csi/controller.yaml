@@ -1,7 +1,8 @@
 {{- $this := list . "csi-controller" }}
 {{- $snapshots := and .Values.snapshots.enabled (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1/VolumeSnapshotClass") }}
 {{- $groups := .Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1/VolumeGroupSnapshotClass" }}
-{{- $provisioner := list "--extra-create-metadata" "--default-fstype=ext4" "--immediate-topology=false" "--timeout=60s" }}
+{{- /* A clone is refused while its source's replicas move. By default the next try could be 5 minutes later. */}}
+{{- $provisioner := list "--extra-create-metadata" "--default-fstype=ext4" "--immediate-topology=false" "--timeout=60s" "--retry-interval-max=30s" }}
 {{- if .Values.csi.storageCapacity }}
 {{- /* Its objects go with the deployment, which owns the pod's owner. */}}
 {{- $provisioner = concat $provisioner (list "--enable-capacity" "--capacity-ownerref-level=2" "--capacity-poll-interval=30s") }}

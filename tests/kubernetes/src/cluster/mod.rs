@@ -29,6 +29,8 @@ use cairn_tests::{Tool, wait};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
+use crate::scenarios::typing::calmly;
+
 pub(crate) use devices::MODEL as DISK_MODEL;
 pub(crate) use launch::{up, up_from};
 use plan::{Node, Plan};
@@ -217,7 +219,7 @@ impl Cluster {
 
     fn wait_node(&self, node: &Node, ready: &str, limit: Duration) -> Result<()> {
         let name = node.name();
-        wait::until(&format!("{name} is ready"), limit, || {
+        calmly(&format!("{name} is ready"), limit, || {
             let path = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
             let status = self.kubectl().args(["get", "node", &name, "-o", path]).ok()?.stdout;
             ensure!(status == ready, "its condition Ready is {status:?}");

@@ -9,7 +9,7 @@ use super::recorders::Recorders;
 use super::typing::{apply, calmly, delete, kubectl};
 use crate::cluster::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Copies a pod's claim, by way of a snapshot if `draw` is odd, reads the copy with the recorders' own script, and deletes everything.
 pub(crate) fn read(cluster: &Cluster, recorders: &Recorders, pod: &str, draw: usize) -> Result<()> {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::root;
-use cairn_tests::wait;
 use serde_json::{Value, json};
 
 use super::typing::{calmly, kubectl, patiently};
@@ -47,7 +46,7 @@ pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) ->
         .arg(chart)
         .timeout(PATIENCE)
         .ok()?;
-    wait::until("the pool is ready", PATIENCE, || {
+    calmly("the pool is ready", PATIENCE, || {
         let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status} {.status.nodes}"#;
         let pool = cluster
             .kubectl()

@@ -80,10 +80,7 @@ impl<'a> NodePool<'a> {
         old.iter()
             .try_for_each(|node| self.cluster.inflict(Fault::PowerOff, node))?;
         for node in old {
-            typed(self.cluster, &format!("delete node {node} --ignore-not-found"))?;
-            // Kubernetes would, a minute later.
-            let pods: String = format!("pods --all-namespaces --field-selector=spec.nodeName={node}");
-            typed(self.cluster, &format!("delete {pods} --force --wait=false"))?;
+            nodes::forget(self.cluster, node)?;
             self.nodes.retain(|own| own != node);
             self.spare.push_back(node.clone());
         }
@@ -125,12 +122,25 @@ impl<'a> NodePool<'a> {
         Ok(kept.filter(|node| nodes.contains(node)).collect())
     }
 
-    /// Waits until only so many of the nodes have replicas, and returns these.
-    pub(super) fn await_emptied(&self, nodes: &[String], left: usize) -> Result<Vec<String>> {
-        patiently(&format!("{left} of {nodes:?} have replicas"), || {
+    /// Waits until none of the nodes has replicas.
+    pub(super) fn await_emptied(&self, nodes: &[String]) -> Result<()> {
+        patiently(&format!("none of {nodes:?} has replicas"), || {
             let kept: Vec<String> = self.kept(nodes)?;
-            ensure!(kept.len() == left, "{kept:?} have");
-            Ok(kept)
+            ensure!(kept.is_empty(), "{kept:?} have");
+            Ok(())
+        })
+    }
+
+    /// Waits until no volume has more than one replica on the nodes, and returns a node with such a replica.
+    pub(super) fn await_last_replica(&self, nodes: &[String]) -> Result<String> {
+        patiently(&format!("{nodes:?} have one replica of each volume"), || {
+            let mut volumes: Vec<Vec<String>> = self.replicas()?;
+            volumes.retain(|own| own.len() >= SIZE);
+            volumes
+                .iter_mut()
+                .for_each(|own| own.retain(|node| nodes.contains(node)));
+            ensure!(volumes.iter().all(|own| own.len() <= 1), "they have {volumes:?}");
+            volumes.into_iter().flatten().next().context("they have none")
         })
     }
 

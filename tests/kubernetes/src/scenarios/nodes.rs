@@ -134,3 +134,10 @@ fn ready(cluster: &Cluster) -> Result<String> {
     let ready = ["get", "storagecluster", "cairn", "-o", path];
     Ok(cluster.kubectl().args(ready).ok()?.stdout)
 }
+
+/// Deletes the Node of a machine that is gone, and its pods, as Kubernetes would a minute later.
+pub(crate) fn forget(cluster: &Cluster, node: &str) -> Result<()> {
+    typed(cluster, &format!("delete node {node} --ignore-not-found"))?;
+    let pods: String = format!("pods --all-namespaces --field-selector=spec.nodeName={node}");
+    typed(cluster, &format!("delete {pods} --force --wait=false")).map(drop)
+}

@@ -111,7 +111,7 @@ fn blue_green(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     for node in old {
         nodes::drain(pool.cluster, node, "5s").run()?;
     }
-    pool.await_emptied(old, 0)?;
+    pool.await_emptied(old)?;
     pool.delete(old)
 }
 
@@ -120,7 +120,7 @@ fn blue_green(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
 fn eks(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     pool.grow(2)?;
     pool.cordon(old)?;
-    let last: Vec<String> = pool.await_emptied(old, 1)?;
+    let last: Vec<String> = vec![pool.await_last_replica(old)?];
     pool.drain(&last[0])?;
     pool.delete(&last)?;
     pool.grow(1)?;
@@ -197,7 +197,7 @@ fn karpenter(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     let conditions: Value = json!([{"type": "Drifted", "status": "True"}]);
     claim(cluster, &drifted[0], &json!({"expireAfter": "720h"}), &conditions)?;
     let mut served: String = provision(pool, "")?;
-    pool.await_emptied(drifted, 0)?;
+    pool.await_emptied(drifted)?;
     taint(drifted)?;
     pool.drain(&drifted[0])?;
     pool.delete(drifted)?;

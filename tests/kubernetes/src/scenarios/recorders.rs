@@ -107,10 +107,12 @@ impl Recorders {
             while !is_over.load(Ordering::Relaxed) {
                 let is_long: bool = heard.elapsed() > SILENCE_MAX;
                 let follow_s: u32 = if is_long { FOLLOW_LONG_S } else { FOLLOW_S };
-                if listen(&kubectl, pod, follow_s, &told, &is_over) || is_long {
+                let has_heard: bool = listen(&kubectl, pod, follow_s, &told, &is_over);
+                if has_heard || is_long {
                     heard = Instant::now();
                 }
-                thread::sleep(Duration::from_millis(100));
+                // A pod that is starting needs the CPU more than another `kubectl` does.
+                thread::sleep(Duration::from_millis(if has_heard { 100 } else { 1000 }));
             }
         });
     }
@@ -199,7 +201,7 @@ impl Recorders {
                 .and_then(|line| line.split_whitespace().nth(1));
             Ok(blocks.context("df says nothing")?.parse()?)
         };
-        let before = wait::until(&format!("{pod} answers"), PATIENCE, size)?;
+        let before = calmly(&format!("{pod} answers"), PATIENCE, size)?;
         let claim = format!("data-{pod}");
         let asked = "jsonpath={.spec.resources.requests.storage}";
         let asked = kubectl(cluster, &["get", "pvc", &claim, "-o", asked])?;
@@ -211,7 +213,7 @@ impl Recorders {
         kubectl(cluster, &["patch", "pvc", &claim, "--patch", &larger])?;
         calmly("the filesystem is larger", PATIENCE, || {
             // The kubelet looks at a pod's volumes about once a minute, or when the pod changes.
-            let note = format!("test-grown={mebibytes}");
+            let note = format!("test-grown={}", uptime_ms()? / 3000);
             let changed = ["annotate", "pod", pod, "--overwrite", &note];
             cluster.kubectl().args(changed).ok()?;
             let now = size()?;

@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Runs `kubectl` until it works, and returns what it prints.
 pub(crate) fn kubectl(cluster: &Cluster, args: &[&str]) -> Result<String> {
     let what = format!("kubectl {}", args.join(" "));
-    let ran = wait::until(&what, PATIENCE * 5, || cluster.kubectl().args(args).ok())?;
+    let ran = patiently(&what, || cluster.kubectl().args(args).ok())?;
     Ok(ran.stdout.trim().to_owned())
 }
 

@@ -25,6 +25,14 @@ pub(crate) fn ill(cluster: &Cluster) -> Result<Vec<String>> {
         .collect())
 }
 
+/// The members of the meta group that are unreachable.
+pub(crate) fn absent_meta_members(cluster: &Cluster) -> Result<Vec<String>> {
+    let status: Value = cairn(cluster, "cluster status")?;
+    let nodes = status["nodes"].as_array().context("there are no nodes")?.iter();
+    let absent = nodes.filter(|node| node["meta_member"] == true && node["reachable"] != true);
+    Ok(absent.map(|node| node["name"].to_string()).collect())
+}
+
 /// Two nodes that hold the majority of a volume with three replicas.
 pub(crate) fn majority(cluster: &Cluster) -> Result<[String; 2]> {
     let listed: Value = cairn(cluster, "volume list")?;

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cairn_tests::wait;
 
 use super::calendar::{Entry, Machine};
@@ -11,11 +11,11 @@ use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 use crate::scenarios::faults::{all_is_well_within, takes_pods};
 use crate::scenarios::node_pool::NodePool;
-use crate::scenarios::nodes::drain;
-use crate::scenarios::pool_upgrades;
+use crate::scenarios::nodes::{drain, forget};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::shutdown::{BOOT, reboot_gracefully};
-use crate::scenarios::typing::kubectl;
+use crate::scenarios::typing::{calmly, kubectl};
+use crate::scenarios::{pool_upgrades, volumes};
 
 /// How long a drain may be held back: replicas of the node that left before are made anew first.
 const PATIENCE: Duration = Duration::from_secs(900);
@@ -49,12 +49,12 @@ pub(super) fn happen(
         Machine::Removed => {
             drain_patiently(cluster, node)?;
             cluster.inflict(Fault::PowerOff, node)?;
-            kubectl(cluster, &["delete", "node", node])?;
+            forget(cluster, node)?;
             all_is_well_within(cluster, PATIENCE)?;
             start_blank(cluster, node, entry.draw)?;
         }
         Machine::Replaced => {
-            all_is_well_within(cluster, PATIENCE)?;
+            await_redundancy(cluster)?;
             cluster.inflict(Fault::PowerOff, node)?;
             kubectl(cluster, &["delete", "node", node])?;
             start_blank(cluster, node, entry.draw)?;
@@ -65,6 +65,16 @@ pub(super) fn happen(
         .await_all()
         .with_context(|| format!("after {node} was back"))?;
     Ok(node.clone())
+}
+
+/// Waits until the volumes and the meta group have all their replicas. A node may have had one of the meta group only.
+fn await_redundancy(cluster: &Cluster) -> Result<()> {
+    all_is_well_within(cluster, PATIENCE)?;
+    calmly("the meta group is healthy", PATIENCE, || {
+        let absent: Vec<String> = volumes::absent_meta_members(cluster)?;
+        ensure!(absent.is_empty(), "it lacks {absent:?}");
+        Ok(())
+    })
 }
 
 /// Drains a node as upgrades do: again and again, until its volumes can spare it.

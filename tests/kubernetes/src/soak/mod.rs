@@ -44,6 +44,7 @@ const EARLIER: &str = "earlier";
 const SHORT: (u64, u64) = (3, 2);
 /// How long the last replicas may take to be whole again.
 const PATIENCE: Duration = Duration::from_secs(900);
+const LISTING_PATIENCE: Duration = Duration::from_secs(120);
 
 /// What `cargo xtask kube year` takes.
 #[derive(Debug, Args)]
@@ -225,9 +226,12 @@ fn live(cluster: &Cluster, pool: NodePool<'_>, recorders: &Recorders, report: &m
     let happened = first
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         .and(second);
-    let whole = faults::all_is_well_within(cluster, PATIENCE).and_then(|()| installation::await_ready(cluster));
-    report.degraded = typing::patiently("volumes are listed", || volumes::ill(cluster))?.len();
-    happened.and(whole)
+    let whole: Result<()> = happened
+        .and_then(|()| faults::all_is_well_within(cluster, PATIENCE))
+        .and_then(|()| installation::await_ready(cluster));
+    let listed: Result<()> = typing::calmly("volumes are listed", LISTING_PATIENCE, || volumes::ill(cluster))
+        .map(|ill| report.degraded = ill.len());
+    whole.and(listed)
 }
 
 /// Events that follow one another, until one of any row fails.

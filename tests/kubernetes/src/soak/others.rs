@@ -78,6 +78,7 @@ fn kill_somewhere(cluster: &Cluster, program: &str, draw: usize) -> Result<Strin
 }
 
 fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
+    let key: &str = ELSEWHERE.split('=').next().unwrap_or_default();
     let node: String = calmly(&format!("the node of {pod} is tainted"), PATIENCE, || {
         // Asked anew each time: a pool's upgrade may delete that node for good.
         let node: String = node_of(cluster, pod)?;
@@ -87,14 +88,19 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
             .ok()?;
         Ok(node)
     })?;
+    // The taint goes with the Node, and a new machine may take its name.
+    let is_tainted = || -> Result<bool> {
+        let taints: &str = "--output=jsonpath={.spec.taints[*].key}";
+        Ok(kubectl(cluster, &["get", "node", &node, "--ignore-not-found", taints])?.contains(key))
+    };
     let moved = kubectl(cluster, &["delete", "pod", pod, "--ignore-not-found"]).and_then(|_| {
         calmly(&format!("{pod} is elsewhere"), PATIENCE, || {
             let now = node_of(cluster, pod)?;
-            ensure!(now != node, "it is on {now}");
+            ensure!(now != node || !is_tainted()?, "it is on {now}");
             Ok(format!("{pod}, {node} to {now}"))
         })
     });
-    nodes::untaint(cluster, &node, ELSEWHERE.split('=').next().unwrap_or_default())?;
+    nodes::untaint(cluster, &node, key)?;
     moved
 }
 
