@@ -13,10 +13,15 @@ use crate::user::{MIB, alone, backup, files, json, listed, noisy, read, refused}
 
 const SECTORS: &str = "cairn.storage/sector-size";
 
+/// Labels a volume as that of a claim in the namespace `shop`.
+fn claim(cluster: &Cluster, volume: &str, name: &str) -> Result<()> {
+    let objects: Value = json!([{"metadata": {"name": name, "namespace": "shop"}}, {}]);
+    label::set(cluster, volume, "cairn.storage/objects", &objects.to_string()).map(drop)
+}
+
 /// Backs a volume up as a schedule does for the claim `shop/db`, and returns the cluster's id.
 fn back_up_claim(cluster: &Cluster, volume: &str, name: &str) -> Result<String> {
-    let objects: Value = json!([{"metadata": {"name": "db", "namespace": "shop"}}, {}]);
-    label::set(cluster, volume, "cairn.storage/objects", &objects.to_string())?;
+    claim(cluster, volume, "db")?;
     let made: Value = json(cluster, &format!("create {volume} --to nas --name {name}"))?;
     made["backups"][0]["cluster"]
         .as_str()
@@ -77,5 +82,42 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
         fs::remove_dir_all(cluster.dir().join("nas/backups/data"))?;
         refused(backup(cluster, claims), 4, &["data@monday", "is missing", "--volume"])?;
         Ok(())
+    })
+}
+
+#[test]
+fn claims_are_not_restored_from_two_instants_or_past_a_corrupt_manifest() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let nas: PathBuf = cluster.dir().join("nas");
+        json(
+            cluster,
+            &format!("target add nas dir {} --recovery-key-file key", nas.display()),
+        )?;
+        for (volume, name) in [("data", "db"), ("log", "wal"), ("successor", "db")] {
+            cluster.create_volume(volume, MIB)?;
+            claim(cluster, volume, name)?;
+        }
+        json(cluster, "create data log --to nas --name monday")?;
+        let mondays: Vec<PathBuf> = files(&nas.join("backups"));
+        json(cluster, "create successor log --to nas --name tuesday")?;
+        let claims = |flags: &str| backup(cluster, &format!("restore --claims --from nas --namespace shop{flags}"));
+        let words: [&str; 3] = ["data@monday", "log@tuesday", "--name monday"];
+        refused(claims(" --volume data"), 4, &words)?;
+        let restored: String = claims(" --name monday").ok()?.stderr;
+        ensure!(
+            restored.contains("data@monday") && restored.contains("log@monday"),
+            "{restored}"
+        );
+
+        let corrupt = |volume: &str, is_monday: bool| -> Result<()> {
+            let mut own = files(&nas.join("backups").join(volume)).into_iter();
+            let manifest: Option<PathBuf> = own.find(|file| mondays.contains(file) == is_monday);
+            Ok(fs::write(manifest.context("no manifest")?, [7; 500])?)
+        };
+        corrupt("data", true)?;
+        refused(claims(""), 4, &["data@monday", "is damaged", "--volume"])?;
+        claims(" --volume successor").ok()?;
+        corrupt("log", false)?;
+        refused(claims(" --volume successor"), 4, &["log@tuesday may be the newest"])
     })
 }

@@ -23,6 +23,10 @@ struct Found {
     origin: Origin,
     data_bytes: u64,
     labels: BTreeMap<String, String>,
+    /// The volumes of its group backup.
+    together: BTreeSet<String>,
+    /// A newer backup of the volume, whose manifest is corrupt.
+    corrupt: Option<BackupId>,
     /// The claim and its PersistentVolume.
     objects: [Value; 2],
 }
@@ -55,6 +59,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         newest(&repository, namespace, &filter, !args.volumes.is_empty()).map_err(told)?,
         &args.volumes,
     )?;
+    claims.iter().try_for_each(|found| check_instant(found, &claims))?;
     if claims.is_empty() {
         return Err(CliError::new(
             Kind::NotFound,
@@ -131,6 +136,38 @@ fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>,
     ))
 }
 
+/// Refuses a backup that is not its volume's newest, or whose group would be restored from two instants.
+fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
+    if let Some(corrupt) = &found.corrupt {
+        return Err(CliError::new(
+            Kind::Conflict,
+            format!(
+                "backup {corrupt} may be the newest of PVC {}, but its manifest is damaged, so nothing is restored",
+                found.claim()
+            ),
+            format!(
+                "recover the manifest, delete that backup, or choose an earlier one with --before TIME or --name {}",
+                found.id.name
+            ),
+        ));
+    }
+    let is_apart = |other: &&Found| found.together.contains(&other.id.volume) && other.id.name != found.id.name;
+    let Some(other) = all.iter().find(is_apart) else {
+        return Ok(());
+    };
+    Err(CliError::new(
+        Kind::Conflict,
+        format!(
+            "PVCs {} and {} were backed up as a group, but {} and {} are of different instants, so nothing is restored",
+            found.claim(),
+            other.claim(),
+            found.id,
+            other.id
+        ),
+        format!("choose one instant with --name {} or --before TIME", found.id.name),
+    ))
+}
+
 /// A volume whose backups are all missing may be any claim's, since only a manifest names the claim. So that is refused, unless the
 /// user has chosen volumes.
 fn check_missing(all: &Matches, is_chosen: bool) -> Result<(), Error> {
@@ -150,15 +187,29 @@ fn check_missing(all: &Matches, is_chosen: bool) -> Result<(), Error> {
     Ok(())
 }
 
+/// The same for a volume none of whose manifests can be read.
+fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>, is_chosen: bool) -> Result<(), Error> {
+    for id in corrupt {
+        if !is_chosen && !readable.contains(id.volume.as_str()) {
+            return Err(Error::Conflict(format!(
+                "backup {id} may be of one of these PVCs, but its manifest is damaged, so nothing is restored: recover the manifest, delete that backup, or select a volume with --volume"
+            )));
+        }
+        remark(&format!("warning: {id} is left out: its manifest is damaged"));
+    }
+    Ok(())
+}
+
 /// For each volume of the namespace. A backup of one instant counts only if all of its volumes have it.
 fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: bool) -> Result<Vec<Found>, Error> {
     let all: Matches = repository.matches(None, filter)?;
     check_missing(&all, is_chosen)?;
     let mut volumes: BTreeMap<(&str, (&str, u64)), Vec<&BackupId>> = BTreeMap::new();
     let mut names: BTreeSet<[&str; 3]> = BTreeSet::new();
+    let (mut corrupt, mut readable): (Vec<&BackupId>, BTreeSet<&str>) = Default::default();
     for Candidate { id, origin } in &all.candidates {
         let Some(origin) = origin else {
-            remark(&format!("warning: {id} is left out: its manifest is damaged"));
+            corrupt.push(id);
             continue;
         };
         volumes.entry((&id.volume, origin.volume())).or_default().push(id);
@@ -168,48 +219,47 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: 
     for ((_, (cluster, volume_id)), backups) in volumes {
         for id in backups.into_iter().rev() {
             let manifest: Manifest = match repository.manifest(id) {
-                Err(error @ Error::Damaged { .. }) => {
-                    remark(&format!("warning: {id} is left out: {error}"));
+                Err(Error::Damaged { .. }) => {
+                    corrupt.push(id);
                     continue;
                 }
                 read => read?,
             };
+            readable.insert(&id.volume);
             let subject = &manifest.subject;
             let label: Option<&String> = subject.labels.get(KUBERNETES_LABEL);
             let Some(objects) = label.and_then(|text| serde_json::from_str::<[Value; 2]>(text).ok()) else {
                 continue;
             };
-            let is_meant: bool = objects[0]["metadata"]["namespace"] == namespace;
-            if !subject
-                .together
-                .iter()
-                .all(|volume| names.contains(&[cluster, volume, &id.name]))
-            {
-                if is_meant {
-                    remark(&format!(
-                        "warning: {id} is left out: not all volumes of its group have it"
-                    ));
-                }
+            if objects[0]["metadata"]["namespace"] != namespace {
+                break;
+            }
+            let has_it = |volume: &String| names.contains(&[cluster, volume, &id.name]);
+            if !subject.together.iter().all(has_it) {
+                remark(&format!(
+                    "warning: {id} is left out: not all volumes of its group have it"
+                ));
                 continue;
             }
-            if is_meant {
-                // A name may mean more than this one, and a newer backup may be missing.
-                let own = Filter {
-                    cluster: Some(cluster.to_owned()),
-                    volume_id: Some(volume_id),
-                    ..filter.clone()
-                };
-                repository.choose_among(&all, &id.volume, &own)?;
-            }
-            found.extend(is_meant.then(|| Found {
+            // A name may mean more than this one, and a newer backup may be missing.
+            let own = Filter {
+                cluster: Some(cluster.to_owned()),
+                volume_id: Some(volume_id),
+                ..filter.clone()
+            };
+            repository.choose_among(&all, &id.volume, &own)?;
+            let is_newer = |other: &&&BackupId| other.volume == id.volume && other.created_unix_s >= id.created_unix_s;
+            found.push(Found {
                 id: id.clone(),
                 origin: Origin::of(subject),
                 data_bytes: manifest.data_bytes(),
                 labels: subject.labels.clone(),
+                together: subject.together.iter().cloned().collect(),
+                corrupt: corrupt.iter().find(is_newer).map(|id| (*id).clone()),
                 objects,
-            }));
+            });
             break;
         }
     }
-    Ok(found)
+    check_corrupt(&corrupt, &readable, is_chosen).map(|()| found)
 }
