@@ -1,5 +1,9 @@
 //! The Secrets of backup targets: the user's, with a target's credentials and recovery key, and the shared one that stores all opened
 //! targets with their keys for the next backup pod and the CSI controller.
+//!
+//! A repository's key is never deleted from the shared Secret, because it may be the last way to the backups. When its target is deleted or
+//! gets another location, the key is retired: it stays without the credentials, and opens the repository for a later target at that
+//! location whose recovery key does not.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +22,8 @@ use super::pod::{Pod, blocking};
 use crate::crds::{BackupTarget, TargetIdentity};
 
 const TARGETS: &str = "cairn-backup-targets";
+/// How the entries of retired keys begin. They do not end in `.json`, so nothing takes them for targets.
+const RETIRED: &str = "retired-";
 const DEFAULT: &str = "cairn-backup";
 const RECOVERY_KEY: &str = "recoveryKey";
 /// How long a look waits for a store that stops answering.
@@ -81,6 +87,10 @@ pub(super) fn name_of(wished: &BackupTarget) -> &str {
     wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
 }
 
+fn retired(target: &Target) -> String {
+    format!("{RETIRED}{}", target.id())
+}
+
 /// The targets that were opened before.
 pub(super) struct Kept(Api<Secret>, BTreeMap<String, ByteString>);
 
@@ -96,7 +106,7 @@ impl Kept {
             .filter(|file| file.strip_suffix(".json").is_some_and(is_gone))
         {
             kept.drop_snapshots(pod, file).await;
-            kept.set(file, Value::Null).await?;
+            kept.retire(file).await?;
         }
         pod.files
             .names()
@@ -115,6 +125,7 @@ impl Kept {
         let same = |target: &Target| {
             self.1
                 .keys()
+                .filter(|other| !other.starts_with(RETIRED))
                 .filter(|other| self.known(other).is_some_and(|other| other.id() == target.id()))
                 .count()
         };
@@ -130,15 +141,47 @@ impl Kept {
         }
     }
 
-    async fn set(&self, file: &str, content: Value) -> Result<()> {
-        self.0
-            .patch(
-                TARGETS,
-                &PatchParams::default(),
-                &Patch::Merge(json!({"data": {file: content}})),
-            )
-            .await?;
+    /// Changes these entries at once. `null` removes one.
+    async fn set(&self, entries: Value) -> Result<()> {
+        let patch: Patch<Value> = Patch::Merge(json!({"data": entries}));
+        self.0.patch(TARGETS, &PatchParams::default(), &patch).await?;
         Ok(())
+    }
+
+    /// Removes a target's entry, and keeps its key.
+    async fn retire(&self, file: &str) -> Result<()> {
+        let Some(mut target) = self.known(file) else {
+            return self.set(json!({file: null})).await;
+        };
+        // Only the location's text is compared later.
+        target.location = Location::Dir(target.location.to_string().into());
+        let bytes = ByteString(serde_json::to_vec(&target)?);
+        self.set(json!({file: null, retired(&target): bytes})).await
+    }
+
+    /// Opens or creates the repository at a location that is new to its target.
+    async fn add(&self, name: &str, location: Location, given: Given) -> Result<Target> {
+        if let Location::Dir(path) = &location {
+            std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
+        }
+        // A target that was renamed is retired in this very look, and so still under its old name here.
+        let mut earlier: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
+        earlier.retain(|target| target.location.to_string() == location.to_string());
+        earlier.iter_mut().for_each(|target| target.location = location.clone());
+        let name: String = name.to_owned();
+        blocking(
+            move |runtime| match Target::add(location, &given, None, runtime, LOOK_PATIENCE) {
+                Ok(Added { target, warnings, .. }) => {
+                    tracing::info!(target = name, ?warnings, "added");
+                    Ok(target)
+                }
+                Err(error) => {
+                    let opens = |target: &Target| target.open(runtime, LOOK_PATIENCE).is_ok();
+                    earlier.into_iter().find(opens).ok_or(error)
+                }
+            },
+        )
+        .await
     }
 
     /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository. With it comes
@@ -164,20 +207,16 @@ impl Kept {
                 known
             }
             None => {
-                if let Location::Dir(path) = &location {
-                    std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
-                }
-                let added: Added =
-                    blocking(move |runtime| Target::add(location, &given, None, runtime, LOOK_PATIENCE)).await?;
-                tracing::info!(target = name, warnings = ?added.warnings, "added");
+                let added: Target = self.add(&name, location, given).await?;
+                self.retire(&file).await?;
                 // It may have been written just now.
                 recovery = Given(self.0.clone(), self.0.get(secret).await?).value(RECOVERY_KEY);
-                added.target
+                added
             }
         };
         let bytes = ByteString(serde_json::to_vec(&target)?);
         if self.1.get(&file) != Some(&bytes) {
-            self.set(&file, json!(bytes)).await?;
+            self.set(json!({file: bytes, retired(&target): null})).await?;
         }
         pod.files.save(&name, &target)?;
         Ok((target, recovery.and_then(|file| RecoveryKey::parse(&file))))

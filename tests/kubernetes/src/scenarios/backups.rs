@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::s3;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::claims::claim;
 use super::installation::NAMESPACE;
@@ -13,6 +13,7 @@ use super::typing::{apply, await_fields, delete, get, kubectl, patiently, typed}
 use super::volumes;
 use crate::cluster::Cluster;
 
+const TARGETS: &str = "secret/cairn-backup-targets";
 const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].reason}"#;
 
 const SCHEDULE: &str = "apiVersion: cairn.storage/v1alpha1
@@ -75,6 +76,11 @@ pub(super) fn serve(cluster: &Cluster) -> Result<String> {
 
 /// The recovery key is in base64, or empty.
 pub(super) fn add_target(cluster: &Cluster, name: &str, url: &str, recovery_key: &str) -> Result<()> {
+    apply_target(cluster, name, url, recovery_key)?;
+    await_fields(cluster, &format!("backuptarget/{name}"), READY, "Open")
+}
+
+fn apply_target(cluster: &Cluster, name: &str, url: &str, recovery_key: &str) -> Result<()> {
     let secret: Value = json!({
         "apiVersion": "v1",
         "kind": "Secret",
@@ -83,8 +89,7 @@ pub(super) fn add_target(cluster: &Cluster, name: &str, url: &str, recovery_key:
         "data": {"recoveryKey": recovery_key},
     });
     let target: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "BackupTarget", "metadata": {"name": name}, "spec": {"url": url}});
-    apply(cluster, "target", &format!("{secret}\n{target}"))?;
-    await_fields(cluster, &format!("backuptarget/{name}"), READY, "Open")
+    apply(cluster, "target", &format!("{secret}\n{target}"))
 }
 
 /// Waits until Kubernetes has no volume, and the engines keep no snapshot of one.
@@ -150,10 +155,30 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     await_nothing(cluster)?;
 
     come_back(cluster, &url)?;
+    outlive_the_recovery_key(cluster, &url)?;
     ["database", "offsite", "target", "s3"]
         .iter()
         .try_for_each(|manifest| delete(cluster, manifest))?;
     await_nothing(cluster)
+}
+
+/// Deletes the target with its Secret, and returns the entries that the backup pod then keeps.
+fn delete_target(cluster: &Cluster) -> Result<Vec<String>> {
+    delete(cluster, "target")?;
+    patiently("the target's key is retired", || {
+        let entries: String = typed(cluster, &format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
+        let entries: Map<String, Value> = serde_json::from_str(&entries)?;
+        ensure!(entries.keys().all(|name| name.starts_with("retired-")), "it is in use");
+        Ok(entries.into_iter().map(|(name, _)| name).collect())
+    })
+}
+
+/// A target is deleted although nobody has its recovery key, and created again.
+fn outlive_the_recovery_key(cluster: &Cluster, url: &str) -> Result<()> {
+    delete_target(cluster)?;
+    apply_target(cluster, "again", url, "")?;
+    await_fields(cluster, "backuptarget/again", READY, "RecoveryKeyLost")?;
+    await_fields(cluster, "backuptarget/again", "{.status.backups}", "2")
 }
 
 /// All that is left is the bucket and the recovery key.
@@ -162,7 +187,10 @@ fn come_back(cluster: &Cluster, url: &str) -> Result<()> {
         cluster,
         &format!("get secret cairn-backup -n {NAMESPACE} -o jsonpath={{.data.recoveryKey}}"),
     )?;
-    delete(cluster, "target")?;
+    for entry in delete_target(cluster)? {
+        let patch: Value = json!({"data": {entry: null}});
+        typed(cluster, &format!("patch {TARGETS} -n {NAMESPACE} --patch {patch}"))?;
+    }
     add_target(cluster, "found", url, &key)?;
     await_fields(cluster, "backuptarget/found", "{.status.backups}", "2")?;
     let restore: String = format!(
