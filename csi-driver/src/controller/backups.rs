@@ -3,7 +3,8 @@
 //! Their id is `TARGET/VOLUME@NAME`, which is valid in every cluster that has the target. A backup is ready once it is committed, and a
 //! volume restored from it is usable immediately.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
@@ -23,6 +24,8 @@ use crate::sector::{self, SectorSize};
 
 /// The parameter of a snapshot class.
 pub(super) const TARGET: &str = "target";
+/// The parameter that sets a backup's read rate, which otherwise gives way to clients.
+pub(super) const RATE: &str = "mibPerSecond";
 /// How long engines and store may be away: within the sidecars' time-out.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Half of what the provisioner allows a call.
@@ -156,7 +159,13 @@ impl Backups {
         Ok(told(path, id.size_bytes, id.created_unix_s, true))
     }
 
-    pub(super) async fn make(&self, target: &str, volume: &str, name: &str) -> Result<csi::Snapshot, Status> {
+    pub(super) async fn make(
+        &self,
+        target: &str,
+        volume: &str,
+        name: &str,
+        bytes_per_s: Option<u64>,
+    ) -> Result<csi::Snapshot, Status> {
         let path: BackupPath = format!("{target}/{volume}@{name}")
             .parse()
             .map_err(|error| status(&error))?;
@@ -168,6 +177,7 @@ impl Backups {
         let order = Order {
             volumes: [(volume.clone(), BTreeMap::new())].into(),
             name: name.clone(),
+            bytes_per_s,
             ..Order::default()
         };
         let snapshot: api::Snapshot = self
@@ -249,5 +259,35 @@ impl Backups {
             let _ = self.ask(&path, move |_, repository, _| repository.release(&hold)).await;
         }
         made
+    }
+}
+
+/// The read rate that a snapshot class asks for, in bytes per second.
+pub(super) fn rate(parameters: &HashMap<String, String>) -> Result<Option<u64>, Status> {
+    let Some(text) = parameters.get(RATE) else {
+        return Ok(None);
+    };
+    match text.parse::<NonZeroU32>() {
+        Ok(mib) if parameters.contains_key(TARGET) => Ok(Some(u64::from(mib.get()) << 20)),
+        _ => Err(Status::invalid_argument(format!(
+            "the snapshot class has {RATE} '{text}': it must be a positive integer, in a class with a '{TARGET}'"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_a_positive_number_beside_a_target() {
+        let of =
+            |pairs: &[(&str, &str)]| rate(&pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect()).ok();
+        assert_eq!(of(&[(TARGET, "vault")]), Some(None));
+        assert_eq!(of(&[(TARGET, "vault"), (RATE, "50")]), Some(Some(50 << 20)));
+        assert_eq!(of(&[(RATE, "50")]), None);
+        for wrong in ["0", "-1", "50Mi", ""] {
+            assert_eq!(of(&[(TARGET, "vault"), (RATE, wrong)]), None, "{wrong}");
+        }
     }
 }

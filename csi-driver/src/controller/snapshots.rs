@@ -7,7 +7,7 @@ use cairn_api::control as api;
 use cairn_api::control::SnapshotState;
 use tonic::{Code, Status};
 
-use super::backups::{self, TARGET};
+use super::backups::{self, RATE, TARGET};
 use super::pages::page;
 use super::parameters::SIDECARS;
 use super::size::signed;
@@ -109,13 +109,15 @@ impl ControllerService {
         if let Some(parameter) = request
             .parameters
             .keys()
-            .find(|name| !name.starts_with(SIDECARS) && *name != TARGET)
+            .find(|name| !name.starts_with(SIDECARS) && ![TARGET, RATE].contains(&name.as_str()))
         {
-            let reason = format!("the snapshot class has a parameter '{parameter}': the only valid one is '{TARGET}'");
+            let reason =
+                format!("the snapshot class has a parameter '{parameter}': the valid ones are '{TARGET}' and '{RATE}'");
             return Err(Status::invalid_argument(reason));
         }
+        let bytes_per_s: Option<u64> = backups::rate(&request.parameters)?;
         if let Some(target) = request.parameters.get(TARGET) {
-            return self.backups.make(target, volume, &name).await;
+            return self.backups.make(target, volume, &name, bytes_per_s).await;
         }
         let id = SnapshotId {
             volume: self.engines.volume(volume).await?.name,

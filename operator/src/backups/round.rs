@@ -28,7 +28,7 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Han
         listed = repository.list(None)?;
     }
     for id in plan.unproved(&listed) {
-        results.push(prove(cluster, &repository, id).with_context(|| format!("backup {id} is not verified")));
+        results.push(prove(plan, cluster, &repository, id).with_context(|| format!("backup {id} is not verified")));
     }
     if results.len() > made {
         listed = repository.list(None)?;
@@ -41,6 +41,10 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Han
         }
     }
     results.into_iter().collect()
+}
+
+fn bytes_per_s(plan: &Plan) -> Option<u64> {
+    plan.schedule.spec.mib_per_second.map(|mib| u64::from(mib) << 20)
 }
 
 fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Claim]) -> Result<()> {
@@ -57,7 +61,7 @@ fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Cl
             .collect(),
         name: plan.name(),
         locked_until_unix_s: (spec.lock_days > 0).then(|| now_unix_s() + u64::from(spec.lock_days) * 86_400),
-        bytes_per_s: spec.mib_per_second.map(|mib| u64::from(mib) << 20),
+        bytes_per_s: bytes_per_s(plan),
         // Another pod may have made them.
         keeps_existing: true,
     };
@@ -71,7 +75,7 @@ fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Cl
     Ok(())
 }
 
-fn prove(cluster: &Cluster, repository: &Repository, id: &BackupId) -> Result<(), Error> {
-    cluster.rehearse(repository, id, None, &|_, _, _| {})?;
+fn prove(plan: &Plan, cluster: &Cluster, repository: &Repository, id: &BackupId) -> Result<(), Error> {
+    cluster.rehearse(repository, id, None, bytes_per_s(plan), &|_, _, _| {})?;
     repository.note_verified(id, &repository.manifest(id)?, now_unix_s())
 }

@@ -101,7 +101,9 @@ pub(super) fn verify(
     let bar = ByteBar::start(manifest.data_bytes(), format!("verifying {id}"));
     let verified: Result<(), Error> = if restores {
         job.cluster()?
-            .rehearse(&repository, &id, encrypted, &|what, done, all| bar.say(what, done, all))
+            .rehearse(&repository, &id, encrypted, None, &|what, done, all| {
+                bar.say(what, done, all)
+            })
     } else {
         repository.verify(&id, &manifest, &|bytes| bar.advance(bytes))
     };

@@ -10,12 +10,14 @@ use crate::source::Snapshots;
 
 impl Cluster {
     /// Restores a backup into a scratch volume with one replica, compares what that then holds with the digest, and deletes it.
-    /// It is encrypted as the backup's volume was, unless `encrypted` says otherwise.
+    /// It is encrypted as the backup's volume was, unless `encrypted` says otherwise. Without `bytes_per_s`, reading it back gives way to
+    /// the clients of its disk.
     pub fn rehearse(
         &self,
         repository: &Repository,
         id: &BackupId,
         encrypted: Option<bool>,
+        bytes_per_s: Option<u64>,
         progress: Progress<'_>,
     ) -> Result<()> {
         let manifest: Manifest = repository.manifest(id)?;
@@ -43,7 +45,7 @@ impl Cluster {
         )?;
         let found: Result<Digest> = self
             .fill(repository, &volume, progress)
-            .and_then(|()| self.digest(repository, &name));
+            .and_then(|()| self.digest(repository, &name, bytes_per_s));
         let deleted = self.discard(&name);
         if found.inspect_err(|error| repository.note_all_damage(id, &manifest, error))? != manifest.digest {
             return Err(Error::Failed(format!(
@@ -67,10 +69,10 @@ impl Cluster {
         .map(|_| ())
     }
 
-    fn digest(&self, repository: &Repository, volume: &str) -> Result<Digest> {
+    fn digest(&self, repository: &Repository, volume: &str, bytes_per_s: Option<u64>) -> Result<Digest> {
         let snapshot: api::Snapshot = self.cut(&[volume.to_owned()], "restored")?.remove(0);
         let (source, mut digest) = (
-            Snapshots::new(self, &snapshot, None, &|_, _, _| {}, None),
+            Snapshots::new(self, &snapshot, None, &|_, _, _| {}, bytes_per_s),
             Digest::default(),
         );
         for change in source.changes(false, 0) {
