@@ -1,8 +1,8 @@
-//! A disk in memory that keeps only what is not clients' data, and counts what is written by its purpose.
+//! An in-memory disk that stores everything except client data, and counts the written bytes by purpose.
 //!
-//! All data that clients of a benchmark write is one buffer's ([`Payload`]), so that a place on the disk either holds that
-//! data, which costs a bit, or something else, which is kept as the core gave it. So disks of hundreds of gigabytes fit, and
-//! reads of data copy nothing.
+//! All client data in a benchmark comes from one buffer ([`Payload`]). So a block either contains that data, which
+//! takes one bit to record, or something else, which is stored as the core wrote it. Disks of hundreds of gigabytes
+//! therefore fit in memory, and data reads copy nothing.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! The cluster of the benchmarks.
+//! A benchmark cluster of three cores, whose disk writes and messages complete instantly.
 
 use std::collections::VecDeque;
 

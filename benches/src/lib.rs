@@ -1,5 +1,7 @@
-//! Cores without real disks, sockets or clocks. Three that are joined ([`Instant`]): all that is left of a request is the
-//! processor time of the core itself. And one on a disk in memory ([`Solo`]), to see what it writes and what it takes to start.
+//! Benchmarks of the core without real disks, sockets or clocks.
+//!
+//! [`Instant`] connects three cores, so that a request costs only the cores' own CPU time. [`Solo`] runs one core on an
+//! in-memory disk, to measure what it writes and what its startup costs.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::unwrap_used,

@@ -1,7 +1,7 @@
-//! What a start takes: recovery from a checkpoint of maps of many blocks, and of many volumes, and the memory they need.
+//! Startup benchmark: the time and memory to recover large block maps, or many volumes, from a checkpoint.
 //!
-//! The maps are made by writing, then the disk is saved, and a process of its own loads and starts it: so its memory is that of a
-//! start, not of what was there before.
+//! The maps are built by writing. The disk is then saved, and a separate process loads and recovers it, so that the
+//! measured memory is that of the startup alone.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! What requests cost when the map of their volume does not fit into memory: parts of it are read back from the disk.
+//! Paging benchmark: the cost of requests when a volume's block map does not fit in memory, and leaves are read back
+//! from the disk.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Where a workload writes: uniform, Zipf and sequential, from a seed.
+//! Seeded access patterns for workloads: uniform, Zipf and sequential.
 
 use cairn_history::rng::mix;
 

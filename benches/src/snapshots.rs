@@ -1,4 +1,5 @@
-//! What snapshots cost the core: made and deleted on small and large volumes, with none and with as many as there may be.
+//! Snapshot benchmark: the core's cost of creating and deleting snapshots, by volume size, with no other snapshots and
+//! with the maximum.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! One core on a disk in memory, in time that the benchmark makes: what it writes and how long it takes is the same in every run.
+//! A discrete-event simulation of one core on an in-memory disk. Its writes and simulated times are the same in every
+//! run.
 //!
-//! The disk does one thing after another at its bandwidth, and answers after its latency. Clients submit when they like. Time
-//! goes from one event to the next, as in a simulator; the processor's own time does not count in it.
+//! The disk transfers one request at a time at its bandwidth, and completes each after its latency. Clients may submit
+//! at any time. The clock jumps from one event to the next, and does not include CPU time.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -1,4 +1,5 @@
-//! What collection costs: bytes written to the disk for each byte that clients write, when the disk has come to rest.
+//! Write amplification of garbage collection: bytes written to the disk per byte that clients write, in the steady
+//! state.
 
 use std::collections::BTreeMap;
 

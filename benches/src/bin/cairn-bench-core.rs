@@ -1,5 +1,5 @@
-//! Measures a core on a disk in memory: `cargo xtask bench --suite data` runs it and shows what it prints, an object of
-//! JSON a line.
+//! Benchmarks one core on an in-memory disk, and prints one JSON object per line. `cargo xtask bench --suite data` runs
+//! it and formats the results.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::print_stdout,

@@ -1,5 +1,7 @@
-//! The operations whose instructions `cargo xtask cost` counts, on three cores without disks or sockets. Callgrind writes a profile for each
-//! call of [`measured`], and a line of the output says how many of what that was. The little that carries out the cores' effects counts, too.
+//! The operations whose instructions `cargo xtask cost` counts, on three cores without disks or sockets.
+//!
+//! Callgrind writes a profile for each call of [`measured`], and an output line gives the operation's count and name.
+//! The counts include the small harness that executes the cores' effects.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, reason = "its output")]
 

@@ -1,6 +1,8 @@
-//! `cargo xtask cost`: the instructions of the core's operations, counted by callgrind and held against a budget.
+//! `cargo xtask cost`: counts the instructions of the core's operations with callgrind, and checks them against a
+//! budget.
 //!
-//! Counts do not depend on a machine's speed or load. They do on its compiler and its C library: with others than the budget's they are only shown.
+//! The counts do not depend on a machine's speed or load, but on its compiler, C library and architecture. If those
+//! differ from the budget's, the counts are only shown.
 
 use std::collections::BTreeMap;
 use std::fs;

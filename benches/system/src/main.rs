@@ -1,4 +1,4 @@
-//! `cargo xtask bench` and `cargo xtask cost`: measurements of real engines, and the budget of instructions.
+//! `cargo xtask bench` and `cargo xtask cost`: benchmarks of real engines, and the instruction budget.
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "the output of these commands is their purpose")]
 

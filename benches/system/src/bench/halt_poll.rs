@@ -1,9 +1,9 @@
-//! What a virtual machine's kernel does before it halts a processor that has nothing to do.
+//! Sets and reports guest halt polling, by which a virtual machine's kernel polls briefly before it halts an idle CPU.
 //!
-//! To wake a halted virtual processor takes tens of microseconds, and a write at depth 1 goes through a dozen wake-ups one
-//! after another. Linux can therefore poll for a moment first (`guest_halt_poll_ns`, 200 us unless set otherwise; see
-//! Documentation/virt/guest-halt-polling.rst). Whether it does decides a good part of every latency on such a machine, the
-//! raw disk's too, so the benchmark says it, and measures with the kernel's default unless told otherwise.
+//! Waking a halted virtual CPU takes tens of microseconds, and a write at queue depth 1 needs a dozen wake-ups in
+//! sequence. Linux can therefore poll first (`guest_halt_poll_ns`, 200 us by default; see
+//! `Documentation/virt/guest-halt-polling.rst`). This affects every latency on such a machine, including the raw
+//! disk's. So the benchmark reports the setting, and uses the kernel's default unless told otherwise.
 
 use std::fmt;
 use std::fs;

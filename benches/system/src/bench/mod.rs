@@ -1,13 +1,12 @@
-//! `cargo xtask bench`: the suite `data` measures the functions of a volume ([`data`]).
+//! `cargo xtask bench`: compares Cairn with the raw disk (suite `raw`), or measures volume features (suite [`data`]).
 //!
-//! The usual one is fio on the raw disk and on Cairn in turn, in one run, on one filesystem.
+//! The default suite, `raw`, runs fio alternately on both, in one run and on one filesystem. The raw disk is a
+//! prewritten file, accessed with `O_DIRECT` and `io_uring`. Its writes use `O_DSYNC`, because Cairn's acknowledged
+//! writes are durable too. Cairn is a volume with three replicas, accessed through fio's `nbd` engine on the Unix
+//! socket of the volume's leader. All three engines and fio share the machine.
 //!
-//! Raw is a file that was written before, with `O_DIRECT` and io_uring, and with `O_DSYNC` for writes, because a reply of
-//! Cairn means durable too. Cairn is a volume of three replicas, read and written through fio's `nbd` engine on the unix
-//! socket of the engine that leads it. All three engines and fio share the machine.
-//!
-//! A machine that others use too is slow for seconds at a time. Each workload is therefore measured in several rounds, raw
-//! and Cairn in turn, and the round with the median of the median latencies is what counts; all rounds are in the JSON.
+//! A shared machine can be slow for seconds at a time. So each workload is measured in several alternating rounds, and
+//! the round with the median p50 latency is reported. The JSON has all rounds.
 
 mod data;
 mod halt_poll;

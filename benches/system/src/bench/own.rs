@@ -1,4 +1,4 @@
-//! What every run measures: the raw disk, and a volume of Cairn.
+//! The two systems that every run of the suite `raw` measures: the raw disk and a Cairn volume.
 
 use std::path::{Path, PathBuf};
 

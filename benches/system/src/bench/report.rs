@@ -1,4 +1,4 @@
-//! The rows, as a table and as JSON.
+//! Benchmark results, as a table and as JSON.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What is measured.
+//! The workloads of the suite `raw`: access pattern, block size, queue depth and limits.
 
 use super::REGION_BYTES;
 use super::peers::Load;

@@ -1,4 +1,5 @@
-//! The same loads on a plain volume and on an encrypted one, in turn.
+//! Runs the same workloads alternately with and without encryption, for the sections on encrypted volumes and on TLS
+//! links.
 
 use anyhow::Result;
 use cairn_support::progress;

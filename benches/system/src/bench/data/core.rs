@@ -1,4 +1,4 @@
-//! Sections that measure a core by itself, on a disk in memory.
+//! Runs `cairn-bench-core` and parses its output, for the sections that measure one core on an in-memory disk.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The CSI driver: how long its calls take, one after the other, with three engines.
+//! CSI benchmark: the latency of the driver's calls, made sequentially against three engines.
 
 use std::path::PathBuf;
 use std::time::Duration;

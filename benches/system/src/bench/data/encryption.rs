@@ -1,4 +1,4 @@
-//! Encryption: a load on an encrypted volume and on a plain one of the same engines, in turn.
+//! Encryption benchmark: alternates workloads between an encrypted and a plain volume of the same cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

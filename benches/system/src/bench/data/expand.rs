@@ -1,4 +1,5 @@
-//! Expansion: how long the command takes, when a connected client can write at the new end, and what a load feels.
+//! Online expansion benchmark: the command's duration, a connected client's first read at the new end, and the effect
+//! on a running workload.
 
 use std::thread;
 use std::time::{Duration, Instant};

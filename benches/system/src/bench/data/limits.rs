@@ -1,4 +1,5 @@
-//! Limits: what passes in ten seconds against what is allowed, a change in the middle, and two volumes without limits.
+//! Benchmark of IOPS and bandwidth limits: their accuracy over ten seconds, a change under load, and fairness between
+//! two unlimited volumes.
 
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! Links: a load on a cluster whose engines speak TLS with each other, and on one whose engines do not, in turn.
+//! TLS benchmark: alternates workloads between a cluster with TLS between its engines and one without.
 
 use anyhow::Result;
 use cairn_support::progress;

@@ -1,4 +1,5 @@
-//! Starts: what it takes to recover maps of many blocks, and many volumes. And maps that do not fit into their memory.
+//! Block map benchmarks: recovery of large maps and of many volumes at startup, and requests when a map exceeds its
+//! memory limit.
 
 use anyhow::Result;
 use cairn_support::progress;

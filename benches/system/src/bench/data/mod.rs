@@ -1,8 +1,8 @@
-//! `cargo xtask bench --suite data`: what the functions of a volume cost, and whether they keep what they promise.
+//! `cargo xtask bench --suite data`: measures the cost of volume features, and whether they meet their targets.
 //!
-//! A suite is made of sections, a file each ([`SECTIONS`]). A section gets a [`Stage`], on which it sets up what clusters of
-//! real processes it needs and loads them through NBD on loopback, and gives back a [`Report`]: a table for people and the
-//! same figures for programs. Sections know nothing of each other.
+//! The suite consists of independent sections ([`SECTIONS`]). Each gets a [`Stage`], on which it starts clusters of
+//! real processes and loads them over local NBD, or runs a core on an in-memory disk. It returns each result as a
+//! [`Report`]: a table, and the same figures as JSON.
 
 mod backups;
 mod beside;

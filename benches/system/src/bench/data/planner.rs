@@ -1,4 +1,4 @@
-//! What a cluster does by itself: the repair of a lost node beside a load, and the balance after a node was added.
+//! Planner benchmarks: rebuilding a lost node's replicas under load, and rebalancing after a node was added.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! Collection beside a load: a volume that fills most of a small disk is overwritten, and the same volume on a disk so large
-//! that nothing has to be collected.
+//! Garbage collection under load: overwrites a volume that fills most of a small disk, and compares it with one on a
+//! disk that needs no collection.
 
 use anyhow::{Context, Result};
 use cairn_support::progress;

@@ -1,4 +1,4 @@
-//! The engines' processor time: for a request on a disk with regions, and for doing nothing.
+//! The engines' CPU time: per request, by the disk's number of regions, and when idle.
 
 use std::thread;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Scrubbing: what it costs a load, at several paces.
+//! Scrubbing benchmark: the effect on a workload, at several scrub rates.
 
 use anyhow::{Context, Result};
 use cairn_support::progress;

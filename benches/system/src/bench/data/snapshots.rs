@@ -1,4 +1,4 @@
-//! Snapshots: made and deleted, on a small and a large volume, with few and with many.
+//! Snapshot benchmark: creation and deletion times on a small and a large volume, with few and with many snapshots.
 
 use anyhow::Result;
 use cairn_support::progress;

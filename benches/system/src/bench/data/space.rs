@@ -1,4 +1,4 @@
-//! Write amplification: what is written to a disk for each byte that clients write, against how full the disk is.
+//! Write amplification by the disk's fill level: bytes written to the disk per byte that clients write.
 
 use std::fs;
 

@@ -1,7 +1,8 @@
-//! Ceph from Debian's packages: a monitor and three OSDs on loopback, each on a file of its own, and an RBD image.
+//! Ceph from Debian's packages: a monitor and three file-backed OSDs on loopback, and an RBD image.
 //!
-//! Its defaults are for disks of their own machines. What is changed: no authentication, replicas on one host, and the settings that its
-//! own tools choose for flash, because a virtual disk may call itself a rotating one.
+//! Ceph's defaults assume dedicated machines. Here authentication is off, replicas share one host, and the SSD settings
+//! are forced, because a virtual disk may report itself as rotational. The RBD client cache and the placement group
+//! autoscaler are off, and each OSD's memory target is 2 GiB.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,6 +1,7 @@
-//! Longhorn's engine: a controller and three replicas on loopback, each in a folder of its own. It is built from its Go module.
+//! Longhorn's engine, built from its Go module: a controller and three replicas on loopback, each in its own directory.
 //!
-//! fio does not know the protocol of its socket, so that [`super::socket`] speaks it. In real use a target for iSCSI stands in between.
+//! fio does not support the protocol of the controller's socket, so [`super::socket`] generates the load. In
+//! production, an iSCSI target sits in between.
 
 use std::fs;
 use std::path::{Path, PathBuf};

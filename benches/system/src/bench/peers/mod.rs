@@ -1,8 +1,9 @@
-//! Other projects' replicated block storage, measured beside Cairn with `cargo xtask bench --peers`: three replicas on this machine, all on
-//! the same filesystem, nothing on a network but loopback.
+//! `cargo xtask bench --peers`: compares Cairn with Ceph and Longhorn, each with three replicas on one filesystem of
+//! this machine, over loopback.
 //!
-//! What is compared is what a client sees. That includes what a reply means: Cairn and Ceph answer a write when it is on the media of a
-//! majority, or of all; Longhorn answers when its replicas have handed it to their kernels, and never flushes.
+//! The comparison is from the client's view, and durability differs. Cairn acknowledges a write when it is durable on a
+//! quorum, and Ceph when it is on all replicas. Longhorn acknowledges it when its replicas have handed it to their
+//! kernels, and never flushes.
 
 mod ceph;
 mod longhorn;

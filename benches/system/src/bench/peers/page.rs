@@ -1,4 +1,5 @@
-//! `docs/reference/performance.md`: the figures of one run, and what they do not say.
+//! Generates the comparison in `docs/reference/performance.md`: one run's figures and their caveats. The page's later
+//! sections are preserved.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Servers of other projects, which end with the benchmark.
+//! Runs other projects' servers as child processes that exit with the benchmark, and pauses one to simulate a hung
+//! host.
 
 use std::ffi::OsString;
 use std::fs::File;

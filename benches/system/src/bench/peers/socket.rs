@@ -1,7 +1,7 @@
-//! A load on the socket of Longhorn's controller: as many requests under way as fio would have, and its figures.
+//! A load generator for the socket of Longhorn's controller, with the same queue depth and figures as fio.
 //!
-//! A message is a header of 26 bytes, little-endian, and data: magic (16 bits), sequence, type (32 each), offset (64), size and length of the
-//! data (32 each).
+//! A message is a 26-byte little-endian header, followed by data. The header has the magic (16 bits), sequence and type
+//! (32 each), offset (64), and size and data length (32 each).
 
 use std::hash::Hasher as _;
 use std::io::{BufReader, Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! What clients feel of a backup, and how soon they can use a restored volume.
+//! A backup's effect on client latency, and the time until a restored volume serves its first reads.
 
 use std::process::Child;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! A link of 1 Gbit/s to the store. Without one, the store's limit is the processors that it shares with the worker.
+//! A TCP proxy that limits uploads to the store to 1 Gbit/s. Without it, the store is limited by the CPUs that it
+//! shares with the worker.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

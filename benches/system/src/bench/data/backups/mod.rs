@@ -1,4 +1,4 @@
-//! Backups of a volume of 1 TiB into an S3 server on this machine.
+//! Backup benchmark: backs up a thin 1 TiB volume to a local S3 server.
 
 mod clients;
 mod link;
