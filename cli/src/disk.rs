@@ -1,5 +1,5 @@
-//! Local disks: what the reactor's disk helpers do, with the checks that can be made before anything is written, a
-//! progress bar, and errors for people.
+//! Operations on local disks: wraps the reactor's disk helpers with checks before anything is written, a progress bar
+//! and readable errors.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,4 @@
-//! What the command says and returns when something fails: one line for what happened, one for what to do.
+//! The CLI's errors and exit codes. An error has one line for what happened, and one for the remedy.
 
 pub use cairn_client::{Failure as CliError, Kind, exit_code, report};
 

@@ -1,10 +1,10 @@
-//! `cairn-csi`: volumes for pods, as Kubernetes asks for them.
+//! `cairn-csi`: the Container Storage Interface (CSI) driver, which provides volumes to pods.
 //!
-//! | mode | beside | does |
+//! | mode | runs | what it does |
 //! |---|---|---|
-//! | `controller` | Kubernetes' sidecars | makes, grows, fences and deletes volumes ([`controller`]) |
-//! | `node` | the kubelet | attaches and mounts them ([`node`]) |
-//! | `keep` | started by `node` | holds the device of one volume ([`keeper`]) |
+//! | `controller` | beside the CSI sidecars | creates, expands, fences and deletes volumes ([`controller`]) |
+//! | `node` | beside the kubelet | attaches and mounts them ([`node`]) |
+//! | `keep` | started by `node` | keeps one volume's block device open ([`keeper`]) |
 #![forbid(unsafe_code)]
 
 mod attach;

@@ -1,4 +1,4 @@
-//! What the program is told.
+//! Command-line arguments of the CSI driver's modes.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

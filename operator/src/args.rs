@@ -1,4 +1,4 @@
-//! What the operator is started with.
+//! Command-line arguments of the operator and the backup pod.
 
 /// Where the operator runs, and with what.
 #[derive(Debug, Clone, clap::Args)]

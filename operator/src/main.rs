@@ -1,16 +1,17 @@
-//! `cairn-operator`: what Kubernetes asks of a cluster, carried out by its engines.
+//! `cairn-operator`: reconciles Cairn's Kubernetes resources with its engines.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`crds`] | the custom resources |
-//! | [`cluster`], [`node`], [`pool`] | a controller for each |
-//! | [`schedule`] | the same for snapshots at certain times |
-//! | [`backups`] | targets and schedules of backups, in a pod of their own |
-//! | [`pki`], [`certificate_renewal`] | who is who between engines and those who ask them |
-//! | [`failover`] | gives free what a dead node held |
-//! | [`drain`] | holds back nodes that volumes need, and has made anew what was on those that are gone |
-//! | [`volume`] | shows volumes, lets them grow, and marks those that no claim wants |
-//! | [`health`] | asks the engines who is silent and who may be away; [`quorums`] stands in for those of an earlier release |
+//! | [`crds`] | defines the custom resources |
+//! | [`cluster`], [`node`], [`pool`] | reconcile `StorageCluster`, `StorageNode` and `StoragePool` |
+//! | [`schedule`] | takes scheduled snapshots |
+//! | [`backups`] | reconciles backup targets and schedules, in a separate pod |
+//! | [`pki`], [`certificate_renewal`] | issue and renew the certificates for mutual TLS between engines and their clients |
+//! | [`failover`] | releases the volumes of a failed node |
+//! | [`drain`] | blocks a drain while volumes need the node, and has replicas rebuilt once it is gone |
+//! | [`volume`] | reports and expands volumes, and marks orphans |
+//! | [`health`] | asks the engines which nodes are unreachable, and which have drain approval |
+//! | [`quorums`] | checks quorums for engines of an earlier release, which give no approvals |
 #![forbid(unsafe_code)]
 
 mod args;

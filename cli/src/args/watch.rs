@@ -1,4 +1,4 @@
-//! Arguments of the commands for who looks after a cluster: `audit`, `dashboard` and `report`.
+//! Arguments of the monitoring and support commands: `audit`, `dashboard` and `report`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `cairn cluster add`: makes engines members of a cluster that runs.
+//! `cairn cluster add`: joins engines to a running cluster.
 
 use cairn_client::joining;
 

@@ -1,5 +1,7 @@
-//! Checks that engines of an earlier release do not make. Such an engine ignores the field of a request that asks for them, also when it
-//! only passes the request on, so during an upgrade they are made here.
+//! Client-side safety checks for engines of an earlier release, on node removal and on changing a disk's pool.
+//!
+//! Such an engine ignores the request field that asks for the check, even if it only forwards the request. So during a
+//! rolling upgrade the CLI checks instead.
 
 use cairn_api::control::{ClusterStatus, GetNodeRequest, NodeInfo, NodeStatus, Replica, Volume};
 use tonic::Response;

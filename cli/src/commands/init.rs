@@ -1,4 +1,4 @@
-//! `cairn cluster init`: makes engines one cluster.
+//! `cairn cluster init`: bootstraps a cluster from the given engines, unless they already form one.
 
 use cairn_client::{Engines, bootstrap};
 

@@ -1,5 +1,7 @@
-//! The engines as child processes: started in process groups of their own (so that the terminal's ctrl-c reaches this
-//! program only, which then stops them in order), watched, started again if wished, and stopped.
+//! Supervises the engines of `cairn dev` as child processes: starts, watches, optionally restarts, and stops them.
+//!
+//! Each engine has its own process group, so the terminal's Ctrl-C reaches only this program, which then shuts them
+//! down gracefully.
 
 use std::fs::{self, File};
 use std::io;

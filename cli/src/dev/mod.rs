@@ -1,5 +1,7 @@
-//! `cairn dev`: a whole cluster in one directory. Lays the directory out, formats the disks, starts the engines, makes
-//! them a cluster, says how to use it, and looks after the engines until it is told to stop.
+//! `cairn dev`: runs a development cluster in one directory.
+//!
+//! It lays out the directory, formats the disks, starts the engines, bootstraps the cluster and prints how to use it.
+//! Then it supervises the engines until a signal stops it.
 
 pub(crate) mod binary;
 mod fleet;

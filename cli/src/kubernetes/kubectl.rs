@@ -1,4 +1,4 @@
-//! Kubernetes, asked through the user's own `kubectl`, which knows their contexts, proxies and ways to sign in.
+//! Calls Kubernetes through the user's own `kubectl`, which already handles their contexts, proxies and authentication.
 
 use std::io::{self, Write as _};
 use std::process::{Child, Command, Output, Stdio};

@@ -1,4 +1,4 @@
-//! Results that are a sentence for people and a small object for programs.
+//! Results of commands that change something: a short message in table output, and a small object in JSON.
 
 use serde::Serialize;
 

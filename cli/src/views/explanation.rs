@@ -1,4 +1,4 @@
-//! The planner's sentences about volumes.
+//! Output of the planner's findings about volumes, as in `cairn volume explain` and `what-if`.
 
 use cairn_api::control;
 use serde::Serialize;

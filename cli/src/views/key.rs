@@ -1,4 +1,5 @@
-//! Keys of encrypted volumes, as far as they are shown: who wraps them, never what they are.
+//! Output about encryption keys: which master key wraps a volume's data key, and the key services' status. It never
+//! contains key material.
 
 use cairn_api::control;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! What `cairn dashboard` and `cairn report` say.
+//! Output of `cairn dashboard` and `cairn report`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,6 @@
-//! What the pod for backups tells Prometheus. A schedule without any backup says 0, so that an alert on the age is not silent then.
+//! Prometheus metrics of the backup pod.
+//!
+//! A schedule without any backup reports the timestamp 0, so that an alert on the backup's age fires then too.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

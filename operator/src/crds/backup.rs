@@ -1,4 +1,5 @@
-//! `BackupTarget` and `BackupSchedule`, which are wishes, and `Backup`, which shows what a schedule has made.
+//! The backup resources: `BackupTarget` and `BackupSchedule`, which users create, and `Backup`, which reports a backup
+//! that a schedule has made.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, Time};
 use kube::{CustomResource, KubeSchema};

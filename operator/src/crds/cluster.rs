@@ -1,4 +1,4 @@
-//! `StorageCluster`: the wish for engines on the nodes of this Kubernetes cluster, and how they are.
+//! `StorageCluster`: declares which Kubernetes nodes run engines and how they are configured, and reports their status.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
-//! The custom resources: wishes (`StorageCluster`, `StoragePool`, `BackupTarget`, the schedules) and what is there (`StorageNode`, `Volume`, `Backup`).
-//! What the API server can check by itself is a rule in the definition, so that a wrong wish is refused where it is made.
+//! The custom resource definitions (CRDs), and their generation as YAML files.
+//!
+//! Users create `StorageCluster`, `StoragePool`, `BackupTarget` and the schedules to declare a desired state. The
+//! operator creates `StorageNode`, `Volume` and `Backup` to report the observed state. Whatever the API server can
+//! check is a validation rule in the CRD, so an invalid spec is rejected when it is applied.
 #![allow(
     clippy::duplicated_attributes,
     reason = "each printer column has a name, a type and a path"

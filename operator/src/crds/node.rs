@@ -1,4 +1,6 @@
-//! `StorageNode`: what one engine says of itself, its disks and the devices of its machine. A mirror: deleting it deletes nothing else.
+//! `StorageNode`: the status of one engine, its disks and its machine's devices.
+//!
+//! The spec only requests maintenance or retirement. Deleting the object deletes nothing else.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};

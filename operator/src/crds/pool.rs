@@ -1,4 +1,6 @@
-//! `StoragePool`: the wish that devices become disks on which volumes are placed. Nothing is claimed until the wish says so.
+//! `StoragePool`: selects the devices that become disks for volumes.
+//!
+//! A device is claimed only if the spec sets `claim` or lists it by path.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};

@@ -1,4 +1,4 @@
-//! `SnapshotSchedule`: the wish for snapshots of claims at certain times, and for how many of them are kept.
+//! `SnapshotSchedule`: a cron schedule for snapshots of PVCs, and their retention policy.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, Time};
 use kube::{CustomResource, KubeSchema};

@@ -1,4 +1,7 @@
-//! `Volume`: what the engines say of one volume. A mirror with small wishes: deleting it deletes no data, and making one makes no volume.
+//! `Volume`: the status of one volume, as the engines report it.
+//!
+//! The spec can override the replica count, the pool, and the IOPS and bandwidth limits. Creating the object creates no
+//! volume, and deleting it deletes no data.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};

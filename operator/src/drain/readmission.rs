@@ -1,6 +1,7 @@
-//! Brings back a node that the operator retired, once its engine runs again and nothing says any more that it leaves: it was
-//! uncordoned, or its Node was recreated. The engines keep a retired node out until somebody adds it. One that a person retired is left to
-//! that person.
+//! Readmits a node that the operator retired, once its engine runs again and it is no longer leaving.
+//!
+//! This happens when the node is uncordoned or its Node object is recreated. The engines keep a retired node out until
+//! it is added explicitly. A node that a person retired is never readmitted automatically.
 
 use cairn_api::control::Health;
 use cairn_client::{Engines, Failure, joining};

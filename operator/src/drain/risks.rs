@@ -1,7 +1,10 @@
 //! Finds what Cairn cannot protect from a drain or a node pool upgrade, for the condition `Protected` and for alerts.
 //!
-//! A volume is at risk if leaving nodes hold a quorum of its replicas, and that will not change by itself: the nodes are expected back,
-//! so nothing moves, or the replicas have to move and cannot. Cairn cannot know whether a cordoned node will really return.
+//! A volume is at risk if leaving nodes have a quorum of its replicas and those are not being moved: either the nodes
+//! are expected back, or the replicas have to move and cannot. Cairn cannot know whether a cordoned node will really
+//! return.
+//!
+//! A node with replicas is at risk if its guard pod does not run, or if Karpenter will delete it by force on expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -1,17 +1,20 @@
-//! Decides whose turn it is when several nodes leave: providers cordon a whole pool, and then drain its nodes in an order of their own.
+//! Orders the nodes when several leave at once: cloud providers cordon a whole pool, and then drain its nodes in their
+//! own order.
 //!
-//! **Nodes that return.** The approval would go to the first by name, and stay there. So while a node that is being drained
-//! ([`super::detector`]) waits for one, nodes that are only cordoned step back.
+//! **Nodes that return.** The drain approval would go to the first node by name, and stay there. So while a node that
+//! is being drained ([`super::detector`]) waits for approval, nodes that are only cordoned *step back*: they withdraw
+//! their requests.
 //!
-//! **Nodes that retire.** All are emptied at once, because some providers delete them together. One that is being drained is
-//! [`Turn::First`], and the engines move its replicas before others. With fewer new nodes than a volume has replicas, that is not
-//! enough: the new nodes may have their replica of it already. Then an old node without one steps back, which ends its retirement and
-//! lets it take the replica. It retires again afterwards.
+//! **Nodes that retire.** All are evacuated at once, because some providers delete them together. One that is being
+//! drained is [`Turn::First`], and the engines move its replicas before others. That is not enough if there are fewer
+//! new nodes than a volume has replicas, since each new node may already have one. Then an old node without a replica
+//! of that volume steps back, which ends its retirement and lets it take the replica. It retires again afterwards.
 //!
-//! A node steps back only for a volume that no staying node can take, so a drain that is stuck for another reason stops no evacuation.
-//! It stays back until the moves have ended. The engines do not tell it from a node that has only just begun to leave, since neither
-//! retires, so the previous turns do. An operator that has forgotten them may cancel a move, which then starts again.
-//! Replicas cannot go round in circles: a drained node never steps back once it is empty, so each turn ends with one node less.
+//! A node steps back only for a volume that no staying node can take, so a drain that is stuck for another reason stops
+//! no evacuation. It stays back until the moves have ended. To the engines it looks like a node that has just begun to
+//! leave, since neither is retiring, so the previous turns tell them apart. An operator that has lost those may cancel
+//! a move, which then restarts. Replicas cannot move in circles: a drained node never steps back once it is empty, so
+//! each turn ends with one node less.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What Prometheus is told of schedules.
+//! Prometheus metrics of snapshot schedules: the last success, and when the next snapshot is due.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a schedule knows of its snapshots.
+//! A snapshot that a schedule has taken: its PVC, its time and whether it succeeded.
 
 use jiff::Timestamp;
 

@@ -1,4 +1,4 @@
-//! Why a volume is slow, in words, the likeliest cause first.
+//! Diagnoses why a volume is slow: the possible causes, likeliest first, each with a command that helps or explains.
 
 use cairn_api::control::Load;
 

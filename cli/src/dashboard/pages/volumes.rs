@@ -1,4 +1,5 @@
-//! All volumes: filtered, sorted and cut into pages here, so that ten thousand are as quick as ten.
+//! The volume list. It is filtered, sorted and paginated on the server, so the page stays small even with 10,000
+//! volumes.
 
 use cairn_api::control::Load;
 use cairn_api::units::ByteSize;
