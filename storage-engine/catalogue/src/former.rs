@@ -1,4 +1,4 @@
-//! What the cluster remembers of nodes that have left it.
+//! The catalogue's records of former nodes: whether each was lost, removed or retired.
 
 use std::collections::BTreeMap;
 

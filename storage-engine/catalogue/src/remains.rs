@@ -1,4 +1,5 @@
-//! What a replica says of itself when a salvage looks for what is left.
+//! The state that a surviving replica reports to a salvage: its members, the end of its log, its size and its
+//! snapshots.
 
 use cairn_api::ids::{LogIndex, SnapshotId, Term};
 use cairn_core::event::{GroupSpec, GroupStatus, Member};

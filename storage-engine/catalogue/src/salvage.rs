@@ -1,11 +1,13 @@
-//! The decisions of a salvage, from the catalogue and from what is left on the disks. RFC 0007 has the procedure.
+//! Salvage decisions: recovery from permanent quorum loss, based on the catalogue and the surviving replicas.
 //!
-//! [`choose`] finds the replica that a volume goes on from. [`refound`] makes the catalogue of the meta group's next generation.
+//! [`choose`] picks the replica that a volume continues from. [`refound`] builds the catalogue of the meta group's next
+//! generation. RFC 0007 describes the procedure.
 //!
-//! The best catalogue that is left may be old: its node may have been offline for weeks. The disks then know more, and [`refound`]
-//! takes their word for members, sizes, and volumes and snapshots that the catalogue has never heard of. Disks that return later correct
-//! members and sizes too ([`correction`]). It deletes nothing. Volumes of which no disk tells at the salvage stay unknown, and are never
-//! dropped if their disks return ([`crate::Cluster::unaccounted`]).
+//! The best surviving catalogue may be stale: its node may have been offline for weeks. So [`refound`] trusts the disks
+//! for members, sizes, and volumes and snapshots that the catalogue does not know. It cancels unfinished moves, but
+//! deletes no volume or snapshot. Disks that return later also correct members and sizes ([`correction`]). Volumes that
+//! neither the catalogue nor a disk reports at the salvage stay unknown, and are never dropped if their disks return
+//! ([`crate::Cluster::unaccounted`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,7 @@
-//! A group's members at a point of its log, and what a change makes of them.
+//! Raft membership: a group's voters and learners at one log index, and the validation and application of changes.
 //!
-//! Every replica derives them in the same way from the same log, so what is refused here is refused by all of them.
+//! Every replica derives the membership deterministically from the same log, so a change that one rejects is rejected
+//! by all.
 
 use cairn_api::ids::{DiskId, Epoch, LogIndex, ReplicaId};
 use cairn_format::member::{MEMBERS_MAX, Member, MemberChange};

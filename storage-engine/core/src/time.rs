@@ -1,4 +1,4 @@
-//! Time as the core knows it: what its driver says it is.
+//! Monotonic timestamps. The core never reads a clock: its driver passes the time in.
 
 use std::time::Duration;
 

@@ -1,12 +1,13 @@
-//! One replica at one time, a leaf at a time: where each of its blocks is.
+//! Reconstructs a replica's block map at one point in time, one leaf at a time.
 //!
-//! 1. The replica's state gives the slots as of its index, or as of an older snapshot. They are in the checkpoint's pages or in the
-//!    portions of a received state. A snapshot is read by rule 3 of the core's `map` module: the first slot in its delta, the newer
-//!    deltas and the head, if that slot was born by then.
-//! 2. The writes and trims of the log up to that time replace slots.
-//! 3. The blocks that flattening has copied fill the slots that are still empty, whenever it was: they are the base's, which showed there.
+//! 1. The replica's state gives the slots as of its index, or as of an older snapshot. They are in the checkpoint's
+//!    pages or in the portions of a state transfer. A snapshot is read by rule 3 of the core's `map` module: the first
+//!    slot in its delta, the newer deltas and the head, if that slot was born by then.
+//! 2. The log's writes and trims up to that time replace slots.
+//! 3. Blocks that flattening has copied fill the slots that are still empty, even if they were copied later: they are
+//!    the base's blocks, which were visible there all along.
 //!
-//! A slot whose page cannot be read is lost unless a later entry replaces it. It is never taken for a hole.
+//! A slot whose page is unreadable is lost unless a later entry replaces it. It is never mistaken for a hole.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,20 +1,20 @@
-//! Reads volumes from one disk without an engine, also if the disk is damaged.
+//! Offline export: reads volumes from one disk without an engine, even if the disk is corrupt.
 //!
-//! The core's recovery must stop at the first sign of lost data, because its replicas will vote. This reader promises nothing to
-//! anybody, so it goes on, and says what it could not read. It also applies the entries behind a replica's commit index: the replica
-//! may have acknowledged them without learning that they were committed.
+//! The core's recovery must stop at the first sign of data loss, because its replicas will vote. This reader takes no
+//! part in Raft, so it continues, and reports what it could not read. It also applies the entries after a replica's
+//! commit index: the replica may have acknowledged them without learning that they were committed.
 //!
 //! | module | what it reads |
 //! |---|---|
 //! | `source` | blocks of one region, each of which may fail |
-//! | `segments`, `frames` | where the log is, and its frames, with the gaps between them |
+//! | `segments`, `frames` | the log's location and its frames, with the gaps between them |
 //! | `checkpoint` | anchors and tables |
 //! | `replica`, `history` | a replica's checkpointed state and Raft log, and the effect of that log |
-//! | `region` | all replicas of a region, from the best checkpoint that is left |
+//! | `region` | all replicas of a region, from the best surviving checkpoint |
 //! | `layer`, `image` | a volume or snapshot, 2 MiB at a time |
 //!
-//! No block map is ever in memory. What is kept are the entry headers of the log, whose length the engine bounds, and the page
-//! locations of the one volume that is read.
+//! No complete block map is ever in memory. Only the log's entry headers are, whose number the engine bounds, and the
+//! page locations of the volume that is being read.
 
 #![forbid(unsafe_code)]
 

@@ -1,9 +1,9 @@
-//! Reads the replicas of a region: a checkpoint, and the log behind it.
+//! Recovers the replicas of a region: loads a checkpoint, and replays the log after it.
 //!
-//! If the last checkpoint is damaged, an older one does as well as long as the log since then is still there. It mostly is: a segment
-//! that leaves the log keeps its frames until it is empty and a further checkpoint has freed it. So the choices are, in order, the
-//! checkpoint of either anchor, the newest table that a search of the index finds, and an empty disk. Whatever an older one lacks shows
-//! as a gap in the log or a checksum that does not match, and is reported.
+//! If the last checkpoint is corrupt, an older one works as long as the log since then still exists. It usually does: a
+//! segment that leaves the log keeps its frames until it is empty and a further checkpoint has freed it. So the
+//! fallbacks are, in order, the checkpoint of either anchor, the newest table that a scan of the index finds, and an
+//! empty disk. Whatever an older checkpoint lacks appears as a gap in the log or a checksum mismatch, and is reported.
 
 use std::collections::BTreeMap;
 

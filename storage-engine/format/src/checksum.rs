@@ -1,7 +1,7 @@
-//! CRC32C, by the processor's own instruction where it has one.
+//! End-to-end block checksums: CRC32C, hardware-accelerated where the CPU supports it.
 //!
-//! Every block of payload has its own checksum: made once by the gateway, it travels with the entry and is checked by
-//! each receiver before the block is written and by each reader after it is read.
+//! The gateway computes each payload block's checksum once, and it travels with the entry. Every receiver verifies it
+//! before writing the block, and every reader after reading it.
 
 use cairn_api::units::BLOCK_SIZE;
 pub use crc32c::{crc32c, crc32c_append};

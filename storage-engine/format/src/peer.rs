@@ -1,5 +1,7 @@
-//! The peer wire: what cores say to each other. A frame is a 64-byte header, a body (the messages' fields) and a
-//! payload of whole blocks, so that a receiver can place the payload page-aligned and write it to disk from there.
+//! The peer protocol: the messages between cores, and their wire format.
+//!
+//! A frame consists of a 64-byte header, a body with the messages' fields, and a payload of whole blocks. So a receiver
+//! can place the payload in page-aligned memory, and write it to disk without a copy.
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, StatusExtent};

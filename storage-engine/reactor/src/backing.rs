@@ -1,4 +1,7 @@
-//! What lies beneath a disk, as far as it decides whether overwriting a block can need space.
+//! Detects backing storage on which an overwrite can need free space: copy-on-write filesystems, sparse files and thin
+//! volumes.
+//!
+//! On btrfs, it also disables copy-on-write for a new disk file.
 
 use std::fs::{self, File, Metadata};
 use std::os::fd::AsRawFd as _;

@@ -1,4 +1,5 @@
-//! What the parts of a reactor share within a turn: the ring, the memory, the clock, and the events they have found.
+//! State that the parts of a reactor share during a turn: the `io_uring`, the buffer pool, the time and the pending
+//! events.
 
 use std::sync::Arc;
 use std::time::Duration;

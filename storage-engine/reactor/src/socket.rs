@@ -1,4 +1,5 @@
-//! Sockets as the ring wants them.
+//! Socket setup for `io_uring`: blocking mode, `TCP_NODELAY`, delayed acknowledgements, and timeouts that detect dead
+//! peers.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};

@@ -1,5 +1,7 @@
-//! Finds the backup that somebody means. Where backups of several volumes match, or one name has several instants, none is chosen. Nor is
-//! a missing backup passed over.
+//! Resolves a volume name and a filter to a backup.
+//!
+//! An ambiguous request fails: when backups of several volumes match, or one name refers to several points in time. So
+//! does one that may mean a missing backup, rather than fall back to an older one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,11 @@
-//! The header, which holds the repository's key under a recovery key, and its copies in `keys/`: one for each recovery key.
+//! The repository header, which contains the repository key wrapped by a recovery key, and its copies in `keys/`, one
+//! per recovery key.
 //!
-//! Any of them shows that the repository is there, and opens it. If all are lost, whoever has the repository's key writes a new one.
+//! Any of them proves that the repository exists, and opens it. If all are lost, whoever has the repository key can
+//! write a new one.
 //!
-//! A header with another id is that of another repository, unless a copy with the right id has its wrapped key: then it is damaged.
+//! A header with a different id belongs to another repository, unless a copy with the right id has the same wrapped
+//! key: then the header is corrupt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

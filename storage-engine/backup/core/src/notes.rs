@@ -1,8 +1,9 @@
-//! Notes of verification and damage.
+//! Marker objects (*notes*) that record verified backups and corrupt objects.
 //!
-//! A note of damage keeps later backups from using an object. It is a hint: anybody with the store's credentials can write one, and the
-//! object may have been put back. So nothing is refused before the object has been read again, and reading all of it clears the note. Only
-//! a wrong digest does not show in one object; its note is authenticated, and stays until a verification succeeds.
+//! A corruption note keeps later backups from reusing an object. It is only a hint: anybody with the store's
+//! credentials can write one, and the object may have been recovered since. So nothing is refused until the object has
+//! been reread, and a successful full read clears the note. The exception is a digest mismatch, which a single object
+//! does not reveal. Its note is authenticated, and stays until a verification succeeds.
 
 use std::collections::BTreeSet;
 

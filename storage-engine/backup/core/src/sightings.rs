@@ -1,7 +1,9 @@
-//! Tells for how long an unfinished backup or a hold has been as it is, without trusting a clock.
+//! Detects abandoned backup sessions and holds without trusting a clock.
 //!
-//! Each look leaves an empty object, a *sighting*. Only the store's own times are compared, and no gap between two of them counts for more
-//! than half of the limit. So a clock that is wrong, or that is set once by any amount, ends nothing that is in use.
+//! Each check writes an empty object, a *sighting*. Only the store's own timestamps are compared, and no gap between
+//! two of them counts for more than half of the time limit. So a clock that is wrong, or that jumps once by any amount,
+//! expires nothing that is in use. A limit of an hour or less lacks the protection against jumps, so that one check can
+//! decide.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The bytes of commands, as the meta group's log has them.
+//! Protobuf encoding of the commands in the meta group's log.
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use prost::Message;

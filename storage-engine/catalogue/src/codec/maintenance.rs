@@ -1,4 +1,4 @@
-//! The bytes of drains, domains and policies, and of their commands.
+//! Protobuf encoding of drains, failure domains and volume policies, and of their commands.
 
 use cairn_api::ids::{GroupId, NodeId, ReplicaId};
 

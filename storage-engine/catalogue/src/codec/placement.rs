@@ -1,4 +1,4 @@
-//! The bytes of [`PlacementCommand`].
+//! Protobuf encoding of [`PlacementCommand`].
 
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 

@@ -1,4 +1,4 @@
-//! The bytes of records, and of a whole catalogue.
+//! Protobuf encoding of the catalogue's records, and of a complete catalogue.
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, SnapshotId};
 use prost::Message;

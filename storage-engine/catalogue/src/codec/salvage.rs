@@ -1,4 +1,4 @@
-//! The bytes of a salvage's commands, and of what it finds on the disks.
+//! Protobuf encoding of salvage commands, and of the state that surviving replicas report.
 
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId, Term};
 use cairn_core::event::{Base, GroupSpec, Member};

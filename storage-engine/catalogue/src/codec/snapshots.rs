@@ -1,4 +1,4 @@
-//! The bytes of snapshots' records and commands.
+//! Protobuf encoding of snapshot records and commands.
 
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use prost::Message;

@@ -1,12 +1,14 @@
-//! The end of a node's or a disk's life.
+//! Catalogue commands for decommissioning nodes and disks.
 //!
-//! **Nodes.** A node's record goes with its last disk, by commands that earlier releases know too and whose effects therefore cannot
-//! change. So the meta leader notes the node's [`Fate`] with a command of its own, just before. The note counts only while the node is
-//! gone or forgotten, and the next departure overwrites it: a node that returns needs no command to clear it.
+//! **Nodes.** A node's record is deleted with its last disk, by commands that earlier releases also apply and whose
+//! effects therefore cannot change. So just before, the meta leader records the node's [`Fate`] with a separate
+//! command. That record counts only while the node is gone or forgotten, and the next departure overwrites it, so a
+//! returning node needs no command to clear it.
 //!
-//! **Disks.** A disk is removed in two steps. While it is *leaving*, it serves and votes as before, but gets no new replicas, and the
-//! planner moves its replicas away one by one. When no group is left on it, the planner has it taken out. The catalogue checks that
-//! again, since a volume may have been placed before the disk began to leave; afterwards it refuses the disk as any that is given up.
+//! **Disks.** A disk is removed in two steps. While it is *leaving*, it serves and votes as before but gets no new
+//! replicas, and the planner moves its replicas away one by one. When no group is left on it, the planner proposes its
+//! removal. The catalogue checks again that it is empty, since a volume may have been placed before the disk began to
+//! leave. Afterwards it rejects the disk like a lost one.
 
 use cairn_api::ids::{DiskId, NodeId};
 

@@ -1,6 +1,7 @@
-//! Whether work that somebody asks for can end: it must find its places and its space after all that is promised already (`forecast`).
+//! Admission control: refuses a clone, restore, move or removal that could not finish.
 //!
-//! Every refusal is a sentence for people. The caller keeps other admissions out until it has committed the work.
+//! The work must find destinations and free space after all work that was already admitted (`forecast`). The caller
+//! serializes admissions until it has committed the work. Every refusal is a message for the user.
 
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;

@@ -1,7 +1,8 @@
-//! Cancelling moves that have lost their point, will not end, or stand in the way of a rebuild.
+//! Cancels replica moves that are no longer needed, cannot finish, or block a rebuild.
 //!
-//! A group changes one member at a time, so any move holds up the rebuild of another replica. It gives way only if that rebuild has a
-//! place to go to; otherwise it would be cancelled and begun again for ever. What asked for the move is stored, and is met afterwards.
+//! A group changes one member at a time, so any move delays the rebuild of another replica. The move yields only if
+//! that rebuild has a destination; otherwise it would be cancelled and restarted forever. The request behind the move
+//! stays in the catalogue, and is fulfilled afterwards.
 
 use std::time::Duration;
 

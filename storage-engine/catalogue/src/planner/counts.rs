@@ -1,7 +1,7 @@
-//! Keeping each volume at its stored replica count, and storing pool and count of volumes that have none.
+//! Keeps each volume at its stored replica count, and backfills the stored pool of volumes from earlier releases.
 //!
-//! A volume that has too few replicas grows to the next odd number, so that it does not wait for five places when there are three. One
-//! that has too many loses those that it misses least, but only if a quorum is left at every step.
+//! A volume with too few replicas grows to the next odd number, so that it does not wait for five destinations when
+//! there are three. One with too many drops its least useful replicas, but only if a quorum remains at every step.
 
 use std::collections::BTreeSet;
 

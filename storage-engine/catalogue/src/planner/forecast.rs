@@ -1,7 +1,9 @@
-//! What the planner would do, played through without waiting for any turn: the basis of admission, `what-if` and dry runs.
+//! Simulates the planner without waiting for any move's turn. Admission control, `what-if` and dry runs are based on
+//! it.
 //!
-//! It asks the functions that plan (`needs`, `targets`), and counts each move that they find as made. The planner may later choose other
-//! disks, since volumes go on being written; what then finds no room is reported, and can be cancelled.
+//! It calls the planner's own functions (`needs`, `targets`), and counts each move that they find as done. The planner
+//! may later choose other disks, since volumes are still being written. Work that then finds no free space is reported,
+//! and can be cancelled.
 
 use std::collections::BTreeSet;
 

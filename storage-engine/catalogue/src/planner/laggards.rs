@@ -1,4 +1,4 @@
-//! For how long replicas have been catching up, and whether they get anywhere.
+//! Tracks lagging replicas: how long each has been catching up, and whether it makes progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! The size of the meta group, and its spread over zones.
+//! Sizes the meta group, and spreads it over zones.
 //!
-//! It has three members from three nodes with disks on, and five from five on. A group that a loss or a retirement has left with four
-//! goes down to three when there is no fifth node: four bear no more failures than three. None of this waits for the balance, which may
-//! be turned off. It does wait until all members are up to date and none is drained.
+//! It has three members once three nodes have disks, and five once five do. If a loss or a retirement leaves four
+//! members and there is no fifth node, it shrinks to three: four tolerate no more failures than three. This is
+//! independent of rebalancing, which may be disabled. It waits until all members are up to date and none is being
+//! drained.
 
 use std::collections::BTreeSet;
 

@@ -1,15 +1,16 @@
-//! The space that unfinished work still needs on each disk.
+//! Space accounting: how much unfinished work will still write to each disk.
 //!
-//! Nothing is reserved on a disk, and nothing is stored but a restore's size: what is owed follows from the records and from what the
-//! replicas hold now. So no crash or cancellation can leave a reservation behind.
+//! Nothing is reserved on a disk, and only a restore's size is stored. The amounts are derived from the catalogue and
+//! from what the replicas contain now, so no crash or cancellation can leak a reservation.
 //!
-//! | work | owes |
+//! | work | still needs |
 //! |---|---|
-//! | a replica that is being copied | what the group stores, less what has arrived |
-//! | a clone that is not flattened | what it inherits, less what it holds, on each of its disks |
-//! | a restore | the backup's data, less what the volume holds, on each of its disks |
+//! | a replica that is being copied | what the group stores, minus what has arrived |
+//! | a clone that is not flattened | what it inherits, minus what it contains, on each of its disks |
+//! | a restore | the backup's data, minus what the volume contains, on each of its disks |
 //!
-//! What a clone inherits is an upper bound: replicas report what all snapshots of a volume show together, not each one.
+//! What a clone inherits is an upper bound: replicas report the data of all snapshots of a volume together, not of each
+//! one.
 
 use std::collections::BTreeMap;
 

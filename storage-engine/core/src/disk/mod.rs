@@ -1,4 +1,4 @@
-//! What the groups and gateways of a core have in common: the log, the links, the operations under way.
+//! Per-disk state that all groups and gateways of a core share: the log, the peer links and the I/O in flight.
 
 pub(crate) mod background;
 pub(crate) mod base;

@@ -1,4 +1,5 @@
-//! Replies to parts, and the ends of operations.
+//! Request completion: handles the reply to each part of an operation, retries parts, and answers the client when all
+//! are done.
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, ReadPiece};
 use cairn_api::units::{BLOCK_BYTES, Lba};

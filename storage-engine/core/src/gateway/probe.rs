@@ -1,16 +1,17 @@
-//! Tells a leader that is slow from one that cannot be reached, by probes that any replica answers without its disk.
+//! The gateway's failure detector: tells a slow leader from an unreachable one, with probes that any replica answers
+//! without disk I/O.
 //!
-//! A probe is sent when a request has waited for a while, and by a holder that has heard nothing for a while. So it is by a
-//! gateway with background reads, which avoid the leader. The outcome decides:
+//! A gateway probes when a request has waited for a while. It also probes when it has not heard from the leader for a
+//! while, if it has the attachment or serves background reads, which avoid the leader. There are three outcomes:
 //!
-//! - **The leader answers.** It is only slow. Requests get more time after each timeout, or a volume on slow disks would resend them
-//!   for ever.
-//! - **Another replica leads.** The gateway goes there.
-//! - **No answer.** If the followers keep naming that leader, it is alive and only this gateway does not reach it. The gateway then
-//!   asks a follower to take over (`group::reach`).
+//! - **The leader answers.** It is only slow. The request timeout doubles after each expiry, up to a limit, or a volume
+//!   on slow disks would resend its requests forever.
+//! - **Another replica leads.** The gateway switches to it.
+//! - **No answer.** If the followers keep naming that leader, it is alive and only this gateway cannot reach it. The
+//!   gateway then asks a follower to take over (`group::reach`).
 //!
-//! A holder sends keep-alives only while it hears the leader. One that can send and not receive would otherwise keep a volume that it
-//! cannot use.
+//! The attachment's holder sends keep-alives only while it hears from the leader. Otherwise a gateway that can send but
+//! not receive would keep a volume that it cannot use.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
-//! Handing committed commands to a state machine outside the core (the meta group's, in `sled`), in order, once each
-//! from where that state machine says it stands.
+//! Delivers committed commands to a state machine outside the core: the meta group's catalogue, which is stored in
+//! `sled`.
+//!
+//! Delivery starts after the index that the state machine reports as applied. Commands are delivered in order, once
+//! each. If log compaction has removed some of them, the state machine is told which range was skipped.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Between raft-rs's messages and the peer wire's.
+//! Converts Raft messages between raft-rs and the peer protocol, and batches consecutive appends to a follower.
 
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};

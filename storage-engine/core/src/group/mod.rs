@@ -1,8 +1,9 @@
-//! One replica of one group: raft-rs, the headers of its log, its map, and whoever waits for it.
+//! One replica of a Raft group: its raft-rs node, its log's entry headers, its block map and its pending requests.
 //!
-//! A group is driven in two steps. Events (messages, requests, ticks) change raft-rs's state and mark the group dirty;
-//! [`Group::drive`], once a turn, takes what became ready: entries go to the disk's log together with those of all other
-//! groups, a leader's messages leave at once, a follower's when its log is durable, and committed entries are applied.
+//! A group is driven in two steps, as in the `Ready` loop of raft-rs. Events (messages, requests, ticks) change the
+//! Raft state and mark the group dirty. Once per turn, [`Group::drive`] then processes what became ready. New entries
+//! go to the disk's log, batched with those of all other groups. A leader's messages are sent at once, and a follower's
+//! when its log is durable. Committed entries are applied.
 
 mod apply;
 mod catch_up;

@@ -1,4 +1,4 @@
-//! Leaves of a replica's map that come from the disk ([`crate::disk::pager`]).
+//! Demand paging of a replica's block map: installs the leaves that were read from the disk ([`crate::disk::pager`]).
 
 use bytes::Bytes;
 

@@ -1,21 +1,24 @@
-//! Moves leadership away from a leader that reaches only some of its peers or gateways.
+//! Leadership transfer under partial network partitions: moves leadership away from a leader that reaches only some of
+//! its peers or gateways.
 //!
-//! Raft keeps a leader for as long as a quorum hears it. Whoever cannot talk to that leader would never be served. So a follower that
-//! can talk to both asks for leadership, in two cases:
+//! Raft keeps a leader for as long as a quorum hears it, so whoever cannot reach that leader would never be served. A
+//! follower that reaches both sides therefore requests leadership, in two cases:
 //!
-//! - **A gateway does not reach the leader.** It asks a follower to lead (`gateway::probe`), which passes that on.
-//! - **The leader does not reach a voter.** Once a second it has its followers probe the silent one. A follower that gets an answer
-//!   asks for leadership, and gets it after several such answers. A voter that is down, paused or hung answers nobody, so nothing moves.
+//! - **A gateway cannot reach the leader.** It asks a follower to lead (`gateway::probe`), which forwards the request.
+//! - **The leader cannot reach a voter.** Once a second it has its followers probe that voter (indirect probing). A
+//!   follower that gets an answer requests leadership, and is granted it after several such answers. A voter that is
+//!   down, paused or hung answers nobody, so nothing moves.
 //!
-//! Perhaps no replica reaches everybody. Each replica therefore waits twice as long before it hands over again, and one
-//! that was granted leadership for somebody's sake does not give way to the volume's user for a while. A request alone does not have
-//! that effect: most restarts of a node cause one.
+//! It may be that no replica reaches everybody. To limit flapping, each replica backs off exponentially between
+//! transfers, and one that was granted leadership this way does not yield it to the volume's client for a while. A
+//! request alone does not have that effect, since most node restarts cause one.
 //!
-//! A leader whose quorum answers only after more than an election timeout has no lease and commits too slowly to serve. It steps down.
+//! A leader whose quorum takes longer than an election timeout to answer has no lease and commits too slowly to serve.
+//! It steps down.
 //!
-//! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends and earlier releases ignore. Those would act on a
-//! `TransferLeader` without giving up their lease. None of this affects safety: it only
-//! starts ordinary transfers and elections.
+//! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends and earlier releases
+//! ignore. Those releases would act on a `TransferLeader` without giving up their lease. None of this affects safety:
+//! it only starts ordinary transfers and elections.
 
 use std::time::Duration;
 

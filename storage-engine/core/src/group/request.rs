@@ -1,4 +1,5 @@
-//! What gateways and the control plane ask of a leader.
+//! A leader's handling of requests from gateways and the control plane: validates them, checks fencing, and proposes
+//! log entries.
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockError;

@@ -1,18 +1,22 @@
-//! Salvage: one replica of a volume that has lost its quorum for good goes on alone. RFC 0007 has the whole procedure.
+//! Salvage: a forced reconfiguration that makes one replica the only member of a volume that has permanently lost its
+//! quorum.
 //!
-//! It is one log entry, [`MemberChange::Salvage`], which the survivor appends to its own log in a new term. The entry counts as
-//! committed as soon as it is durable, and so does everything before it: the survivor keeps all that it has acknowledged. A crash
-//! leaves the replica either as it was, or salvaged (`recovery::replay`). New replicas get the entry like any other.
+//! It is one log entry, [`MemberChange::Salvage`], which the survivor appends to its own log in a new term. The entry
+//! counts as committed as soon as it is durable, and so does everything before it: the survivor keeps all that it has
+//! acknowledged. A crash leaves the replica either unchanged or salvaged (`recovery::replay`). New replicas receive the
+//! entry like any other. RFC 0007 describes the whole procedure.
 //!
 //! # Why the old history never mixes with the new one
-//! The other replicas may return, and may even be a quorum among themselves. The entry starts a new *generation*:
+//! The other replicas may return, and may even form a quorum among themselves. The entry starts a new *generation*,
+//! which fences them:
 //!
-//! - **Replicas.** The survivor becomes the only member, and every id that the cluster has given out so far counts as removed,
-//!   including those of members that it never heard of. It drops their messages (`Group::hears`), from the moment at which it appends
-//!   the entry. They cannot reach new replicas, whose ids only the new history is given.
-//! - **Writers.** The attachment is taken away, and the epoch jumps above any that the old history can reach. No earlier client can
-//!   write, or renew its attachment. Its caches may hold what the volume has lost.
-//! - **Gateways.** The members' revision jumps in the same way, so no news of the old history's members replaces the new ones.
+//! - **Replicas.** Every replica id that the cluster has issued so far, except the survivor's, counts as removed, even
+//!   those that the survivor never heard of. It drops their messages (`Group::hears`) from the moment it appends the
+//!   entry. They cannot reach new replicas, whose ids only the new history knows.
+//! - **Writers.** The attachment is revoked, and the epoch jumps above any that the old history can reach. No earlier
+//!   client can write or renew its attachment, because its caches may contain data that the volume has lost.
+//! - **Gateways.** The membership revision jumps in the same way, so no membership update from the old history replaces
+//!   the new members.
 
 use cairn_api::ids::ReplicaId;
 use cairn_format::entry::EntryHeader;

@@ -1,12 +1,14 @@
-//! The segment log of one disk: what is pushed is written in batch frames, durable in the order of pushing, and found
-//! again by recovery.
+//! The segmented write-ahead log of one disk, with group commit: records are batched into frames, and replayed by
+//! recovery.
 //!
-//! The log knows nothing of Raft. It takes records, gives each a [`Ticket`], and says up to which ticket everything of
-//! a group is durable. Records wait while a few frames are under way and then share the next frame: the busier the disk, the
-//! larger the batch. A frame is one write, its segment's header included where it begins one, so that a completion
-//! always means the whole of it.
+//! The log knows nothing of Raft. It gives each pushed record a [`Ticket`], and reports up to which ticket a group's
+//! records are durable. Each group's records become durable in the order of pushing; different groups take turns.
 //!
-//! A payload is never copied: the buffers that were pushed are the buffers that are written.
+//! Records queue while a few frames are in flight, and then share the next frame: the busier the disk, the larger the
+//! batch. A frame is a single write, which includes the segment header if the frame begins a segment. So a completion
+//! always covers the whole frame.
+//!
+//! The log never copies a payload: it writes the buffers that were pushed.
 
 mod parse;
 pub mod recovery;

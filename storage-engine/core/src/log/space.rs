@@ -1,7 +1,8 @@
-//! Which segment comes next.
+//! The log's segment allocator, which uses next fit.
 //!
-//! The order is fixed: the free segment with the lowest number above the last one taken, or else the lowest of all.
-//! Recovery relies on it to know where the log would have gone on behind a header that it cannot read.
+//! The log takes the lowest free segment above the last one taken, and wraps around at the end. Recovery relies on this
+//! fixed order to find where the log continues after an unreadable segment header. Segments for other purposes are
+//! taken from the far end of the order, which leaves the rest of it unchanged.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! What the control plane asks of a core.
+//! Executes the control plane's commands in a core: creates and drops replicas, and dispatches the rest to a group, a
+//! gateway or the disk.
 
 use std::collections::BTreeSet;
 

@@ -1,21 +1,22 @@
-//! Replicas that have lost a page of their map. The loss costs that replica, and the disk's other replicas go on.
+//! Isolates a replica that has lost a page of its block map, so that the disk's other replicas keep running.
 //!
-//! Nobody knows what the page said, so the replica stops at once: it neither votes, acknowledges nor serves. To its group it is a
-//! member that is down. It reports itself as no member, so that the planner rebuilds it under a new number.
+//! The page's content is unknown, so the replica stops at once: it does not vote, acknowledge or serve. To its group it
+//! is a member that is down. It reports itself as no member, so that the planner rebuilds it under a new id.
 //!
-//! # Its blocks stay until they are known to be elsewhere
+//! # Its blocks stay until they are known to exist elsewhere
 //!
-//! All but 2 MiB of the replica can still be exported, and it may be the last one. So it is dropped durably only when
+//! All but 2 MiB of the replica can still be exported, and it may be the last copy. So it is dropped durably only when
 //!
 //! - the control plane drops it, because it was replaced or its volume was deleted, or
-//! - a leader still calls it after [`SILENCE_TIMEOUTS`] election time-outs. A leader without a quorum steps down sooner, so a majority
-//!   has the volume without this replica.
+//! - one of the voters that it knew still contacts it as leader after [`SILENCE_TIMEOUTS`] election timeouts. A leader
+//!   without a quorum steps down sooner, so a quorum has the volume without this replica.
 //!
-//! Until then the disk writes no checkpoint. The last checkpoint and its log therefore stay as they are, and no segment is freed. A
-//! restart finds the same loss again. If the page can be read by then, the replica resumes, as after any time for which it was down:
+//! Until then the disk writes no checkpoint, so the last checkpoint and its log stay intact, and no segment is freed. A
+//! restart finds the same loss again. If the page is readable by then, the replica resumes as after any downtime:
 //! nothing that it had promised was discarded.
 //!
-//! A disk cannot do without checkpoints for ever. When writers have to wait for one, the disk fails rather than destroy the replica.
+//! A disk cannot run without checkpoints forever. If writers have to wait for one after a grace period, the disk fails
+//! rather than destroy the replica.
 
 use std::time::Duration;
 

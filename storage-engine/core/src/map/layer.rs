@@ -1,4 +1,5 @@
-//! Leaves of one owner, and the deltas of all snapshots.
+//! The layers of a block map: the leaves of the head or of one snapshot's delta, and an index of which deltas have each
+//! leaf.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

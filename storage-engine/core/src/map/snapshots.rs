@@ -1,4 +1,4 @@
-//! Making and deleting snapshots, and merging away what was deleted.
+//! Creates and deletes snapshots in a block map, and incrementally merges the deltas of deleted ones.
 
 use cairn_api::ids::{LogIndex, SnapshotId};
 

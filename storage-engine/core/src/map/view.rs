@@ -1,4 +1,4 @@
-//! Reading the volume as a snapshot shows it.
+//! Read-only views of a block map: resolves addresses in a snapshot or in the current volume.
 
 use std::ops::Range;
 

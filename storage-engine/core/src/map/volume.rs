@@ -1,4 +1,4 @@
-//! The map itself: writing, zeroing, and reading the volume as it is.
+//! [`BlockMap`] and its operations on the current volume: write, zero, expand and look up.
 
 use std::ops::Range;
 

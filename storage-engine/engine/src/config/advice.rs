@@ -1,4 +1,6 @@
-//! What to write instead, for a file that does not parse. The commented default knows each key's section and has a value of its type.
+//! Suggests a fix for a configuration file that does not parse.
+//!
+//! Each key's section and type are taken from the commented default configuration.
 
 use super::COMMENTED_DEFAULT;
 

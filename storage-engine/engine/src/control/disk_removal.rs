@@ -1,4 +1,4 @@
-//! On the meta leader: begins or cancels the removal of a disk, and says how far it is. The planner does the rest.
+//! Starts or cancels a disk's removal on the meta leader, and reports its progress. The planner moves the replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Connections that the [relay](crate::relay) gives back.
+//! Resumes the NBD connections that the [relay](crate::relay) hands back after the engine has restarted.
 
 use std::path::PathBuf;
 use std::sync::Arc;

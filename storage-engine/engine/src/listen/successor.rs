@@ -1,4 +1,4 @@
-//! An engine that stops gives its local connections to the [relay](crate::relay), if one runs.
+//! Hands a stopping engine's local NBD connections to the [relay](crate::relay), if one runs.
 
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;

@@ -1,4 +1,4 @@
-//! What is measured of one disk, and of the volumes whose clients its thread serves.
+//! Counters for one disk (write latency and corruption), and for the traffic of the volumes that its thread serves.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};

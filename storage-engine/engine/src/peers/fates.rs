@@ -1,4 +1,4 @@
-//! On the meta leader: notes how a node leaves, before the command that may end its record ([`Fate`]).
+//! Records on the meta leader how a node leaves ([`Fate`]), before the command that may delete the node's record.
 
 use std::sync::Arc;
 

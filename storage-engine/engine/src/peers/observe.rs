@@ -1,4 +1,4 @@
-//! Asks all engines how their disks and replicas are, for placement and for the planner.
+//! Polls all engines for the state of their disks and replicas, as input for placement and the planner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
-//! What is left after a disaster, as engines tell each other without a meta leader: their own copies of the catalogue, and their replicas.
+//! Collects the surviving state for a salvage: each engine's copy of the catalogue, and its replicas.
+//!
+//! Engines ask each other directly, since there may be no meta leader. An engine that hears of a salvage that it has
+//! missed fetches the new catalogue in the same way.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! What an engine tells the meta leader of itself, its replicas and their snapshots.
+//! An engine's reports to the meta leader: its registration, the progress of its replicas, moves and snapshots, and the
+//! nodes that it cannot reach.
 
 use std::sync::Arc;
 use std::time::Duration;

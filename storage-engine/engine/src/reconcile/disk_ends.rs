@@ -1,8 +1,9 @@
-//! Lets go of the disks that the cluster is done with, and notices devices that have grown.
+//! Releases disks that were removed from the cluster, and detects devices that were expanded.
 //!
-//! A disk that was taken out is closed, so that it can be unplugged or formatted while the engine runs. Its thread may also serve
-//! clients of volumes on other disks, so that waits until they have disconnected; new ones get another thread. An engine's last disk
-//! stays open, since it needs one to serve at all. A disk that was replaced is only forgotten once it is found missing.
+//! A removed disk is closed, so that it can be unplugged or formatted while the engine runs. Its thread may also serve
+//! clients of volumes on other disks, so closing waits until they have disconnected; new clients get another thread. An
+//! engine's last disk stays open, since the engine needs one to serve at all. A replaced disk is forgotten only once it
+//! is found missing.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom};

@@ -1,4 +1,4 @@
-//! Connections to other engines' control APIs: one a peer, dialled when first used, kept.
+//! A connection pool for other engines' control APIs: one gRPC channel per peer, connected on first use and then kept.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,8 +1,8 @@
-//! An identity that was taken from the machine's disks, and that no catalogue has confirmed yet.
+//! Probation of a node identity that was adopted from the machine's disks, until a catalogue confirms it.
 //!
-//! The disks may have been moved here from a node that still exists. So until a catalogue shows that the identity is not that of a node
-//! with another name, the engine neither registers nor founds a cluster. If it is, the engine gives the identity up and exits, and its next
-//! start is that of a new node. A file in the data directory keeps the state across restarts.
+//! The disks may have been moved here from a node that still exists. So the engine neither registers nor bootstraps a
+//! cluster until a catalogue shows that no node with another name has the identity. If one has, the engine discards the
+//! identity and exits, and next starts as a new node. A file in the data directory keeps the probation across restarts.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

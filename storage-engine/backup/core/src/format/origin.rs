@@ -1,4 +1,6 @@
-//! Which volume a backup is of. A name does not tell: other clusters use it too, and so does the successor of a deleted volume.
+//! Identifies a backup's source by cluster, volume and snapshot id.
+//!
+//! A volume name is not unique: other clusters may use it, and so may a new volume after the old one was deleted.
 
 use super::names::check_name;
 use super::records::Subject;

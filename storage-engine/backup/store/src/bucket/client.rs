@@ -1,6 +1,8 @@
-//! Signed requests, retried while the store is unavailable.
+//! The HTTP client of a bucket: signs requests, and retries them with exponential backoff and jitter while the store is
+//! unavailable.
 //!
-//! Patience counts from when the first failed try last moved. A try that is silent for a third of it is repeated, and later ones get the rest.
+//! The retry budget (`patience`) counts from the last progress of the first failed attempt. The first attempt times out
+//! after a third of the budget without progress, within 1 to 30 seconds. Later attempts get the rest of the budget.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

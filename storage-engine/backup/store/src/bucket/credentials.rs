@@ -1,4 +1,5 @@
-//! What opens a bucket: a key that is kept with the target, or the name of an identity that the platform gives to whoever runs.
+//! Bucket credentials: a static key that is stored with the target, or the choice of a workload or instance identity
+//! from the cloud platform.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! The three protocols of buckets, where they differ in a word.
+//! The object storage providers (S3, Google Cloud Storage and Azure Blob Storage), and their differences in URLs,
+//! variables and headers.
 
 use serde::{Deserialize, Serialize};
 use url::Url;

@@ -1,4 +1,4 @@
-//! Bodies that note when they last moved, so that a request ends when the store is silent, and not when it is slow.
+//! Idle timeouts for HTTP bodies: a transfer fails when it makes no progress, not when it is slow.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};

@@ -1,4 +1,5 @@
-//! Finding lost blocks: the disk once more, then one peer after the other.
+//! The fetching side of read repair: rereads each corrupt block on its own, then requests it from one peer after
+//! another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! Answering a peer that has lost blocks.
+//! The serving side of read repair: reads the blocks that a peer requests, and returns those that match their
+//! checksums.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The leaves of maps that collection needs.
+//! Pages in the evicted block map leaves that garbage collection needs.
 
 use std::collections::BTreeMap;
 

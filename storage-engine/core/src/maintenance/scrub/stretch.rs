@@ -1,4 +1,4 @@
-//! Where a pass of scrubbing is, and what it reads next.
+//! The scrubber's cursor: its position in a pass, and the next contiguous run of blocks to read.
 
 use std::collections::BTreeMap;
 

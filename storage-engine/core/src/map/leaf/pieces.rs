@@ -1,4 +1,4 @@
-//! What a leaf is filled with, and the rows of slots that it gives back.
+//! The content of a leaf's slots, and iteration over *pieces*: runs of slots with the same kind and birth.
 
 use std::ops::Range;
 

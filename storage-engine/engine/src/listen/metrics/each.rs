@@ -1,4 +1,5 @@
-//! Metrics that tell volumes and disks apart: whose a volume is, what is asked of it, and how quick and sound a disk is.
+//! Per-volume and per-disk Prometheus metrics: a volume's PVC, traffic, throttling and stalls, and a disk's latency,
+//! stalls and corrupt blocks.
 
 use cairn_api::labels;
 use cairn_catalogue::{VolumePhase, VolumeRecord};

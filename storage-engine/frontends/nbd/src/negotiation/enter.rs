@@ -1,4 +1,5 @@
-//! Answers about one export: information, its metadata contexts, and the step into transmission.
+//! Answers the NBD options that name one export: its information, its metadata contexts, and entering the transmission
+//! phase.
 
 use cairn_api::block::DeviceInfo;
 use cairn_api::units::BLOCK_SIZE;
