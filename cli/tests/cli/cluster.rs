@@ -96,7 +96,7 @@ NODE  REACHABLE  STATE    META    CONTROL        PEERS          NBD             
 No volumes yet: `cairn volume create NAME --size 10GiB` makes one.
 
 Problems (`cairn runbook ID` says more):
-  critical NoMajority: The meta group has no leader: volumes cannot be created or deleted until a majority of its members runs
+  critical NoMajority: The meta group has no leader: volumes cannot be created or deleted until it has a quorum
     try: cairn cluster status
   warning EngineSilent: Node 3 does not answer: connection refused
     try: cairn node list

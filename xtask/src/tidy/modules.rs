@@ -77,6 +77,7 @@ const OPERATOR_ROWS: Rows = &[
         "crds",
         "error",
         "hash",
+        "pods",
         "quorums",
     ],
     &["metrics", "owners", "pki"],

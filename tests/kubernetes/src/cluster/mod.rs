@@ -29,8 +29,6 @@ use cairn_tests::{Tool, wait};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
-use crate::scenarios::typing::calmly;
-
 pub(crate) use devices::MODEL as DISK_MODEL;
 pub(crate) use launch::{up, up_from};
 use plan::{Node, Plan};
@@ -45,6 +43,13 @@ const INSIDE: [&str; 2] = ["kube", "inside"];
 const STARTED: &str = "started";
 /// What the control plane is called where nodes have their names.
 pub(crate) const CONTROL_PLANE: &str = "control-plane";
+
+/// Waits for something, and leaves the processors to it meanwhile: each probe starts a `kubectl`.
+pub(crate) fn calmly<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
+    wait::until(what, limit, || {
+        probe().inspect_err(|_| std::thread::sleep(Duration::from_secs(1)))
+    })
+}
 
 /// What a cluster is to have.
 #[derive(Debug, Clone)]

@@ -4,9 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::wait;
 
 use crate::cluster::Cluster;
+pub(crate) use crate::cluster::calmly;
 
 /// How long an API server may need to answer again, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -46,14 +46,7 @@ pub(crate) fn delete(cluster: &Cluster, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits for something, and leaves the processors to it meanwhile: each probe starts a `kubectl`.
-pub(crate) fn calmly<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
-    wait::until(what, limit, || {
-        probe().inspect_err(|_| std::thread::sleep(Duration::from_secs(1)))
-    })
-}
-
-/// The same for what may take minutes.
+/// Waits for something that may take minutes.
 pub(crate) fn patiently<T>(what: &str, probe: impl FnMut() -> Result<T>) -> Result<T> {
     calmly(what, PATIENCE * 5, probe)
 }
