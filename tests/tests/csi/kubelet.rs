@@ -48,7 +48,8 @@ impl Kubelet {
             flags: Vec::new(),
             context: HashMap::new(),
             reads: false,
-            runtime: Builder::new_current_thread().enable_all().build()?,
+            // With a thread of its own, it closes its connections between calls: a driver that stops waits for that.
+            runtime: Builder::new_multi_thread().worker_threads(1).enable_all().build()?,
         })
     }
 

@@ -5,25 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::keys;
 use cairn_tests::vm::Machine;
-use cairn_tests::{keys, wait};
 
+use crate::guest::{DRIVER, KUBELET_DIR, background, log, patiently};
 use crate::kubelet::Kubelet;
-use crate::{DRIVER, KUBELET_DIR, log, start_writer, stop_writer, wait_for_more, written};
+use crate::{start_writer, stop_writer, wait_for_more, written};
 
 const PATIENCE: Duration = Duration::from_secs(120);
-
-fn background(guest: &Machine, name: &str, command: &str) -> Result<()> {
-    guest
-        .run(&format!(
-            "setsid {command} >>/tmp/{name}.log 2>&1 </dev/null & echo $! >/tmp/{name}.pid"
-        ))
-        .map(drop)
-}
-
-fn patiently(guest: &Machine, script: &str) -> Result<String> {
-    wait::until(script, PATIENCE, || guest.run(&format!("sleep 1; {script}")))
-}
 
 fn start_engines(guest: &Machine) -> Result<()> {
     (0..3).try_for_each(|number| {
@@ -140,8 +129,7 @@ fn an_encrypted_volume_survives_its_engines_and_uses_the_processor_s_instruction
         &flags.iter().map(String::as_str).collect::<Vec<&str>>(),
         &[DRIVER],
     )?;
-    let done: String = load(&guest)
-        .with_context(|| format!("{}{}", log(&guest), guest.run("tail /tmp/e?.log").unwrap_or_default()))?;
+    let done: String = load(&guest).with_context(|| log(&guest))?;
     println!("{done}");
     let reached: String = fs::read_to_string(&trace)?;
     // Only the volume's cipher decrypts with AES: keys are wrapped in a counter mode.

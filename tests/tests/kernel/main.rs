@@ -1,11 +1,13 @@
 //! The kernel's own ways to a block device under the CSI driver, its NBD client and its ublk driver: in virtual machines, as this machine's kernel
-//! may have neither. The engines run here.
+//! may have neither. The engines run here; [`relay`] has one in the guest, too.
 
 mod arm64;
+mod guest;
 #[path = "../csi/kubelet.rs"]
 mod kubelet;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;
+mod relay;
 
 use std::path::Path;
 use std::thread::sleep;
@@ -15,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Kernel, Machine};
 use cairn_tests::{Cluster, ClusterOptions, wait};
+use guest::{DRIVER, KUBELET_DIR, forward, log, serve_driver, start_driver};
 use kubelet::{Kubelet, told};
 use protocol::csi::node_client::NodeClient;
 use tokio::runtime::Runtime;
@@ -23,9 +26,6 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 const MIB: u64 = 1 << 20;
-/// The guest's port that leads to the driver's socket.
-const DRIVER: u16 = 2001;
-const KUBELET_DIR: &str = "/tmp/kubelet";
 /// The environment variable that says with how many volumes at a time the driver is tried.
 const VOLUMES: &str = "CAIRN_TEST_VOLUMES";
 
@@ -60,29 +60,9 @@ impl Way {
     }
 }
 
-/// Starts the driver in the guest, on the first engine.
-fn start_driver(guest: &Machine, cluster: &Cluster, way: Way) -> Result<()> {
-    let control = cluster.engines[0].config.control;
-    // That of a driver that was killed is still there.
-    let socket = format!("{KUBELET_DIR}/plugins/csi.cairn.storage/csi.sock");
-    guest.run(&format!(
-        "mkdir -p {KUBELET_DIR}/pods; rm -f {socket}\n\
-         setsid cairn-csi node --name guest --engine {HOST}:{control} --nbd-socket /run/cairn/nbd.sock --kubelet-dir {KUBELET_DIR} \
-         --device {} >>/tmp/driver.log 2>&1 </dev/null & echo $! >/tmp/driver.pid",
-        way.name()
-    ))?;
-    let listens = format!("test -S {socket}");
-    wait::until("the driver listens", Duration::from_secs(60), || guest.run(&listens))
-        .with_context(|| log(guest))
-        .map(|_| ())
-}
-
-fn log(guest: &Machine) -> String {
-    let files =
-        format!("cat /tmp/driver.log {KUBELET_DIR}/plugins/csi.cairn.storage/volumes/*/keeper.log; dmesg | tail -20");
-    guest
-        .run(&files)
-        .unwrap_or_else(|error| format!("{error:#}\n{}", guest.console()))
+/// The first engine's control address, as the guest reaches it.
+fn first_engine(cluster: &Cluster) -> String {
+    format!("{HOST}:{}", cluster.engines[0].config.control)
 }
 
 /// A guest with a driver, whose engine's socket is that of the first engine here.
@@ -102,18 +82,9 @@ fn with_guest_of(
         // What the kernel tells a program is lost if that does not read it in time: here as soon as there are a few volumes, elsewhere with hundreds.
         guest.run("echo 3072 >/proc/sys/net/core/rmem_default")?;
         let nbd = cluster.engines[0].config.nbd;
-        let relay =
-            |from: &str, to: &str| format!("setsid socat {from},fork,backlog=128 {to} >/dev/null 2>&1 </dev/null &");
         guest.run("mkdir -p /run/cairn")?;
-        guest.run(&relay("UNIX-LISTEN:/run/cairn/nbd.sock", &format!("TCP:{HOST}:{nbd}")))?;
-        let socket = format!("{KUBELET_DIR}/plugins/csi.cairn.storage/csi.sock");
-        guest.run(&relay(
-            &format!("TCP-LISTEN:{DRIVER}"),
-            &format!("UNIX-CONNECT:{socket}"),
-        ))?;
-        start_driver(&guest, cluster, way)?;
-        let driver = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
-        let kubelet = Kubelet::new(driver, Path::new(KUBELET_DIR), "volume", "ext4")?;
+        forward(&guest, "UNIX-LISTEN:/run/cairn/nbd.sock", &format!("TCP:{HOST}:{nbd}"))?;
+        let kubelet: Kubelet = serve_driver(&guest, &first_engine(cluster), way).with_context(|| log(&guest))?;
         work(cluster, &guest, &kubelet).with_context(|| log(&guest))
     })
 }
@@ -177,7 +148,7 @@ fn outlives(cluster: &mut Cluster, guest: &Machine, way: Way) -> Result<()> {
     cluster.engines[0].wait_ready(Duration::from_secs(60))?;
     wait_for_more(guest, Duration::from_secs(40))?;
     guest.run("kill -9 $(cat /tmp/driver.pid)")?;
-    start_driver(guest, cluster, way)?;
+    start_driver(guest, &first_engine(cluster), way)?;
     wait_for_more(guest, Duration::from_secs(60))
 }
 
@@ -215,6 +186,22 @@ fn ends(cluster: &Cluster, guest: &Machine, kubelet: &Kubelet, way: Way) -> Resu
     let left = guest.run(&format!("ls {} 2>/dev/null || true", way.traces()))?;
     ensure!(left.is_empty(), "a device is left: {left}");
     Ok(())
+}
+
+/// A volume with sectors of 512 bytes takes direct writes of one sector, and keeps the rest of their block.
+fn small_sectors(cluster: &Cluster, guest: &Machine) -> Result<()> {
+    cluster.create_volume("small", 16 * MIB)?;
+    let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
+    let mut pod: Kubelet = Kubelet::new(driver, Path::new(KUBELET_DIR), "small", "")?;
+    pod.context.insert("sectorSize".to_owned(), "512".to_owned());
+    pod.start()?;
+    guest.run(&format!(
+        "d={}; test $(blockdev --getss $d) = 512 && dd if=/dev/urandom of=/tmp/sectors bs=512 count=16 || exit 1\n\
+         for n in $(seq 0 15); do dd if=/tmp/sectors of=$d bs=512 skip=$n seek=$n count=1 oflag=direct & done; wait\n\
+         dd if=$d bs=4096 count=2 iflag=direct | cmp - /tmp/sectors",
+        pod.target().display()
+    ))?;
+    pod.stop()
 }
 
 /// Stages and publishes a pod's volume, or the way back.
@@ -305,6 +292,7 @@ fn a_kernel_s_device_outlives_engine_and_driver_grows_and_fails_once_fenced() ->
         expand(cluster, kubelet, 160 * MIB)?;
         stop_writer(guest, &dir)?;
         ends(cluster, guest, kubelet, Way::Nbd)?;
+        small_sectors(cluster, guest)?;
         println!("{}", many(cluster, guest, Way::Nbd)?);
         Ok(())
     })
@@ -365,6 +353,7 @@ fn a_ublk_device_outlives_engine_driver_and_keeper_and_fails_once_fenced() -> Re
         let (total, _) = kubelet.usage()?;
         ensure!(total > 130 << 20, "the filesystem has {total} bytes");
         ends(cluster, guest, kubelet, Way::Ublk)?;
+        small_sectors(cluster, guest)?;
         println!("{}", many(cluster, guest, Way::Ublk)?);
         Ok(())
     })

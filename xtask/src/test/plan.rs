@@ -157,8 +157,9 @@ const OTHER_SEEDS: &[&str] = &["--start", "41", "--seeds", "280", "--also", SEED
 const SEEDS_KEPT: &str = "456,853,50215,3004089,7000054,8000967,9000463,11000427";
 
 /// Tests that are marked `#[ignore]` because a landing cannot run them. Each says there what does.
-pub(super) const IGNORED: [&str; 5] = [
+pub(super) const IGNORED: [&str; 6] = [
     "arm64::an_encrypted_volume_survives_its_engines_and_uses_the_processor_s_instructions",
+    "relay::devices_are_served_through_an_upgrade_under_memory_pressure",
     "stores::azurite",
     "stores::minio",
     "stores::seaweedfs",
@@ -192,11 +193,11 @@ pub(super) const CHECKS: &[Check] = &[
     check(Rest, Part::Cost, "the budget of instructions", Program(BENCH, &["cost"]))
         .needs(&[Need::Valgrind]).determined_by(&["cairn-benches", "cairn-system-benches"]),
     suite(Rest, Part::Chaos, "every fault at random, three rounds", "chaos", 1).load(Slots(3)),
-    suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 3)
+    suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 5)
         .load(Slots(3)).needs(&[Need::Clients, Need::VirtualMachines]).starts(WITH_DRIVER),
     suite(Rest, Part::Watch, "dashboard and alerts", "watch", 5)
         .needs(&[Need::Clients, Need::Browser, Need::Prometheus]).starts(ALL_PROGRAMS),
-    suite(Rest, Part::Backups, "backups", "backups", 9).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER),
+    suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER),
     suite(Rest, Part::Csi, "volumes of pods", "csi", 23)
         .load(Slots(2)).needs(&[Need::Clients, Need::CsiSanity]).starts(WITH_DRIVER),
     suite(Rest, Part::Released, "what was released", "released", 5).starts(ALL_PROGRAMS),

@@ -1,0 +1,75 @@
+//! Programs in the guest, and the CSI driver among them.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use cairn_tests::vm::Machine;
+use cairn_tests::wait;
+
+use crate::Way;
+use crate::kubelet::Kubelet;
+
+/// The guest's port that leads to the driver's socket.
+pub(crate) const DRIVER: u16 = 2001;
+pub(crate) const KUBELET_DIR: &str = "/tmp/kubelet";
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// Starts a program, with its output in `/tmp/NAME.log` and its id in `/tmp/NAME.pid`.
+pub(crate) fn background(guest: &Machine, name: &str, command: &str) -> Result<()> {
+    guest
+        .run(&format!(
+            "setsid {command} >>/tmp/{name}.log 2>&1 </dev/null & echo $! >/tmp/{name}.pid"
+        ))
+        .map(drop)
+}
+
+/// Runs a script until it succeeds.
+pub(crate) fn patiently(guest: &Machine, script: &str) -> Result<String> {
+    wait::until(script, PATIENCE, || guest.run(&format!("sleep 1; {script}")))
+}
+
+/// Passes connections from one of `socat`'s addresses to another.
+pub(crate) fn forward(guest: &Machine, from: &str, to: &str) -> Result<()> {
+    background(guest, "socat", &format!("socat -b 65536 {from},fork,backlog=128 {to}"))
+}
+
+fn socket() -> String {
+    format!("{KUBELET_DIR}/plugins/csi.cairn.storage/csi.sock")
+}
+
+/// Starts the driver, which asks the engine at this control address.
+pub(crate) fn start_driver(guest: &Machine, engine: &str, way: Way) -> Result<()> {
+    // That of a driver that was killed is still there.
+    guest.run(&format!("mkdir -p {KUBELET_DIR}/pods; rm -f {}", socket()))?;
+    let flags: String = format!("--nbd-socket /run/cairn/nbd.sock --kubelet-dir {KUBELET_DIR}");
+    background(
+        guest,
+        "driver",
+        &format!(
+            "cairn-csi node --name guest --engine {engine} {flags} --device {}",
+            way.name()
+        ),
+    )?;
+    patiently(guest, &format!("test -S {}", socket())).map(drop)
+}
+
+/// Starts the driver for the first time, and returns a kubelet that wants `volume` from it.
+pub(crate) fn serve_driver(guest: &Machine, engine: &str, way: Way) -> Result<Kubelet> {
+    forward(
+        guest,
+        &format!("TCP-LISTEN:{DRIVER}"),
+        &format!("UNIX-CONNECT:{}", socket()),
+    )?;
+    start_driver(guest, engine, way)?;
+    let driver: String = format!("http://127.0.0.1:{}", guest.port(DRIVER)?);
+    Kubelet::new(driver, Path::new(KUBELET_DIR), "volume", "ext4")
+}
+
+/// The end of what the guest's programs and its kernel have said.
+pub(crate) fn log(guest: &Machine) -> String {
+    let keepers: String = format!("{KUBELET_DIR}/plugins/csi.cairn.storage/volumes/*/keeper.log");
+    guest
+        .run(&format!("tail -n 40 /tmp/*.log {keepers}; dmesg | tail -20"))
+        .unwrap_or_else(|error| format!("{error:#}\n{}", guest.console()))
+}

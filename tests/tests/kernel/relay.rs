@@ -1,0 +1,224 @@
+//! The whole I/O path of a Kubernetes node in one guest: the kernel's driver, the keeper, the node's engine and its relay.
+//!
+//! The guest's engine has no disk, and the replicas are with three engines on this machine. Every engine has the same loopback address on
+//! both sides, by way of `socat`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::vm::{HOST, Machine};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
+
+use crate::guest::{DRIVER, background, forward, log, patiently, serve_driver, start_driver};
+use crate::kubelet::Kubelet;
+use crate::{MIB, Way, start_writer, stop_writer, wait_for_more};
+
+/// The guest's ports that lead to its engine's control API and peer listener.
+const PORTS: [u16; 2] = [2002, 2003];
+const PATIENCE: Duration = Duration::from_secs(600);
+/// `PF_MEMALLOC_NOIO | PF_LOCAL_THROTTLE`, which `PR_SET_IO_FLUSHER` sets.
+const IO_FLUSHER: u64 = 0x0018_0000;
+/// The memory that is left to the guest under pressure, and how much is written through its page cache meanwhile.
+const LEFT_MIB: u64 = 48;
+const WRITTEN_MIB: u64 = 96;
+
+/// A guest that is a member of the cluster.
+struct Node<'a> {
+    guest: &'a Machine,
+    way: Way,
+    /// Its engine's control address.
+    control: String,
+}
+
+impl<'a> Node<'a> {
+    fn join(cluster: &Cluster, guest: &'a Machine, way: Way) -> Result<Self> {
+        for port in cluster
+            .engines
+            .iter()
+            .flat_map(|own| [own.config.control, own.config.data])
+        {
+            forward(
+                guest,
+                &format!("TCP-LISTEN:{port},bind=127.0.0.1,nodelay"),
+                &format!("TCP:{HOST}:{port},nodelay"),
+            )?;
+        }
+        let mut addresses: Vec<String> = Vec::new();
+        for port in PORTS {
+            let address: String = format!("127.0.0.1:{}", guest.port(port)?);
+            forward(
+                guest,
+                &format!("TCP-LISTEN:{port},nodelay"),
+                &format!("TCP:{address},nodelay"),
+            )?;
+            addresses.push(address);
+        }
+        let (control, data): (&str, &str) = (&addresses[0], &addresses[1]);
+        // An engine needs direct I/O, which the tmpfs of older kernels lacks.
+        guest.run(
+            "mkdir -p /tmp/engine /run/cairn && mkfs.ext4 -q /tmp/state 256M && mount -o loop /tmp/state /tmp/engine",
+        )?;
+        guest.run(&format!(
+            r#"cat >/tmp/engine.toml <<END
+name = "guest"
+data_dir = "/tmp/engine"
+control = {{listen = "{control}"}}
+data = {{listen = "{data}"}}
+nbd = {{socket = "/run/cairn/nbd.sock"}}
+END"#
+        ))?;
+        let node: Self = Self {
+            guest,
+            way,
+            control: control.to_owned(),
+        };
+        node.start_engine()?;
+        wait::until("the guest has joined", PATIENCE, || {
+            cluster.cairn().args(["cluster", "add", control]).ok()
+        })?;
+        node.start_relay()?;
+        Ok(node)
+    }
+
+    fn start_engine(&self) -> Result<()> {
+        background(self.guest, "engine", "cairn-engine --config /tmp/engine.toml")
+    }
+
+    fn start_relay(&self) -> Result<()> {
+        self.guest.run("rm -f /tmp/relay.log")?;
+        background(self.guest, "relay", "cairn-engine --config /tmp/engine.toml --relay")?;
+        patiently(self.guest, "grep 'the relay runs' /tmp/relay.log").map(drop)
+    }
+
+    /// Stops a program as a kubelet does.
+    fn terminate(&self, name: &str) -> Result<()> {
+        self.guest.run(&format!("kill $(cat /tmp/{name}.pid)"))?;
+        let gone: String = format!("! grep -qs VmRSS /proc/$(cat /tmp/{name}.pid)/status");
+        patiently(self.guest, &gone).map(drop)
+    }
+
+    /// Replaces the engine, and then the pod with the relay and the driver. `meanwhile` runs while the node has no engine.
+    fn upgrade(&self, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.terminate("engine")?;
+        patiently(self.guest, "grep 'carrying a connection' /tmp/relay.log")?;
+        meanwhile().context("while the node has no engine")?;
+        self.start_engine()?;
+        // It ends once the engine has all connections back.
+        self.terminate("relay")?;
+        self.guest.run("grep 'has a connection back' /tmp/relay.log")?;
+        self.terminate("driver")?;
+        self.start_relay()?;
+        start_driver(self.guest, &self.control, self.way)
+    }
+
+    fn check_io_flushers(&self) -> Result<()> {
+        let keeper: &str = "$(grep -la 'kee[p]' /proc/[0-9]*/cmdline | cut -d/ -f3)";
+        for pid in ["$(cat /tmp/engine.pid)", "$(cat /tmp/relay.pid)", keeper] {
+            let threads: String = self.guest.run(&format!("cat /proc/{pid}/task/*/stat"))?;
+            for thread in threads.lines() {
+                let flags: Option<&str> = thread.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(6));
+                let flags: u64 = flags.context("a thread has no flags")?.parse()?;
+                ensure!(flags & IO_FLUSHER == IO_FLUSHER, "no I/O flusher: {thread}");
+            }
+        }
+        Ok(())
+    }
+
+    /// How many pages the kernel has reclaimed.
+    fn reclaimed(&self) -> Result<u64> {
+        let sum: &str = "awk '/^pgsteal_(kswapd|direct) / {s += $2} END {print s}' /proc/vmstat";
+        Ok(self.guest.run(sum)?.trim().parse()?)
+    }
+
+    /// Writes more through the page cache than the guest has memory left, and replaces the engine meanwhile. The kernel then frees memory
+    /// only as fast as Cairn's processes, which need memory themselves, complete its writes.
+    fn write_under_pressure(&self, dir: &str) -> Result<()> {
+        let guest: &Machine = self.guest;
+        guest.run(&format!(
+            "dd if=/dev/urandom of=/tmp/piece bs=1M count=1 && mkdir /run/ballast && mount -t ramfs ballast /run/ballast\n\
+             echo 3 >/proc/sys/vm/drop_caches; echo 100 >/proc/sys/vm/dirty_ratio; echo 90 >/proc/sys/vm/dirty_background_ratio\n\
+             dd if=/dev/zero of=/run/ballast/file bs=1M count=$(awk '/^MemAvailable/ {{print int($2 / 1024) - {LEFT_MIB}}}' /proc/meminfo)"
+        ))?;
+        let before: u64 = self.reclaimed()?;
+        let pieces: String = format!("for n in $(seq {WRITTEN_MIB}); do echo $n; cat /tmp/piece; done");
+        background(
+            guest,
+            "bulk",
+            &format!("dash -c '{pieces} >{dir}/bulk && sync {dir}/bulk && touch /tmp/synced'"),
+        )?;
+        let has_written = |mib: u64| patiently(guest, &format!("test $(stat -c %s {dir}/bulk) -ge {}", mib * MIB));
+        has_written(LEFT_MIB)?;
+        self.terminate("engine")?;
+        self.start_engine()?;
+        has_written(WRITTEN_MIB)?;
+        patiently(guest, "cat /tmp/bulk.log; test -e /tmp/synced")?;
+        let reclaimed_mib: u64 = (self.reclaimed()? - before) * 4096 / MIB;
+        println!(
+            "{WRITTEN_MIB} MiB written with {LEFT_MIB} MiB of memory left; the kernel reclaimed {reclaimed_mib} MiB"
+        );
+        ensure!(reclaimed_mib >= (WRITTEN_MIB - LEFT_MIB) / 2, "memory was not short");
+        guest
+            .run("grep -x 'oom_kill 0' /proc/vmstat")
+            .context("a process was killed for memory")?;
+        guest.run("umount /run/ballast; echo 3 >/proc/sys/vm/drop_caches")?;
+        background(
+            guest,
+            "compare",
+            &format!("dash -c '{pieces} | cmp - {dir}/bulk; echo status $?'"),
+        )?;
+        let compared: String = patiently(guest, "grep -B1 status /tmp/compare.log")?;
+        ensure!(compared.trim() == "status 0", "{compared}");
+        wait_for_more(guest, PATIENCE).context("after the memory pressure")
+    }
+}
+
+/// What happens to a node after its upgrade, given the folder of its volume.
+type Afterwards = fn(&Node<'_>, &str) -> Result<()>;
+
+fn live(cluster: &Cluster, guest: &Machine, way: Way, afterwards: Afterwards) -> Result<()> {
+    let node: Node<'_> = Node::join(cluster, guest, way)?;
+    cluster.create_volume("volume", 256 * MIB)?;
+    let kubelet: Kubelet = serve_driver(guest, &node.control, way)?;
+    wait::until("the pod has its volume", PATIENCE, || kubelet.start())?;
+    let dir: String = kubelet.target().display().to_string();
+    guest.run(&format!("grep {dir} /proc/mounts | grep /dev/{}", way.name()))?;
+    node.check_io_flushers()?;
+    start_writer(guest, &dir)?;
+    node.upgrade(|| wait_for_more(guest, PATIENCE))?;
+    wait_for_more(guest, PATIENCE).context("after the upgrade")?;
+    afterwards(&node, &dir)?;
+    stop_writer(guest, &dir)?;
+    wait::until("the pod ends", PATIENCE, || kubelet.stop())
+}
+
+fn prove(way: Way, afterwards: Afterwards) -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        let Binaries { csi, engine, .. } = cluster.binaries();
+        let guest: Machine = Machine::start(
+            cluster.dir(),
+            way.kernel(),
+            &[csi, engine],
+            &[DRIVER, PORTS[0], PORTS[1]],
+        )?;
+        live(cluster, &guest, way, afterwards).with_context(|| log(&guest))
+    })
+}
+
+#[test]
+fn an_nbd_device_is_served_through_an_upgrade() -> Result<()> {
+    prove(Way::Nbd, |_, _| Ok(()))
+}
+
+#[test]
+fn a_ublk_device_is_served_through_an_upgrade() -> Result<()> {
+    prove(Way::Ublk, |_, _| Ok(()))
+}
+
+#[test]
+#[ignore = "it fails, after 13 minutes: see the manual's limitations. Run it with `cargo test --workspace --test kernel -- --ignored relay::`"]
+fn devices_are_served_through_an_upgrade_under_memory_pressure() -> Result<()> {
+    [Way::Nbd, Way::Ublk]
+        .into_iter()
+        .try_for_each(|way| prove(way, |node, dir| node.write_under_pressure(dir)))
+}
