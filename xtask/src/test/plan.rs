@@ -51,7 +51,7 @@ pub(super) enum Part {
     Watch,
     /// Volumes as pods get them, while engines and the CSI driver end and come back
     Csi,
-    /// The same with the kernel's NBD client, in a virtual machine
+    /// The same with the kernel's NBD and ublk drivers, in virtual machines
     Kernel,
     /// Installed on a real Kubernetes cluster, used by pods, and its nodes cut off from power
     Kubernetes,
