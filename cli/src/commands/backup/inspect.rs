@@ -102,7 +102,7 @@ pub(super) fn verify(
     let verified: Result<(), Error> = if restores {
         job.cluster()?
             .rehearse(&repository, &id, encrypted, None, &|what, done, all| {
-                bar.say(what, done, all)
+                bar.say(what, done, all);
             })
     } else {
         repository.verify(&id, &manifest, &|bytes| bar.advance(bytes))
