@@ -72,7 +72,7 @@ impl Candidate {
                 Ok(Ok(true)) => self.renewed = Some(asked),
                 Ok(Ok(false)) => self.renewed = None,
                 Ok(Err(error)) => {
-                    tracing::debug!(%error, "cannot reach the lease, or another replica acquired it first")
+                    tracing::debug!(%error, "cannot reach the lease, or another replica acquired it first");
                 }
                 Err(_) => tracing::debug!("the lease was not reached in time"),
             }

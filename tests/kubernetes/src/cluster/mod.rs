@@ -47,7 +47,7 @@ pub(crate) const CONTROL_PLANE: &str = "control-plane";
 /// Waits for something, and leaves the processors to it meanwhile: each probe starts a `kubectl`.
 pub(crate) fn calmly<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
     wait::until(what, limit, || {
-        probe().inspect_err(|_| std::thread::sleep(Duration::from_secs(1)))
+        probe().inspect_err(|_| thread::sleep(Duration::from_secs(1)))
     })
 }
 
