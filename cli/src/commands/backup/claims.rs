@@ -59,7 +59,10 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         newest(&repository, namespace, &filter, !args.volumes.is_empty()).map_err(told)?,
         &args.volumes,
     )?;
-    claims.iter().try_for_each(|found| check_instant(found, &claims))?;
+    // A corrupt manifest is named first: it also makes a group's instants differ.
+    for found in claims.iter().filter(|found| found.corrupt.is_some()).chain(&claims) {
+        check_instant(found, &claims)?;
+    }
     if claims.is_empty() {
         return Err(CliError::new(
             Kind::NotFound,
