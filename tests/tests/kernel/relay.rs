@@ -154,13 +154,13 @@ END"#
         has_written(WRITTEN_MIB)?;
         patiently(guest, "cat /tmp/bulk.log; test -e /tmp/synced")?;
         let reclaimed_mib: u64 = (self.reclaimed()? - before) * 4096 / MIB;
-        println!(
-            "{WRITTEN_MIB} MiB written with {LEFT_MIB} MiB of memory left; the kernel reclaimed {reclaimed_mib} MiB"
-        );
-        ensure!(reclaimed_mib >= (WRITTEN_MIB - LEFT_MIB) / 2, "memory was not short");
         guest
             .run("grep -x 'oom_kill 0' /proc/vmstat")
             .context("a process was killed for memory")?;
+        ensure!(
+            reclaimed_mib >= (WRITTEN_MIB - LEFT_MIB) / 2,
+            "memory was not short: the kernel reclaimed only {reclaimed_mib} MiB"
+        );
         guest.run("umount /run/ballast; echo 3 >/proc/sys/vm/drop_caches")?;
         background(
             guest,
