@@ -13,7 +13,7 @@ use crate::kubelet::Kubelet;
 /// The guest's port that leads to the driver's socket.
 pub(crate) const DRIVER: u16 = 2001;
 pub(crate) const KUBELET_DIR: &str = "/tmp/kubelet";
-const PATIENCE: Duration = Duration::from_secs(600);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Starts a program, with its output in `/tmp/NAME.log` and its id in `/tmp/NAME.pid`.
 pub(crate) fn background(guest: &Machine, name: &str, command: &str) -> Result<()> {

@@ -3,20 +3,17 @@
 //! The guest's engine has no disk, and the replicas are with three engines on this machine. Every engine has the same loopback address on
 //! both sides, by way of `socat`.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::vm::{HOST, Machine};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 
-use crate::guest::{DRIVER, background, forward, log, patiently, serve_driver, start_driver};
+use crate::guest::{DRIVER, PATIENCE, background, forward, log, patiently, serve_driver, start_driver};
 use crate::kubelet::Kubelet;
 use crate::{MIB, Way, start_writer, stop_writer, wait_for_more};
 
 /// The guest's ports that lead to its engine's control API and peer listener.
 const PORTS: [u16; 2] = [2002, 2003];
-const PATIENCE: Duration = Duration::from_secs(600);
 /// `PF_MEMALLOC_NOIO | PF_LOCAL_THROTTLE`, which `PR_SET_IO_FLUSHER` sets.
 const IO_FLUSHER: u64 = 0x0018_0000;
 /// The memory that is left to the guest under pressure, and how much is written through its page cache meanwhile.
@@ -98,11 +95,11 @@ END"#
         patiently(self.guest, &gone).map(drop)
     }
 
-    /// Replaces the engine, and then the pod with the relay and the driver. `meanwhile` runs while the node has no engine.
-    fn upgrade(&self, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+    /// Replaces the engine, and then the pod with the relay and the driver. Writes must go on while the node has no engine.
+    fn upgrade(&self) -> Result<()> {
         self.terminate("engine")?;
         patiently(self.guest, "grep 'carrying a connection' /tmp/relay.log")?;
-        meanwhile().context("while the node has no engine")?;
+        wait_for_more(self.guest, PATIENCE).context("while the node has no engine")?;
         self.start_engine()?;
         // It ends once the engine has all connections back.
         self.terminate("relay")?;
@@ -185,7 +182,7 @@ fn live(cluster: &Cluster, guest: &Machine, way: Way, afterwards: Afterwards) ->
     guest.run(&format!("grep {dir} /proc/mounts | grep /dev/{}", way.name()))?;
     node.check_io_flushers()?;
     start_writer(guest, &dir)?;
-    node.upgrade(|| wait_for_more(guest, PATIENCE))?;
+    node.upgrade()?;
     wait_for_more(guest, PATIENCE).context("after the upgrade")?;
     afterwards(&node, &dir)?;
     stop_writer(guest, &dir)?;

@@ -60,9 +60,8 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         &args.volumes,
     )?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
-    for found in claims.iter().filter(|found| found.corrupt.is_some()).chain(&claims) {
-        check_instant(found, &claims)?;
-    }
+    claims.iter().try_for_each(check_newest)?;
+    claims.iter().try_for_each(|found| check_instant(found, &claims))?;
     if claims.is_empty() {
         return Err(CliError::new(
             Kind::NotFound,
@@ -139,8 +138,8 @@ fn one_for_each(mut all: Vec<Found>, preferred: &[String]) -> Result<Vec<Found>,
     ))
 }
 
-/// Refuses a backup that is not its volume's newest, or whose group would be restored from two instants.
-fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
+/// Refuses a backup that may not be its volume's newest.
+fn check_newest(found: &Found) -> Result<(), CliError> {
     if let Some(corrupt) = &found.corrupt {
         return Err(CliError::new(
             Kind::Conflict,
@@ -154,6 +153,11 @@ fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
             ),
         ));
     }
+    Ok(())
+}
+
+/// Refuses a backup whose group would be restored from two instants.
+fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
     let is_apart = |other: &&Found| found.together.contains(&other.id.volume) && other.id.name != found.id.name;
     let Some(other) = all.iter().find(is_apart) else {
         return Ok(());
