@@ -10,6 +10,7 @@ mod launch;
 mod loops;
 mod node;
 pub(crate) mod plan;
+pub(crate) mod pod_logs;
 mod processes;
 pub(crate) mod settings;
 mod supervisor;
@@ -21,7 +22,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cairn_support::{go, progress};
@@ -46,9 +47,9 @@ pub(crate) const CONTROL_PLANE: &str = "control-plane";
 
 /// Waits for something, and leaves the processors to it meanwhile: each probe starts a `kubectl`.
 pub(crate) fn calmly<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
-    wait::until(what, limit, || {
-        probe().inspect_err(|_| thread::sleep(Duration::from_secs(1)))
-    })
+    let began: Instant = Instant::now();
+    let pause = || (began.elapsed() / 8).clamp(Duration::from_secs(1), Duration::from_secs(3));
+    wait::until(what, limit, || probe().inspect_err(|_| thread::sleep(pause())))
 }
 
 /// What a cluster is to have.

@@ -2,20 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::wait;
+use cairn_tests::{Tool, wait};
 
 use super::stall;
 use super::typing::{apply, calmly, kubectl};
 use crate::cluster::Cluster;
+use crate::cluster::pod_logs::PodLogs;
 
 const MANIFEST: &str = include_str!("recorders.yaml");
 /// All of them: the last one writes a block device.
@@ -25,11 +24,9 @@ pub(crate) const FILES: [&str; 3] = ["recorder-0", "recorder-1", "recorder-2"];
 /// The one whose volume has one replica.
 pub(crate) const SINGLE: &str = "single-0";
 const PATIENCE: Duration = Duration::from_secs(600);
-/// For how many seconds the words of a pod are followed over one connection.
-const FOLLOW_S: u32 = 10;
-/// The same after half a minute without a word: a starved API server may need longer than [`FOLLOW_S`] just to connect.
-const FOLLOW_LONG_S: u32 = 60;
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const LISTEN_PAUSE: Duration = Duration::from_millis(200);
+/// A request to a node that has lost its power would hang for minutes.
+const REACH_LIMIT: Duration = Duration::from_secs(30);
 
 /// What a pod has said so far.
 #[derive(Debug, Default, Clone)]
@@ -87,6 +84,7 @@ impl Recorders {
         for pod in PODS {
             recorders.follow(pod);
         }
+        recorders.listen(cluster.pod_logs());
         recorders.await_all()?;
         Ok(recorders)
     }
@@ -100,19 +98,19 @@ impl Recorders {
 
     fn follow(&self, pod: &'static str) {
         self.all().insert(pod, Told::default());
-        let kubectl: PathBuf = self.kubectl.clone();
+    }
+
+    fn listen(&self, mut logs: PodLogs) {
         let (told, is_over) = (Arc::clone(&self.told), Arc::clone(&self.is_over));
         thread::spawn(move || {
-            let mut heard: Instant = Instant::now();
             while !is_over.load(Ordering::Relaxed) {
-                let is_long: bool = heard.elapsed() > SILENCE_MAX;
-                let follow_s: u32 = if is_long { FOLLOW_LONG_S } else { FOLLOW_S };
-                let has_heard: bool = listen(&kubectl, pod, follow_s, &told, &is_over);
-                if has_heard || is_long {
-                    heard = Instant::now();
+                thread::sleep(LISTEN_PAUSE);
+                let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+                for line in logs.read(&Vec::from_iter(told.keys().copied())) {
+                    if let Some(told) = told.get_mut(line.pod.as_str()) {
+                        hear(told, &line.text);
+                    }
                 }
-                // A pod that is starting needs the CPU more than another `kubectl` does.
-                thread::sleep(Duration::from_millis(if has_heard { 100 } else { 1000 }));
             }
         });
     }
@@ -154,7 +152,7 @@ impl Recorders {
         self.all().get(pod).cloned().unwrap_or_default()
     }
 
-    /// Waits until each of these pods has written another record from now on.
+    /// Waits until each of these pods has written another record from now on, and can be reached through the API server.
     pub(crate) fn await_progress<'a>(&self, pods: impl IntoIterator<Item = &'a str>) -> Result<()> {
         let start = Instant::now();
         for pod in pods {
@@ -167,6 +165,14 @@ impl Recorders {
                     told.errors
                 );
                 Ok(())
+            })
+            .and_then(|()| {
+                calmly(&format!("{pod} writes, and Kubernetes reaches it"), PATIENCE, || {
+                    Tool::new(&self.kubectl)
+                        .args(["logs", "--tail=1", pod])
+                        .timeout(REACH_LIMIT)
+                        .ok()
+                })
             })
             .inspect_err(|_| println!("{}", stall::describe(&self.kubectl)))?;
         }
@@ -276,44 +282,6 @@ fn scale(cluster: &Cluster, recorders: u8, blocks: u8) -> Result<()> {
         cluster.kubectl().args(args).ok()?;
     }
     Ok(())
-}
-
-/// Follows what one pod says until it ends or cannot be reached. What was heard is surely written; what was not may be.
-/// Returns whether it said anything.
-fn listen(
-    kubectl: &std::path::Path,
-    pod: &'static str,
-    follow_s: u32,
-    told: &Mutex<BTreeMap<&'static str, Told>>,
-    is_over: &AtomicBool,
-) -> bool {
-    // The connection to a node that has lost its power says nothing for minutes, so each is followed for a moment only.
-    let mut command = Command::new("timeout");
-    command.arg(follow_s.to_string()).arg(kubectl);
-    command.args(["logs", "--follow", "--tail=600", pod]);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null());
-    let Ok(mut child) = command.spawn() else { return false };
-    let mut has_spoken: bool = false;
-    let lines = child
-        .stdout
-        .take()
-        .into_iter()
-        .flat_map(|stdout| BufReader::new(stdout).lines());
-    for line in lines.map_while(Result::ok) {
-        if is_over.load(Ordering::Relaxed) {
-            break;
-        }
-        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-        hear(told.entry(pod).or_default(), &line);
-        has_spoken = true;
-    }
-    // It may have ended by itself.
-    let _ = child.kill();
-    let _ = child.wait();
-    has_spoken
 }
 
 /// `holds N START`: at this start all records up to N are there, as written. `wrote N BEGAN ENDED`: the next one is durable.

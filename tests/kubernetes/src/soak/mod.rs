@@ -96,7 +96,9 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
                 }),
                 None => Ok(()),
             };
-            let lived = upgraded.and_then(|()| live(&cluster, pool, &recorders, &mut report));
+            let lived: Result<()> = upgraded
+                .and_then(|()| live(&cluster, pool, &recorders, &mut report))
+                .and_then(|()| progress::during("all records are read", |_| recorders.read_again(&cluster)));
             recorders.count(&mut report.counts);
             lived
         })
