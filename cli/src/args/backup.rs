@@ -284,6 +284,9 @@ pub struct RestoreArgs {
     /// With --claims: where a PVC has had several volumes, restore this one; can be repeated
     #[arg(long = "volume", value_name = "VOLUME", conflicts_with = "path")]
     pub volumes: Vec<String>,
+    /// With --claims: leave this volume out, and restore its group without it; can be repeated
+    #[arg(long, value_name = "VOLUME", conflicts_with = "path")]
+    pub without: Vec<String>,
     /// Which backups.
     #[command(flatten)]
     pub choice: ChoiceArgs,

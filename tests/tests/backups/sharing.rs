@@ -80,7 +80,11 @@ fn backups_of_another_cluster_or_volume_are_not_taken_silently() -> Result<()> {
         let chosen: Tool = backup(cluster, &format!("{claims} --volume data"));
         refused(chosen, 4, &["data@friday may be the newest"])?;
         fs::remove_dir_all(cluster.dir().join("nas/backups/data"))?;
-        refused(backup(cluster, claims), 4, &["data@monday", "is missing", "--volume"])?;
+        refused(
+            backup(cluster, claims),
+            4,
+            &["data@monday", "is missing", "--without data"],
+        )?;
         Ok(())
     })
 }
@@ -115,9 +119,38 @@ fn claims_are_not_restored_from_two_instants_or_past_a_corrupt_manifest() -> Res
             Ok(fs::write(manifest.context("no manifest")?, [7; 500])?)
         };
         corrupt("data", true)?;
-        refused(claims(""), 4, &["data@monday", "is damaged", "--volume"])?;
-        claims(" --volume successor").ok()?;
+        refused(claims(""), 4, &["data@monday", "is damaged", "--without data"])?;
+        refused(claims(" --volume successor"), 4, &["--without data"])?;
+        claims(" --without data").ok()?;
         corrupt("log", false)?;
-        refused(claims(" --volume successor"), 4, &["log@tuesday may be the newest"])
+        refused(claims(" --without data"), 4, &["log@tuesday may be the newest"])
+    })
+}
+
+#[test]
+fn no_claim_is_left_out_unasked_or_unnamed() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        json(cluster, "target add nas dir nas --recovery-key-file key")?;
+        for (volume, name) in [("a", "db-0"), ("b", "db-1"), ("c", "uploads")] {
+            cluster.create_volume(volume, MIB)?;
+            claim(cluster, volume, name)?;
+        }
+        for words in ["a b --name monday", "c --name weekly", "a --name tuesday"] {
+            json(cluster, &format!("create {words} --to nas"))?;
+        }
+        let claims = |flags: &str| backup(cluster, &format!("restore --claims --from nas --namespace shop{flags}"));
+        let says = |flags: &str, words: [&str; 2]| -> Result<()> {
+            let said: String = claims(flags).ok()?.stderr;
+            ensure!(words.iter().all(|words| said.contains(words)), "{said}");
+            Ok(())
+        };
+        // The group was scaled down.
+        refused(claims(""), 4, &["--without b", "--name monday"])?;
+        says(" --without b", ["db-0: a@tuesday", "uploads: c@weekly"])?;
+        says(" --name monday", ["db-1: b@monday", "PVC uploads is not restored"])?;
+
+        json(cluster, "delete nas/a --force")?;
+        refused(claims(""), 4, &["PVC db-1", "--without a"])?;
+        says(" --without a", ["db-1: b@monday", "uploads: c@weekly"])
     })
 }

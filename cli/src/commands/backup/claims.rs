@@ -33,7 +33,7 @@ struct Found {
 
 impl Found {
     fn claim(&self) -> &str {
-        self.objects[0]["metadata"]["name"].as_str().unwrap_or_default()
+        claim_of(&self.objects)
     }
 
     fn describe(&self) -> String {
@@ -48,6 +48,15 @@ impl Found {
     }
 }
 
+/// The PVC and PersistentVolume that a schedule has stored with a backup.
+fn objects_of(manifest: &Manifest) -> Option<[Value; 2]> {
+    serde_json::from_str(manifest.subject.labels.get(KUBERNETES_LABEL)?).ok()
+}
+
+fn claim_of(objects: &[Value; 2]) -> &str {
+    objects[0]["metadata"]["name"].as_str().unwrap_or_default()
+}
+
 pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError> {
     let [target, namespace] = [&args.from, &args.namespace].map(|name| name.as_deref().unwrap_or_default());
     let (repository, cluster): (Repository, Cluster) = (job.open(target)?, job.cluster()?);
@@ -56,7 +65,7 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         ..args.choice.filter()
     };
     let claims: Vec<Found> = one_for_each(
-        newest(&repository, namespace, &filter, !args.volumes.is_empty()).map_err(told)?,
+        newest(&repository, namespace, &filter, &args.without).map_err(told)?,
         &args.volumes,
     )?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
@@ -68,6 +77,9 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
             format!("no BackupSchedule has made such a backup of namespace '{namespace}' at target '{target}'"),
             format!("`cairn backup list {target}` shows what there is"),
         ));
+    }
+    if args.name.is_some() {
+        warn_of_other_claims(&repository, args, &claims).map_err(told)?;
     }
     let mut items: Vec<Value> = Vec::new();
     for found in claims {
@@ -99,6 +111,37 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         items.extend([volume, claim]);
     }
     job.output.show(&ObjectListView::new(items))
+}
+
+/// Names the namespace's PVCs that have backups, but none with the chosen name. They may belong to another schedule.
+fn warn_of_other_claims(repository: &Repository, args: &RestoreArgs, chosen: &[Found]) -> Result<(), Error> {
+    let mut seen: BTreeSet<&str> = chosen
+        .iter()
+        .map(|found| &found.id.volume)
+        .chain(&args.without)
+        .map(String::as_str)
+        .collect();
+    let all: Matches = repository.matches(None, &args.choice.filter())?;
+    for Candidate { id, .. } in all.candidates.iter().rev() {
+        if seen.contains(id.volume.as_str()) {
+            continue;
+        }
+        let objects: Option<[Value; 2]> = match repository.manifest(id) {
+            Err(Error::Damaged { .. }) => None,
+            read => objects_of(&read?),
+        };
+        let Some(objects) = objects else { continue };
+        seen.insert(&id.volume);
+        let claim: &str = claim_of(&objects);
+        if objects[0]["metadata"]["namespace"].as_str() == args.namespace.as_deref()
+            && chosen.iter().all(|found| found.claim() != claim)
+        {
+            remark(&format!(
+                "warning: PVC {claim} is not restored: it has no backup of that name, and its newest is {id}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to choose between volumes of one claim, or between clusters. `preferred` are the volumes that somebody has chosen.
@@ -171,22 +214,29 @@ fn check_instant(found: &Found, all: &[Found]) -> Result<(), CliError> {
             found.id,
             other.id
         ),
-        format!("choose one instant with --name {} or --before TIME", found.id.name),
+        format!(
+            "if PVC {} has left the group, pass --without {} to restore the others as of {}; --name {} takes the whole group back to {}",
+            found.claim(),
+            found.id.volume,
+            time_text(other.id.created_unix_s),
+            found.id.name,
+            time_text(found.id.created_unix_s)
+        ),
     ))
 }
 
-/// A volume whose backups are all missing may be any claim's, since only a manifest names the claim. So that is refused, unless the
-/// user has chosen volumes.
-fn check_missing(all: &Matches, is_chosen: bool) -> Result<(), Error> {
+/// A volume whose backups are all missing may be any claim's, since only a manifest names the claim. So that is refused.
+fn check_missing(all: &Matches) -> Result<(), Error> {
     let volumes: BTreeSet<(&str, u64)> = all
         .candidates
         .iter()
         .filter_map(|one| Some(one.origin.as_ref()?.volume()))
         .collect();
     for (id, origin) in &all.missing {
-        if !is_chosen && !volumes.contains(&origin.volume()) {
+        if !volumes.contains(&origin.volume()) {
             return Err(Error::Conflict(format!(
-                "backup {id} may be of one of these PVCs, but its manifest is missing, so nothing is restored: recover the manifest, delete that backup, or select a volume with --volume"
+                "backup {id} may be of one of these PVCs, but its manifest is missing, so nothing is restored: recover the manifest, or pass --without {}",
+                id.volume
             )));
         }
         remark(&format!("warning: {id} is left out: its manifest is missing"));
@@ -195,11 +245,12 @@ fn check_missing(all: &Matches, is_chosen: bool) -> Result<(), Error> {
 }
 
 /// The same for a volume none of whose manifests can be read.
-fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>, is_chosen: bool) -> Result<(), Error> {
+fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>) -> Result<(), Error> {
     for id in corrupt {
-        if !is_chosen && !readable.contains(id.volume.as_str()) {
+        if !readable.contains(id.volume.as_str()) {
             return Err(Error::Conflict(format!(
-                "backup {id} may be of one of these PVCs, but its manifest is damaged, so nothing is restored: recover the manifest, delete that backup, or select a volume with --volume"
+                "backup {id} may be of one of these PVCs, but its manifest is damaged, so nothing is restored: recover the manifest, or pass --without {}",
+                id.volume
             )));
         }
         remark(&format!("warning: {id} is left out: its manifest is damaged"));
@@ -207,10 +258,27 @@ fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>, is_chosen: bo
     Ok(())
 }
 
-/// For each volume of the namespace. A backup of one instant counts only if all of its volumes have it.
-fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: bool) -> Result<Vec<Found>, Error> {
-    let all: Matches = repository.matches(None, filter)?;
-    check_missing(&all, is_chosen)?;
+/// Refuses to leave out a PVC all of whose backups lack a member of their group. `partial` has the PVC, the backup and that member.
+fn check_partial(partial: &[(String, &BackupId, String)], found: &[Found]) -> Result<(), Error> {
+    for (claim, id, absent) in partial {
+        if found.iter().all(|found| found.claim() != claim) {
+            return Err(Error::Conflict(format!(
+                "backup {id} of PVC {claim} lacks volume {absent} of its group, so nothing is restored: pass --without {absent} to restore the rest of the group"
+            )));
+        }
+        remark(&format!(
+            "warning: {id} is left out: not all volumes of its group have it"
+        ));
+    }
+    Ok(())
+}
+
+/// For each volume of the namespace, but those `without`. A backup of one instant counts only if all of its volumes have it.
+fn newest(repository: &Repository, namespace: &str, filter: &Filter, without: &[String]) -> Result<Vec<Found>, Error> {
+    let mut all: Matches = repository.matches(None, filter)?;
+    all.candidates.retain(|one| !without.contains(&one.id.volume));
+    all.missing.retain(|id, _| !without.contains(&id.volume));
+    check_missing(&all)?;
     let mut volumes: BTreeMap<(&str, (&str, u64)), Vec<&BackupId>> = BTreeMap::new();
     let mut names: BTreeSet<[&str; 3]> = BTreeSet::new();
     let (mut corrupt, mut readable): (Vec<&BackupId>, BTreeSet<&str>) = Default::default();
@@ -223,6 +291,7 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: 
         names.insert([&origin.cluster, &id.volume, &id.name]);
     }
     let mut found: Vec<Found> = Vec::new();
+    let mut partial: Vec<(String, &BackupId, String)> = Vec::new();
     for ((_, (cluster, volume_id)), backups) in volumes {
         for id in backups.into_iter().rev() {
             let manifest: Manifest = match repository.manifest(id) {
@@ -234,18 +303,14 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: 
             };
             readable.insert(&id.volume);
             let subject = &manifest.subject;
-            let label: Option<&String> = subject.labels.get(KUBERNETES_LABEL);
-            let Some(objects) = label.and_then(|text| serde_json::from_str::<[Value; 2]>(text).ok()) else {
-                continue;
-            };
+            let Some(objects) = objects_of(&manifest) else { continue };
             if objects[0]["metadata"]["namespace"] != namespace {
                 break;
             }
-            let has_it = |volume: &String| names.contains(&[cluster, volume, &id.name]);
-            if !subject.together.iter().all(has_it) {
-                remark(&format!(
-                    "warning: {id} is left out: not all volumes of its group have it"
-                ));
+            let lacks_it =
+                |volume: &&String| !without.contains(volume) && !names.contains(&[cluster, volume, &id.name]);
+            if let Some(absent) = subject.together.iter().find(lacks_it) {
+                partial.push((claim_of(&objects).to_owned(), id, absent.clone()));
                 continue;
             }
             // A name may mean more than this one, and a newer backup may be missing.
@@ -268,5 +333,6 @@ fn newest(repository: &Repository, namespace: &str, filter: &Filter, is_chosen: 
             break;
         }
     }
-    check_corrupt(&corrupt, &readable, is_chosen).map(|()| found)
+    check_corrupt(&corrupt, &readable)?;
+    check_partial(&partial, &found).map(|()| found)
 }
