@@ -85,6 +85,10 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: cairn-backup-targets
+  annotations:
+    # It may hold the last key to a repository.
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
   labels:
     app.kubernetes.io/name: cairn
     app.kubernetes.io/component: backup

@@ -22,8 +22,6 @@ use super::pod::{Pod, blocking};
 use crate::crds::{BackupTarget, TargetIdentity};
 
 const TARGETS: &str = "cairn-backup-targets";
-/// How the entries of retired keys begin. They do not end in `.json`, so nothing takes them for targets.
-const RETIRED: &str = "retired-";
 const DEFAULT: &str = "cairn-backup";
 const RECOVERY_KEY: &str = "recoveryKey";
 /// How long a look waits for a store that stops answering.
@@ -87,10 +85,6 @@ pub(super) fn name_of(wished: &BackupTarget) -> &str {
     wished.spec.secret_name.as_deref().unwrap_or(DEFAULT)
 }
 
-fn retired(target: &Target) -> String {
-    format!("{RETIRED}{}", target.id())
-}
-
 /// The targets that were opened before.
 pub(super) struct Kept(Api<Secret>, BTreeMap<String, ByteString>);
 
@@ -125,7 +119,7 @@ impl Kept {
         let same = |target: &Target| {
             self.1
                 .keys()
-                .filter(|other| !other.starts_with(RETIRED))
+                .filter(|other| other.ends_with(".json"))
                 .filter(|other| self.known(other).is_some_and(|other| other.id() == target.id()))
                 .count()
         };
@@ -150,13 +144,11 @@ impl Kept {
 
     /// Removes a target's entry, and keeps its key.
     async fn retire(&self, file: &str) -> Result<()> {
-        let Some(mut target) = self.known(file) else {
+        let Some(target) = self.known(file) else {
             return self.set(json!({file: null})).await;
         };
-        // Only the location's text is compared later.
-        target.location = Location::Dir(target.location.to_string().into());
-        let bytes = ByteString(serde_json::to_vec(&target)?);
-        self.set(json!({file: null, retired(&target): bytes})).await
+        let bytes = ByteString(serde_json::to_vec(&target.retired())?);
+        self.set(json!({file: null, target.retired_name(): bytes})).await
     }
 
     /// Opens or creates the repository at a location that is new to its target.
@@ -165,23 +157,11 @@ impl Kept {
             std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
         }
         // A target that was renamed is retired in this very look, and so still under its old name here.
-        let mut earlier: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
-        earlier.retain(|target| target.location.to_string() == location.to_string());
-        earlier.iter_mut().for_each(|target| target.location = location.clone());
-        let name: String = name.to_owned();
-        blocking(
-            move |runtime| match Target::add(location, &given, None, runtime, LOOK_PATIENCE) {
-                Ok(Added { target, warnings, .. }) => {
-                    tracing::info!(target = name, ?warnings, "added");
-                    Ok(target)
-                }
-                Err(error) => {
-                    let opens = |target: &Target| target.open(runtime, LOOK_PATIENCE).is_ok();
-                    earlier.into_iter().find(opens).ok_or(error)
-                }
-            },
-        )
-        .await
+        let former: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
+        let Added { target, warnings, .. } =
+            blocking(move |runtime| Target::add(&location, &given, None, former, runtime, LOOK_PATIENCE)).await?;
+        tracing::info!(target = name, ?warnings, "added");
+        Ok(target)
     }
 
     /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository. With it comes
@@ -216,7 +196,7 @@ impl Kept {
         };
         let bytes = ByteString(serde_json::to_vec(&target)?);
         if self.1.get(&file) != Some(&bytes) {
-            self.set(json!({file: bytes, retired(&target): null})).await?;
+            self.set(json!({file: bytes, target.retired_name(): null})).await?;
         }
         pod.files.save(&name, &target)?;
         Ok((target, recovery.and_then(|file| RecoveryKey::parse(&file))))

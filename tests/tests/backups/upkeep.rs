@@ -116,3 +116,22 @@ fn hidden_manifests_and_a_lost_header_or_key_cost_no_backup() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_removed_target_keeps_its_key_and_an_empty_place_is_reported() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let add = |words: &str| {
+            backup(cluster, &format!("target add {words} --recovery-key-file key"))
+                .ok()
+                .map(|ran| ran.stderr)
+        };
+        cluster.create_volume("data", MIB)?;
+        ensure!(!add("nas dir nas")?.contains("warning"));
+        json(cluster, "create data --to nas")?;
+        ensure!(add("typo dir nsa")?.contains("check the mount"));
+        fs::remove_file(cluster.dir().join("key"))?;
+        json(cluster, "target remove nas")?;
+        ensure!(add("again dir nas")?.contains("add a recovery key"));
+        json(cluster, "verify again/data").map(drop)
+    })
+}

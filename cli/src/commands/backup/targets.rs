@@ -182,9 +182,10 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         is_new: created,
         warnings,
     } = Target::add(
-        location,
+        &location,
         &KeyFile(&args.recovery_key_file),
         known.as_ref(),
+        job.targets.own.retired(),
         job.runtime,
         job.global.timeout,
     )
@@ -235,6 +236,13 @@ pub(super) fn list(job: &Job<'_>) -> Result<(), CliError> {
 
 pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result<(), CliError> {
     let target: Option<Target> = job.target(name).ok();
+    if let Some(target) = &target {
+        let file: PathBuf = job.targets.own.retire(name, target).map_err(told)?;
+        remark(&format!(
+            "The repository's key stays in {}. Delete that file only if you have the recovery key.",
+            file.display()
+        ));
+    }
     job.targets
         .holder(name)
         .and_then(|holder| holder.remove(name))

@@ -25,7 +25,7 @@ pub struct Added {
     pub target: Target,
     /// Whether its repository is new.
     pub is_new: bool,
-    /// What its store cannot do.
+    /// What its store cannot do, and what may not be what the user meant.
     pub warnings: Vec<String>,
 }
 
@@ -64,8 +64,46 @@ fn rescue(store: &Arc<dyn Store>, (recovery, key): &Kept, known: Option<&Target>
 
 impl Target {
     /// Tries the store, and opens its repository or makes one. A new one takes the recovery key that is there, if there is one. `known` is
-    /// the target that was at this place before.
+    /// the target that was at this place before. If the recovery key does not open the repository, one of the `former` targets may.
     pub fn add(
+        location: &Location,
+        keeper: &dyn KeyKeeper,
+        known: Option<&Self>,
+        mut former: Vec<Self>,
+        runtime: &Handle,
+        patience: Duration,
+    ) -> Result<Added> {
+        former.retain(|target| target.location.to_string() == location.to_string());
+        let is_key_used: bool = matches!(read(keeper), Ok(Some((_, Some(_)))));
+        let mut added: Added = match Self::open_or_create(location.clone(), keeper, known, runtime, patience) {
+            Ok(added) => added,
+            Err(error) => {
+                let mut here = former.into_iter().map(|target| Self {
+                    location: location.clone(),
+                    ..target
+                });
+                let warning: String = format!(
+                    "a removed target's key was used, so add a recovery key with `cairn backup target add-key`: {error}"
+                );
+                let target: Self = here
+                    .find(|target| target.open(runtime, patience).is_ok())
+                    .ok_or(error)?;
+                return Ok(Added {
+                    target,
+                    is_new: false,
+                    warnings: vec![warning],
+                });
+            }
+        };
+        if added.is_new && (is_key_used || !former.is_empty()) {
+            added.warnings.push(format!(
+                "{location} was empty, although it or the recovery key was used before: if you expected backups there, check the mount or the prefix"
+            ));
+        }
+        Ok(added)
+    }
+
+    fn open_or_create(
         location: Location,
         keeper: &dyn KeyKeeper,
         known: Option<&Self>,

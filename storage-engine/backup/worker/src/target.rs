@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs};
@@ -16,6 +16,9 @@ use tokio::runtime::Handle;
 
 /// An unfinished backup that has stored nothing for so long is given up.
 pub const IDLE_MAX: Duration = Duration::from_secs(86_400);
+
+/// How the files and Secret entries of retired keys begin. They do not end in `.json`, so nothing takes them for targets.
+const RETIRED: &str = "retired-";
 
 /// Where a repository is.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +85,20 @@ impl Target {
         self.key.id().to_string()
     }
 
+    /// What its key is stored as once the target is removed: it may be the last way to the backups.
+    pub fn retired_name(&self) -> String {
+        format!("{RETIRED}{}", self.id())
+    }
+
+    /// Only its key and the text of its location, without credentials.
+    #[must_use]
+    pub fn retired(&self) -> Self {
+        Self {
+            location: Location::Dir(self.location.to_string().into()),
+            ..self.clone()
+        }
+    }
+
     /// Opens it. A store that stops answering is waited for as long as `patience` says.
     pub fn open(&self, runtime: &Handle, patience: Duration) -> Result<Repository> {
         Repository::open(self.store(runtime, patience)?, self.key.clone())
@@ -140,9 +157,27 @@ impl Targets {
 
     /// Writes one, for its owner only.
     pub fn save(&self, name: &str, target: &Target) -> Result<()> {
-        let path: PathBuf = self.path(name)?;
+        self.write(&self.path(name)?, name, target)
+    }
+
+    /// Keeps the key of a target that is about to be removed, and returns its file.
+    pub fn retire(&self, name: &str, target: &Target) -> Result<PathBuf> {
+        let path: PathBuf = self.0.join(target.retired_name());
+        self.write(&path, name, &target.retired()).map(|()| path)
+    }
+
+    /// The keys that were kept so.
+    pub fn retired(&self) -> Vec<Target> {
+        let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        files
+            .filter(|file| file.file_name().to_string_lossy().starts_with(RETIRED))
+            .filter_map(|file| serde_json::from_slice(&fs::read(file.path()).ok()?).ok())
+            .collect()
+    }
+
+    fn write(&self, path: &Path, name: &str, target: &Target) -> Result<()> {
         let saved = fs::create_dir_all(&self.0)
-            .and_then(|()| cairn_tls::pem::write_private(&path, &serde_json::to_string_pretty(target)?));
+            .and_then(|()| cairn_tls::pem::write_private(path, &serde_json::to_string_pretty(target)?));
         saved.map_err(|error| {
             Error::Failed(format!(
                 "target '{name}' cannot be kept in {}: {error}",
