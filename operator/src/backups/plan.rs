@@ -149,7 +149,25 @@ impl Plan {
                     .filter(|id| names.contains(&id.name) && !spared.contains(&Some(id))),
             );
         }
+        if self.schedule.spec.together {
+            let kept: BTreeSet<&String> = self.kept_instants(all, &expired.iter().copied().collect());
+            expired.retain(|id| !kept.contains(&id.name));
+        }
         expired
+    }
+
+    /// The names of a group's backups that stay for all members: those that any member keeps, and the last that all have undamaged.
+    fn kept_instants<'a>(&self, all: &'a [Listed], expired: &BTreeSet<&BackupId>) -> BTreeSet<&'a String> {
+        let members: Vec<Vec<&Listed>> = self.claims.iter().map(|claim| self.of(all, &claim.volume)).collect();
+        let is_intact = |one: &&&Listed| {
+            members.iter().all(|own| {
+                own.iter()
+                    .any(|other| other.id.name == one.id.name && !other.is_damaged)
+            })
+        };
+        let last_intact: Option<&&Listed> = members.first().and_then(|own| own.iter().rfind(is_intact));
+        let kept = members.iter().flatten().filter(|backup| !expired.contains(&backup.id));
+        kept.chain(last_intact).map(|backup| &backup.id.name).collect()
     }
 
     /// The names of those backups of one volume that `keep` does not ask for.
@@ -222,9 +240,12 @@ mod tests {
         all[4].is_damaged = true;
         assert_eq!(
             days(&plan("here", 4).expired(&all)),
-            [1, 1, 2],
-            "a damaged one does not count"
+            [1, 1],
+            "a damaged one does not count, and its substitute stays whole"
         );
+        let mut short: Plan = plan("here", 4);
+        (short.schedule.spec.keep.latest, all[8].is_damaged) = (1, true);
+        assert_eq!(days(&short.expired(&all)), [1, 1], "only day 2 is intact for both");
         all.pop();
         assert_eq!(
             (plan("here", 4).lacking(&all).len(), plan("here", 4).expired(&all).len()),
