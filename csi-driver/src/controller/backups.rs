@@ -13,7 +13,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Hold, Manifest, Order, Repository, Targets, restore};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tonic::{Code, Status};
 
 use super::jobs::Jobs;
@@ -85,6 +85,8 @@ pub(super) struct Backups {
     targets: Targets,
     engines: cairn_client::Engines,
     jobs: Arc<Jobs>,
+    /// The snapshots of unfinished backups, by path.
+    cuts: Arc<Mutex<BTreeMap<String, api::Snapshot>>>,
     restorer: SyncSender<()>,
 }
 
@@ -99,6 +101,7 @@ impl Backups {
             targets: Targets(targets),
             engines: engines.for_worker(PATIENCE),
             jobs: Arc::default(),
+            cuts: Arc::default(),
         }
     }
 
@@ -171,7 +174,11 @@ impl Backups {
             .map_err(|error| status(&error))?;
         match self.ask(&path, made_before).await {
             Err(missing) if missing.code() == Code::NotFound => {}
-            known => return known.map(|id| told(&path, id.size_bytes, id.created_unix_s, true)),
+            known => {
+                let id: BackupId = known?;
+                self.forget_cut(&path).await;
+                return Ok(told(&path, id.size_bytes, id.created_unix_s, true));
+            }
         }
         let (volume, name): (String, String) = (volume.to_owned(), name.to_owned());
         let order = Order {
@@ -180,11 +187,7 @@ impl Backups {
             bytes_per_s,
             ..Order::default()
         };
-        let snapshot: api::Snapshot = self
-            .ask(&path, move |cluster, repository, _| {
-                cluster.cut_for(repository, &volume, &name)
-            })
-            .await?;
+        let snapshot: api::Snapshot = self.cut(&path, volume, name).await?;
         let (size_bytes, created_unix_s): (u64, u64) = (snapshot.size_bytes, snapshot.created_unix_s);
         let copy = self.job(&path, move |cluster, repository, path| {
             let found: Result<BackupId, Error> = path.find(repository);
@@ -195,12 +198,34 @@ impl Backups {
             }
             found.map(drop)
         });
-        Ok(told(
-            &path,
-            size_bytes,
-            created_unix_s,
-            self.jobs.pursue(&path.to_string(), copy).await?,
-        ))
+        let is_ready: bool = self.jobs.pursue(&path.to_string(), copy).await?;
+        if is_ready {
+            self.forget_cut(&path).await;
+        }
+        Ok(told(&path, size_bytes, created_unix_s, is_ready))
+    }
+
+    /// The snapshot of a backup's first call. If that is deleted meanwhile, the backup must fail rather than hold a later instant.
+    async fn cut(&self, path: &BackupPath, volume: String, name: String) -> Result<api::Snapshot, Status> {
+        if let Some(first) = self.cuts.lock().await.get(&path.to_string()) {
+            return Ok(first.clone());
+        }
+        let snapshot: api::Snapshot = self
+            .ask(path, move |cluster, repository, _| {
+                cluster.cut_for(repository, &volume, &name)
+            })
+            .await?;
+        Ok(self
+            .cuts
+            .lock()
+            .await
+            .entry(path.to_string())
+            .or_insert(snapshot)
+            .clone())
+    }
+
+    async fn forget_cut(&self, path: &BackupPath) {
+        self.cuts.lock().await.remove(&path.to_string());
     }
 
     /// Its space comes back with the next collection.
@@ -210,6 +235,7 @@ impl Backups {
                 "backup {path} is in progress, and will be deleted when it finishes"
             )));
         }
+        self.forget_cut(path).await;
         self.ask(path, |cluster, repository, path| {
             let [volume, name] = [&path.volume, &path.name].map(|part| part.as_deref().unwrap_or_default());
             let is_meant = |id: &&BackupId| id.name == name;

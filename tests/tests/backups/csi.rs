@@ -5,15 +5,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Controller, keys, wait};
+use tokio::runtime::Runtime;
 use tonic::Code;
+use tonic::transport::Channel;
 
 use crate::protocol::csi;
 use crate::protocol::csi::controller_client::ControllerClient;
 use crate::protocol::csi::volume_capability::{AccessMode, AccessType, BlockVolume, access_mode};
 use crate::protocol::csi::volume_content_source::{SnapshotSource, Type};
-use crate::user::{MIB, files, json, listed, read};
+use crate::user::{MIB, alone, files, json, listed, noisy, read};
 
 const PATIENCE: Duration = Duration::from_secs(180);
 const HANDLE: &str = "nas/secret@monday";
@@ -59,31 +62,71 @@ fn refuses_without(cluster: &Cluster, pack: &Path, restore: impl Fn(&str) -> Cod
     json(cluster, &format!("verify {HANDLE}")).map(drop)
 }
 
+/// Adds the target, and starts a controller that has it.
+fn connect(cluster: &Cluster) -> Result<(Controller, Runtime, ControllerClient<Channel>)> {
+    json(cluster, "target add nas dir nas --recovery-key-file key")?;
+    let targets: PathBuf = files(&cluster.dir().join("backup-targets"))[0].with_file_name("");
+    let controller = Controller::start(
+        cluster.binaries(),
+        cluster.engines.last().context("no engine")?,
+        cluster.dir(),
+        &[("CAIRN_BACKUP_TARGETS", &targets.to_string_lossy())],
+    )?;
+    let runtime = Runtime::new()?;
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
+    let client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
+    Ok((controller, runtime, client))
+}
+
+fn backup_request() -> csi::CreateSnapshotRequest {
+    csi::CreateSnapshotRequest {
+        source_volume_id: "secret".to_owned(),
+        name: "monday".to_owned(),
+        parameters: [("target".to_owned(), "nas".to_owned())].into(),
+        ..csi::CreateSnapshotRequest::default()
+    }
+}
+
+#[test]
+fn a_retry_never_backs_up_a_later_instant() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        noisy(cluster, "secret", MIB)?;
+        let (_controller, runtime, client) = connect(cluster)?;
+        let fails = || {
+            wait::until("the backup ends", PATIENCE, || {
+                match runtime.block_on(client.clone().create_snapshot(backup_request())) {
+                    Ok(reply) => reply
+                        .into_inner()
+                        .snapshot
+                        .filter(|made| made.ready_to_use)
+                        .map(|_| false)
+                        .context("it runs"),
+                    Err(_) => Ok(true),
+                }
+            })
+        };
+        let obstacle: PathBuf = cluster.dir().join("nas/packs");
+        fs::remove_dir_all(&obstacle)?;
+        fs::write(&obstacle, "")?;
+        ensure!(fails()?);
+        fs::remove_file(obstacle)?;
+        // This deletes the target's snapshots.
+        json(cluster, "target remove nas")?;
+        json(cluster, "target add nas dir nas --recovery-key-file key")?;
+        ensure!(fails()? && listed(cluster, "nas")?.is_empty());
+        Ok(())
+    })
+}
+
 #[test]
 fn encrypted_stays_encrypted_and_damage_is_told() -> Result<()> {
     let cluster: &Cluster = &keys::cluster(&ClusterOptions::default(), |_| Ok(()))?;
     keys::create_encrypted(cluster, "secret", 16 * MIB)?;
     Client::connect(&cluster.engines[0].nbd_unix(), "secret")?.write(MIB, &[7; 8192])?;
-    json(cluster, "target add nas dir nas --recovery-key-file key")?;
-    let targets: PathBuf = files(&cluster.dir().join("backup-targets"))[0].with_file_name("");
-    let controller = Controller::start(
-        cluster.binaries(),
-        &cluster.engines[1],
-        cluster.dir(),
-        &[("CAIRN_BACKUP_TARGETS", &targets.to_string_lossy())],
-    )?;
-    let runtime = tokio::runtime::Runtime::new()?;
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("unix:{}", controller.socket().display()))?;
-    let client = ControllerClient::new(runtime.block_on(endpoint.connect())?);
-    let snapshot = csi::CreateSnapshotRequest {
-        source_volume_id: "secret".to_owned(),
-        name: "monday".to_owned(),
-        parameters: [("target".to_owned(), "nas".to_owned())].into(),
-        ..csi::CreateSnapshotRequest::default()
-    };
+    let (_controller, runtime, client) = connect(cluster)?;
     wait::until("the backup is ready", PATIENCE, || {
         let made = runtime
-            .block_on(client.clone().create_snapshot(snapshot.clone()))?
+            .block_on(client.clone().create_snapshot(backup_request()))?
             .into_inner()
             .snapshot;
         made.filter(|made| made.ready_to_use && made.snapshot_id == HANDLE)
