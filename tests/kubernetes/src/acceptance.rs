@@ -89,6 +89,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
     for (number, (nodes, part)) in (1..).zip(&parts) {
         let cluster: Cluster = begin(dir, *nodes, image.clone())?;
         let result: Result<()> = part(&cluster, options, &mut report);
+        report.failure = result.as_ref().err().map(|error| format!("{error:#}"));
         let is_last: bool = number == parts.len() || result.is_err() || !report.is_clean();
         if is_last {
             report.print();

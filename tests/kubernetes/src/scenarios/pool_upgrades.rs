@@ -54,7 +54,12 @@ const fn upgrade(provider: &'static str, label: Option<&'static str>, is_rolling
 const ALL: [Upgrade; 6] = [
     upgrade("GKE, blue-green", Some(GKE), false, blue_green),
     upgrade("EKS", Some("eks.amazonaws.com/nodegroup"), false, eks),
-    upgrade("Karpenter, drift and expiry", Some(KARPENTER), false, karpenter),
+    upgrade(
+        "Karpenter, consolidation, drift and expiry",
+        Some(KARPENTER),
+        false,
+        karpenter,
+    ),
     upgrade("GKE, surge", Some(GKE), true, surge),
     upgrade("AKS", Some("kubernetes.azure.com/agentpool"), true, aks),
     upgrade("Cluster API", None, true, cluster_api),
@@ -183,26 +188,44 @@ fn report_expiry(pool: &mut NodePool<'_>) -> Result<()> {
     pool.await_protection("NoKnownRisk")
 }
 
+/// Taints nodes as Karpenter does before it drains them.
+fn disrupt(cluster: &Cluster, nodes: &[String]) -> Result<()> {
+    let names: String = nodes.join(" ");
+    typed(
+        cluster,
+        &format!("taint nodes {names} --overwrite karpenter.sh/disrupted:NoSchedule"),
+    )
+    .map(drop)
+}
+
+/// Consolidation passes over annotated nodes. It removes a new one that it has found empty, which may be getting replicas by then.
+fn consolidate(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
+    patiently("no node with replicas may be consolidated", || {
+        let kept: Vec<String> = pool.kept(old)?;
+        ensure!(kept.len() == old.len(), "only {kept:?} are annotated");
+        Ok(())
+    })?;
+    pool.grow(1)?;
+    let idle: Vec<String> = pool.nodes[old.len()..].to_vec();
+    disrupt(pool.cluster, &idle)?;
+    pool.drain(&idle[0])?;
+    pool.delete(&idle)
+}
+
 /// Machines are made only for pending pods. A drifted node is left alone while it is annotated; those that expire are tainted regardless.
 fn karpenter(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     let cluster: &Cluster = pool.cluster;
     let (drifted, expired): (&[String], &[String]) = old.split_at(1);
-    let taint = |nodes: &[String]| {
-        let names: String = nodes.join(" ");
-        typed(
-            cluster,
-            &format!("taint nodes {names} --overwrite karpenter.sh/disrupted:NoSchedule"),
-        )
-    };
+    consolidate(pool, old)?;
     let conditions: Value = json!([{"type": "Drifted", "status": "True"}]);
     claim(cluster, &drifted[0], &json!({"expireAfter": "720h"}), &conditions)?;
     let mut served: String = provision(pool, "")?;
     pool.await_emptied(drifted)?;
-    taint(drifted)?;
+    disrupt(cluster, drifted)?;
     pool.drain(&drifted[0])?;
     pool.delete(drifted)?;
     delete(cluster, "node-claim")?;
-    taint(expired)?;
+    disrupt(cluster, expired)?;
     pool.await_protection("VolumesAtRisk")?;
     for _ in expired {
         served = provision(pool, &served)?;

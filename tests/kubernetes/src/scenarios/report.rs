@@ -33,6 +33,8 @@ pub(crate) struct Report {
     /// Providers' sequences for upgrading a node pool that ran to their end, with the chart's default values.
     pub(crate) pool_upgrades: usize,
     pub(crate) counts: Counts,
+    /// Why the run ended early.
+    pub(crate) failure: Option<String>,
 }
 
 impl Report {
@@ -102,6 +104,8 @@ impl Report {
 
     pub(crate) fn write(&self, path: &Path) -> Result<()> {
         let figures = json!({
+            "passed": self.failure.is_none() && self.is_clean(),
+            "failure": self.failure,
             "install_s": self.install_s,
             "bound_p95_s": percentile(&self.bound_s, 95),
             "hundred_bound_s": self.many_s,

@@ -17,6 +17,8 @@ pub(super) enum Machine {
     Replaced,
     /// Shut down gracefully without a drain, and started again.
     ShutDown,
+    /// Drained and given a new system image, which keeps its disks and wipes `/var/lib/cairn`.
+    Reimaged,
     /// A provider upgrades the node pool, by a sequence of [`pool_upgrades`].
     PoolUpgraded,
 }
@@ -57,7 +59,8 @@ const MACHINES: [(Machine, u64); 4] = [
     (Machine::Replaced, 2),
 ];
 /// What the short form has neither time nor machines for. A year has each provider's sequence once.
-const LONG: [(Machine, u64); 2] = [
+const LONG: [(Machine, u64); 3] = [
+    (Machine::Reimaged, 1),
     (Machine::ShutDown, 2),
     (Machine::PoolUpgraded, pool_upgrades::COUNT as u64),
 ];

@@ -42,6 +42,13 @@ pub(super) fn happen(
             reboot(cluster, node)?;
             kubectl(cluster, &["uncordon", node])?;
         }
+        Machine::Reimaged => {
+            drain_patiently(cluster, node)?;
+            for fault in [Fault::PowerOff, Fault::Reinstall, Fault::PowerOn] {
+                cluster.inflict(fault, node)?;
+            }
+            kubectl(cluster, &["uncordon", node])?;
+        }
         Machine::Rebooted => {
             all_is_well_within(cluster, PATIENCE)?;
             reboot(cluster, node)?;
