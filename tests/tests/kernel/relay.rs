@@ -10,15 +10,15 @@ use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
 
 use crate::guest::{DRIVER, PATIENCE, background, forward, log, patiently, serve_driver, start_driver};
 use crate::kubelet::Kubelet;
+use crate::pressure::Pressure;
 use crate::{MIB, Way, start_writer, stop_writer, wait_for_more};
 
 /// The guest's ports that lead to its engine's control API and peer listener.
 const PORTS: [u16; 2] = [2002, 2003];
 /// `PF_MEMALLOC_NOIO | PF_LOCAL_THROTTLE`, which `PR_SET_IO_FLUSHER` sets.
 const IO_FLUSHER: u64 = 0x0018_0000;
-/// The memory that is left to the guest under pressure, and how much is written through its page cache meanwhile.
-const LEFT_MIB: u64 = 48;
-const WRITTEN_MIB: u64 = 96;
+/// The `oom_score_adj` that a kubelet gives to pods of the priority class `system-node-critical`, as Cairn's are.
+const CRITICAL: i32 = -997;
 
 /// A guest that is a member of the cluster.
 struct Node<'a> {
@@ -90,7 +90,11 @@ END"#
 
     /// Stops a program as a kubelet does.
     fn terminate(&self, name: &str) -> Result<()> {
-        self.guest.run(&format!("kill $(cat /tmp/{name}.pid)"))?;
+        self.end(name, "TERM")
+    }
+
+    fn end(&self, name: &str, signal: &str) -> Result<()> {
+        self.guest.run(&format!("kill -{signal} $(cat /tmp/{name}.pid)"))?;
         let gone: String = format!("! grep -qs VmRSS /proc/$(cat /tmp/{name}.pid)/status");
         patiently(self.guest, &gone).map(drop)
     }
@@ -122,58 +126,25 @@ END"#
         Ok(())
     }
 
-    /// How many pages the kernel has reclaimed.
-    fn reclaimed(&self) -> Result<u64> {
-        let sum: &str = "awk '/^pgsteal_(kswapd|direct) / {s += $2} END {print s}' /proc/vmstat";
-        Ok(self.guest.run(sum)?.trim().parse()?)
-    }
-
-    /// Writes more through the page cache than the guest has memory left, and replaces the engine meanwhile. The kernel then frees memory
-    /// only as fast as Cairn's processes, which need memory themselves, complete its writes.
-    fn write_under_pressure(&self, dir: &str) -> Result<()> {
-        let guest: &Machine = self.guest;
-        guest.run(&format!(
-            "dd if=/dev/urandom of=/tmp/piece bs=1M count=1 && mkdir /run/ballast && mount -t ramfs ballast /run/ballast\n\
-             echo 3 >/proc/sys/vm/drop_caches; echo 100 >/proc/sys/vm/dirty_ratio; echo 90 >/proc/sys/vm/dirty_background_ratio\n\
-             dd if=/dev/zero of=/run/ballast/file bs=1M count=$(awk '/^MemAvailable/ {{print int($2 / 1024) - {LEFT_MIB}}}' /proc/meminfo)"
-        ))?;
-        let before: u64 = self.reclaimed()?;
-        let pieces: String = format!("for n in $(seq {WRITTEN_MIB}); do echo $n; cat /tmp/piece; done");
-        background(
-            guest,
-            "bulk",
-            &format!("dash -c '{pieces} >{dir}/bulk && sync {dir}/bulk && touch /tmp/synced'"),
-        )?;
-        let has_written = |mib: u64| patiently(guest, &format!("test $(stat -c %s {dir}/bulk) -ge {}", mib * MIB));
-        has_written(LEFT_MIB)?;
-        self.terminate("engine")?;
-        self.start_engine()?;
-        has_written(WRITTEN_MIB)?;
-        patiently(guest, "cat /tmp/bulk.log; test -e /tmp/synced")?;
-        let reclaimed_mib: u64 = (self.reclaimed()? - before) * 4096 / MIB;
-        guest
-            .run("grep -x 'oom_kill 0' /proc/vmstat")
-            .context("a process was killed for memory")?;
-        ensure!(
-            reclaimed_mib >= (WRITTEN_MIB - LEFT_MIB) / 2,
-            "memory was not short: the kernel reclaimed only {reclaimed_mib} MiB"
-        );
-        guest.run("umount /run/ballast; echo 3 >/proc/sys/vm/drop_caches")?;
-        background(
-            guest,
-            "compare",
-            &format!("dash -c '{pieces} | cmp - {dir}/bulk; echo status $?'"),
-        )?;
-        let compared: String = patiently(guest, "grep -B1 status /tmp/compare.log")?;
-        ensure!(compared.trim() == "status 0", "{compared}");
-        wait_for_more(guest, PATIENCE).context("after the memory pressure")
+    /// Replaces the engine as an upgrade does, and then kills it. After the kill no relay takes over, so no dirty page can be written until
+    /// the next engine has found the memory to start.
+    fn restart_under_pressure(&self, dir: &str) -> Result<()> {
+        let mut pressure: Pressure<'_> = Pressure::begin(self.guest, dir)?;
+        for signal in ["TERM", "KILL"] {
+            pressure
+                .withstand(|| self.end("engine", signal).and_then(|()| self.start_engine()))
+                .context(signal)?;
+        }
+        pressure.end()
     }
 }
 
-/// What happens to a node after its upgrade, given the folder of its volume.
-type Afterwards = fn(&Node<'_>, &str) -> Result<()>;
+/// What happens to a node, given the folder of its volume.
+type Event = fn(&Node<'_>, &str) -> Result<()>;
 
-fn live(cluster: &Cluster, guest: &Machine, way: Way, afterwards: Afterwards) -> Result<()> {
+fn live(cluster: &Cluster, guest: &Machine, way: Way, event: Event) -> Result<()> {
+    // Everything inherits it from the server of the guest's shells.
+    guest.run(&format!("echo {CRITICAL} >/proc/$PPID/oom_score_adj"))?;
     let node: Node<'_> = Node::join(cluster, guest, way)?;
     cluster.create_volume("volume", 256 * MIB)?;
     let kubelet: Kubelet = serve_driver(guest, &node.control, way)?;
@@ -182,14 +153,13 @@ fn live(cluster: &Cluster, guest: &Machine, way: Way, afterwards: Afterwards) ->
     guest.run(&format!("grep {dir} /proc/mounts | grep /dev/{}", way.name()))?;
     node.check_io_flushers()?;
     start_writer(guest, &dir)?;
-    node.upgrade()?;
-    wait_for_more(guest, PATIENCE).context("after the upgrade")?;
-    afterwards(&node, &dir)?;
+    event(&node, &dir)?;
+    wait_for_more(guest, PATIENCE).context("afterwards")?;
     stop_writer(guest, &dir)?;
     wait::until("the pod ends", PATIENCE, || kubelet.stop())
 }
 
-fn prove(way: Way, afterwards: Afterwards) -> Result<()> {
+fn prove(way: Way, event: Event) -> Result<()> {
     with_fresh(&ClusterOptions::default(), |cluster| {
         let Binaries { csi, engine, .. } = cluster.binaries();
         let guest: Machine = Machine::start(
@@ -198,24 +168,28 @@ fn prove(way: Way, afterwards: Afterwards) -> Result<()> {
             &[csi, engine],
             &[DRIVER, PORTS[0], PORTS[1]],
         )?;
-        live(cluster, &guest, way, afterwards).with_context(|| log(&guest))
+        live(cluster, &guest, way, event).with_context(|| log(&guest))
     })
 }
 
 #[test]
 fn an_nbd_device_is_served_through_an_upgrade() -> Result<()> {
-    prove(Way::Nbd, |_, _| Ok(()))
+    prove(Way::Nbd, |node, _| node.upgrade())
 }
 
 #[test]
 fn a_ublk_device_is_served_through_an_upgrade() -> Result<()> {
-    prove(Way::Ublk, |_, _| Ok(()))
+    prove(Way::Ublk, |node, _| node.upgrade())
 }
 
 #[test]
-#[ignore = "it fails, after 13 minutes: see the manual's limitations. Run it with `cargo test --workspace --test kernel -- --ignored relay::`"]
-fn devices_are_served_through_an_upgrade_under_memory_pressure() -> Result<()> {
-    [Way::Nbd, Way::Ublk]
-        .into_iter()
-        .try_for_each(|way| prove(way, |node, dir| node.write_under_pressure(dir)))
+#[ignore = "too long for a landing: `cargo test --workspace --test kernel -- --ignored relay::`"]
+fn an_nbd_device_is_served_under_memory_pressure() -> Result<()> {
+    prove(Way::Nbd, |node, dir| node.restart_under_pressure(dir))
+}
+
+#[test]
+#[ignore = "too long for a landing: `cargo test --workspace --test kernel -- --ignored relay::`"]
+fn a_ublk_device_is_served_under_memory_pressure() -> Result<()> {
+    prove(Way::Ublk, |node, dir| node.restart_under_pressure(dir))
 }
