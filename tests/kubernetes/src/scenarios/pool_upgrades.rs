@@ -208,7 +208,8 @@ fn consolidate(pool: &mut NodePool<'_>, old: &[String]) -> Result<()> {
     pool.grow(1)?;
     let idle: Vec<String> = pool.nodes[old.len()..].to_vec();
     disrupt(pool.cluster, &idle)?;
-    pool.drain(&idle[0])?;
+    // Like Karpenter, and unlike one `kubectl drain`, it also meets a guard pod that comes late.
+    patiently("the new node is drained", || pool.drain(&idle[0]))?;
     pool.delete(&idle)
 }
 
