@@ -149,6 +149,8 @@ fn no_claim_is_left_out_unasked_or_unnamed() -> Result<()> {
         says(" --without b", ["db-0: a@tuesday", "uploads: c@weekly"])?;
         says(" --name monday", ["db-1: b@monday", "PVC uploads is not restored"])?;
 
+        json(cluster, "delete nas/a@monday --force")?;
+        refused(claims(""), 4, &["PVC db-1", "--without b"])?;
         json(cluster, "delete nas/a --force")?;
         refused(claims(""), 4, &["PVC db-1", "--without a"])?;
         says(" --without a", ["db-1: b@monday", "uploads: c@weekly"])

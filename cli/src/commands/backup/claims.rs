@@ -81,6 +81,9 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
     if args.name.is_some() {
         warn_of_other_claims(&repository, args, &claims).map_err(told)?;
     }
+    for volume in &args.without {
+        remark(&format!("volume {volume} is left out, as --without asks"));
+    }
     let mut items: Vec<Value> = Vec::new();
     for found in claims {
         let (name, description): (String, String) = (found.claim().to_owned(), found.describe());
@@ -262,8 +265,14 @@ fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>) -> Result<(),
 fn check_partial(partial: &[(String, &BackupId, String)], found: &[Found]) -> Result<(), Error> {
     for (claim, id, absent) in partial {
         if found.iter().all(|found| found.claim() != claim) {
+            // If that member has other backups, it is this PVC that has left the group.
+            let gone: &str = if found.iter().any(|found| found.id.volume == *absent) {
+                &id.volume
+            } else {
+                absent
+            };
             return Err(Error::Conflict(format!(
-                "backup {id} of PVC {claim} lacks volume {absent} of its group, so nothing is restored: pass --without {absent} to restore the rest of the group"
+                "backup {id} of PVC {claim} lacks volume {absent} of its group, so nothing is restored: pass --without {gone} to restore the rest of the group"
             )));
         }
         remark(&format!(
