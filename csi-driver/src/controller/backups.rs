@@ -192,7 +192,13 @@ impl Backups {
         let copy = self.job(&path, move |cluster, repository, path| {
             let found: Result<BackupId, Error> = path.find(repository);
             if let Err(Error::NotFound(_)) = found {
-                let made = cluster.copy(repository, &order, &snapshot, &|_, _, _| {})?;
+                let made = match cluster.copy(repository, &order, &snapshot, &|_, _, _| {}) {
+                    // Only after a final error does the sidecar let the VolumeSnapshot be deleted.
+                    Err(_) if cluster.is_gone(&snapshot) => Err(Error::Invalid(format!(
+                        "the snapshot for backup {path} was deleted before it was copied: take another one"
+                    ))),
+                    copied => copied,
+                }?;
                 tracing::info!(backup = %path, figures = ?made.manifest.figures, warnings = ?made.warnings, "made");
                 return Ok(());
             }

@@ -92,28 +92,28 @@ fn a_retry_never_backs_up_a_later_instant() -> Result<()> {
     with_fresh(&alone(), |cluster| {
         noisy(cluster, "secret", MIB)?;
         let (_controller, runtime, client) = connect(cluster)?;
-        let fails = || {
+        let outcome = || {
             wait::until("the backup ends", PATIENCE, || {
                 match runtime.block_on(client.clone().create_snapshot(backup_request())) {
                     Ok(reply) => reply
                         .into_inner()
                         .snapshot
                         .filter(|made| made.ready_to_use)
-                        .map(|_| false)
+                        .map(|_| Code::Ok)
                         .context("it runs"),
-                    Err(_) => Ok(true),
+                    Err(status) => Ok(status.code()),
                 }
             })
         };
         let obstacle: PathBuf = cluster.dir().join("nas/packs");
         fs::remove_dir_all(&obstacle)?;
         fs::write(&obstacle, "")?;
-        ensure!(fails()?);
+        ensure!(outcome()? != Code::Ok);
         fs::remove_file(obstacle)?;
         // This deletes the target's snapshots.
         json(cluster, "target remove nas")?;
         json(cluster, "target add nas dir nas --recovery-key-file key")?;
-        ensure!(fails()? && listed(cluster, "nas")?.is_empty());
+        ensure!(outcome()? == Code::InvalidArgument && listed(cluster, "nas")?.is_empty());
         Ok(())
     })
 }

@@ -266,7 +266,8 @@ impl Cluster {
         Ok(made)
     }
 
-    fn is_gone(&self, snapshot: &api::Snapshot) -> bool {
+    /// Whether a snapshot is known to have been deleted.
+    pub fn is_gone(&self, snapshot: &api::Snapshot) -> bool {
         matches!(self.persist(|| self.confirm(snapshot)), Err(Error::Conflict(_)))
     }
 
