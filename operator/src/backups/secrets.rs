@@ -2,8 +2,8 @@
 //! targets with their keys for the next backup pod and the CSI controller.
 //!
 //! A repository's key is never deleted from the shared Secret, because it may be the last way to the backups. When its target is deleted or
-//! gets another location, the key is retired: it stays without the credentials, and opens the repository for a later target at that
-//! location whose recovery key does not.
+//! gets another location, the key is retired: it stays without the credentials, and opens the repository for a later target
+//! whose recovery key does not.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::pod::{Pod, blocking};
+use crate::conditions::{Finding, State};
 use crate::crds::{BackupTarget, TargetIdentity};
 
 const TARGETS: &str = "cairn-backup-targets";
@@ -152,16 +153,13 @@ impl Kept {
     }
 
     /// Opens or creates the repository at a location that is new to its target.
-    async fn add(&self, name: &str, location: Location, given: Given) -> Result<Target> {
+    async fn add(&self, location: Location, given: Given) -> Result<Added> {
         if let Location::Dir(path) = &location {
             std::fs::create_dir_all(path).with_context(|| format!("cannot make {location}: the chart's value backups.volume must be a volume that user 65532 can write"))?;
         }
         // A target that was renamed is retired in this very look, and so still under its old name here.
         let former: Vec<Target> = self.1.keys().filter_map(|file| self.known(file)).collect();
-        let Added { target, warnings, .. } =
-            blocking(move |runtime| Target::add(&location, &given, None, former, runtime, LOOK_PATIENCE)).await?;
-        tracing::info!(target = name, ?warnings, "added");
-        Ok(target)
+        blocking(move |runtime| Target::add(&location, &given, None, former, runtime, LOOK_PATIENCE)).await
     }
 
     /// One that is known at this place only gets today's credentials: a place that has become empty is not made a new repository. With it comes
@@ -187,11 +185,19 @@ impl Kept {
                 known
             }
             None => {
-                let added: Target = self.add(&name, location, given).await?;
+                let added: Added = self.add(location, given).await?;
+                for warning in added.warnings {
+                    pod.judge(
+                        wished,
+                        &[],
+                        &[Finding::new("Add", State::Bad, "TargetAddedWithWarning", warning)],
+                    )
+                    .await;
+                }
                 self.retire(&file).await?;
                 // It may have been written just now.
                 recovery = Given(self.0.clone(), self.0.get(secret).await?).value(RECOVERY_KEY);
-                added
+                added.target
             }
         };
         let bytes = ByteString(serde_json::to_vec(&target)?);

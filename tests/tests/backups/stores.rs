@@ -65,7 +65,7 @@ impl Drop for Running {
 
 /// Adds a target, backs up twice, restores, and frees everything. `run` gives a command its credentials.
 fn life(cluster: &Cluster, name: &str, place: &str, run: impl Fn(&str) -> Tool) -> Result<()> {
-    let added = run(&format!("target add {name} {place} --recovery-key-file key"))
+    let added = run(&format!("target add {name} {place} --recovery-key-file {name}.key"))
         .timeout(START_TIME_MAX)
         .ok()?;
     ensure!(!added.stderr.contains("warning"), "{}", added.stderr);

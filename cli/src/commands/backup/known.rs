@@ -11,6 +11,8 @@ use cairn_backup::{Error, Target, Targets};
 pub(super) struct KnownTargets {
     /// Where new ones go.
     pub(super) own: Targets,
+    /// Where the keys of removed ones go, so that every cluster finds them.
+    pub(super) common: Targets,
     /// Where else to look.
     others: Vec<Targets>,
 }
@@ -21,11 +23,13 @@ impl KnownTargets {
             let entries = folder.read_dir().into_iter().flatten().flatten();
             return Self {
                 others: entries.map(|entry| Targets(entry.path())).collect(),
+                common: Targets(folder.clone()),
                 own: Targets(folder),
             };
         };
         Self {
             own: Targets(folder.join(cluster)),
+            common: Targets(folder.clone()),
             others: vec![Targets(folder)],
         }
     }

@@ -185,7 +185,7 @@ pub(super) fn add(job: &Job<'_>, args: &TargetAddArgs) -> Result<(), CliError> {
         &location,
         &KeyFile(&args.recovery_key_file),
         known.as_ref(),
-        job.targets.own.retired(),
+        job.targets.common.retired(),
         job.runtime,
         job.global.timeout,
     )
@@ -237,7 +237,7 @@ pub(super) fn list(job: &Job<'_>) -> Result<(), CliError> {
 pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result<(), CliError> {
     let target: Option<Target> = job.target(name).ok();
     if let Some(target) = &target {
-        let file: PathBuf = job.targets.own.retire(name, target).map_err(told)?;
+        let file: PathBuf = job.targets.common.retire(name, target).map_err(told)?;
         remark(&format!(
             "The repository's key stays in {}. Delete that file only if you have the recovery key.",
             file.display()

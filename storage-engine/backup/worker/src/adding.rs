@@ -69,21 +69,21 @@ impl Target {
         location: &Location,
         keeper: &dyn KeyKeeper,
         known: Option<&Self>,
-        mut former: Vec<Self>,
+        former: Vec<Self>,
         runtime: &Handle,
         patience: Duration,
     ) -> Result<Added> {
-        former.retain(|target| target.location.to_string() == location.to_string());
         let is_key_used: bool = matches!(read(keeper), Ok(Some((_, Some(_)))));
         let mut added: Added = match Self::open_or_create(location.clone(), keeper, known, runtime, patience) {
             Ok(added) => added,
+            Err(error @ Error::Unavailable(_)) => return Err(error),
             Err(error) => {
                 let mut here = former.into_iter().map(|target| Self {
                     location: location.clone(),
                     ..target
                 });
                 let warning: String = format!(
-                    "a removed target's key was used, so add a recovery key with `cairn backup target add-key`: {error}"
+                    "an earlier target's key was used, so add a recovery key with `cairn backup target add-key`: {error}"
                 );
                 let target: Self = here
                     .find(|target| target.open(runtime, patience).is_ok())
@@ -95,7 +95,8 @@ impl Target {
                 });
             }
         };
-        if added.is_new && (is_key_used || !former.is_empty()) {
+        let is_here = |target: &Self| target.location.to_string() == location.to_string();
+        if added.is_new && (is_key_used || former.iter().any(is_here)) {
             added.warnings.push(format!(
                 "{location} was empty, although it or the recovery key was used before: if you expected backups there, check the mount or the prefix"
             ));
