@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 use cairn_tests::{Tool, wait};
 
 use super::TAGS;
@@ -93,10 +93,15 @@ fn move_pod(cluster: &Cluster, pod: &str) -> Result<String> {
         let taints: &str = "--output=jsonpath={.spec.taints[*].key}";
         Ok(kubectl(cluster, &["get", "node", &node, "--ignore-not-found", taints])?.contains(key))
     };
-    let moved = kubectl(cluster, &["delete", "pod", pod, "--ignore-not-found"]).and_then(|_| {
+    let delete = || kubectl(cluster, &["delete", "pod", pod, "--ignore-not-found"]);
+    let moved = delete().and_then(|_| {
         calmly(&format!("{pod} is elsewhere"), PATIENCE, || {
             let now = node_of(cluster, pod)?;
-            ensure!(now != node || !is_tainted()?, "it is on {now}");
+            if now == node && is_tainted()? {
+                // Just after a restart of the API server, the scheduler may not have heard of the taint.
+                delete()?;
+                bail!("it is on {now}");
+            }
             Ok(format!("{pod}, {node} to {now}"))
         })
     });
