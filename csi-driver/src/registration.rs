@@ -3,18 +3,27 @@
 //! The kubelet sends the socket's path as `:authority`, which the HTTP/2 library under `tonic` rejects as malformed. This module therefore
 //! implements the minimum of HTTP/2 (RFC 9113) that the two calls need. Both get the same reply: the second call's reply has no fields, and
 //! protobuf decoders skip unknown ones. So the compressed request headers need not be decoded.
+//!
+//! The kubelet never retries a registration that has failed, as one does while the API server is down. So the socket is then removed and
+//! created again, which the kubelet takes for a new plugin. The process keeps running, because it serves the node's volumes.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Notify;
 
 use crate::identity::NAME;
 use crate::kubelet;
 use crate::protocol::registration::{PluginInfo, RegistrationStatus};
+
+/// How long the socket is gone after a failed registration. The kubelet looks at its plugins once a second.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Types of frames.
@@ -41,8 +50,6 @@ const TRAILER: &[u8] = b"\x00\x0bgrpc-status\x010";
 /// # Errors
 /// If the socket cannot be made.
 pub(crate) async fn serve(socket: &Path, endpoint: &Path) -> Result<()> {
-    kubelet::make_room(socket).with_context(|| format!("cannot prepare the socket path {}", socket.display()))?;
-    let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let info = PluginInfo {
         r#type: "CSIPlugin".to_owned(),
         name: NAME.to_owned(),
@@ -50,18 +57,34 @@ pub(crate) async fn serve(socket: &Path, endpoint: &Path) -> Result<()> {
         supported_versions: vec!["1.0.0".to_owned()],
     };
     let message = info.encode_to_vec();
+    let clear =
+        || kubelet::make_room(socket).with_context(|| format!("cannot prepare the socket path {}", socket.display()));
+    clear()?;
     loop {
-        let (stream, _) = listener.accept().await?;
-        let message = message.clone();
+        let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
+        answer_until_refused(listener, &message).await?;
+        clear()?;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn answer_until_refused(listener: UnixListener, message: &[u8]) -> io::Result<()> {
+    let refused: Arc<Notify> = Arc::default();
+    loop {
+        let stream: UnixStream = tokio::select! {
+            accepted = listener.accept() => accepted?.0,
+            () = refused.notified() => return Ok(()),
+        };
+        let (message, refused): (Vec<u8>, Arc<Notify>) = (message.to_vec(), Arc::clone(&refused));
         tokio::spawn(async move {
-            if let Err(error) = converse(stream, &message).await {
+            if let Err(error) = converse(stream, &message, &refused).await {
                 tracing::debug!(%error, "the kubelet has hung up");
             }
         });
     }
 }
 
-async fn converse(mut stream: UnixStream, answer: &[u8]) -> io::Result<()> {
+async fn converse(mut stream: UnixStream, answer: &[u8], refused: &Notify) -> io::Result<()> {
     let mut preface = [0; PREFACE.len()];
     stream.read_exact(&mut preface).await?;
     if preface != *PREFACE {
@@ -83,7 +106,7 @@ async fn converse(mut stream: UnixStream, answer: &[u8]) -> io::Result<()> {
             PING if flags & ACK == 0 => send(&mut stream, PING, ACK, 0, &payload).await?,
             GOAWAY => return Ok(()),
             DATA if flags & END_STREAM != 0 => {
-                note(&payload);
+                note(&payload, refused);
                 let id = u32::from_be_bytes(id);
                 let mut message = vec![0; PREFIX_BYTES];
                 message[1..].copy_from_slice(&u32::try_from(answer.len()).unwrap_or(0).to_be_bytes());
@@ -98,11 +121,14 @@ async fn converse(mut stream: UnixStream, answer: &[u8]) -> io::Result<()> {
 }
 
 /// Says what the kubelet thinks of this driver. The question who we are has no fields.
-fn note(payload: &[u8]) {
+fn note(payload: &[u8], refused: &Notify) {
     let message = payload.get(PREFIX_BYTES..).filter(|message| !message.is_empty());
     match message.map(RegistrationStatus::decode) {
         Some(Ok(status)) if status.plugin_registered => tracing::info!("the kubelet registered this driver"),
-        Some(Ok(status)) => tracing::error!(error = %status.error, "the kubelet refuses this driver"),
+        Some(Ok(status)) => {
+            tracing::error!(error = %status.error, "the kubelet did not register this driver; retrying");
+            refused.notify_one();
+        }
         _ => {}
     }
 }
@@ -123,32 +149,44 @@ mod tests {
     use crate::protocol::registration::registration_client::RegistrationClient;
 
     #[tokio::test]
-    async fn a_real_client_understands_both_answers() {
+    async fn a_real_client_understands_both_answers_and_a_failed_registration_is_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("registry/reg.sock");
         let server = {
             let socket = socket.clone();
             tokio::spawn(async move { serve(&socket, Path::new("/var/csi.sock")).await })
         };
-        while !socket.exists() {
-            tokio::task::yield_now().await;
-        }
-        let address = format!("unix:{}", socket.display());
-        let channel = tonic::transport::Endpoint::from_shared(address)
-            .unwrap()
-            .connect()
-            .await;
-        let mut client = RegistrationClient::new(channel.unwrap());
-        let info = client.get_info(InfoRequest {}).await.unwrap().into_inner();
-        assert_eq!(
-            (info.r#type.as_str(), info.endpoint.as_str()),
-            ("CSIPlugin", "/var/csi.sock")
-        );
-        let status = RegistrationStatus {
-            plugin_registered: true,
-            error: String::new(),
+        let await_socket = async || {
+            let appeared = async {
+                while !socket.exists() {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(120), appeared)
+                .await
+                .expect("a new socket");
         };
-        client.notify_registration_status(status).await.unwrap();
+        for error in ["connection refused", ""] {
+            await_socket().await;
+            let address = format!("unix:{}", socket.display());
+            let channel = tonic::transport::Endpoint::from_shared(address)
+                .unwrap()
+                .connect()
+                .await;
+            let mut client = RegistrationClient::new(channel.unwrap());
+            let info = client.get_info(InfoRequest {}).await.unwrap().into_inner();
+            assert_eq!(
+                (info.r#type.as_str(), info.endpoint.as_str()),
+                ("CSIPlugin", "/var/csi.sock")
+            );
+            // Like the kubelet, this client comes back only for a new socket.
+            std::fs::remove_file(&socket).unwrap();
+            let status = RegistrationStatus {
+                plugin_registered: error.is_empty(),
+                error: error.to_owned(),
+            };
+            client.notify_registration_status(status).await.unwrap();
+        }
         server.abort();
     }
 }
