@@ -10,6 +10,7 @@ use cairn_backup_store::random;
 
 use crate::cluster::{Cluster, Progress, if_found};
 use crate::failures::{self, Stage};
+use crate::latest;
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
 use crate::target::{IDLE_MAX, look};
@@ -105,6 +106,9 @@ impl Cluster {
         let own = snapshots
             .iter()
             .find(|snapshot| snapshot.name == name_for(repository, name));
+        if let Some(own) = own {
+            self.record_backup(own, name);
+        }
         let warning: Option<String> = own
             .and_then(|own| self.prune(repository, own).err())
             .map(|error| unpruned(&error));
@@ -213,7 +217,7 @@ impl Cluster {
     ) -> Result<Committed> {
         let volume: api::Volume = self.volume(&snapshot.volume)?;
         let mut labels: BTreeMap<String, String> = volume.labels.into_iter().collect();
-        labels.retain(|key, _| !key.starts_with(failures::LABELS));
+        labels.retain(|key, _| !key.starts_with(failures::LABELS) && key != latest::LABEL);
         labels.extend(order.volumes.get(&volume.name).cloned().unwrap_or_default());
         let mut request = Request {
             name: order.name.clone(),
@@ -255,6 +259,7 @@ impl Cluster {
             }
         };
         self.track(repository, snapshot, Stage::Committed);
+        self.record_backup(snapshot, &order.name);
         made.warnings.extend(memory_warning(&made.manifest));
         let ended = look(IDLE_MAX).and_then(|look| repository.give_up_idle(&snapshot.volume, look));
         made.warnings.extend(

@@ -4,6 +4,8 @@
 //! snapshot in a label of the volume. The backup can be resumed from it until the next one ends, which deletes it. Groups have a label of
 //! their own, since one that is half done cannot begin again.
 
+use std::collections::BTreeMap;
+
 use cairn_api::control as api;
 use cairn_backup_core::{Repository, Result};
 
@@ -11,6 +13,11 @@ use crate::cluster::Cluster;
 
 /// What the keys of these labels begin with.
 pub(crate) const LABELS: &str = "cairn.storage/failed-";
+
+/// Whether a volume's labels name a backup that failed after its snapshot was taken, and that no later one has made up for.
+pub fn has_failed_backup(labels: &BTreeMap<String, String>) -> bool {
+    labels.keys().any(|key| key.starts_with(LABELS))
+}
 
 /// What has become of a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -10,6 +10,7 @@ mod cluster;
 mod create;
 mod export;
 mod failures;
+mod latest;
 mod path;
 pub mod restore;
 mod snapshots;
@@ -24,6 +25,8 @@ pub use cairn_backup_core::{Candidate, Error, Filter, Hold, Listed, Matches, Rep
 pub use cairn_backup_store::{Bucket, Credentials, Identity, Provider, now_unix_s};
 pub use cluster::{Cluster, Progress};
 pub use create::{KUBERNETES_LABEL, Made, Order};
+pub use failures::has_failed_backup;
+pub use latest::LastBackup;
 pub use path::BackupPath;
 pub use restore::SECTOR_SIZE_LABEL;
 pub use snapshots::is_for_backup;

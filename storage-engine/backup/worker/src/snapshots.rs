@@ -131,7 +131,13 @@ impl Cluster {
 
     /// Deletes the snapshot of a backup that is gone, if it is still there.
     pub fn forget(&self, repository: &Repository, volume: &str, backup: &str) -> Result<()> {
-        self.delete_snapshot(volume, &name_for(repository, backup))
+        self.forget_snapshot(volume, &name_for(repository, backup))
+    }
+
+    fn forget_snapshot(&self, volume: &str, name: &str) -> Result<()> {
+        self.delete_snapshot(volume, name)?;
+        self.erase_records(volume, name);
+        Ok(())
     }
 
     /// Deletes those that all volumes keep for a target, and says how many there were. It does not need the store.
@@ -139,7 +145,7 @@ impl Cluster {
         let mut all: Vec<api::Snapshot> = self.snapshots_under(&target.key, "")?;
         all.retain(|snapshot| is_for_backup(&snapshot.name));
         all.iter()
-            .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))?;
+            .try_for_each(|snapshot| self.forget_snapshot(&snapshot.volume, &snapshot.name))?;
         Ok(all.len())
     }
 
