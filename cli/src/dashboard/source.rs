@@ -100,7 +100,12 @@ impl Source {
             .filter(|seen| seen.changes_at.elapsed() < CHANGES_FRESH);
         let taken = async {
             let engines: Engines = self.engines()?;
-            let (look, at): (Arc<ClusterState>, Instant) = (ClusterState::take(&engines).await?.into(), Instant::now());
+            let history = api::GetActivityRequest {
+                with_total: true,
+                ..Default::default()
+            };
+            let (look, at): (Arc<ClusterState>, Instant) =
+                (ClusterState::take_with(&engines, history).await?.into(), Instant::now());
             if let Some(earlier) = earlier {
                 return Ok(Seen { look, at, ..earlier });
             }

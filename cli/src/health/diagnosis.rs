@@ -51,7 +51,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         look,
         "unavailable",
         "VolumesUnavailable",
-        ["does not serve", "do not serve"],
+        ["is unavailable", "are unavailable"],
     );
     if look.cluster.meta_leader.is_none() {
         let sentence: &str = "The meta group has no leader: volumes cannot be created or deleted until it has a quorum";
@@ -87,7 +87,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         look,
         "degraded",
         "VolumesDegraded",
-        ["lacks a replica", "lack a replica"],
+        ["is degraded", "are degraded"],
     );
     if let Some(first) = look.health.waiting.first() {
         found.add(

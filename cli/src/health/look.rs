@@ -24,7 +24,7 @@ pub(crate) struct ClusterState {
     pub(crate) problems: Vec<ProblemView>,
 }
 
-/// Adds the load at one more engine.
+/// Adds the load at one more engine. Percentiles do not add up: the higher one is an upper bound.
 pub(crate) fn add(sum: &mut api::Load, more: &api::Load) {
     sum.reads += more.reads;
     sum.writes += more.writes;
@@ -33,6 +33,7 @@ pub(crate) fn add(sum: &mut api::Load, more: &api::Load) {
     sum.read_seconds += more.read_seconds;
     sum.write_seconds += more.write_seconds;
     sum.throttled_seconds += more.throttled_seconds;
+    sum.p99_seconds = sum.p99_seconds.into_iter().chain(more.p99_seconds).reduce(f64::max);
 }
 
 /// Empty if no engine tells it.
@@ -43,10 +44,12 @@ pub(crate) async fn activity(engines: &Engines, request: api::GetActivityRequest
 
 impl ClusterState {
     pub(crate) async fn take(engines: &Engines) -> Result<Self, CliError> {
-        let (status, activity) = tokio::join!(
-            joining::cluster(engines),
-            activity(engines, api::GetActivityRequest::default())
-        );
+        Self::take_with(engines, api::GetActivityRequest::default()).await
+    }
+
+    /// With the history that `request` asks the engines for.
+    pub(crate) async fn take_with(engines: &Engines, request: api::GetActivityRequest) -> Result<Self, CliError> {
+        let (status, activity) = tokio::join!(joining::cluster(engines), activity(engines, request));
         let status: api::ClusterStatus = status?;
         // Each engine would look for a leader for seconds.
         let health: Option<Response<api::Health>> = match status.meta_leader.is_empty() {

@@ -70,15 +70,19 @@ fn pages_of_ten_thousand_volumes_are_small() {
         all
     };
     let first: [&str; 4] = ["", "style.css", "live.js", "icon.svg"];
-    let pages: [(String, &str); 5] = [
-        (get(&first), "3,333 degraded, 6,667 healthy"),
+    let pages: [(String, &str); 6] = [
+        (
+            get(&first),
+            r#"critical">3,333 degraded</span> <span class="badge good">6,667 healthy"#,
+        ),
+        (get(&["backups"]), "1 to 50 of 10,000"),
         (get(&["volumes?sort=data&page=2"]), "51 to 100 of 10,000"),
         (get(&["volumes?q=TEAM-7/&health=degraded"]), "team-7/<wbr>data-9807"),
         (get(&["space"]), "team-61/<wbr>data-10001"),
         // Then a new look is due.
         (
             std::thread::sleep(Duration::from_secs(4)),
-            (get(&first), "3333 volumes lack a replica"),
+            (get(&first), "3333 volumes are degraded"),
         )
             .1,
     ];

@@ -10,12 +10,14 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::browser::Browser;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::load::Load;
-use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, ports, stalls, wait};
+use cairn_tests::{Cluster, ClusterOptions, Engine, metrics, ports, s3, stalls, wait};
 use serde_json::{Value, json};
 
 use crate::scene::{PATIENCE, create_claimed, load, named_file};
 
 const SCRIPT: &str = "<script>document.title='run'</script>";
+/// The second line of the latency chart, if it has a point.
+const P99_LINE: &str = ".charts > :last-child polyline.second[points*=',']";
 const TAB: char = '\u{e004}';
 const ENTER: char = '\u{e007}';
 
@@ -83,11 +85,56 @@ impl Visitor {
         self.browser.sees(text).and_then(|()| self.inspect(name))
     }
 
+    /// Waits until a CSS selector matches.
+    fn sees_element(&self, selector: &str) -> Result<()> {
+        wait::until(selector, PATIENCE, || {
+            let script: String = format!("return document.querySelector({}) !== null", json!(selector));
+            ensure!(self.browser.run(&script)? == true, "the page has none");
+            Ok(())
+        })
+    }
+
+    fn see_backups(&self, cluster: &Cluster) -> Result<()> {
+        let backup = |words: &str| {
+            s3::as_user(cluster.cairn(), cluster.dir())
+                .arg("backup")
+                .args(words.split(' '))
+        };
+        let (browser, packs): (&Browser, PathBuf) = (&self.browser, cluster.dir().join("broken/packs"));
+        for words in [
+            "target add nas dir nas --recovery-key-file key",
+            "target add broken dir broken --recovery-key-file key",
+            "create pvc-5d8ab7e4 --to nas --name monday --rate 1GiB",
+            "create pvc-5d8ab7e4 --to nas --name tuesday --rate 1GiB",
+            "delete nas/pvc-5d8ab7e4@monday",
+            "restore nas/pvc-5d8ab7e4 copy --no-wait",
+        ] {
+            stalls::ok(|| backup(words))?;
+        }
+        // No pack can be written.
+        fs::remove_dir_all(&packs).and_then(|()| fs::write(&packs, ""))?;
+        stalls::refused("packs", || backup("create pvc-3e5c7a98 --to broken --rate 1GiB"))?;
+        self.visit(&["Backups"], "shop/search-index\tfailed", "backups")?;
+        [
+            "monitoring/prometheus\tbacked up",
+            "ago\ttuesday",
+            "ci/cache\tnone recorded",
+            "Restores in progress 1",
+        ]
+        .iter()
+        .try_for_each(|text| browser.sees(text))?;
+        stalls::ok(|| cluster.cairn().args(["volume", "delete", "copy"]))?;
+        stalls::ok(|| backup("delete nas/pvc-5d8ab7e4@tuesday"))?;
+        stalls::ok(|| backup("target remove broken"))?;
+        browser.sees("Backed up\n0\nOlder than 2 days\n0\nFailed\n0\nNone recorded\n4")
+    }
+
     fn look_around(&self) -> Result<()> {
         let browser: &Browser = &self.browser;
         browser.sees("shop/orders-db")?;
+        self.sees_element(P99_LINE)?;
         self.visit(&[], "All is well", "now")?;
-        // By keyboard: past the link that skips, the name and Now.
+        // By keyboard: past the link that skips, the name and Overview.
         [TAB, TAB, TAB, TAB, ENTER]
             .into_iter()
             .try_for_each(|key| browser.press(key))?;
@@ -104,11 +151,14 @@ impl Visitor {
         browser.fill("q", "-")?;
         browser.press(ENTER).and_then(|()| browser.sees("Volumes 1\n"))?;
         self.visit(&["shop/orders-db"], "Requests wait for its limit of 50 IOPS", "volume")?;
-        self.visit(&["Space"], "full in about", "space")?;
+        browser.sees("limit 50")?;
+        self.sees_element(P99_LINE)
+            .and_then(|()| self.sees_element("polyline.limit"))?;
+        self.visit(&["Capacity"], "full in about", "space")?;
         self.visit(&["Nodes"], "leads the meta group", "nodes")?;
         self.see_what_if()?;
         self.visit(&["Drain it"], "cairn node drain a", "drain")?;
-        self.visit(&["Changes"], "alice (claimed by", "changes")
+        self.visit(&["Audit log"], "alice (claimed by", "changes")
     }
 
     fn act(&self, cluster: &Cluster) -> Result<()> {
@@ -137,8 +187,10 @@ impl Visitor {
         ensure!(cluster.volume("scratch").is_err(), "it is not deleted");
 
         create_claimed(cluster, "pvc-odd", SCRIPT, 1 << 20)?;
-        self.visit(&["Changes"], SCRIPT, "odd-changes")?;
+        self.visit(&["Audit log"], SCRIPT, "odd-changes")?;
         self.visit(&["Volumes", "<script>"], "pvc-odd", "odd-volume")?;
+        // The page of a deleted volume would log a 404 when it refreshes.
+        browser.click("Overview")?;
         stalls::ok(|| cluster.cairn().args(["volume", "delete", "pvc-odd"])).map(drop)
     }
 
@@ -158,11 +210,12 @@ impl Visitor {
     }
 
     fn see_a_node_go_and_return(&self, cluster: &mut Cluster) -> Result<()> {
-        self.browser.click("Now")?;
+        self.browser.click("Overview")?;
         cluster.engines[2].kill()?;
         // Without another click.
         self.browser.sees("Node c does not answer, for")?;
-        self.visit(&[], "4 volumes lack a replica", "now-degraded")?;
+        self.visit(&[], "4 volumes are degraded", "now-degraded")?;
+        self.sees_element(".tile .badge.critical")?;
         self.visit(
             &["What to do about VolumesDegraded"],
             "cairn volume explain shop/orders-db",
@@ -174,10 +227,10 @@ impl Visitor {
 
     fn see_it_fail(&self, cluster: &mut Cluster) -> Result<()> {
         cluster.engines[1..].iter_mut().try_for_each(Engine::kill)?;
-        self.visit(&["Now"], "4 volumes do not serve", "now-stopped")?;
-        self.visit(&["Nodes"], "silent", "nodes-silent")?;
+        self.visit(&["Overview"], "4 volumes are unavailable", "now-stopped")?;
+        self.visit(&["Nodes"], "unreachable", "nodes-silent")?;
         cluster.engines[0].kill()?;
-        self.visit(&["Now"], "The engines do not answer", "now-old")
+        self.visit(&["Overview"], "The engines do not answer", "now-old")
     }
 }
 
@@ -255,6 +308,7 @@ fn every_page_can_be_used_by_everybody_and_tells_the_truth() -> Result<()> {
         visitor.see_a_node_go_and_return(cluster)?;
         visitor.act(cluster)?;
         loads.into_iter().try_for_each(|load| load.stop().map(drop))?;
+        visitor.see_backups(cluster)?;
         visitor.see_it_fail(cluster)?;
         drop(server);
         visitor.browser.sees("The dashboard does not answer")?;

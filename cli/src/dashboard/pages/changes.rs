@@ -22,10 +22,10 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     let other: String = link("changes", &[("volume", name), ("all", if is_all { "" } else { "1" })]);
     let body: Markup = html! {
         div .heading {
-            h1 { "Changes" @if !name.is_empty() { " of " (scene.volume(name).map_or(name, |volume| volume.title())) } }
+            h1 { "Audit log" @if !name.is_empty() { " of " (scene.volume(name).map_or(name, |volume| volume.title())) } }
             div .actions { a .button href=(other) { @if is_all { "Hide" } @else { "Show" } " attachments and labels" } }
         }
-        p .lead { "The last " (LENGTH) ", from the audit logs of all engines." }
+        p .lead { "The last " (LENGTH) " changes, from the audit logs of all engines." }
         div .card {
             @match scene.dashboard.source.ask(async |engines| watch::changes(engines, request).await) {
                 Ok(reply) => (list(scene, reply)),
@@ -36,7 +36,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     };
     Page {
         is_live: false,
-        ..Page::new("Changes", "Changes", body)
+        ..Page::new("Audit log", "Audit log", body)
     }
 }
 

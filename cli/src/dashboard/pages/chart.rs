@@ -2,11 +2,44 @@
 
 use maud::{Markup, html};
 
+use super::parts::{bytes, latency, rate, throughput};
+
 /// Rows of the table that stands for a chart where it cannot be seen.
 const ROWS: usize = 6;
+/// A limit that is more than so many times the highest value is only named.
+const LIMIT_FACTOR_MAX: f64 = 10.0;
 
 /// A name, and points: seconds ago with the value then, the newest first.
 pub(super) type Series<'a> = (&'a str, Vec<(u64, f64)>);
+
+/// What a chart's values are.
+#[derive(Clone, Copy)]
+pub(super) enum Unit {
+    PerSecond,
+    Seconds,
+    Bytes,
+    BytesPerSecond,
+}
+
+impl Unit {
+    fn text(self, value: f64) -> String {
+        match self {
+            Self::PerSecond => rate(value),
+            Self::Seconds => latency(value),
+            Self::Bytes => bytes(value),
+            Self::BytesPerSecond => throughput(value),
+        }
+    }
+
+    /// The next value whose text is a round number.
+    fn round_up(self, value: f64) -> f64 {
+        let prefix: f64 = match self {
+            Self::PerSecond | Self::Seconds => 1.0,
+            Self::Bytes | Self::BytesPerSecond => 1024_f64.powf(value.log(1024.0).floor()),
+        };
+        round_up(value / prefix) * prefix
+    }
+}
 
 pub(super) struct Chart<'a> {
     pub(super) title: &'a str,
@@ -14,7 +47,9 @@ pub(super) struct Chart<'a> {
     pub(super) span_s: u64,
     /// The value at its upper edge; a little above the highest one if none.
     pub(super) top: Option<f64>,
-    pub(super) unit: fn(f64) -> String,
+    /// Drawn as a dashed line, unless it is so high that the series could not be read below it.
+    pub(super) limit: Option<f64>,
+    pub(super) unit: Unit,
     /// At most two.
     pub(super) series: &'a [Series<'a>],
 }
@@ -36,9 +71,17 @@ impl Chart<'_> {
             .iter()
             .flat_map(|(_, points)| points)
             .fold(0.0, |most, (_, value)| value.max(most));
+        let drawn: Option<f64> = self.limit.filter(|limit| *limit <= highest * LIMIT_FACTOR_MAX);
+        let highest: f64 = highest.max(drawn.unwrap_or(0.0));
         let top: f64 = self
             .top
-            .unwrap_or_else(|| if highest > 0.0 { round_up(highest * 1.05) } else { 1.0 })
+            .unwrap_or_else(|| {
+                if highest > 0.0 {
+                    self.unit.round_up(highest * 1.05)
+                } else {
+                    1.0
+                }
+            })
             .max(highest);
         let x = |ago_s: u64| 1000.0 - ago_s as f64 * 1000.0 / self.span_s.max(1) as f64;
         let line = |points: &[(u64, f64)]| -> String {
@@ -53,11 +96,13 @@ impl Chart<'_> {
                 figcaption {
                     b { (self.title) }
                     @if self.series.len() > 1 { @for ((name, _), tone) in toned() { span class={ "key " (tone) } { (name) } } }
+                    @if let Some(limit) = self.limit { span .limit .key[drawn.is_some()] { "limit " (self.unit.text(limit)) } }
                 }
                 div .plot aria-hidden="true" {
-                    div .values { @for part in [1.0, 0.5, 0.0] { span { ((self.unit)(top * part)) } } }
+                    div .values { @for part in [1.0, 0.5, 0.0] { span { (self.unit.text(top * part)) } } }
                     svg viewBox="0 0 1000 100" preserveAspectRatio="none" {
                         path .grid d="M0,0H1000M0,50H1000M0,100H1000" {}
+                        @if let Some(limit) = drawn { polyline .limit points=(line(&[(self.span_s, limit), (0, limit)])) {} }
                         @for ((_, points), tone) in toned() {
                             @if let (Some(newest), Some(oldest), 1) = (points.first(), points.last(), self.series.len()) {
                                 polygon points={ (line(&[(newest.0, 0.0)])) (line(points)) (line(&[(oldest.0, 0.0)])) } {}
@@ -78,10 +123,39 @@ impl Chart<'_> {
                 tr { th scope="col" { "What" } th scope="col" { "When" } th scope="col" { "Value" } }
                 @for (name, points) in self.series {
                     @for (ago_s, value) in points.iter().step_by(points.len().div_ceil(ROWS).max(1)) {
-                        tr { td { (name) } td { (crate::views::span(*ago_s)) " ago" } td { ((self.unit)(*value)) } }
+                        tr { td { (name) } td { (crate::views::span(*ago_s)) " ago" } td { (self.unit.text(*value)) } }
                     }
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_axis_includes_a_limit_that_is_near_and_ends_at_a_round_value() {
+        const MIB: f64 = 1024.0 * 1024.0;
+        let render = |limit_mib: f64| -> String {
+            let chart = Chart {
+                title: "",
+                span_s: 5,
+                top: None,
+                limit: Some(limit_mib * MIB),
+                unit: Unit::BytesPerSecond,
+                series: &[("total", vec![(0, 15.0 * MIB)])],
+            };
+            chart.render().into_string()
+        };
+        let (near, far): (String, String) = (render(30.0), render(500.0));
+        assert!(
+            near.contains(">40 MiB/s<") && near.contains(r#"class="limit" points="0,25.0 1000,25.0 ""#),
+            "{near}"
+        );
+        assert!(near.contains(r#"class="limit key">limit 30 MiB/s"#), "{near}");
+        assert!(far.contains(">20 MiB/s<") && far.contains("limit 500 MiB/s"), "{far}");
+        assert!(!far.contains(r#"class="limit" points"#), "{far}");
     }
 }

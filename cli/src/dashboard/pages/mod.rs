@@ -1,12 +1,15 @@
 //! The pages, and the frame around them. All links are relative, and `maud` escapes all text.
 
 mod action;
+mod backups;
 mod changes;
 mod chart;
+mod load;
 mod nodes;
 mod now;
 mod parts;
 mod problem;
+mod replicas;
 mod slowness;
 mod space;
 mod volume;
@@ -24,12 +27,13 @@ use crate::views::{ProblemView, span};
 /// Seconds after which what a page shows is marked as old.
 const STALE_S: u64 = 15;
 /// Where each leads, and what it is called.
-const SECTIONS: [(&str, &str); 5] = [
-    ("./", "Now"),
+const SECTIONS: [(&str, &str); 6] = [
+    ("./", "Overview"),
     ("volumes", "Volumes"),
-    ("space", "Space"),
+    ("space", "Capacity"),
     ("nodes", "Nodes"),
-    ("changes", "Changes"),
+    ("backups", "Backups"),
+    ("changes", "Audit log"),
 ];
 
 /// What a page is made from.
@@ -80,6 +84,7 @@ pub(super) fn show(dashboard: &Dashboard, name: &str, query: &Fields) -> (Status
         "space" => space::page,
         "nodes" => nodes::page,
         "without" => nodes::without,
+        "backups" => backups::page,
         "changes" => changes::page,
         "do" => action::form,
         _ => |_| Page::missing("such page"),
@@ -100,7 +105,7 @@ fn render(dashboard: &Dashboard, fields: &Fields, make: fn(&Scene<'_>) -> Page) 
             look: &seen.look,
             fields,
         }),
-        None => Page::new("Now", "No cluster", html! { h1 { "No cluster answers yet" } }),
+        None => Page::new("Overview", "No cluster", html! { h1 { "No cluster answers yet" } }),
     };
     (page.status, frame(&page, seen.as_ref(), error.as_ref()).into_string())
 }
@@ -129,7 +134,7 @@ fn frame(page: &Page, seen: Option<&Seen>, error: Option<&CliError>) -> Markup {
                         @for (path, name) in SECTIONS {
                             a href=(path) aria-current=[(name == page.section).then_some("page")] {
                                 (name)
-                                @if let Some(worst) = found.first().filter(|_| name == "Now") {
+                                @if let Some(worst) = found.first().filter(|_| name == "Overview") {
                                     " " span class={ "count " (worst.severity.word()) } { (problems) span .unseen { " to look at" } }
                                 }
                             }

@@ -41,7 +41,7 @@ fn card(scene: &Scene<'_>, node: &NodeView) -> Markup {
             "critical",
             &format!("unreachable for {}", span(health.silent_ms / 1000)),
         ),
-        () if !node.reachable => badge("critical", "silent"),
+        () if !node.reachable => badge("critical", "unreachable"),
         () if health.retiring => badge("notice", "retiring"),
         () if health.permitted => badge("notice", "drained"),
         () if !health.holders.is_empty() => badge("notice", "being drained"),

@@ -4,15 +4,17 @@ use cairn_api::control::Load;
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
-use super::parts::{bytes, fullness, latency, link, mean_of, number, or_nothing, rate, severity, volume_link};
+use super::parts::{
+    badge, fullness, health_tone, latency, link, mean_of, number, or_nothing, rate, severity, throughput, volume_link,
+};
 use super::space::Room;
-use super::{Page, Scene, changes};
+use super::{Page, Scene, changes, load, replicas};
 use crate::health::look;
 use crate::views::{ProblemView, VolumeView, count};
 
 /// An outage has one for each node; the rest is a click away.
 const PROBLEMS_MAX: usize = 12;
-const BUSIEST: usize = 5;
+const BUSIEST: usize = 8;
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let problems: &[ProblemView] = &scene.look.problems;
@@ -24,19 +26,24 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             (more)
         } @else {
             h1 .verdict .good { "All is well" }
-            p .lead { "Every node answers, and every volume has its replicas." }
+            p .lead { "All nodes are online, and no volume is degraded." }
         }
         (tiles(scene))
+        (replicas::rebuilds(&scene.look.cluster.volumes))
+        section .card {
+            h2 { "Load" }
+            (load::charts(&load::merge(scene.look.engines.iter().map(|engine| &engine.total)), None))
+        }
         div .columns {
             section .card { h2 { "Busiest volumes" } (busiest(scene)) }
             section .card {
                 h2 { "Changes of the last day" }
                 (changes::list(scene, scene.seen.changes()))
-                p { a href="changes" { "All changes" } }
+                p { a href="changes" { "Full audit log" } }
             }
         }
     };
-    Page::new("Now", "Now", body)
+    Page::new("Overview", "Overview", body)
 }
 
 fn problem(scene: &Scene<'_>, problem: &ProblemView) -> Markup {
@@ -51,11 +58,11 @@ fn problem(scene: &Scene<'_>, problem: &ProblemView) -> Markup {
 
 fn tiles(scene: &Scene<'_>) -> Markup {
     let volumes: &[VolumeView] = &scene.look.cluster.volumes;
-    let states: Vec<String> = ["unavailable", "degraded", "creating", "deleting", "healthy"]
+    let states: Vec<Markup> = ["unavailable", "degraded", "creating", "deleting", "healthy"]
         .iter()
         .map(|health| (volumes.iter().filter(|volume| volume.health == *health).count(), health))
         .filter(|(found, _)| *found > 0)
-        .map(|(found, health)| format!("{} {health}", number(found)))
+        .map(|(found, health)| badge(health_tone(health), &format!("{} {health}", number(found))))
         .collect();
     let nodes = || scene.look.cluster.nodes.iter().filter(|node| !node.gone);
     let (room, mut load): (Room, Load) = (Room::of(scene, scene.disks()), Load::default());
@@ -63,8 +70,8 @@ fn tiles(scene: &Scene<'_>) -> Markup {
     let tile = |to: &str, name: &str, value: &str, below: Markup| html! { li { a .card .tile href=(to) { span { (name) } b { (value) } (below) } } };
     html! {
         ul .tiles {
-            (tile("volumes", "Volumes", &number(volumes.len()), html! { small { (states.join(", ")) } }))
-            (tile("space", "Space used", &room.percent(), html! {
+            (tile("volumes", "Volumes", &number(volumes.len()), html! { small { @for state in &states { (state) " " } } }))
+            (tile("space", "Capacity used", &room.percent(), html! {
                 (fullness(room.used, room.capacity))
                 small { (room.forecast().unwrap_or_else(|| format!("{} of {}", ByteSize(room.used), ByteSize(room.capacity)))) }
             }))
@@ -72,7 +79,7 @@ fn tiles(scene: &Scene<'_>) -> Markup {
                 small { (count(scene.disks().count(), "disk")) }
             }))
             (tile("volumes?sort=requests", "IOPS", &rate(load.reads + load.writes), html! {
-                small { (bytes(load.read_bytes + load.write_bytes)) "/s" @if let Some(each) = mean_of(&load) { ", " (latency(each)) " each" } }
+                small { (throughput(load.read_bytes + load.write_bytes)) @if let Some(each) = mean_of(&load) { ", " (latency(each)) " mean" } }
             }))
         }
     }
@@ -87,13 +94,14 @@ fn busiest(scene: &Scene<'_>) -> Markup {
     html! {
         @if busy.is_empty() { p .quiet { "No volume is being read or written." } } @else {
             table {
-                thead { tr { th scope="col" { "Volume" } th .number scope="col" { "Requests/s" } th .number scope="col" { "Latency" } } }
+                thead { tr { th scope="col" { "Volume" } th .number scope="col" { "IOPS" } th .number scope="col" { "Latency" } th .number .wide scope="col" { "p99" } } }
                 tbody {
                     @for (volume, load) in busy.iter().take(BUSIEST) {
                         tr {
                             th scope="row" { (volume_link(volume)) }
                             td .number { (rate(load.reads + load.writes)) }
                             td .number { (or_nothing(mean_of(load).map(latency))) }
+                            td .number .wide { (or_nothing(load.p99_seconds.map(latency))) }
                         }
                     }
                 }

@@ -40,6 +40,17 @@ pub(super) fn bytes(value: f64) -> String {
     ByteSize(value as u64).to_string()
 }
 
+/// Bytes per second, in at most three digits.
+pub(super) fn throughput(per_s: f64) -> String {
+    let (mut value, mut unit): (f64, &str) = (per_s, "B");
+    for larger in ["KiB", "MiB", "GiB", "TiB"] {
+        if value >= 999.5 {
+            (value, unit) = (value / 1024.0, larger);
+        }
+    }
+    format!("{} {unit}/s", rate(value))
+}
+
 pub(super) fn latency(seconds: f64) -> String {
     match seconds * 1e3 {
         ms if ms >= 1000.0 => format!("{seconds:.1} s"),
@@ -71,14 +82,17 @@ pub(super) fn severity(severity: Severity) -> Markup {
     badge(severity.word(), severity.word())
 }
 
-pub(super) fn health(volume: &VolumeView) -> Markup {
-    let tone: &str = match volume.health.as_str() {
+pub(super) fn health_tone(health: &str) -> &'static str {
+    match health {
         "healthy" => "good",
-        "degraded" => "warning",
-        "unavailable" => "critical",
+        "degraded" => "critical",
+        "unavailable" => "critical solid",
         _ => "notice",
-    };
-    badge(tone, &volume.health)
+    }
+}
+
+pub(super) fn health(volume: &VolumeView) -> Markup {
+    badge(health_tone(&volume.health), &volume.health)
 }
 
 pub(super) fn disk_state(disk: &DiskView) -> Markup {

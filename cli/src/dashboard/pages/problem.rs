@@ -46,5 +46,5 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             p { a .button href=(next.0) { (next.1) } }
         }
     };
-    Page::new("Now", &runbook.id, body)
+    Page::new("Overview", &runbook.id, body)
 }

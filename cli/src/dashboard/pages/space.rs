@@ -7,7 +7,7 @@ use cairn_api::control::{GetActivityRequest, SpaceSample};
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
-use super::chart::Chart;
+use super::chart::{Chart, Unit};
 use super::parts::{NOTHING, bytes, figure, fullness, link, or_nothing, volume_link};
 use super::{Page, Scene};
 use crate::health::diagnosis::full_in_s;
@@ -64,8 +64,8 @@ impl Room {
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
     let request = GetActivityRequest {
-        volume_id: 0,
         with_space: true,
+        ..Default::default()
     };
     let activity = scene
         .dashboard
@@ -79,7 +79,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     let history: BTreeMap<String, Vec<SpaceSample>> = disks.map(|disk| (disk.disk_id, disk.space)).collect();
     let pools: BTreeSet<Option<&str>> = scene.disks().map(|disk| disk.pool.as_deref()).collect();
     let body: Markup = html! {
-        h1 { "Space" }
+        h1 { "Capacity" }
         p .lead { "Each replica counts. Volumes use space only as they are written." }
         @for name in pools { (pool(scene, name, &history)) }
         div .columns {
@@ -87,7 +87,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             section .card { h2 { "Largest volumes" } (largest(scene)) }
         }
     };
-    Page::new("Space", "Space", body)
+    Page::new("Capacity", "Capacity", body)
 }
 
 /// What was used so long ago, between the samples around then. A disk counts from its first one.
@@ -155,7 +155,7 @@ fn pool(scene: &Scene<'_>, name: Option<&str>, history: &BTreeMap<String, Vec<Sp
             }
             (fullness(room.used, room.capacity))
             @if silent > 0 { p { "Without " (count(silent, "disk")) " that cannot be asked now." } }
-            @if span_s >= 3600 { (Chart { title: "Used space", span_s, top: Some(room.capacity as f64), unit: bytes, series: &series }.render()) }
+            @if span_s >= 3600 { (Chart { title: "Used space", span_s, top: Some(room.capacity as f64), limit: None, unit: Unit::Bytes, series: &series }.render()) }
         }
     }
 }

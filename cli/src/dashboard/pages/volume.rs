@@ -2,19 +2,16 @@
 
 use std::time::UNIX_EPOCH;
 
-use cairn_api::control::{GetActivityRequest, ListSnapshotsRequest, Load, Snapshot};
+use cairn_api::control::{EngineActivity, GetActivityRequest, ListSnapshotsRequest, Load, Snapshot};
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
-use super::chart::{Chart, Series};
-use super::parts::{badge, bar, bytes, figure, health, latency, link, mean, or_nothing, rate};
-use super::{Page, Scene, slowness};
+use super::parts::{bar, figure, health, latency, link, mean, or_nothing, rate, throughput};
+use super::{Page, Scene, backups, load, replicas, slowness};
 use crate::error::CliError;
 use crate::health::look;
-use crate::views::{ReplicaView, VolumeView, count, size, span};
+use crate::views::{VolumeView, count, size, span};
 
-/// The length of the engines' windows.
-const WINDOW_S: u64 = 5;
 const SNAPSHOTS: usize = 20;
 
 pub(super) fn page(scene: &Scene<'_>) -> Page {
@@ -30,14 +27,14 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         figure(
             name,
             &rate(requests),
-            &html! { small { (bytes(moved)) "/s" @if let Some(each) = mean(seconds, requests) { ", " (latency(each)) " each" } } },
+            &html! { small { (throughput(moved)) @if let Some(each) = mean(seconds, requests) { ", " (latency(each)) " mean" } } },
         )
     };
     let body: Markup = html! {
         div .heading {
             h1 { (volume.title()) } (health(volume))
             div .actions {
-                (scene.action("snapshot", "Snapshot", "", &own)) (scene.action("grow", "Grow", "", &own))
+                (scene.action("snapshot", "Snapshot", "", &own)) (scene.action("grow", "Expand", "", &own))
                 (scene.action("limit", "Limit", "", &own)) (scene.action("delete", "Delete", "", &own))
             }
         }
@@ -53,16 +50,17 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
             dl .figures {
                 (traffic("Read IOPS", load.reads, load.read_bytes, load.read_seconds))
                 (traffic("Write IOPS", load.writes, load.write_bytes, load.write_seconds))
-                (figure("Limits", volume.limits.words().as_deref().unwrap_or("none"), &html! {}))
+                (figure("p99 latency", &or_nothing(load.p99_seconds.map(latency)), &html! {}))
+                (figure("QoS limits", volume.limits.words().as_deref().unwrap_or("none"), &html! {}))
             }
             (charts(scene, volume))
         }
         div .columns {
             section .card { h2 { "Space of each replica" } (space(volume)) }
-            section .card { h2 { "Replicas" } (replicas(scene, volume)) }
+            section .card { h2 { "Replicas" } (replicas::table(scene, volume)) }
         }
         section .card { h2 { "Snapshots" } (snapshots(scene, volume)) }
-        p { a href=(link("changes", &own)) { "Who has changed this volume" } }
+        p { a href=(link("changes", &own)) { "Audit log of this volume" } }
     };
     Page::new("Volumes", volume.title(), body)
 }
@@ -71,12 +69,13 @@ fn summary(volume: &VolumeView) -> String {
     let user: String = volume
         .attached_to
         .as_ref()
-        .map_or_else(|| "not in use".to_owned(), |user| format!("used on {user}"));
-    let parts: [Option<String>; 5] = [
+        .map_or_else(|| "not attached".to_owned(), |user| format!("attached to {user}"));
+    let parts: [Option<String>; 6] = [
         Some(ByteSize(volume.size_bytes).to_string()),
         Some(user).filter(|_| volume.leader.is_some()),
         volume.pool.as_ref().map(|pool| format!("pool {pool}")),
         volume.encryption.as_ref().map(|_| "encrypted".to_owned()),
+        backups::age(volume).map(|age| format!("backed up {age}")),
         volume.claim.as_ref().map(|_| volume.name.clone()),
     ];
     Vec::from_iter(parts.into_iter().flatten()).join(" · ")
@@ -85,51 +84,14 @@ fn summary(volume: &VolumeView) -> String {
 fn charts(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
     let request = GetActivityRequest {
         volume_id: volume.volume_id,
-        with_space: false,
+        ..Default::default()
     };
     let activity = scene
         .dashboard
         .source
         .ask(async |engines| Ok(look::activity(engines, request).await));
-    let mut windows: Vec<Load> = Vec::new();
-    for engine in activity.unwrap_or_default().engines {
-        windows.resize(windows.len().max(engine.recent.len()), Load::default());
-        windows
-            .iter_mut()
-            .zip(&engine.recent)
-            .for_each(|(sum, more)| look::add(sum, more));
-    }
-    if windows.is_empty() {
-        return html! { p .quiet { "No reads or writes in the last five minutes." } };
-    }
-    let series = |name: &'static str, value: fn(&Load) -> Option<f64>| -> Series<'static> {
-        (
-            name,
-            (0..)
-                .zip(&windows)
-                .filter_map(|(number, load)| Some((number * WINDOW_S, value(load)?)))
-                .collect(),
-        )
-    };
-    let chart = |title: &str, unit: fn(f64) -> String, series: &[Series<'_>]| {
-        Chart {
-            title,
-            span_s: (windows.len() as u64 - 1).max(1) * WINDOW_S,
-            top: None,
-            unit,
-            series,
-        }
-        .render()
-    };
-    html! {
-        div .columns {
-            (chart("IOPS", rate, &[series("reads", |load| Some(load.reads)), series("writes", |load| Some(load.writes))]))
-            (chart("Mean latency", latency, &[
-                series("reads", |load| mean(load.read_seconds, load.reads)),
-                series("writes", |load| mean(load.write_seconds, load.writes)),
-            ]))
-        }
-    }
+    let engines: Vec<EngineActivity> = activity.unwrap_or_default().engines;
+    load::charts(&load::merge(engines.iter().map(|engine| &engine.recent)), Some(volume))
 }
 
 /// Snapshots stand beside the data: together they may be more than the size.
@@ -141,27 +103,6 @@ fn space(volume: &VolumeView) -> Markup {
             dt { span .key .first { "Data" } } dd { (size(volume.allocated_bytes)) }
             dt { span .key .second { "Kept by snapshots" } } dd { (size(volume.snapshot_bytes)) }
             dt { "Size" } dd { (ByteSize(volume.size_bytes)) }
-        }
-    }
-}
-
-fn replicas(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
-    let state = |replica: &ReplicaView| match replica.role.as_deref() {
-        Some("leader" | "follower") if replica.catch_up.is_none() => html! { (replica.state_words()) },
-        _ => badge("warning", &replica.state_words()),
-    };
-    html! {
-        table {
-            thead { tr { th scope="col" { "Node" } th scope="col" { "Role" } th .number scope="col" { "Disk's latency" } } }
-            tbody {
-                @for replica in volume.replicas.iter().chain(&volume.joining) {
-                    tr {
-                        th scope="row" { a href=(link("nodes", &[("name", &replica.node)])) { (replica.node) } }
-                        td { (state(replica)) @if let Some(catch_up) = replica.catch_up { small { (ByteSize(catch_up.bytes)) " so far" } } }
-                        td .number { (or_nothing(scene.disk_latency(&replica.disk_id).map(latency))) }
-                    }
-                }
-            }
         }
     }
 }

@@ -5,7 +5,7 @@ use cairn_api::control::Load;
 use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
-use super::parts::{NOTHING, bytes, health, latency, link, mean_of, number, or_nothing, rate, volume_link};
+use super::parts::{NOTHING, health, latency, link, mean_of, number, or_nothing, rate, throughput, volume_link};
 use super::{Page, Scene};
 use crate::views::VolumeView;
 
@@ -18,10 +18,10 @@ type Key = fn(&Row<'_>) -> Option<f64>;
 
 /// Name in the query, heading, classes and key of the columns with figures.
 const FIGURES: [(&str, &str, &str, Key); 5] = [
-    ("requests", "Requests/s", "number wide", |(_, load)| {
+    ("requests", "IOPS", "number wide", |(_, load)| {
         load.map(|load| load.reads + load.writes)
     }),
-    ("bytes", "Bytes/s", "number wide", |(_, load)| {
+    ("bytes", "Throughput", "number wide", |(_, load)| {
         load.map(|load| load.read_bytes + load.write_bytes)
     }),
     ("latency", "Latency", "number", |(_, load)| mean_of((*load)?)),
@@ -107,7 +107,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
                 table {
                     thead { tr {
                         (heading("name", "Volume", "")) (heading("", "Health", ""))
-                        th .wide scope="col" { "Used on" }
+                        th .wide scope="col" { "Attached to" }
                         @for (key, name, class, _) in FIGURES { (heading(key, name, class)) }
                     } }
                     tbody { @for one in shown { (row(one)) } }
@@ -127,8 +127,8 @@ fn row((volume, load): &Row<'_>) -> Markup {
             td { (health(volume)) }
             td .wide { (volume.attached_to.as_deref().unwrap_or(NOTHING)) }
             td .number .wide { (or_nothing(load.map(|load| rate(load.reads + load.writes)))) }
-            td .number .wide { (or_nothing(load.map(|load| bytes(load.read_bytes + load.write_bytes)))) }
-            td .number { @if is_limited { span .note { "limited " } } (or_nothing(load.and_then(mean_of).map(latency))) }
+            td .number .wide { (or_nothing(load.map(|load| throughput(load.read_bytes + load.write_bytes)))) }
+            td .number { @if is_limited { span .note { "throttled " } } (or_nothing(load.and_then(mean_of).map(latency))) }
             td .number .wide { (or_nothing(volume.allocated_bytes.map(|bytes| ByteSize(bytes).to_string()))) }
             td .number .wide { (ByteSize(volume.size_bytes)) }
         }

@@ -63,6 +63,11 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
         node: engine.config.name.clone(),
         volumes: recent.loads().collect(),
         recent: recent.loads_of(GroupId(request.volume_id)),
+        total: if request.with_total {
+            recent.totals()
+        } else {
+            Vec::new()
+        },
         disks: starved.into_iter().map(disk).collect(),
         certificate_ends_in_s: engine
             .credentials

@@ -7,6 +7,7 @@ use std::time::Instant;
 use cairn_api::ids::GroupId;
 use cairn_core::event::Damage;
 
+use super::histogram::Latencies;
 use super::{StageHistogram, locked};
 
 /// Requests of one kind.
@@ -40,6 +41,8 @@ pub(crate) struct Traffic {
     pub(crate) write: Tally,
     /// Those that have waited for the volume's limits, and for how long.
     pub(crate) throttled: Tally,
+    /// Of reads and writes together.
+    pub(super) latencies: Latencies,
 }
 
 impl Traffic {
@@ -49,6 +52,7 @@ impl Traffic {
             read: self.read.with(other.read, join),
             write: self.write.with(other.write, join),
             throttled: self.throttled.with(other.throttled, join),
+            latencies: self.latencies.with(other.latencies, join),
         }
     }
 }
@@ -98,6 +102,7 @@ impl ThreadTraffic {
     pub(crate) fn served(&self, group: GroupId, is_write: bool, bytes: u32, nanos: u64) {
         let mut volumes = self.lock();
         let traffic: &mut Traffic = volumes.entry(group).or_default();
+        traffic.latencies.observe(nanos);
         if is_write {
             &mut traffic.write
         } else {

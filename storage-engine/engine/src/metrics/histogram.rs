@@ -1,4 +1,4 @@
-//! A histogram that many threads feed without a lock.
+//! Latency histograms: one that many threads feed without a lock, and a plain one with the same buckets.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,6 +28,40 @@ pub(crate) const BOUNDS_NS: [u64; 22] = [
     10_000_000_000,
 ];
 
+/// The index of a duration's bucket; `BOUNDS_NS.len()` beyond the last bound.
+fn bucket(nanos: u64) -> usize {
+    BOUNDS_NS.partition_point(|bound| *bound < nanos)
+}
+
+/// The number of requests in each bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Latencies([u64; BOUNDS_NS.len() + 1]);
+
+impl Latencies {
+    pub(super) fn observe(&mut self, nanos: u64) {
+        self.0[bucket(nanos)] += 1;
+    }
+
+    /// Joins each count with the other's: a sum, or a difference.
+    pub(super) fn with(self, other: Self, join: fn(u64, u64) -> u64) -> Self {
+        Self(std::array::from_fn(|index| join(self.0[index], other.0[index])))
+    }
+
+    /// The 99th percentile, interpolated linearly within its bucket, and at most the last bound. None without requests.
+    pub(super) fn p99_seconds(&self) -> Option<f64> {
+        let mut rank: f64 = self.0.iter().sum::<u64>() as f64 * 0.99;
+        let mut lower: f64 = 0.0;
+        for (count, bound) in self.0.iter().zip(BOUNDS_NS) {
+            let (count, upper): (f64, f64) = (*count as f64, bound as f64 / 1e9);
+            if count > 0.0 && rank <= count {
+                return Some(lower + (upper - lower) * rank / count);
+            }
+            (rank, lower) = (rank - count, upper);
+        }
+        (rank > 0.0).then_some(lower)
+    }
+}
+
 /// Durations of one stage.
 #[derive(Debug, Default)]
 pub struct StageHistogram {
@@ -39,9 +73,8 @@ pub struct StageHistogram {
 impl StageHistogram {
     /// Counts one duration: two relaxed additions.
     pub fn observe(&self, nanos: u64) {
-        let place = BOUNDS_NS.partition_point(|bound| *bound < nanos);
         self.buckets
-            .get(place)
+            .get(bucket(nanos))
             .unwrap_or(&self.beyond)
             .fetch_add(1, Ordering::Relaxed);
         self.sum_ns.fetch_add(nanos, Ordering::Relaxed);
@@ -70,6 +103,21 @@ impl StageHistogram {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_percentile_ignores_the_slowest_hundredth_and_no_more() {
+        let p99_ms = |groups: &[(usize, u64)]| -> Option<f64> {
+            let mut latencies: Latencies = Latencies::default();
+            for (count, ms) in groups {
+                (0..*count).for_each(|_| latencies.observe(ms * 1_000_000));
+            }
+            latencies.p99_seconds().map(|seconds| (seconds * 1e3).round())
+        };
+        assert_eq!(p99_ms(&[]), None);
+        assert_eq!(p99_ms(&[(995, 2), (5, 150)]), Some(2.0));
+        assert_eq!(p99_ms(&[(980, 2), (20, 150)]), Some(150.0));
+        assert_eq!(p99_ms(&[(1, 60_000)]), Some(10_000.0));
+    }
 
     #[test]
     fn each_duration_falls_into_the_bucket_whose_bound_it_does_not_exceed() {

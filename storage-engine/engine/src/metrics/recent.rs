@@ -48,12 +48,39 @@ impl Counts {
     }
 }
 
-/// See the module.
+/// What happened between two samples.
+#[derive(Debug)]
+struct Window {
+    /// The volumes that were used. Their histograms are not kept, to save memory.
+    loads: BTreeMap<GroupId, api::Load>,
+    total: api::Load,
+    /// Without the volumes.
+    counts: Counts,
+}
+
+impl Window {
+    fn new(mut counts: Counts, took: Duration) -> Self {
+        let volumes: BTreeMap<GroupId, Traffic> = std::mem::take(&mut counts.volumes);
+        let total: Traffic = volumes
+            .values()
+            .fold(Traffic::default(), |sum, more| sum.with(*more, u64::wrapping_add));
+        Self {
+            loads: volumes
+                .into_iter()
+                .map(|(group, traffic)| (group, load(traffic, took)))
+                .collect(),
+            total: load(total, took),
+            counts,
+        }
+    }
+}
+
+/// The last sample, and the windows before it.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     last: Option<(Instant, Counts)>,
-    /// The newest first, each with its length.
-    windows: VecDeque<(Duration, Counts)>,
+    /// The newest first.
+    windows: VecDeque<Window>,
 }
 
 fn load(traffic: Traffic, took: Duration) -> api::Load {
@@ -66,6 +93,7 @@ fn load(traffic: Traffic, took: Duration) -> api::Load {
         read_seconds: rate(traffic.read.nanos) / 1e9,
         write_seconds: rate(traffic.write.nanos) / 1e9,
         throttled_seconds: rate(traffic.throttled.nanos) / 1e9,
+        p99_seconds: traffic.latencies.p99_seconds(),
     }
 }
 
@@ -73,7 +101,7 @@ impl Recent {
     /// Ends a window, and begins the next.
     pub(crate) fn note(&mut self, now: Instant, counts: Counts) {
         if let Some((then, before)) = self.last.as_ref().filter(|(then, _)| *then < now) {
-            self.windows.push_front((now - *then, counts.since(before)));
+            self.windows.push_front(Window::new(counts.since(before), now - *then));
             self.windows.truncate(WINDOWS);
         }
         self.last = Some((now, counts));
@@ -81,46 +109,66 @@ impl Recent {
 
     /// Of the volumes that were used in the last window.
     pub(crate) fn loads(&self) -> impl Iterator<Item = (u64, api::Load)> {
-        self.windows.front().into_iter().flat_map(|(took, counts)| {
-            let volumes = counts.volumes.iter();
-            volumes.map(|(group, traffic)| (group.get(), load(*traffic, *took)))
-        })
+        let loads = self.windows.front().into_iter().flat_map(|window| &window.loads);
+        loads.map(|(group, load)| (group.get(), *load))
     }
 
     /// Of one volume in each window, the newest first; nothing if it was used in none.
     pub(crate) fn loads_of(&self, group: GroupId) -> Vec<api::Load> {
-        if !self
-            .windows
-            .iter()
-            .any(|(_, counts)| counts.volumes.contains_key(&group))
-        {
+        if !self.windows.iter().any(|window| window.loads.contains_key(&group)) {
             return Vec::new();
         }
-        let of =
-            |(took, counts): &(Duration, Counts)| load(counts.volumes.get(&group).copied().unwrap_or_default(), *took);
+        let of = |window: &Window| window.loads.get(&group).copied().unwrap_or_default();
         self.windows.iter().map(of).collect()
+    }
+
+    /// Of all volumes together in each window, the newest first.
+    pub(crate) fn totals(&self) -> Vec<api::Load> {
+        self.windows.iter().map(|window| window.total).collect()
     }
 
     /// The mean of a disk's writes, in the last window in which it had any.
     pub(crate) fn write_seconds(&self, disk: DiskId) -> Option<f64> {
-        let (writes, seconds) = self.windows.iter().find_map(|(_, counts)| counts.disks.get(&disk))?;
+        let (writes, seconds) = self.windows.iter().find_map(|window| window.counts.disks.get(&disk))?;
         Some(seconds / *writes as f64)
     }
 
     /// A single stall is not enough for that.
     pub(crate) fn are_writes_slow(&self) -> bool {
-        let is_slow = |(_, counts): &&(Duration, Counts)| counts.slow_commits * 100 > counts.commits;
+        let is_slow = |window: &&Window| window.counts.slow_commits * 100 > window.counts.commits;
         self.windows.iter().filter(is_slow).count() * 2 >= WINDOWS
     }
 
     pub(crate) fn has_key_failures(&self) -> bool {
-        self.windows.iter().any(|(_, counts)| counts.key_failures > 0)
+        self.windows.iter().any(|window| window.counts.key_failures > 0)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::Metrics;
     use super::*;
+
+    #[test]
+    fn a_percentile_is_of_one_window_and_the_total_of_all_volumes() {
+        let (metrics, mut now): (Metrics, Instant) = (Metrics::default(), Instant::now());
+        for requests in [&[][..], &[(7, 1000)], &[(7, 2), (8, 10)]] {
+            for (group, ms) in requests {
+                metrics
+                    .traffic_of(DiskId::from_bytes([1; 16]))
+                    .served(GroupId(*group), true, 4096, ms * 1_000_000);
+            }
+            now += WINDOW;
+            metrics.recent().note(now, metrics.counts());
+        }
+        let figures = |load: api::Load| (load.writes, (load.p99_seconds.unwrap() * 1e3).round());
+        let (own, total): (Vec<api::Load>, Vec<api::Load>) = {
+            let recent: &Recent = &metrics.recent();
+            (recent.loads_of(GroupId(7)), recent.totals())
+        };
+        assert_eq!(Vec::from_iter(own.into_iter().map(figures)), [(0.2, 2.0), (0.2, 995.0)]);
+        assert_eq!(figures(total[0]), (0.4, 10.0));
+    }
 
     #[test]
     fn rates_are_of_the_last_window_and_slowness_must_last() {
