@@ -2,7 +2,7 @@
 //! that cannot be are refused.
 //!
 //! `CAIRN_HELM` names the program; without it, the one in PATH is used, and where there is none these tests pass and say so. After a
-//! change that is meant, `CAIRN_UPDATE=1` writes the rendered file anew.
+//! change that is meant, `CAIRN_UPDATE=1` regenerates the rendered file.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stderr, reason = "a test")]
 

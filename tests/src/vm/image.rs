@@ -1,4 +1,4 @@
-//! What the virtual machine starts from: Debian's kernel, kept for the next time, and an archive of files made anew each time.
+//! What the virtual machine starts from: Debian's kernel, kept for the next time, and an archive of files that is rebuilt each time.
 
 use std::collections::BTreeSet;
 use std::fs;

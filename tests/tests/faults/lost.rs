@@ -1,4 +1,4 @@
-//! Machines that are gone for good, under load: what they held is made anew on the others, and nobody is called.
+//! Machines that are gone for good, under load: their replicas are rebuilt on the others automatically.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The images that a cluster needs by itself, and bringing images to its nodes. There is no registry: what is imported is there, and
+//! The images that every cluster needs, and bringing images to its nodes. There is no registry: what is imported is there, and
 //! nothing else can be pulled.
 
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! Makes a cluster slow on purpose, with control groups: each node's pods and the API server get little CPU time, and disks few requests.
 //!
-//! The limits are written again every second. A node's groups are made anew when it starts, and in version 1 of control groups a disk's
+//! The limits are written again every second. A node's groups are recreated when it starts, and in version 1 of control groups a disk's
 //! limit is not inherited, so each new container needs its own.
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! Nodes that leave, as Kubernetes lets them: drained by people and upgrades, deleted by autoscalers, made anew under their old names.
+//! Nodes that leave, as Kubernetes lets them: drained by people and upgrades, deleted by autoscalers, recreated under their old names.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! All nodes get a new system image at once and keep their disks, and the cluster returns by itself.
+//! All nodes get a new system image at once and keep their disks, and the cluster recovers automatically.
 
 use std::time::Duration;
 

@@ -59,7 +59,7 @@ impl Report {
                 "15",
             ),
             (
-                "node deleted until its replicas are made anew elsewhere",
+                "node deleted until its replicas are rebuilt elsewhere",
                 self.restored_s,
                 "120",
             ),
