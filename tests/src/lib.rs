@@ -20,6 +20,7 @@ pub mod image;
 pub mod keys;
 pub mod ledger;
 pub mod load;
+pub mod manual;
 pub mod metrics;
 pub mod nbd;
 pub mod net;

@@ -15,8 +15,8 @@ use crate::scenarios::node_pool::{MACHINES, NodePool, SIZE};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::{
-    NODES, alerts, backups, begin, claims, drains, end, faults, image_for_nodes, installation, keys, migration,
-    mistakes, nodes, plugin, pool_upgrades, requests, salvage, snapshots, upkeep, velero, watch,
+    NODES, alerts, backups, begin, claims, drains, end, faults, getting_started, image_for_nodes, installation, keys,
+    migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, snapshots, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -56,6 +56,9 @@ pub(crate) struct Options {
     /// Only Velero: it backs a namespace up and restores it. No other run has it, since Velero is built from source first.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only"])]
     velero_only: bool,
+    /// Only the manual's commands: getting started, restores, upgrade and uninstall. `--short` has them, too.
+    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only"])]
+    manual_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -72,6 +75,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(salvage::NODES, |cluster, _, _| prove_salvage(cluster))]
     } else if options.velero_only {
         vec![(velero::NODES, |cluster, _, _| velero::prove(cluster))]
+    } else if options.manual_only {
+        vec![(3, prove_manual)]
     } else if options.pools_only {
         pools.into()
     } else if options.short || options.upkeep_only || options.backups_only {
@@ -121,6 +126,26 @@ fn prove_pools(cluster: &Cluster, options: &Options, report: &mut Report) -> Res
     result
 }
 
+fn prove_manual(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
+    plugin::install_built(cluster)?;
+    report.install_s = progress::during("helm install", |_| installation::install(cluster, &[]))?;
+    progress::during("getting started", |_| getting_started::prove(cluster))?;
+    progress::during("backups and restores", |_| backups::prove(cluster))?;
+    progress::during("uninstalled and installed again", |_| {
+        installation::uninstall(cluster).and_then(|()| installation::install(cluster, &[]))
+    })?;
+    progress::during("all engines upgraded", |_| upkeep::upgrade(cluster))?;
+    remove(cluster, options)
+}
+
+/// A cluster that is kept keeps Cairn, too.
+fn remove(cluster: &Cluster, options: &Options) -> Result<()> {
+    match options.keep {
+        true => Ok(()),
+        false => progress::during("Cairn removed completely", |_| removal::prove(cluster)),
+    }
+}
+
 fn prove_salvage(cluster: &Cluster) -> Result<()> {
     plugin::install_built(cluster)?;
     progress::during("helm install", |_| {
@@ -133,8 +158,8 @@ fn prove_salvage(cluster: &Cluster) -> Result<()> {
 
 fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
     let is_whole: bool = !options.upkeep_only && !options.backups_only;
+    plugin::install_built(cluster)?;
     if is_whole {
-        plugin::install_built(cluster)?;
         progress::during("preflight", |_| plugin::preflight(cluster, image::NAME))?;
     }
     report.install_s = progress::during("helm install, until the pool is ready", |_| {
@@ -150,6 +175,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
     if is_whole {
         plugin::preflight_job(cluster)?;
         keys::prove_private(cluster)?;
+        progress::during("getting started", |_| getting_started::prove(cluster))?;
     }
     let backups = || {
         progress::during(
@@ -195,7 +221,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         upkeep::prove(cluster, &recorders, options.replaced.into(), report)
     })();
     recorders.count(&mut report.counts);
-    result
+    result.and_then(|()| remove(cluster, options))
 }
 
 /// What happens without a warning, and a volume with one replica would not survive.

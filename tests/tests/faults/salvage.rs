@@ -5,24 +5,33 @@ use cairn_tests::cluster::with_fresh;
 use cairn_tests::command::Ran;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Outcome};
+use cairn_tests::manual::DISASTER_RECOVERY;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Engine, stalls, verify, wait};
 use serde_json::Value;
 
 use crate::scene::{self, GATEWAY, PATIENCE, VOLUME};
 
-const PAGE: &str = include_str!("../../../docs/operations/disaster-recovery.md");
-
-/// The commands that the manual prints under a heading.
-fn printed(heading: &str) -> Result<Vec<Vec<&'static str>>> {
-    let section: &str = PAGE
-        .split("\n## ")
-        .find(|section| section.starts_with(heading))
-        .context("no such section")?;
-    let commands = section
-        .lines()
-        .filter_map(|line| line.strip_prefix("    ")?.trim().strip_prefix("cairn "));
-    Ok(commands.map(|command| command.split(' ').collect()).collect())
+/// Finds the missing replicas of the volume `data`, and salvages it, with the manual's commands.
+fn follow_the_manual(cluster: &Cluster) -> Result<()> {
+    let cairn = |line: &str| {
+        cluster
+            .cairn_to(&[GATEWAY])
+            .args(line.trim_start_matches("cairn ").split(' '))
+    };
+    let run = |line: &str| -> Result<String> { Ok(stalls::ok(|| cairn(line))?.stdout) };
+    DISASTER_RECOVERY.follow("Recover from quorum loss", |page| {
+        page.replace("kubectl cairn", "cairn")?;
+        page.replace("shop/data", "data")?;
+        let status: String = page.command("status")?;
+        stalls::refused("1 volume is unavailable: data", || cairn(&status))?;
+        let shown: String = page.run_rest(run)?;
+        ensure!(shown.matches("not answering").count() >= 2, "{shown}");
+        Ok(())
+    })?;
+    DISASTER_RECOVERY
+        .run("Salvage after a permanent quorum loss", run)
+        .map(drop)
 }
 
 fn nodes_of(volume: &Value) -> Vec<&str> {
@@ -69,9 +78,7 @@ fn two_of_three_machines_are_destroyed_under_load_and_the_manual_brings_the_volu
             "{}",
             unconfirmed.text()
         );
-        for command in printed("Salvage after a permanent quorum loss")? {
-            stalls::ok(|| cluster.cairn_to(&[GATEWAY]).args(&command))?;
-        }
+        follow_the_manual(cluster)?;
         let mut outcome: Outcome = load.stop()?;
         ensure!(outcome.failure.is_some(), "the client from before is not fenced");
         verify::expect_clean(&outcome.mismatches)?;

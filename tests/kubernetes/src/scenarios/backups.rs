@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::claims::claim;
 use super::installation::NAMESPACE;
 use super::typing::{apply, await_fields, delete, get, kubectl, patiently, typed};
-use super::volumes;
+use super::{restores, volumes};
 use crate::cluster::Cluster;
 
 const TARGETS: &str = "secret/cairn-backup-targets";
@@ -74,22 +74,25 @@ pub(super) fn serve(cluster: &Cluster) -> Result<String> {
     ))
 }
 
-/// The recovery key is in base64, or empty.
-pub(super) fn add_target(cluster: &Cluster, name: &str, url: &str, recovery_key: &str) -> Result<()> {
-    apply_target(cluster, name, url, recovery_key)?;
+/// Without a recovery key.
+pub(super) fn add_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
+    apply_target(cluster, name, url)?;
     await_fields(cluster, &format!("backuptarget/{name}"), READY, "Open")
 }
 
-fn apply_target(cluster: &Cluster, name: &str, url: &str, recovery_key: &str) -> Result<()> {
+fn apply_target(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
     let secret: Value = json!({
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": "cairn-backup", "namespace": NAMESPACE},
         "stringData": {"AWS_ACCESS_KEY_ID": s3::KEY_ID, "AWS_SECRET_ACCESS_KEY": s3::SECRET},
-        "data": {"recoveryKey": recovery_key},
+        "data": {"recoveryKey": ""},
     });
-    let target: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "BackupTarget", "metadata": {"name": name}, "spec": {"url": url}});
-    apply(cluster, "target", &format!("{secret}\n{target}"))
+    apply(cluster, "target", &format!("{secret}\n{}", target(name, url)))
+}
+
+fn target(name: &str, url: &str) -> Value {
+    json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "BackupTarget", "metadata": {"name": name}, "spec": {"url": url}})
 }
 
 /// Waits until Kubernetes has no volume, and the engines keep no snapshot of one.
@@ -112,7 +115,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         shell(cluster, name, &format!("echo {name} > /data/word && sync"))?;
     }
     apply(cluster, "schedule", SCHEDULE)?;
-    add_target(cluster, "s3", &url, "")?;
+    add_target(cluster, "s3", &url)?;
     // A kubelet brings the new content of a Secret at once when its pod changes.
     typed(
         cluster,
@@ -139,18 +142,20 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         "s3",
         &format!("wget -qO- http://{pod}:7413/metrics | grep 'last_verified.*yearly.*[}}] [1-9]'"),
     )?;
+    restores::import(cluster, "s3", &get(cluster, "pvc/log", "{.spec.volumeName}")?)?;
     delete(cluster, "schedule")?;
     delete(cluster, "database")?;
-    apply(
-        cluster,
-        "copy",
-        &claim(
-            "copy",
-            "  dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: offsite}",
-        ),
-    )?;
-    holds(cluster, "copy", "later")?;
-    delete(cluster, "copy")?;
+    let copies: [String; 2] = ["offsite", "rescue"].map(|name| {
+        claim(
+            name,
+            &format!("  dataSource: {{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: {name}}}"),
+        )
+    });
+    apply(cluster, "copies", &copies.join("---\n"))?;
+    holds(cluster, "offsite", "later")?;
+    holds(cluster, "rescue", "log")?;
+    delete(cluster, "copies")?;
+    delete(cluster, "rescue")?;
     typed(cluster, "delete volumesnapshot offsite --wait=false")?;
     await_nothing(cluster)?;
 
@@ -165,6 +170,10 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
 /// Deletes the target with its Secret, and returns the entries that the backup pod then keeps.
 fn delete_target(cluster: &Cluster) -> Result<Vec<String>> {
     delete(cluster, "target")?;
+    typed(
+        cluster,
+        &format!("delete secret cairn-backup -n {NAMESPACE} --ignore-not-found"),
+    )?;
     patiently("the target's key is retired", || {
         let entries: String = typed(cluster, &format!("get {TARGETS} -n {NAMESPACE} -o jsonpath={{.data}}"))?;
         let entries: Map<String, Value> = serde_json::from_str(&entries)?;
@@ -176,7 +185,7 @@ fn delete_target(cluster: &Cluster) -> Result<Vec<String>> {
 /// A target is deleted although nobody has its recovery key, and created again.
 fn outlive_the_recovery_key(cluster: &Cluster, url: &str) -> Result<()> {
     delete_target(cluster)?;
-    apply_target(cluster, "again", url, "")?;
+    apply_target(cluster, "again", url)?;
     await_fields(cluster, "backuptarget/again", READY, "RecoveryKeyLost")?;
     await_fields(cluster, "backuptarget/again", "{.status.backups}", "2")
 }
@@ -191,12 +200,8 @@ fn come_back(cluster: &Cluster, url: &str) -> Result<()> {
         let patch: Value = json!({"data": {entry: null}});
         typed(cluster, &format!("patch {TARGETS} -n {NAMESPACE} --patch {patch}"))?;
     }
-    add_target(cluster, "found", url, &key)?;
-    await_fields(cluster, "backuptarget/found", "{.status.backups}", "2")?;
-    let restore: String = format!(
-        "exec -n {NAMESPACE} deployment/cairn-backup -- cairn backup restore --claims --from found --namespace default --no-wait"
-    );
-    apply(cluster, "restored", &typed(cluster, &restore)?)?;
+    restores::all_claims(cluster, &target("vault", url).to_string(), &key)?;
+    await_fields(cluster, "backuptarget/vault", "{.status.backups}", "2")?;
     for name in CLAIMS {
         apply(cluster, "pod", claim(name, "").split_once("---\n").context("no pod")?.1)?;
     }

@@ -1,16 +1,19 @@
-//! The chart, installed and removed as a user would.
+//! The chart, installed, upgraded and uninstalled with the manual's commands.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::root;
-use serde_json::{Value, json};
+use cairn_tests::manual::{GETTING_STARTED, UNINSTALL, UPGRADE};
 
+use super::printed::run;
 use super::typing::{calmly, kubectl, patiently};
 use crate::cluster::{Cluster, DISK_MODEL};
 
 pub(crate) const NAMESPACE: &str = "cairn-system";
+/// Where the manual takes the chart from.
+const PUBLISHED: &str = "oci://REGISTRY/charts/cairn";
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How long an upgrade may take to reach every engine.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(900);
@@ -27,25 +30,18 @@ pub(crate) fn chart() -> PathBuf {
 /// The same with a chart of another release.
 pub(crate) fn install_chart(cluster: &Cluster, chart: &Path, values: &[&str]) -> Result<f64> {
     let start = Instant::now();
-    let spec: Value = json!({"claim": true, "selector": {"models": [DISK_MODEL]}});
-    let pools: String = format!("pools={}", json!([{"name": "default", "spec": spec}]));
-    let args = [
-        "install",
-        "cairn",
-        "--namespace",
-        NAMESPACE,
-        "--create-namespace",
-        "--set-json",
-        &pools,
-    ];
-    let further = values.iter().flat_map(|value| ["--set", value]);
-    cluster
-        .helm()
-        .args(args)
-        .args(further)
-        .arg(chart)
-        .timeout(PATIENCE)
-        .ok()?;
+    GETTING_STARTED.follow("1. Install the chart", |page| {
+        page.replace(PUBLISHED, &format!("'{}'", chart.display()))?;
+        // Without a selector, the pool would claim the loop devices of other programs on this machine.
+        let selector: String = format!("pools[0].spec.selector.models[0]={DISK_MODEL}");
+        let flags: String = [selector.as_str()]
+            .iter()
+            .chain(values)
+            .map(|value| format!(" --set '{value}'"))
+            .collect();
+        run(cluster, &(page.command("helm install")? + &flags))?;
+        page.run_rest(|line| run(cluster, line))
+    })?;
     calmly("the pool is ready", PATIENCE, || {
         let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status} {.status.nodes}"#;
         let pool = cluster
@@ -79,7 +75,15 @@ pub(crate) fn upgrade(cluster: &Cluster, values: &[&str]) -> Result<()> {
 
 /// Upgrades to an image that the nodes have, and waits until no engine runs another.
 pub(crate) fn upgrade_engines(cluster: &Cluster, tag: &str) -> Result<()> {
-    upgrade(cluster, &[&format!("image.tag={tag}")])?;
+    UPGRADE.follow("Upgrade on Kubernetes", |page| {
+        page.replace(PUBLISHED, &format!("'{}'", chart().display()))?;
+        page.replace("--version VERSION", &format!("--set image.tag={tag}"))?;
+        // Nobody is there to interrupt it.
+        page.replace(" --watch", "")?;
+        page.run_rest(|line| run(cluster, line))
+    })?;
+    let described: String = UPGRADE.run("An upgrade is stuck", |line| run(cluster, line))?;
+    ensure!(described.contains("UpToDate"), "{described}");
     let images: &str = "jsonpath={.items[*].spec.containers[0].image}";
     let label: &str = "app.kubernetes.io/component=engine";
     patiently(&format!("every engine has the tag {tag}"), || {
@@ -92,16 +96,7 @@ pub(crate) fn upgrade_engines(cluster: &Cluster, tag: &str) -> Result<()> {
 
 /// Removes the release. What it must leave is looked at when it is installed again.
 pub(crate) fn uninstall(cluster: &Cluster) -> Result<()> {
-    let args = [
-        "uninstall",
-        "cairn",
-        "--namespace",
-        NAMESPACE,
-        "--wait",
-        "--timeout",
-        "3m",
-    ];
-    cluster.helm().args(args).timeout(PATIENCE).ok()?;
+    UNINSTALL.run("Uninstall and keep the data", |line| run(cluster, line))?;
     calmly("all its pods are gone", PATIENCE, || {
         let pods = cluster
             .kubectl()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::command::Ran;
+use cairn_tests::manual::DISASTER_RECOVERY;
 use cairn_tests::wait;
 use serde_json::Value;
 
@@ -20,30 +21,22 @@ use crate::cluster::faults::Fault;
 /// As many as a volume has replicas.
 pub(crate) const NODES: u8 = 3;
 const POD: &str = "recorder-0";
-const PAGE: &str = include_str!("../../../../docs/operations/disaster-recovery.md");
 const EXPORT_PAGE: &str = include_str!("../../../../docs/operations/disk-export.md");
 
-/// The commands that the manual prints, for these claims and lost nodes.
-fn printed(claims: &[&str], lost: &[String]) -> Result<Vec<String>> {
-    let mut sections = PAGE.split("\n## ");
-    let section: &str = sections
-        .find(|section| section.starts_with("Salvage after"))
-        .context("no such section")?;
-    let lines = section.lines().filter(|line| line.starts_with("    ")).map(str::trim);
-    let adapted = |line: &str| match line.split(' ').collect::<Vec<&str>>()[..] {
-        [.., "data", _] => Vec::from_iter(
-            claims
-                .iter()
-                .map(|claim| line.replace("data", &format!("default/{claim}"))),
-        ),
-        [.., "a"] => vec![line.replace(" a", &format!(" {}", lost[0]))],
-        [.., "b"] => vec![line.replace(" b", &format!(" {}", lost[1]))],
-        _ => vec![line.to_owned()],
-    };
-    Ok(lines
-        .filter(|line| line.starts_with("cairn "))
-        .flat_map(adapted)
-        .collect())
+/// Runs the manual's commands for each PVC and these lost nodes.
+fn salvage(cluster: &Cluster, lost: &[String]) -> Result<()> {
+    let claims: String = get(cluster, "pvc", "{.items[*].metadata.name}")?;
+    let run = |line: &str| -> Result<String> { Ok(shell(cluster, &format!("kubectl {line}")).ok()?.stdout) };
+    DISASTER_RECOVERY.follow("Salvage after a permanent quorum loss", |page| {
+        run(&page.command("cluster salvage")?)?;
+        let line: String = page.command("volume salvage data")?;
+        for claim in claims.split(' ') {
+            run(&line.replace("data", &format!("default/{claim}")))?;
+        }
+        page.replace("remove a", &format!("remove {}", lost[0]))?;
+        page.replace("remove b", &format!("remove {}", lost[1]))?;
+        page.run_rest(run).map(drop)
+    })
 }
 
 /// Without any quorum, the manual's command gives a filesystem that has the pod's records.
@@ -98,10 +91,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     (0..3).try_for_each(|_| recorders.await_progress([POD]))?;
     cluster.inflict(Fault::PowerOff, &lost[1])?;
     export(cluster, &survivor)?;
-    let claims: String = get(cluster, "pvc", "{.items[*].metadata.name}")?;
-    for command in printed(&claims.split(' ').collect::<Vec<&str>>(), &lost)? {
-        shell(cluster, &format!("kubectl {command}")).ok()?;
-    }
+    salvage(cluster, &lost)?;
     let (written, since_ms): (u64, u64) = (recorders.written(POD), uptime_ms()?);
     kubectl(cluster, &["delete", "pod", POD, "--wait=false"])?;
     recorders.await_start(POD, since_ms)?;

@@ -29,12 +29,7 @@ pub(crate) fn prove(cluster: &Cluster, recorders: &Recorders, replaced: usize, r
     progress::during("that volume has grown and was trimmed meanwhile", |_| {
         mirrors::await_room(cluster, allocated_bytes)
     })?;
-    report.upgrade_stall_ms = progress::during("all engines upgraded", |_| {
-        let repository: &str = image::NAME.rsplit_once(':').context("the image has no tag")?.0;
-        cluster.name_image(image::NAME, &format!("{repository}:{TAG}"))?;
-        recorders
-            .stall_ms(|| installation::upgrade_engines(cluster, TAG).and_then(|()| installation::await_ready(cluster)))
-    })?;
+    report.upgrade_stall_ms = progress::during("all engines upgraded", |_| recorders.stall_ms(|| upgrade(cluster)))?;
     let nodes: Vec<String> = cluster.nodes();
     for (turn, node) in nodes.iter().enumerate().skip(nodes.len().saturating_sub(replaced)) {
         let stall_ms: u64 = progress::during(&format!("{node} emptied, and replaced by a new machine"), |_| {
@@ -58,6 +53,14 @@ pub(crate) fn prove(cluster: &Cluster, recorders: &Recorders, replaced: usize, r
     progress::during("a volume outlives its mirror and its claim", |_| {
         mirrors::orphan(cluster)
     })
+}
+
+/// Upgrades to the same image under another tag.
+pub(crate) fn upgrade(cluster: &Cluster) -> Result<()> {
+    let repository: &str = image::NAME.rsplit_once(':').context("the image has no tag")?.0;
+    cluster.name_image(image::NAME, &format!("{repository}:{TAG}"))?;
+    installation::upgrade_engines(cluster, TAG)?;
+    installation::await_ready(cluster)
 }
 
 /// Says that a node leaves for good, each time in another way, and drains it. When the drain ends, nothing may be left there.

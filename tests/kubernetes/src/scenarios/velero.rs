@@ -29,7 +29,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     progress::during("helm install", |_| installation::install(cluster, &[]))?;
     progress::during("a target, the manual's class, and Velero", |_| {
         let bucket: String = serve(cluster)?;
-        add_target(cluster, "vault", &format!("{bucket}/cairn"), "")?;
+        add_target(cluster, "vault", &format!("{bucket}/cairn"))?;
         apply(cluster, "backup-class", &class_of_manual()?)?;
         install(cluster, &programs, &bucket)
     })?;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, GCC};
 use cairn_support::{product, progress, root, target_dir};
+use cairn_tests::manual::{STANDALONE, UNINSTALL};
 use cairn_tests::{Binaries, Tool};
 use clap::Args;
 
@@ -188,6 +189,11 @@ fn test() -> Result<()> {
     write(&binaries, &package)?;
     let script = include_str!("try.sh");
     let tried = Tool::new("unshare").args(["--mount", "--propagation", "private", "sh", "-euc", script, "try"]);
-    tried.arg(&package).ok()?;
+    let install: String = STANDALONE.follow("Install without Kubernetes", |page| {
+        page.skip("cargo xtask package", "the test packages the development build")?;
+        page.command("apt install")
+    })?;
+    let uninstall: String = UNINSTALL.run("Uninstall without Kubernetes", |line| Ok(format!("{line}\n")))?;
+    tried.arg(&package).args([install, uninstall]).ok()?;
     Ok(fs::remove_file(&package)?)
 }

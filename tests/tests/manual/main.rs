@@ -1,0 +1,6 @@
+//! The manual's commands without Kubernetes, typed into a shell as they are printed.
+#![forbid(unsafe_code)]
+
+mod local;
+mod machine;
+mod standalone;
