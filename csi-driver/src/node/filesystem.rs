@@ -237,9 +237,38 @@ pub(crate) async fn grow(device: &Path, path: &Path, filesystem: &str) -> Result
     let path = path.to_string_lossy();
     match filesystem {
         "ext4" => run("resize2fs", &[&device.to_string_lossy()]).await.map(|_| ()),
-        "xfs" => run("xfs_growfs", &[&path]).await.map(|_| ()),
+        "xfs" => {
+            run("xfs_growfs", &[&path]).await?;
+            if let Err(error) = write_xfs_superblock(&path).await {
+                tracing::warn!(%path, error = error.message(), "cannot flush the superblock: do not expand this volume again within a minute");
+            }
+            Ok(())
+        }
         other => Err(Status::internal(format!("{path} is {other}, which cannot be expanded"))),
     }
+}
+
+/// XFS keeps its new size only in its log at first. If it grows again meanwhile, Linux may be unable to replay that log after a crash
+/// or in a snapshot, because it refers to blocks beyond the size in the superblock.
+///
+/// Setting the label writes the superblock at once. So would a freeze, but a driver that is killed would never thaw it.
+async fn write_xfs_superblock(path: &str) -> Result<(), Status> {
+    let shown: String = run("xfs_io", &["-c", "label", path]).await?;
+    let is_plain = |label: &str| {
+        label
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || "-_./".contains(letter))
+    };
+    let command: String = match shown
+        .trim()
+        .strip_prefix("label = \"")
+        .and_then(|rest| rest.strip_suffix('"'))
+    {
+        Some("") => "label -c".to_owned(),
+        Some(label) if is_plain(label) => format!("label -s {label}"),
+        _ => return Err(Status::internal(format!("xfs_io might change this label: {shown:?}"))),
+    };
+    run("xfs_io", &["-c", &command, path]).await.map(drop)
 }
 
 #[cfg(test)]

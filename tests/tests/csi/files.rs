@@ -99,6 +99,45 @@ fn a_volume_grows_while_it_is_used() -> Result<()> {
     })
 }
 
+/// The second expansion extends an allocation group that only the log knows of. The appends move the log's tail past the first.
+#[test]
+fn a_snapshot_of_an_xfs_that_has_just_grown_twice_mounts() -> Result<()> {
+    with_node(|cluster, node| {
+        cluster.create_volume("twice", 320 * MIB)?;
+        let pod = Pod::new(node, "twice", "xfs")?;
+        pod.start()?;
+        write(&pod.path().join("record"), b"0")?;
+        pod.stop()?;
+        let pod = Pod::new(node, "twice", "xfs")?;
+        pod.start()?;
+        for size in ["512MiB", "704MiB"] {
+            cluster
+                .cairn()
+                .args(["volume", "resize", "twice", "--size", size])
+                .ok()?;
+            pod.expand()?;
+            let mut file: File = File::options().append(true).open(pod.path().join("record"))?;
+            for _ in 0..3 {
+                file.write_all(b"1")?;
+                file.sync_all()?;
+            }
+        }
+        cluster
+            .cairn()
+            .args(["snapshot", "create", "twice", "--name", "grown"])
+            .ok()?;
+        pod.stop()?;
+        cluster
+            .cairn()
+            .args(["volume", "clone", "twice@grown", "twice-copy"])
+            .ok()?;
+        let copy = Pod::new(node, "twice-copy", "xfs")?;
+        copy.start()?;
+        ensure!(fs::read(copy.path().join("record"))? == b"0111111");
+        copy.stop()
+    })
+}
+
 #[test]
 fn a_volume_that_is_restored_larger_gets_all_of_its_room() -> Result<()> {
     with_node(|cluster, node| {

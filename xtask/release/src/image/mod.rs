@@ -33,13 +33,14 @@ pub const OWN: [(&str, &str); 4] = [
     ("cairn-cli", "cairn"),
 ];
 /// Debian's programs that volumes and their migration need.
-const TOOLS: [&str; 12] = [
+const TOOLS: [&str; 13] = [
     "mkfs.ext4",
     "e2fsck",
     "resize2fs",
     "mkfs.xfs",
     "xfs_repair",
     "xfs_growfs",
+    "xfs_io",
     "fstrim",
     "blkid",
     "mount",
