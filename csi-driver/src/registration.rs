@@ -4,7 +4,7 @@
 //! implements the minimum of HTTP/2 (RFC 9113) that the two calls need. Both get the same reply: the second call's reply has no fields, and
 //! protobuf decoders skip unknown ones. So the compressed request headers need not be decoded.
 //!
-//! The kubelet never retries a registration that has failed, as one does while the API server is down. So the socket is then removed and
+//! The kubelet (1.34) does not retry a registration that has failed, as one does while the API server is down. So the socket is then removed and
 //! created again, which the kubelet takes for a new plugin. The process keeps running, because it serves the node's volumes.
 
 use std::io;
@@ -144,6 +144,8 @@ async fn send(stream: &mut UnixStream, kind: u8, flags: u8, id: u32, payload: &[
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
     use crate::protocol::registration::InfoRequest;
     use crate::protocol::registration::registration_client::RegistrationClient;
@@ -158,7 +160,7 @@ mod tests {
         };
         let await_socket = async || {
             let appeared = async {
-                while !socket.exists() {
+                while !socket.metadata().is_ok_and(|found| found.nlink() == 1) {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             };
@@ -180,7 +182,7 @@ mod tests {
                 ("CSIPlugin", "/var/csi.sock")
             );
             // Like the kubelet, this client comes back only for a new socket.
-            std::fs::remove_file(&socket).unwrap();
+            std::fs::hard_link(&socket, dir.path().join(format!("seen {error}"))).unwrap();
             let status = RegistrationStatus {
                 plugin_registered: error.is_empty(),
                 error: error.to_owned(),
