@@ -105,7 +105,9 @@ async fn converse(mut stream: UnixStream, answer: &[u8], refused: &Notify) -> io
             SETTINGS if flags & ACK == 0 => send(&mut stream, SETTINGS, ACK, 0, &[]).await?,
             PING if flags & ACK == 0 => send(&mut stream, PING, ACK, 0, &payload).await?,
             GOAWAY => return Ok(()),
-            DATA if flags & END_STREAM != 0 => {
+            // A client may end the stream with an empty frame after its message.
+            DATA if flags & END_STREAM == 0 => note(&payload, refused),
+            DATA => {
                 note(&payload, refused);
                 let id = u32::from_be_bytes(id);
                 let mut message = vec![0; PREFIX_BYTES];
