@@ -105,10 +105,12 @@ async fn converse(mut stream: UnixStream, answer: &[u8], refused: &Notify) -> io
             SETTINGS if flags & ACK == 0 => send(&mut stream, SETTINGS, ACK, 0, &[]).await?,
             PING if flags & ACK == 0 => send(&mut stream, PING, ACK, 0, &payload).await?,
             GOAWAY => return Ok(()),
-            // A client may end the stream with an empty frame after its message.
-            DATA if flags & END_STREAM == 0 => note(&payload, refused),
             DATA => {
                 note(&payload, refused);
+                // A client may end the stream with an empty frame after its message.
+                if flags & END_STREAM == 0 {
+                    continue;
+                }
                 let id = u32::from_be_bytes(id);
                 let mut message = vec![0; PREFIX_BYTES];
                 message[1..].copy_from_slice(&u32::try_from(answer.len()).unwrap_or(0).to_be_bytes());
@@ -122,7 +124,7 @@ async fn converse(mut stream: UnixStream, answer: &[u8], refused: &Notify) -> io
     }
 }
 
-/// Says what the kubelet thinks of this driver. The question who we are has no fields.
+/// Logs the result of a registration, and signals a failed one. The request for the plugin's information has no fields.
 fn note(payload: &[u8], refused: &Notify) {
     let message = payload.get(PREFIX_BYTES..).filter(|message| !message.is_empty());
     match message.map(RegistrationStatus::decode) {
