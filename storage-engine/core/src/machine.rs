@@ -800,9 +800,8 @@ impl Running {
                 groups: &mut self.groups,
                 dropped: &self.dropped,
             };
-            if self.lost.is_empty() {
-                self.checkpoints.step(&mut self.shared, &mut replicas);
-            }
+            self.checkpoints
+                .step(&mut self.shared, &mut replicas, self.lost.is_empty());
             self.collector.step(&mut self.shared, &mut self.groups);
             self.shared.release_dead();
             self.scrub.step(&mut self.shared, &self.groups);

@@ -31,6 +31,7 @@ use crate::disk::postponed::PostponedQueue;
 use crate::disk::reading::Reading;
 use crate::disk::repair::Repairs;
 use crate::disk::space::discarded::DiscardedMaps;
+use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Segments;
 use crate::disk::space::writers::Writers;
 use crate::event::{CommandError, CommandId, CommandReply, Effect, IoId, Report, Stage};
@@ -258,14 +259,11 @@ pub(crate) struct Shared {
     pub(crate) waiting_gateways: BTreeSet<GroupId>,
     /// Groups that write to the disk.
     pub(crate) writers: Writers,
-    /// Writes whose end concerns nobody any more.
-    pub(crate) stray_writes: BTreeSet<IoId>,
     /// Somebody needs what a checkpoint would free.
     pub(crate) wants_checkpoint: bool,
     /// The first frame of the last segment of the log in which a header is damaged: the log is to be cut past that segment.
     pub(crate) damaged_frame: Option<u64>,
-    /// A replica's map was replaced by another: a checkpoint under way names leaves that are gone.
-    pub(crate) is_checkpoint_void: bool,
+    pub(crate) retired: RetiredMaps,
     /// The cold segment that is being filled.
     pub(crate) cold_segment: Option<u32>,
     /// What is worth being put in order.
@@ -327,10 +325,9 @@ impl Shared {
             segments: footprint.segments,
             starved: BTreeSet::new(),
             writers: Writers::default(),
-            stray_writes: BTreeSet::new(),
             wants_checkpoint: false,
             damaged_frame: None,
-            is_checkpoint_void: false,
+            retired: RetiredMaps::default(),
             cold_segment: None,
             disorder: Disorder::default(),
             links: Links::default(),
@@ -397,11 +394,7 @@ impl Shared {
             return;
         }
         let reading = self.reads.first().map(IoId);
-        let stray = self.stray_writes.first().copied();
-        let oldest = [reading, stray, self.repairs.oldest_write_back()]
-            .into_iter()
-            .flatten()
-            .min();
+        let oldest = [reading, self.repairs.oldest_write_back()].into_iter().flatten().min();
         let (repairs, reading) = (&self.repairs, &self.reading);
         let is_used = |blocks: &_| repairs.is_about(blocks) || reading.is_about(blocks);
         for freed in self.segments.take_retired(oldest, is_used) {

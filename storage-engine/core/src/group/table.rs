@@ -187,7 +187,7 @@ impl Group {
         for run in payloads(self.node.store(), BASE, self.counted_to) {
             shared.segments.gone(run);
         }
-        shared.discard_map(self.spec.group, &mut self.map);
+        shared.discard_map(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));
     }
 }
 

@@ -353,7 +353,6 @@ impl Running {
             other.base_gone(&mut self.shared, number);
         }
         group.discard(&mut self.shared);
-        self.checkpoints.abandon(&mut self.shared, &mut self.groups);
         self.created.remove(&number);
         Some(group)
     }

@@ -11,7 +11,7 @@
 //! - one of the voters that it knew still contacts it as leader after [`SILENCE_TIMEOUTS`] election timeouts. A leader
 //!   without a quorum steps down sooner, so a quorum has the volume without this replica.
 //!
-//! Until then the disk writes no checkpoint, so the last checkpoint and its log stay intact, and no segment is freed. A
+//! Until then the disk begins no checkpoint. The last one to begin has the replica, and it and its log stay intact. A
 //! restart finds the same loss again. If the page is readable by then, the replica resumes as after any downtime:
 //! nothing that it had promised was discarded.
 //!

@@ -37,10 +37,14 @@
 //! A damaged header in the log would make the next start refuse the disk, although the running core has all that it said. So the log
 //! moves to a new segment if need be, and a checkpoint cuts it past the damage as soon as no replica needs that part any more.
 //!
-//! # Special cases
-//! - If a replica is dropped or installs a received state meanwhile, its leaves are gone. The checkpoint is abandoned and restarted.
-//! - A state that is still being received is not part of a checkpoint. The log is retained from that transfer's first record, and
-//!   recovery replays it.
+//! # It is never aborted
+//! An aborted checkpoint would keep the segments that it has filled, and free none. So if a replica is dropped or installs a received
+//! state after T, the checkpoint keeps the old map ([`RetiredMaps`]) and writes its pages all the same. The record of that event
+//! follows T in the log, so recovery finds what it would find had the event come just after the checkpoint.
+//!
+//! # State transfers
+//! A state that is still being received is not part of a checkpoint. The log is retained from that transfer's first record, and
+//! recovery replays it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -56,10 +60,11 @@ use cairn_format::table::{LeafPlace, PagePlace, Table};
 use crate::capacity::{needed_segments, reserve_segments};
 use crate::disk::Shared;
 use crate::disk::space::head::{ChunkPlace, Head};
+use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Role;
 use crate::event::{CheckpointReport, Effect, IoId, Report};
 use crate::group::Group;
-use crate::map::{LeafId, Missing};
+use crate::map::{BlockMap, LeafId, Missing};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 
@@ -119,8 +124,6 @@ pub(crate) struct Checkpoints {
     chunks: Vec<ChunkPlace>,
     head: Head,
     under: Option<PendingCheckpoint>,
-    /// The anchor of a checkpoint that was given up while it was being written.
-    stray_anchor: Option<IoId>,
     /// The log's window was so long when the last one was begun, in segments ever begun.
     begun_at: u64,
     is_wanted: bool,
@@ -144,7 +147,6 @@ impl Checkpoints {
             chunks,
             head: Head::new(HeadKind::Index),
             under: None,
-            stray_anchor: None,
             begun_at: 0,
             is_wanted: false,
             next_for_order: Timestamp::from_nanos(0),
@@ -162,30 +164,11 @@ impl Checkpoints {
         self.is_wanted = true;
     }
 
-    /// A replica is dropped: what is under way would name its leaves.
-    pub(crate) fn abandon(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) {
-        if let Some(under) = self.under.take() {
-            shared.stray_writes.extend(under.io);
-            if matches!(under.stage, Stage::Anchor) {
-                // It may become durable all the same, and is whole then. The next one takes the other place, and waits.
-                self.generation = under.generation;
-                self.stray_anchor = under.io;
-            }
-            for group in groups.values_mut() {
-                group.map_mut().abandon_checkpoint();
-                shared.pager.weigh(group.map_mut());
-            }
-            self.is_wanted = true;
-        }
-    }
-
-    /// Begins what is due, and goes on with what is under way.
-    pub(crate) fn step(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>) {
-        if std::mem::take(&mut shared.is_checkpoint_void) {
-            self.abandon(shared, replicas.groups);
-        }
-        let may_begin = self.under.is_none() && self.may_begin(shared);
+    /// Begins a checkpoint if one is due and `may_begin`, and continues the one in progress.
+    pub(crate) fn step(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, may_begin: bool) {
         if may_begin
+            && self.under.is_none()
+            && shared.log.is_open()
             && (is_due_for_damage(shared, replicas.groups)
                 || self.is_due(shared)
                 || self.is_due_for_order(shared, replicas.groups))
@@ -195,11 +178,6 @@ impl Checkpoints {
         if self.under.as_ref().is_some_and(|under| under.io.is_none()) {
             self.write(shared, replicas.groups);
         }
-    }
-
-    fn may_begin(&self, shared: &Shared) -> bool {
-        let is_blocked = self.stray_anchor.is_some_and(|io| shared.stray_writes.contains(&io));
-        shared.log.is_open() && !is_blocked
     }
 
     fn is_due(&self, shared: &Shared) -> bool {
@@ -305,6 +283,7 @@ impl Checkpoints {
                 .into_iter()
                 .for_each(|segment| shared.retire_segment(segment));
         }
+        shared.retired.begin();
         self.under = Some(PendingCheckpoint {
             generation: self.generation + 1,
             begins,
@@ -388,16 +367,26 @@ impl Checkpoints {
         while let Some(leaf) = under.pending.front().copied() {
             let key = under.table.leaves[leaf].key;
             page.clear();
-            let Some(group) = groups.get_mut(&key.group) else { break };
-            if group.map().evicted(LeafId::of_page(key)).is_some() {
+            let is_retired: bool = shared.retired.has(key.group);
+            let present: Option<&mut BlockMap> = groups.get_mut(&key.group).map(Group::map_mut);
+            let Some(map) = shared.retired.get_mut(key.group).or(present) else {
                 break;
+            };
+            if let Some(old) = map.evicted(LeafId::of_page(key)) {
+                if !is_retired {
+                    break;
+                }
+                // The leaf is unchanged, and was only to leave a sparse segment.
+                under.table.leaves[leaf].page = old;
+                under.pending.pop_front();
+                continue;
             }
-            let crc = group.map_mut().encode_page(key, &mut page);
+            let crc = map.encode_page(key, &mut page);
             if body.len() + page.len() > BODY_BYTES_MAX {
                 break;
             }
             under.pending.pop_front();
-            group.map_mut().page_encoded(key);
+            map.page_encoded(key);
             let at = (CHUNK_HEAD_BYTES + body.len()) as u64;
             #[allow(
                 clippy::cast_possible_truncation,
@@ -482,9 +471,6 @@ impl Checkpoints {
 
     /// A write has ended well. Says whether it was one of a checkpoint.
     pub(crate) fn written(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, io: IoId) -> bool {
-        if shared.stray_writes.remove(&io) {
-            return true;
-        }
         let Some(under) = self.under.as_mut().filter(|under| under.io == Some(io)) else {
             return false;
         };
@@ -510,13 +496,14 @@ impl Checkpoints {
         {
             tracing::info!(disk = %shared.config.disk, "the log is cut past its damaged header");
         }
-        for group in &under.table.groups {
+        let retired: RetiredMaps = std::mem::take(&mut shared.retired);
+        for group in under.table.groups.iter().filter(|group| !retired.has(group.group)) {
             if let Some(present) = replicas.groups.get_mut(&group.group) {
                 present.count_kept(shared, group.begins_behind.index.get());
                 present.cut_log(group.begins_behind.index.get());
             }
         }
-        for leaf in &under.table.leaves {
+        for leaf in under.table.leaves.iter().filter(|leaf| !retired.has(leaf.key.group)) {
             if let Some(group) = replicas.groups.get_mut(&leaf.key.group)
                 && group.map_mut().set_page(leaf.key, leaf.page)
             {
@@ -606,7 +593,7 @@ fn load_pending(shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, under: &
     for place in under.pending.iter().take(PAGES_AHEAD) {
         let key = under.table.leaves[*place].key;
         let leaf = LeafId::of_page(key);
-        let group = groups.get(&key.group);
+        let group = groups.get(&key.group).filter(|_| !shared.retired.has(key.group));
         if group.is_some_and(|group| group.map().evicted(leaf).is_some()) {
             missing.entry(key.group).or_default().push(leaf);
         }

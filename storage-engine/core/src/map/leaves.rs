@@ -264,11 +264,6 @@ impl Leaves {
         })
     }
 
-    /// None is marked any more.
-    pub(super) fn unmark_all(&mut self) {
-        self.kept.values_mut().for_each(|kept| kept.is_pending = false);
-    }
-
     /// It is encoded.
     pub(super) fn unmark(&mut self, number: u64) {
         if let Some(kept) = self.kept.get_mut(&number) {

@@ -338,17 +338,6 @@ impl BlockMap {
         self.layers().flat_map(evicted)
     }
 
-    /// The checkpoint is given up.
-    pub fn abandon_checkpoint(&mut self) {
-        let deltas = self.deltas.layers.values_mut();
-        std::iter::once(&mut self.head)
-            .chain(deltas)
-            .for_each(|layer| layer.leaves.unmark_all());
-        for leaf in std::mem::take(&mut self.marks.aside).into_values() {
-            self.marks.went(leaf.memory_bytes());
-        }
-    }
-
     /// Appends the page of a marked leaf as it was when it was marked; gives its checksum.
     ///
     /// # Panics

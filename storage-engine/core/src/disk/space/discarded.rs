@@ -65,8 +65,10 @@ impl DiscardedMaps {
 
 impl Shared {
     /// A map is given up.
-    pub(crate) fn discard_map(&mut self, group: GroupId, map: &mut BlockMap) {
-        self.discarded.discard(&mut self.segments, &mut self.pager, group, map);
+    pub(crate) fn discard_map(&mut self, group: GroupId, mut map: BlockMap) {
+        self.discarded
+            .discard(&mut self.segments, &mut self.pager, group, &mut map);
+        self.retired.add(group, map);
     }
 
     /// Reads what is next.

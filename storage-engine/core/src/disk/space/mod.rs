@@ -4,6 +4,7 @@
 pub(crate) mod anchors;
 pub(crate) mod discarded;
 pub(crate) mod head;
+pub(crate) mod retired;
 pub(crate) mod segments;
 pub(crate) mod status;
 pub(crate) mod stretch;

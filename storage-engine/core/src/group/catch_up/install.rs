@@ -69,13 +69,12 @@ impl Group {
         // What was kept is in both.
         map.data().for_each(|run| shared.segments.born(run));
         shared.pager.weigh(&mut map);
-        shared.discard_map(self.spec.group, &mut std::mem::replace(&mut self.map, map));
+        shared.discard_map(self.spec.group, std::mem::replace(&mut self.map, map));
         // All of it is contained in the state.
         self.unapplied.clear();
         self.reads.completeness = Completeness::after_installation();
         self.early_acks.applied(index);
         self.staging_since = None;
-        shared.is_checkpoint_void = true;
         self.membership = membership_of(&state);
         self.members_changed = true;
         (self.epoch, self.holder) = (state.epoch, state.holder);

@@ -52,10 +52,8 @@ pub(super) enum Step {
     Mark {
         moves: u64,
     },
-    /// Ends it, or gives it up.
-    Pages {
-        is_abandoned: bool,
-    },
+    /// Ends it.
+    Pages,
     /// Evicts what can go.
     Away,
 }
@@ -80,7 +78,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         2 => any::<prop::sample::Index>().prop_map(|nth| Step::Relocate { nth: nth.index(1 << 20) }),
         3 => (0..60_u64, 0..257_u64).prop_map(|(skip, blocks)| Step::Fill { skip, blocks }),
         3 => (0..3_u64).prop_map(|moves| Step::Mark { moves }),
-        3 => any::<u8>().prop_map(|any| Step::Pages { is_abandoned: any < 50 }),
+        3 => Just(Step::Pages),
         3 => Just(Step::Away),
     ]
 }
@@ -163,7 +161,7 @@ impl Pair {
                 self.map.merge_step(slots);
             }
             Step::Mark { moves } => self.mark(moves),
-            Step::Pages { is_abandoned } => self.write_pages(is_abandoned),
+            Step::Pages => self.write_pages(),
             Step::Away => self.evict(),
             Step::Relocate { nth } => self.relocate(nth),
             Step::Fill { skip, blocks } => self.fill(skip, blocks),

@@ -97,15 +97,12 @@ impl Pair {
     }
 
     /// Writes what is marked. What is read back of it is the map as it was when it was marked.
-    pub(super) fn write_pages(&mut self, is_abandoned: bool) {
+    pub(super) fn write_pages(&mut self) {
         let Some(under) = self.pages.under.take() else { return };
         let mut written = Vec::new();
         for (leaf, page) in &under.leaves {
             let place = page.unwrap_or_else(|| self.write_page(*leaf));
             written.push((leaf.page_key(GROUP), place));
-            if is_abandoned && written.len() > under.leaves.len() / 2 {
-                return self.map.abandon_checkpoint();
-            }
         }
         let mut restored = BlockMap::restored(under.size_blocks, under.base, &under.snapshots, under.snapshot_last);
         for (key, place) in written {
@@ -147,7 +144,7 @@ fn checkpointed(blocks: u64) -> Pair {
         scatter: false,
     });
     pair.mark(0);
-    pair.write_pages(false);
+    pair.write_pages();
     pair
 }
 
