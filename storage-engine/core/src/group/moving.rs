@@ -154,12 +154,7 @@ impl Group {
 
     /// The block, or the entry's payload, was copied from `old` to `new`. Says whether anything named the old place; or the leaves that
     /// must be here first.
-    ///
-    /// While a state is being received nothing is moved: what was received may name the old place, too.
     pub(crate) fn relocate(&mut self, lba: u64, old: u64, new: u64) -> Result<bool, Missing> {
-        if self.is_staging() {
-            return Ok(false);
-        }
         if self.is_external() {
             let is_moved = self.node.mut_store().relocate(lba, old, new);
             if is_moved {
@@ -171,7 +166,13 @@ impl Group {
         if lba >= self.map.size_blocks() {
             return Ok(false);
         }
-        self.map.relocate(Lba(lba), DiskBlock(old), DiskBlock(new))
+        let is_moved: bool = self.map.relocate(Lba(lba), DiskBlock(old), DiskBlock(new))?;
+        if is_moved {
+            for receiver in self.receiver.iter_mut().chain(&mut self.restoring) {
+                receiver.staging.relocate(Lba(lba), DiskBlock(old), DiskBlock(new));
+            }
+        }
+        Ok(is_moved)
     }
 
     /// Where peers find the block, or the payload of the entry.

@@ -113,11 +113,6 @@ impl Group {
         self.receiver.is_some() || self.restoring.is_some()
     }
 
-    /// Whether what is received may name blocks that the replica has, at their present places.
-    pub(crate) fn keeps_places(&self) -> bool {
-        self.is_staging() && self.map.space().stored() > 0
-    }
-
     /// The disk has no room for the rest of a state: what was received of it may go. The leader offers it again.
     pub(crate) fn give_up_staging(&mut self) {
         // A cut takes no room, and is installed as soon as its one record is durable.

@@ -15,10 +15,7 @@ impl BlockMap {
     pub(crate) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) -> Result<bool, Missing> {
         let (number, slot) = place(lba.0);
         let is_unchecked = mutated!(self.seeded, MovedUnchecked);
-        let names = |leaf: &Leaf| {
-            let content = leaf.piece(slot).map(|piece| piece.content);
-            matches!(content, Some(Content::Data { block, .. }) if block == old || is_unchecked)
-        };
+        let names = |leaf: &Leaf| block_in(leaf, slot).is_some_and(|block| block == old || is_unchecked);
         let holder = self.look(|map| {
             // Most are the head's: the deltas need not be looked at then.
             let head = map.head_leaf(number).filter(|leaf| names(leaf)).map(|_| Owner::Head);
@@ -35,7 +32,15 @@ impl BlockMap {
     }
 }
 
-fn relocate_in(leaf: &mut Leaf, slot: usize, new: DiskBlock) -> bool {
+/// Where the data of a slot is, if it has any.
+pub(super) fn block_in(leaf: &Leaf, slot: usize) -> Option<DiskBlock> {
+    match leaf.piece(slot)?.content {
+        Content::Data { block, .. } => Some(block),
+        Content::Zero | Content::Trimmed | Content::Hole => None,
+    }
+}
+
+pub(super) fn relocate_in(leaf: &mut Leaf, slot: usize, new: DiskBlock) -> bool {
     let Some(piece) = leaf.piece(slot) else {
         return false;
     };

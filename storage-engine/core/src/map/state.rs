@@ -7,7 +7,7 @@
 //! garbage (rule 4 of [`super`]). The receiver never sees a deleted snapshot.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use cairn_api::ids::{LogIndex, SnapshotId};
 use cairn_api::units::Lba;
@@ -16,6 +16,7 @@ use cairn_format::volume_state::StateSnapshot;
 use super::chain::MARK;
 use super::layer::Owner;
 use super::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
+use super::relocate::{block_in, relocate_in};
 use super::volume::{BaseState, leaves_of, place, slots_of};
 use super::{BlockMap, DiskBlock};
 
@@ -146,6 +147,10 @@ fn find_in<'a, L: Iterator<Item = &'a Leaf>>(
     (found.len() as u64 == blocks).then(|| found.into_values().collect())
 }
 
+const fn of_all_owners(number: u64) -> RangeInclusive<(u64, Owner)> {
+    (number, Owner::Head)..=(number, Owner::Delta(u64::MAX))
+}
+
 /// A state that is being put together, leaf by leaf.
 #[derive(Default)]
 pub(crate) struct StagedMap {
@@ -180,9 +185,18 @@ impl StagedMap {
     /// As [`BlockMap::find`], among what was put.
     pub(crate) fn find(&self, lba: Lba, blocks: u64, birth: LogIndex) -> Option<Vec<LocatedBlock>> {
         find_in(lba, blocks, birth, |number| {
-            let owners = (number, Owner::Head)..=(number, Owner::Delta(u64::MAX));
-            self.leaves.range(owners).map(|(_, leaf)| leaf)
+            self.leaves.range(of_all_owners(number)).map(|(_, leaf)| leaf)
         })
+    }
+
+    /// As [`BlockMap::relocate`].
+    pub(crate) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) {
+        let (number, slot): (u64, usize) = place(lba.0);
+        for (_, leaf) in self.leaves.range_mut(of_all_owners(number)) {
+            if block_in(leaf, slot) == Some(old) {
+                relocate_in(leaf, slot, new);
+            }
+        }
     }
 
     /// Slots with data.

@@ -486,6 +486,9 @@ impl Replay {
                 if found.map.relocate(Lba(run.lba + at), old, new) == Ok(true) {
                     self.footprint.segments.gone(DiskRun::new(old.0, 1));
                     self.footprint.segments.born(DiskRun::new(new.0, 1));
+                    if let Some(staging) = &mut found.staging {
+                        staging.relocate(Lba(run.lba + at), old, new);
+                    }
                 }
             }
         }

@@ -49,7 +49,7 @@ pub(crate) struct Receiver {
     /// The last offer of this state, and the disk that it came from.
     pub(super) offer: CatchUpOffer,
     source: DiskId,
-    pub(super) staging: Staging,
+    pub(in crate::group) staging: Staging,
     /// Where to ask next; `None` when all has come.
     next: Option<Lba>,
     resumed: Option<Resumed>,

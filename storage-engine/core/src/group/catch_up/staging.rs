@@ -135,6 +135,13 @@ impl Staging {
         }
     }
 
+    /// Garbage collection has moved a block of the replica's own map, which may have been kept.
+    pub(crate) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) {
+        for map in self.earlier.iter_mut().chain([&mut self.map]) {
+            map.relocate(lba, old, new);
+        }
+    }
+
     /// Blocks with data so far.
     pub(crate) fn blocks(&self) -> u64 {
         self.map.blocks()

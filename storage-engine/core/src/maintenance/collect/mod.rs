@@ -30,9 +30,12 @@
 //! steps, with blocks from many segments and shorter pauses. Blocks still in the log are not moved, as the argument above requires.
 //!
 //! # During a state transfer
-//! A replica that receives a state reuses the blocks that it already has, in place. So nothing is moved meanwhile, unless it has none.
-//! If the disk has no space to complete the transfer, the transfer is abandoned and collection continues. The leader offers the state
-//! again.
+//! A replica that receives a state reuses the blocks that it already has. Such a block is live in the replica's own map until the state
+//! is installed, so collection finds it, and step 3 updates the staged map too. In replay, a portion after the moved record finds the
+//! new location in the own map, and one before it is updated by the record. Received blocks are in the log, and are not moved.
+//!
+//! If the disk runs out of free segments and no victim is left, the transfer is abandoned, which releases the log. The leader offers
+//! the state again.
 //!
 //! # Pacing
 //! One write or a few reads are in flight at a time. Then collection pauses for a multiple of their duration: from eight times when it
@@ -157,18 +160,6 @@ impl Collector {
         let is_staging: bool = !shared.staging.is_empty();
         let is_pressing = shared.log.free_segments_count() <= reserve_segments(&shared.config.geometry) + 1;
         let is_starved = is_staging && (is_pressing || shared.log.free_blocks() < REPLY_ROOM_BLOCKS);
-        if shared
-            .staging
-            .iter()
-            .filter_map(|number| groups.get(number))
-            .any(Group::keeps_places)
-        {
-            if !is_starved {
-                return false;
-            }
-            let keeping = groups.values_mut().filter(|group| group.keeps_places());
-            keeping.for_each(Group::give_up_staging);
-        }
         if self.victim.is_none() {
             self.choose(shared, groups);
         }
