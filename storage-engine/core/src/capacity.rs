@@ -8,8 +8,12 @@ use cairn_format::superblock::Geometry;
 /// they name, and there may be two of each. At least four: the log, the collector and a checkpoint each begin at most one
 /// segment before the checkpoint is durable that frees what the collector has emptied, and one is the log's alone.
 pub(crate) fn reserve_segments(geometry: &Geometry) -> usize {
-    (geometry.segment_count as usize / 32).max(4)
+    (geometry.segment_count as usize / 32).max(RESERVE_SEGMENTS_MIN)
 }
+
+pub(crate) const RESERVE_SEGMENTS_MIN: usize = 4;
+/// Free segments that only the log itself may take.
+pub(crate) const LOG_SEGMENTS_MIN: usize = 1;
 
 /// With fewer free segments than this, writers wait.
 pub(crate) fn needed_segments(geometry: &Geometry) -> usize {

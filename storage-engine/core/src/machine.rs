@@ -228,6 +228,11 @@ impl Core {
         matches!(&self.phase, Phase::Running(running) if running.shared.damaged_frame.is_some())
     }
 
+    /// Whether a checkpoint has found no free segment: for checks.
+    pub fn is_checkpoint_starved(&self) -> bool {
+        matches!(&self.phase, Phase::Running(running) if running.checkpoints.is_starved())
+    }
+
     /// The lease of a local group: for checks.
     pub fn lease(&self, group: GroupId) -> Option<LeaseStatus> {
         match &self.phase {
@@ -576,7 +581,8 @@ impl Running {
             self.shared.catch_up.retain(is_staging);
             self.shared.log.vouch();
             self.space.tick(&mut self.shared);
-            self.shared.writers.tick(self.shared.now);
+            self.shared.ledger.writers.tick(self.shared.now);
+            self.shared.ledger.waiters.tick(self.shared.now);
             self.shared.throttle.tick(self.shared.now);
             self.shared.expire_background_reads();
         }
@@ -796,6 +802,8 @@ impl Running {
     /// Maintains the disk, then composes frames: group commit.
     fn settle(&mut self) {
         if self.opening.is_none() {
+            let is_staging = |group: GroupId| self.groups.get(&group).is_some_and(Group::is_staging);
+            self.shared.ledger.retain_transfers(is_staging);
             let mut replicas = Replicas {
                 groups: &mut self.groups,
                 dropped: &self.dropped,

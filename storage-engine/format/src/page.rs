@@ -21,6 +21,11 @@ const KIND_DATA: u8 = 1;
 const KIND_ZERO: u8 = 2;
 const KIND_TRIMMED: u8 = 3;
 
+/// The length of a page with so many runs, and so many slots with data among them.
+pub const fn page_bytes(runs: usize, data_slots: usize) -> usize {
+    PAGE_HEAD_BYTES + runs * RUN_HEAD_BYTES + (data_slots + 1) * size_of::<u32>()
+}
+
 /// Whose leaf it is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeafKey {

@@ -95,9 +95,11 @@ pub struct RaftMessage {
     /// The leader's monotonic clock when it sent this, in nanoseconds; in a response, the stamp of what it answers.
     /// Opaque to the follower. 0 where there is none.
     pub stamp_ns: u64,
-    /// In a follower's messages: blocks its disk can still take. 0 in a leader's.
+    /// In a follower's messages: blocks its disk can still take. In a leader's: blocks that a write waits for, or 0.
     pub free_blocks: u64,
-    /// In a follower's messages: blocks that its disk could take once all garbage is collected. 0 in a leader's.
+    /// In a follower's messages: blocks that its disk could take once all garbage is collected. In a leader's: the rank of
+    /// the waiting write, and in the highest bit whether the quorum can do without the recipient.
+    /// Earlier releases send 0 for both as leaders, and ignore both as followers.
     pub room_blocks: u64,
     pub entries: Vec<PeerEntry>,
 }

@@ -3,10 +3,14 @@
 //! A violation is classified by the tag that begins its message, such as `[durable]`, or else by the source file that panicked.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 use serde::{Deserialize, Serialize};
+
+/// How often each thing has happened.
+pub type Counts = BTreeMap<String, u64>;
 
 /// What was violated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

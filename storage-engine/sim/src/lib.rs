@@ -11,6 +11,7 @@
     reason = "a simulator stops at the first thing that is not as it must be"
 )]
 
+pub mod aged;
 pub mod atlas;
 pub mod campaign;
 pub mod check;

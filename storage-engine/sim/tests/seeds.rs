@@ -76,6 +76,8 @@ fn what_failed_once_holds() {
         include_str!("scenarios/uncommitted-entry-holds-log.json"),
         // A replica returns to a disk without room for the new state beside its old one.
         include_str!("scenarios/away-while-rewritten.json"),
+        // Each volume's write waits before it is refused, and the check had one deadline for all of them.
+        include_str!("scenarios/seven-volumes-on-full-disks.json"),
         // Written to catch seeded faults, which they do only if a sound core passes them.
         include_str!("scenarios/anchor-under-way.json"),
         include_str!("scenarios/rot-that-nobody-reads.json"),

@@ -20,7 +20,6 @@ use cairn_format::peer::{
     BACKGROUND_REQUEST, GatewayReply, GatewayRequest, GatewayResult, PeerMessage, body_bytes_estimate,
 };
 
-use crate::capacity::{capacity_blocks, margin_blocks};
 use crate::config::CoreConfig;
 use crate::disk::background::BackgroundReads;
 use crate::disk::base::MapRead;
@@ -31,9 +30,9 @@ use crate::disk::postponed::PostponedQueue;
 use crate::disk::reading::Reading;
 use crate::disk::repair::Repairs;
 use crate::disk::space::discarded::DiscardedMaps;
+use crate::disk::space::ledger::Ledger;
 use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Segments;
-use crate::disk::space::writers::Writers;
 use crate::event::{CommandError, CommandId, CommandReply, Effect, IoId, Report, Stage};
 use crate::log::{FrameRead, LogWriter};
 use crate::memory::{Heap, Memory};
@@ -251,14 +250,11 @@ pub(crate) struct Shared {
     pub(crate) segments: Segments,
     /// Groups whose replicas cannot keep up because the disk is full.
     pub(crate) starved: BTreeSet<GroupId>,
-    /// No turn walks over all volumes. These may be receiving a state,
-    pub(crate) staging: BTreeSet<GroupId>,
-    /// these may hold messages back until a link has room,
+    /// No turn walks over all volumes. These may hold messages back until a link has room,
     pub(crate) holding: BTreeSet<GroupId>,
     /// and the gateways of these may have a deadline before the next tick.
     pub(crate) waiting_gateways: BTreeSet<GroupId>,
-    /// Groups that write to the disk.
-    pub(crate) writers: Writers,
+    pub(crate) ledger: Ledger,
     /// Somebody needs what a checkpoint would free.
     pub(crate) wants_checkpoint: bool,
     /// The first frame of the last segment of the log in which a header is damaged: the log is to be cut past that segment.
@@ -317,6 +313,7 @@ impl Shared {
         let is_fair = config.limits.is_fair;
         let random = config.seed ^ 0x9E37_79B9_7F4A_7C15;
         Self {
+            ledger: Ledger::new(&config),
             config,
             seeded,
             now,
@@ -324,7 +321,6 @@ impl Shared {
             log,
             segments: footprint.segments,
             starved: BTreeSet::new(),
-            writers: Writers::default(),
             wants_checkpoint: false,
             damaged_frame: None,
             retired: RetiredMaps::default(),
@@ -333,7 +329,6 @@ impl Shared {
             links: Links::default(),
             reading_for: BTreeMap::new(),
             reads: Ring::new(),
-            staging: BTreeSet::new(),
             holding: BTreeSet::new(),
             waiting_gateways: BTreeSet::new(),
             reading: Reading::new(is_fair),
@@ -354,32 +349,6 @@ impl Shared {
             throttle: Throttle::default(),
             memory: Arc::new(Heap),
             random,
-        }
-    }
-
-    /// What the disk can still take. The meta group may take half of the reserve: who deletes something to make room needs it.
-    pub(crate) fn room(&self, is_meta: bool) -> Room {
-        let capacity = capacity_blocks(&self.config.geometry);
-        Room {
-            free_blocks: if is_meta {
-                self.log.free_blocks_in_reserve()
-            } else {
-                self.log.free_blocks()
-            },
-            room_blocks: capacity.saturating_sub(self.segments.live_blocks() + self.log.waiting_blocks()),
-        }
-    }
-
-    /// What a leader may count on: a share of it, with something left for what is under way. The meta group does not share.
-    pub(crate) fn share(&self, is_meta: bool) -> Room {
-        let room = self.room(is_meta);
-        if is_meta {
-            return room;
-        }
-        let margin: u64 = margin_blocks(&self.config.geometry);
-        Room {
-            free_blocks: self.writers.share_of_free(room.free_blocks.saturating_sub(margin)),
-            room_blocks: room.room_blocks.saturating_sub(margin) / self.writers.shares(),
         }
     }
 

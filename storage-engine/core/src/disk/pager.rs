@@ -29,7 +29,7 @@ use cairn_format::table::PagePlace;
 
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DiskFault, ReadRange};
-use crate::map::{BlockMap, Eviction, LeafId, Missing, Weight, WeightChange};
+use crate::map::{BlockMap, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange};
 
 /// Pages that are read at once: enough to keep any disk busy.
 const READS_MAX: usize = 256;
@@ -133,6 +133,11 @@ impl Pager {
         self.weight.bytes
     }
 
+    /// What all maps take in a checkpoint.
+    pub(crate) const fn index(&self) -> IndexSize {
+        self.weight.index
+    }
+
     /// Whether there is no room for another leaf without evicting one.
     pub(crate) const fn is_full(&self) -> bool {
         self.weight.bytes >= self.bytes_max
@@ -143,6 +148,7 @@ impl Pager {
         let WeightChange { before, now } = map.weigh();
         self.weight.bytes = self.weight.bytes + now.bytes - before.bytes;
         self.weight.clean = self.weight.clean + now.clean - before.clean;
+        self.weight.index.replace(before.index, now.index);
     }
 
     /// The map is given up.
@@ -151,6 +157,7 @@ impl Pager {
         let last = map.weigh().now;
         self.weight.bytes -= last.bytes;
         self.weight.clean -= last.clean;
+        self.weight.index.replace(last.index, IndexSize::default());
         self.reading.retain(|key| key.group != group);
     }
 

@@ -25,6 +25,10 @@ pub struct SpaceStatus {
     pub reserve: u32,
     /// Blocks of 4 KiB that a map names.
     pub live_blocks: u64,
+    /// Blocks of capacity that the maps take beyond their allowance.
+    pub charged_blocks: u64,
+    /// Blocks of capacity that state transfers in progress have reserved.
+    pub transfer_blocks: u64,
     /// Blocks of payload that the disk takes at most.
     pub capacity_blocks: u64,
     /// Blocks of payload that can be written before collection must give some back.
@@ -38,15 +42,20 @@ pub struct SpaceStatus {
 }
 
 impl SpaceStatus {
+    /// Blocks of capacity in use. Transfers are left out, because the planner counts the replicas that are on their way.
+    pub const fn used_blocks(&self) -> u64 {
+        self.live_blocks + self.charged_blocks
+    }
+
     /// The part of the disk's capacity that is in use, in thousandths.
     pub fn used_permille(&self) -> u16 {
-        let used = self.live_blocks.min(self.capacity_blocks) * 1000;
+        let used = self.used_blocks().min(self.capacity_blocks) * 1000;
         u16::try_from(used.checked_div(self.capacity_blocks).unwrap_or(1000)).unwrap_or(1000)
     }
 
     /// Bytes in use.
     pub const fn used_bytes(&self) -> u64 {
-        self.live_blocks * BLOCK_BYTES
+        self.used_blocks() * BLOCK_BYTES
     }
 
     /// Bytes that the disk takes at most.

@@ -184,14 +184,17 @@ impl Group {
         self.flattening.not_before = shared.now.after(PAUSE);
     }
 
-    fn may_fill(&self, shared: &Shared, plan: &FillPlan) -> bool {
+    fn may_fill(&mut self, shared: &mut Shared, plan: &FillPlan) -> bool {
         let is_due = (plan.term, plan.lba) == (self.term(), self.map.filled_blocks());
         if !is_due || !self.leads_with_all_applied() || self.is_transferring() {
             return false;
         }
         let needed = plan.crcs.len() as u64;
-        let has_room = |room: Room| room.free_blocks >= needed && room.room_blocks >= needed;
-        plan.crcs.is_empty() || (self.all_have(shared, has_room) && !shared.is_log_full(self.spec.group))
+        let has_room = |room: Room| room.room_blocks >= needed;
+        plan.crcs.is_empty()
+            || (self.all_have(shared, has_room)
+                && !shared.is_log_full(self.spec.group)
+                && self.claim_free(shared, needed))
     }
 }
 

@@ -5,7 +5,10 @@
 //! too. A replica that cannot store it would lag and could not free space, because the trims and deletions that would do so follow that
 //! entry.
 //!
-//! Offline and lagging replicas are ignored: a volume does not wait for a minority.
+//! Offline and lagging replicas are ignored: a volume does not wait for a minority. So a follower checks each entry that was
+//! committed without it against its own capacity. If one does not fit, it reports that it has none. Later entries might free space, so
+//! the leader then offers its state instead (`catch_up::lead`). An uncommitted entry is never refused for capacity: it was admitted,
+//! and the trims after it could not commit either. For the same reason, a replica that the quorum needs may overdraw a little.
 //!
 //! # Space is never promised twice
 //! A proposed entry cannot be withdrawn. If a quorum had no space for it, it would stay uncommitted, and block the truncation of the
@@ -30,9 +33,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_api::block::BlockError;
 use cairn_api::ids::ReplicaId;
 use cairn_api::units::{BLOCK_BYTES, ByteSize, Lba};
-use cairn_format::entry::EntryId;
+use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
 
 use super::{Group, STAGED_KEPT};
@@ -44,11 +48,21 @@ use crate::time::Timestamp;
 const KEEPS_UP_WITHIN: Duration = Duration::from_secs(1);
 /// Writes that wait for collection are refused after so long without any of them being taken.
 const COLLECTION_PATIENCE: Duration = Duration::from_secs(60);
+/// A follower without capacity that confirms nothing for so long cannot take its next entry.
+const STUCK_AFTER: Duration = Duration::from_secs(3);
+/// The blocks at the start of a range of zeros in which freed data is looked for.
+const ZEROS_LOOKED_AT: u64 = 4096;
 /// A replica that stays behind for so long is said to.
 const TOLD_AFTER: Duration = Duration::from_secs(5);
 /// Proposals whose places in the log are remembered; of a follower that is further behind the blocks under way are not known exactly, and
 /// it does not keep up.
 const SENT_MAX: usize = 4096;
+
+/// What a follower reports that has refused an entry or a state for capacity. Earlier releases take it for a full disk.
+const NO_CAPACITY: Room = Room {
+    free_blocks: u64::MAX,
+    room_blocks: 0,
+};
 
 #[derive(Debug)]
 struct Heard {
@@ -56,6 +70,8 @@ struct Heard {
     at: Timestamp,
     /// The last index that it has confirmed.
     matched: u64,
+    /// Since when it has been answering from there, behind and without capacity.
+    waits_since: Timestamp,
     behind: Option<Behind>,
 }
 
@@ -88,7 +104,13 @@ pub(super) struct Rooms {
 impl Rooms {
     /// A follower has said what room it has. Its log is known to match up to `matched`.
     pub(super) fn heard(&mut self, from: ReplicaId, room: Room, matched: u64, committed: u64, now: Timestamp) {
-        let behind = self.heard.get(&from).and_then(|heard| heard.behind);
+        let before: Option<&Heard> = self.heard.get(&from);
+        let is_waiting = |heard: &&Heard| heard.matched == matched && room == NO_CAPACITY && matched < committed;
+        let waits_since: Timestamp = before
+            .filter(is_waiting)
+            .filter(|heard| now.since(heard.at) < KEEPS_UP_WITHIN)
+            .map_or(now, |heard| heard.waits_since);
+        let behind = before.and_then(|heard| heard.behind);
         let behind = match behind {
             Some(behind) if matched < behind.target => Some(behind),
             _ => (matched < committed).then_some(Behind {
@@ -100,6 +122,7 @@ impl Rooms {
             room,
             at: now,
             matched,
+            waits_since,
             behind,
         };
         self.heard.insert(from, heard);
@@ -149,6 +172,25 @@ impl Rooms {
         (now.since(since) > KEEPS_UP_WITHIN).then_some(since)
     }
 
+    /// Whether a follower has said that the volume cannot grow.
+    pub(super) fn is_full(&self, replica: ReplicaId) -> bool {
+        self.heard
+            .get(&replica)
+            .is_some_and(|heard| heard.room.room_blocks == 0)
+    }
+
+    /// Whether it has also refused something for that reason.
+    pub(super) fn lacks_capacity(&self, replica: ReplicaId) -> bool {
+        self.heard.get(&replica).is_some_and(|heard| heard.room == NO_CAPACITY)
+    }
+
+    /// Whether a follower answers, but has long made no progress and has no capacity left for the volume.
+    pub(super) fn is_stuck(&self, replica: ReplicaId, now: Timestamp) -> bool {
+        self.heard.get(&replica).is_some_and(|heard| {
+            heard.at.since(heard.waits_since) >= STUCK_AFTER && now.since(heard.at) < KEEPS_UP_WITHIN
+        })
+    }
+
     /// The room of a follower that counts; `None` for one that is evicted, stays behind, or has not said anything yet.
     fn of(&self, replica: ReplicaId, now: Timestamp, away_after: Duration) -> Option<Room> {
         let heard = self.heard.get(&replica)?;
@@ -196,9 +238,17 @@ fn taken(refused: &mut Option<Refused>, blocks: u64) {
     refused.take_if(|refused| blocks >= refused.blocks);
 }
 
+/// Which of the ledger's accounts is exhausted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Shortage {
+    Capacity,
+    Segments,
+}
+
 /// What a replica cannot take for want of room on its disk.
 #[derive(Debug)]
 pub(super) struct Lack {
+    of: Shortage,
     blocks: u64,
     since: Timestamp,
     is_told: bool,
@@ -220,14 +270,15 @@ impl Group {
     }
 
     /// The disk has no room for so many blocks that the replica needs to keep up.
-    pub(super) fn lacks(&mut self, shared: &Shared, blocks: u64) {
+    pub(super) fn lacks(&mut self, shared: &Shared, of: Shortage, blocks: u64) {
         let since = shared.now;
         let lack = self.lack.get_or_insert(Lack {
+            of,
             blocks,
             since,
             is_told: false,
         });
-        lack.blocks = blocks;
+        (lack.of, lack.blocks) = (of, blocks);
     }
 
     /// It has.
@@ -276,7 +327,7 @@ impl Group {
         let away_after = shared.config.timing.election_timeout();
         self.membership.voters.iter().all(|member| {
             if member.replica == self.replica {
-                has_room(shared.share(self.is_external()))
+                has_room(self.space_credit(shared))
             } else {
                 let room = self.rooms.of(member.replica, shared.now, away_after);
                 room.is_none_or(&has_room)
@@ -284,67 +335,162 @@ impl Group {
         })
     }
 
+    /// Whether this replica's disk has, and enough of the others' for a quorum.
+    pub(super) fn quorum_has(&self, shared: &Shared, has_room: impl Fn(Room) -> bool) -> bool {
+        let away_after: Duration = shared.config.timing.election_timeout();
+        let rooms = self
+            .other_voters()
+            .filter_map(|voter| self.rooms.of(voter, shared.now, away_after));
+        has_room(self.space_credit(shared))
+            && rooms.filter(|room| has_room(*room)).count() >= self.membership.voters.len() / 2
+    }
+
+    /// What the group's leader may count on of this disk. The meta group does not share.
+    pub(super) fn space_credit(&self, shared: &Shared) -> Room {
+        let mut credit: Room = if self.is_external() {
+            shared.room(true)
+        } else {
+            shared.credit(self.spec.group)
+        };
+        if self.lack.as_ref().is_some_and(|lack| lack.of == Shortage::Capacity) && !self.is_leader() {
+            credit = NO_CAPACITY;
+        }
+        credit
+    }
+
     /// What to answer to a write of so many blocks if there is no room for it now; `None` if there is. What is missing if leaves
     /// are evicted that have to be looked at for that.
     pub(super) fn refuse_for_room(
         &mut self,
-        shared: &Shared,
+        shared: &mut Shared,
         lba: Lba,
         blocks: u64,
     ) -> Result<Option<GatewayResult>, Missing> {
-        let refusal = |is_final: bool| {
-            let no_space = GatewayResult::Failed(cairn_api::block::BlockError::NoSpace);
-            Ok(Some(if is_final { no_space } else { GatewayResult::Retry }))
-        };
-        let live = shared.segments.live_blocks();
         let is_short: bool = !self.all_have(shared, |room| room.room_blocks.min(room.free_blocks) >= blocks);
-        if is_short && !self.all_have(shared, |room| room.room_blocks >= blocks) {
-            let replaced = self.map.look(|map| map.replaceable_blocks(lba, blocks))?;
-            if replaced < blocks {
-                // What is kept for a replica that is behind goes first.
-                self.drop_mark();
-                // What followers have said may be older than what has made room.
-                let timing = &shared.config.timing;
-                let heard_again = timing.tick * timing.heartbeat_ticks * 3;
-                let wait = shared.config.limits.full_wait.max(heard_again);
-                return refusal(has_waited(&mut self.full, blocks, live, shared.now, wait));
-            }
-        } else {
+        if !is_short || self.all_have(shared, |room| room.room_blocks >= blocks) {
             taken(&mut self.full, blocks);
+        } else if self.map.look(|map| map.replaceable_blocks(lba, blocks))? < blocks {
+            return Ok(Some(self.refuse_growth(shared, blocks)));
         }
-        if is_short && !self.all_have(shared, |room| room.free_blocks >= blocks) {
-            return refusal(has_waited(
-                &mut self.crowded,
-                blocks,
-                live,
-                shared.now,
-                COLLECTION_PATIENCE,
-            ));
+        if is_short || self.waiting.is_any() {
+            return Ok(self.refuse_for_segments(shared, blocks));
         }
         taken(&mut self.crowded, blocks);
         Ok(None)
     }
 
+    /// The answer to a request that would grow the volume beyond a disk's capacity.
+    pub(super) fn refuse_growth(&mut self, shared: &Shared, blocks: u64) -> GatewayResult {
+        // What is kept for a replica that is behind goes first.
+        self.drop_mark();
+        // What followers have said may be older than what has made room.
+        let timing = &shared.config.timing;
+        let wait: Duration = shared
+            .config
+            .limits
+            .full_wait
+            .max(timing.tick * timing.heartbeat_ticks * 3);
+        refusal(has_waited(
+            &mut self.full,
+            blocks,
+            shared.segments.live_blocks(),
+            shared.now,
+            wait,
+        ))
+    }
+
+    /// The answer to a request that has to wait for garbage collection, if it has to.
+    pub(super) fn refuse_for_segments(&mut self, shared: &mut Shared, blocks: u64) -> Option<GatewayResult> {
+        if self.claim_free(shared, blocks) {
+            taken(&mut self.crowded, blocks);
+            return None;
+        }
+        let live: u64 = shared.segments.live_blocks();
+        Some(refusal(has_waited(
+            &mut self.crowded,
+            blocks,
+            live,
+            shared.now,
+            COLLECTION_PATIENCE,
+        )))
+    }
+
     /// Leaves away what the disk has no room for of the entries that a leader sends, and everything behind it. What the leader
     /// says of entries before them still counts: it is how a replica with a full disk learns that these are committed.
     pub(super) fn cut_to_what_fits(&mut self, shared: &mut Shared, wire: &mut RaftMessage) {
-        let mut room = shared.room(self.is_external()).free_blocks;
-        let log = &self.node.raft.raft_log;
-        let mut fits = |entry: &PeerEntry| {
-            let blocks = (entry.payload.len() as u64).div_ceil(BLOCK_BYTES);
-            let is_new = blocks > 0 && !log.match_term(entry.index.get(), entry.term.get());
-            let left = room.checked_sub(if is_new { blocks } else { 0 });
-            room = left.unwrap_or(0);
-            left.is_some()
-        };
-        let count = wire.entries.iter().take_while(|entry| fits(entry)).count();
-        if let Some(refused) = wire.entries.get(count) {
-            let blocks = (refused.payload.len() as u64).div_ceil(BLOCK_BYTES);
-            self.lacks(shared, blocks);
-            wire.entries.truncate(count);
-        } else if count > 0 {
-            self.lacks_nothing(shared);
+        if wire.entries.is_empty() {
+            return;
         }
+        let mut room: Room = shared.room(self.is_external());
+        if self.may_overdraw {
+            room.room_blocks = shared
+                .room_to_catch_up(self.spec.group, true)
+                .saturating_sub(shared.log.waiting_blocks());
+        }
+        for (place, entry) in wire.entries.iter().enumerate() {
+            if self.node.raft.raft_log.match_term(entry.index.get(), entry.term.get()) {
+                continue;
+            }
+            let blocks: u64 = (entry.payload.len() as u64).div_ceil(BLOCK_BYTES);
+            let growth: u64 = if entry.index <= wire.commit {
+                self.growth(shared, entry, room.room_blocks)
+            } else {
+                0
+            };
+            let (of, lacking): (Shortage, u64) = if growth > room.room_blocks {
+                (Shortage::Capacity, growth)
+            } else if blocks > room.free_blocks {
+                (Shortage::Segments, blocks)
+            } else {
+                room.room_blocks -= growth;
+                room.free_blocks -= blocks;
+                continue;
+            };
+            self.lacks(shared, of, lacking);
+            return wire.entries.truncate(place);
+        }
+        self.lacks_nothing(shared);
+    }
+
+    /// The capacity that an entry takes, in blocks. The map is consulted only if the worst case exceeds `room_blocks`.
+    fn growth(&self, shared: &mut Shared, entry: &PeerEntry, room_blocks: u64) -> u64 {
+        let blocks: u64 = entry.payload.len() as u64 / BLOCK_BYTES;
+        if (1..=room_blocks).contains(&blocks) {
+            return blocks;
+        }
+        let Ok(header) = EntryHeader::decode(&entry.header) else {
+            return 0;
+        };
+        let taken: u64 = if self.is_external() {
+            0
+        } else {
+            blocks + shared.charge_for(self.index_growth(&header))
+        };
+        if taken <= room_blocks {
+            return taken;
+        }
+        taken.saturating_sub(self.freed_by(shared, &header).unwrap_or(0))
+    }
+
+    /// Blocks that an entry frees at least. `None` while the leaves that tell are being read.
+    pub(super) fn freed_by(&self, shared: &mut Shared, header: &EntryHeader) -> Option<u64> {
+        let (lba, blocks): (Lba, u64) = match header {
+            EntryHeader::Write { lba, block_crcs, .. } => (*lba, block_crcs.len() as u64),
+            EntryHeader::Zero { lba, blocks, .. } => (*lba, ZEROS_LOOKED_AT.min(*blocks)),
+            _ => return Some(0),
+        };
+        let looked: Result<u64, Missing> = self.map.look(|map| map.replaceable_blocks(lba, blocks));
+        looked
+            .map_err(|missing| shared.load(self.spec.group, &self.map, missing))
+            .ok()
+    }
+}
+
+const fn refusal(is_final: bool) -> GatewayResult {
+    if is_final {
+        GatewayResult::Failed(BlockError::NoSpace)
+    } else {
+        GatewayResult::Retry
     }
 }
 

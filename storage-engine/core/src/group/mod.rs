@@ -9,6 +9,7 @@ mod apply;
 mod catch_up;
 mod changes;
 mod cut;
+mod demand;
 mod early_ack;
 mod external;
 mod flatten;
@@ -33,6 +34,7 @@ mod storage;
 mod swap;
 mod table;
 mod uncommitted;
+mod zeros;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -209,6 +211,10 @@ pub(crate) struct Group {
     lack: Option<free_space::Lack>,
     /// Writes that wait for collection.
     crowded: Option<free_space::Refused>,
+    waiting: demand::Waiting,
+    /// Its leader has said that the quorum needs it.
+    may_overdraw: bool,
+    zeros: zeros::Unapplied,
     heard: HeardStamp,
     started: Timestamp,
     /// The sequence of the frame that created it; above all others until that frame is composed.
@@ -367,6 +373,9 @@ impl Group {
             rooms: free_space::Rooms::default(),
             full: None,
             crowded: None,
+            waiting: demand::Waiting::default(),
+            may_overdraw: false,
+            zeros: zeros::Unapplied::default(),
             lack: None,
             heard: HeardStamp::default(),
             started: shared.now,
@@ -533,6 +542,7 @@ impl Group {
                 stamp_ns
             };
             self.heard = HeardStamp { term, stamp_ns: latest };
+            self.hear_demand(shared, &wire);
         }
     }
 
@@ -705,7 +715,7 @@ impl Group {
             let payload: Bytes = staged.map(|(_, payload)| std::mem::take(payload)).unwrap_or_default();
             if !payload.is_empty() {
                 shared.log.unreserve(&payload);
-                shared.writers.wrote(self.spec.group, shared.now);
+                shared.ledger.writers.wrote(self.spec.group, shared.now);
             }
             let header = members::header_of(&entry).clone();
             self.load_ahead(shared, &header);
@@ -810,6 +820,7 @@ impl Group {
             self.holder_at = None;
             self.measured_to = self.node.store().last();
             self.rooms.clear();
+            self.zeros = zeros::Unapplied::default();
             self.feeding.begin();
             self.succession = leader_transfer::Succession::default();
         }
@@ -861,9 +872,12 @@ impl Group {
             return;
         };
         match wire.kind {
-            RaftKind::Append | RaftKind::Heartbeat => wire.stamp_ns = shared.now.as_nanos(),
+            RaftKind::Append | RaftKind::Heartbeat => {
+                wire.stamp_ns = shared.now.as_nanos();
+                self.tell_demand(shared, &mut wire);
+            }
             RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
-                let room = shared.share(self.is_external());
+                let room: Room = self.space_credit(shared);
                 (wire.free_blocks, wire.room_blocks) = (room.free_blocks, room.room_blocks);
                 leader_transfer::tell(shared, &mut wire);
                 if self.heard.term == wire.term.get() {

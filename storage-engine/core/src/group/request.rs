@@ -202,6 +202,9 @@ impl Group {
         if shared.is_log_full(self.spec.group) {
             return shared.reply(self.spec.group, origin, GatewayResult::Retry);
         }
+        if let Some(refusal) = self.refuse_zeros(shared, header) {
+            return shared.reply(self.spec.group, origin, refusal);
+        }
         self.holder_heard = shared.now;
         self.propose(shared, origin, header, payload);
     }

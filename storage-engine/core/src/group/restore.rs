@@ -171,7 +171,7 @@ impl Group {
         if !self.all_have(shared, |room| room.room_blocks >= blocks) {
             return Ok(Some(GatewayResult::Failed(BlockError::NoSpace)));
         }
-        if !self.all_have(shared, |room| room.free_blocks >= blocks)
+        if !self.claim_free(shared, blocks)
             || !needed
                 .into_iter()
                 .all(|piece| self.append(shared, &self.header_for(&piece), piece.data))

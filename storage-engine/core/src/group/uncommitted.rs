@@ -122,7 +122,7 @@ impl Group {
         };
         let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
         let (space, geometry) = (&shared.config.limits.space, &shared.config.geometry);
-        let held_max = if log.free_segments_count() > space.free_segments_low(geometry) {
+        let held_max = if log.free_segments_count() > shared.ledger.low() {
             space.window_segments_max(geometry)
         } else {
             HELD_SEGMENTS_MAX
@@ -287,8 +287,6 @@ impl Group {
             let outboxes = self.outboxes.values_mut();
             outboxes.for_each(|outbox| outbox.relocate(index, old, new));
         }
-        // Writers that wait for room begin no segment, and without one no checkpoint would be due.
-        let low = shared.config.limits.space.free_segments_low(&shared.config.geometry);
-        shared.wants_checkpoint |= shared.log.free_segments_count() <= low;
+        shared.wants_checkpoint |= shared.log.free_segments_count() <= shared.ledger.low();
     }
 }

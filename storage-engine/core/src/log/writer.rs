@@ -28,9 +28,6 @@ use crate::mutation::{Seeded, mutated};
 /// opens the log, and without it could not even be read.
 const OPENING_BLOCKS: u64 = 256;
 
-/// Free segments that only the log itself may take.
-const HOT_SEGMENTS_MIN: usize = 1;
-
 /// A record that waits, ready to be encoded.
 #[derive(Debug)]
 struct Queued {
@@ -84,6 +81,8 @@ pub struct LogWriter {
     open: Option<OpenSegment>,
     free: FreeSegments,
     reserve_segments: usize,
+    /// The part of the reserve that no payload at all may take.
+    inner_segments: usize,
     next_sequence: u64,
     chain: u64,
     incarnation: u64,
@@ -134,6 +133,7 @@ impl LogWriter {
             open: tail.open,
             free: tail.free,
             reserve_segments: reserve_segments(&geometry),
+            inner_segments: reserve_segments(&geometry) / 2,
             next_sequence: tail.next_sequence,
             chain: tail.chain,
             incarnation: tail.incarnation,
@@ -281,7 +281,12 @@ impl LogWriter {
 
     /// The same for what may take half of the reserve.
     pub fn free_blocks_in_reserve(&self) -> u64 {
-        self.free_blocks_beyond(self.reserve_segments / 2)
+        self.free_blocks_beyond(self.inner_segments)
+    }
+
+    /// Sets the free segments that payload leaves, and those that what may use the reserve leaves.
+    pub(crate) const fn set_floors(&mut self, reserve_segments: usize, inner_segments: usize) {
+        (self.reserve_segments, self.inner_segments) = (reserve_segments, inner_segments);
     }
 
     fn free_blocks_beyond(&self, reserve: usize) -> u64 {
@@ -363,10 +368,10 @@ impl LogWriter {
         .collect()
     }
 
-    /// Takes a free segment for what is not part of the log, if one is left beside what the log itself needs. Gives
+    /// Takes a free segment for what is not part of the log, if more than `floor` are free. Gives
     /// the block of its header, too.
-    pub fn take_segment(&mut self, head: HeadKind) -> Option<(SegmentEpoch, Bytes)> {
-        if self.free.len() <= HOT_SEGMENTS_MIN {
+    pub fn take_segment(&mut self, head: HeadKind, floor: usize) -> Option<(SegmentEpoch, Bytes)> {
+        if self.free.len() <= floor {
             return None;
         }
         let taken = self.free.take_last()?;

@@ -24,7 +24,6 @@ use cairn_api::ids::{GroupId, LogIndex};
 use cairn_format::peer::{RaftKind, RaftMessage};
 
 use super::Running;
-use crate::capacity::needed_segments;
 use crate::event::{GroupStatus, Member, Report, Role};
 use crate::log::{Record, Ticket};
 use crate::time::Timestamp;
@@ -111,7 +110,7 @@ impl Running {
         let Some(lost) = self.lost.values().find(|lost| shared.now.since(lost.since) >= PATIENCE) else {
             return;
         };
-        if shared.log.free_segments_count() <= needed_segments(&shared.config.geometry) || shared.pager.holds_back() {
+        if shared.is_pressed() || shared.pager.holds_back() {
             shared.report(Report::DiskFailed(format!(
                 "{}. No majority of other replicas is known to have that volume, and the disk cannot go on without overwriting \
                  this one. Stop the engine, save the volume with `cairn disk export`, start the engine and delete the volume",

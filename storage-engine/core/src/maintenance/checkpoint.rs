@@ -46,6 +46,8 @@
 //! A state that is still being received is not part of a checkpoint. The log is retained from that transfer's first record, and
 //! recovery replays it.
 
+mod funds;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -57,9 +59,9 @@ use cairn_format::chunk::{self, CHUNK_HEAD_BYTES, ChunkInfo, ChunkKind, chunk_bl
 use cairn_format::segment::HeadKind;
 use cairn_format::table::{LeafPlace, PagePlace, Table};
 
-use crate::capacity::{needed_segments, reserve_segments};
+use crate::capacity::LOG_SEGMENTS_MIN;
 use crate::disk::Shared;
-use crate::disk::space::head::{ChunkPlace, Head};
+use crate::disk::space::head::{AppendPlace, ChunkPlace, Head};
 use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Role;
 use crate::event::{CheckpointReport, Effect, IoId, Report};
@@ -67,9 +69,8 @@ use crate::group::Group;
 use crate::map::{BlockMap, LeafId, Missing};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
+use funds::{BODY_BYTES_MAX, Funds};
 
-/// The longest body of a chunk: a write of a quarter of a MiB is not felt by who writes beside it.
-const BODY_BYTES_MAX: usize = (256 << 10) - CHUNK_HEAD_BYTES;
 /// An index segment of whose bytes less than one in so many is used is emptied by the next checkpoint.
 const SPARSE_PART: u64 = 4;
 /// Leaves that are to be in memory before their pages are written: more than a chunk has of those that are hardly filled.
@@ -79,6 +80,8 @@ const PAUSE_SEGMENTS: u64 = 1;
 /// The shortest time between checkpoints that are made only to put volumes in order: one writes up to 12 KiB for each block that was written
 /// since the last.
 const ORDER_PAUSE: Duration = Duration::from_secs(60);
+/// How long after the last checkpoint a blocked write causes another, although that is not known to free anything.
+const INDEX_PAUSE: Duration = Duration::from_secs(1);
 
 /// What is being written.
 enum Stage {
@@ -127,6 +130,10 @@ pub(crate) struct Checkpoints {
     /// The log's window was so long when the last one was begun, in segments ever begun.
     begun_at: u64,
     is_wanted: bool,
+    funds: Funds,
+    /// The last chunk found no free segment.
+    is_starved: bool,
+    next_for_index: Timestamp,
     /// Not before then is there another to put volumes in order.
     next_for_order: Timestamp,
     /// The next one to put volumes in order waits until so many segments were begun.
@@ -149,6 +156,9 @@ impl Checkpoints {
             under: None,
             begun_at: 0,
             is_wanted: false,
+            funds: Funds::NEW,
+            is_starved: false,
+            next_for_index: Timestamp::from_nanos(0),
             next_for_order: Timestamp::from_nanos(0),
             order_waits_for: None,
         }
@@ -170,7 +180,7 @@ impl Checkpoints {
             && self.under.is_none()
             && shared.log.is_open()
             && (is_due_for_damage(shared, replicas.groups)
-                || self.is_due(shared)
+                || self.is_due(shared, replicas.groups)
                 || self.is_due_for_order(shared, replicas.groups))
         {
             self.begin(shared, replicas);
@@ -178,9 +188,14 @@ impl Checkpoints {
         if self.under.as_ref().is_some_and(|under| under.io.is_none()) {
             self.write(shared, replicas.groups);
         }
+        self.funds.set_aside(shared, &self.head);
     }
 
-    fn is_due(&self, shared: &Shared) -> bool {
+    pub(crate) const fn is_starved(&self) -> bool {
+        self.is_starved
+    }
+
+    fn is_due(&self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
         let window_max = shared.config.limits.space.window_segments_max(&shared.config.geometry);
         let window = shared.log.window_len();
         let is_pausing = shared.log.segments_begun() < self.begun_at + PAUSE_SEGMENTS;
@@ -191,17 +206,19 @@ impl Checkpoints {
         {
             return true;
         }
-        let geometry = &shared.config.geometry;
         let free = shared.log.free_segments_count();
-        if free > shared.config.limits.space.free_segments_low(geometry) {
+        if free > shared.ledger.low() {
             return false;
         }
-        let beyond = free.saturating_sub(needed_segments(geometry));
+        let beyond = free.saturating_sub(shared.ledger.needed());
         if shared.segments.without_life_count() > beyond && self.lifeless(shared).len() > beyond {
             return true;
         }
         // Cutting the log frees nothing at once: it makes more segments that may be emptied.
-        beyond == 0 && window > 2 && !is_pausing
+        let cuts_any = || choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal > 0);
+        // Garbage in index segments is counted nowhere, and only a checkpoint collects it.
+        let is_last_resort = || shared.now >= self.next_for_index && shared.is_first_waiter_blocked();
+        beyond == 0 && ((window > 2 && cuts_any()) || is_last_resort())
     }
 
     /// Whether blocks would leave the log that are to be put in order. Sees to it that they will.
@@ -220,8 +237,7 @@ impl Checkpoints {
             shared.disorder.is_held_by_log = frees_any;
             return frees_any;
         }
-        let low = shared.config.limits.space.free_segments_low(&shared.config.geometry);
-        if shared.now >= self.next_for_order && log.free_segments_count() > low {
+        if shared.now >= self.next_for_order && log.free_segments_count() > shared.ledger.low() {
             self.next_for_order = shared.now.after(ORDER_PAUSE);
             self.order_waits_for = Some(log.segments_begun() + 1);
             log.end_segment();
@@ -250,7 +266,8 @@ impl Checkpoints {
             ..Table::default()
         };
         let mut pending = VecDeque::new();
-        let sparse = self.sparse(shared, replicas.groups);
+        let sparse: Vec<(u64, u32)> = self.sparse(shared, replicas.groups);
+        let sparse: BTreeSet<u32> = self.funds.begin(shared, &self.head, sparse);
         let geometry = shared.config.geometry;
         let is_sparse = |page: PagePlace| {
             let segment = geometry.segment_of(page.block * BLOCK_BYTES);
@@ -272,6 +289,11 @@ impl Checkpoints {
                 table.leaves.push(LeafPlace { key, page });
             }
         }
+        debug_assert_eq!(
+            table.leaves.len(),
+            shared.pager.index().leaves,
+            "the ledger knows every leaf"
+        );
         let mut unused: BTreeSet<u32> = self.lifeless(shared).into_iter().collect();
         let pages = pending.len() as u64;
         let mut free: BTreeSet<u32> = shared.log.free_segments().collect();
@@ -299,8 +321,8 @@ impl Checkpoints {
         });
     }
 
-    /// The index segments of which so little is still used that the pages in them are written anew.
-    fn sparse(&self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> BTreeSet<u32> {
+    /// The index segments that are worth emptying: the bytes still used in each, and its number.
+    fn sparse(&self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Vec<(u64, u32)> {
         let geometry = shared.config.geometry;
         let mut used: BTreeMap<u32, u64> = BTreeMap::new();
         for page in groups.values().flat_map(|group| group.map().pages()) {
@@ -310,7 +332,7 @@ impl Checkpoints {
         }
         let is_sparse = |(segment, bytes): (u32, u64)| {
             let is_head = self.head.segment() == Some(segment);
-            (!is_head && bytes < geometry.segment_size / SPARSE_PART).then_some(segment)
+            (!is_head && bytes < geometry.segment_size / SPARSE_PART).then_some((bytes, segment))
         };
         used.into_iter().filter_map(is_sparse).collect()
     }
@@ -332,6 +354,7 @@ impl Checkpoints {
                     .extend(unused_index(shared, &under.table, self.head.segment()));
                 under.table.free = ranges(under.free.union(&under.unused).copied());
                 let body = under.table.encode();
+                self.funds.table_encoded(body.len(), under.table.leaves.len());
                 under.stage = Stage::Table { body, at: 0 };
             } else {
                 return self.write_pages(shared, groups);
@@ -356,12 +379,14 @@ impl Checkpoints {
             return;
         }
         // The place is taken before the pages are: what was taken from a map must be written.
-        let Some(mut place) = self
-            .head
-            .place(chunk_blocks(BODY_BYTES_MAX), &mut shared.log, &mut shared.segments)
-        else {
-            return;
-        };
+        let place: Option<AppendPlace> = self.head.place(
+            chunk_blocks(BODY_BYTES_MAX),
+            LOG_SEGMENTS_MIN,
+            &mut shared.log,
+            &mut shared.segments,
+        );
+        self.is_starved = place.is_none();
+        let Some(mut place) = place else { return };
         let mut body = BytesMut::with_capacity(BODY_BYTES_MAX);
         let mut page = BytesMut::new();
         while let Some(leaf) = under.pending.front().copied() {
@@ -401,6 +426,7 @@ impl Checkpoints {
             under.table.leaves[leaf].page = page_place;
             body.extend_from_slice(&page);
         }
+        self.funds.spend(body.len());
         let blocks = chunk_blocks(body.len());
         under.bytes += u64::from(blocks) * BLOCK_BYTES;
         self.head.give_back(place.block + u64::from(blocks));
@@ -421,9 +447,12 @@ impl Checkpoints {
     fn write_table(&mut self, shared: &mut Shared, piece: &Bytes, end: usize) {
         let Some(under) = &mut self.under else { return };
         let blocks = chunk_blocks(piece.len());
-        let Some(place) = self.head.place(blocks, &mut shared.log, &mut shared.segments) else {
-            return;
-        };
+        let place: Option<AppendPlace> =
+            self.head
+                .place(blocks, LOG_SEGMENTS_MIN, &mut shared.log, &mut shared.segments);
+        self.is_starved = place.is_none();
+        let Some(place) = place else { return };
+        self.funds.spend(piece.len());
         let previous = under.last_chunk();
         let info = ChunkInfo {
             disk: shared.config.disk,
@@ -486,6 +515,7 @@ impl Checkpoints {
     /// The checkpoint is durable: what only the one before named may go.
     fn install(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, under: PendingCheckpoint) {
         self.generation = under.generation;
+        self.next_for_index = shared.now.after(INDEX_PAUSE);
         let cut = shared.log.begin_at(under.begins);
         let sequence = shared.log.next_sequence();
         shared.segments.cut_off(&cut, sequence);
@@ -514,7 +544,11 @@ impl Checkpoints {
             shared.pager.weigh(group.map_mut());
         }
         self.chunks = under.chunks;
-        for segment in &under.unused {
+        // A map that was discarded after the table was made still has its old pages read. The next checkpoint frees their segments.
+        for segment in under
+            .unused
+            .difference(&shared.discarded.segments(&shared.config.geometry))
+        {
             shared.retire_segment(*segment);
         }
         let report = CheckpointReport {
@@ -532,9 +566,7 @@ fn is_due_for_damage(shared: &mut Shared, groups: &BTreeMap<GroupId, Group>) -> 
     let Some(damaged) = shared.damaged_frame.map(|first| shared.log.ordinal_of(first)) else {
         return false;
     };
-    if damaged + 1 == shared.log.window_len()
-        && shared.log.free_segments_count() >= reserve_segments(&shared.config.geometry)
-    {
+    if damaged + 1 == shared.log.window_len() && shared.log.free_segments_count() >= shared.ledger.reserve() {
         shared.log.end_segment();
     }
     choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal > damaged)
@@ -557,7 +589,7 @@ fn choose_beginning(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Optio
     }
     let geometry = &shared.config.geometry;
     // Writers wait, or are about to: nothing is kept for who is behind.
-    let is_pressing = log.free_segments_count() <= needed_segments(geometry);
+    let is_pressing: bool = shared.is_pressed();
     let is_for_order = shared.disorder.is_held_by_log && !is_pressing && shared.damaged_frame.is_none();
     let kept = match (is_pressing, is_for_order) {
         (true, _) => 1,

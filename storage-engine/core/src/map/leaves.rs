@@ -56,7 +56,9 @@ impl Kept {
         if std::mem::take(&mut self.is_pending) {
             marks.keep_aside(id, leaf.clone());
         }
-        if self.page.take().is_some() {
+        if let Some(page) = self.page.take() {
+            marks.index.clean_bytes -= usize::from(page.bytes);
+            marks.index.dirty_bytes += leaf.page_bytes_max();
             marks.clean_bytes -= leaf.memory_bytes();
         }
         self.is_changed = true;
@@ -169,20 +171,19 @@ impl Leaves {
     /// If it is evicted.
     pub(super) fn change<R>(&mut self, id: LeafId, marks: &mut Marks, change: impl FnOnce(&mut Leaf) -> R) -> R {
         let kept = self.kept.entry(id.number).or_insert_with(|| {
-            marks.came(Leaf::new().memory_bytes());
+            marks.count_dirty(&Leaf::new());
             Kept::new(Leaf::new())
         });
         let leaf = kept.touch(id, marks);
-        let before = leaf.memory_bytes();
+        marks.uncount_dirty(leaf);
         let result = change(leaf);
-        marks.went(before);
-        marks.came(leaf.memory_bytes());
+        marks.count_dirty(leaf);
         result
     }
 
     /// Puts a leaf where there is none.
     pub(super) fn put(&mut self, number: u64, leaf: Leaf, marks: &mut Marks) {
-        marks.came(leaf.memory_bytes());
+        marks.count_dirty(&leaf);
         let before = self.kept.insert(number, Kept::new(leaf));
         assert!(before.is_none(), "leaf {number} is there already");
     }
@@ -194,13 +195,15 @@ impl Leaves {
     pub(super) fn take(&mut self, id: LeafId, marks: &mut Marks) -> Option<Leaf> {
         self.kept.get_mut(&id.number)?.touch(id, marks);
         let leaf = self.kept.remove(&id.number)?.leaf?;
-        marks.went(leaf.memory_bytes());
+        marks.uncount_dirty(&leaf);
         Some(leaf)
     }
 
     /// One that a checkpoint has, and that need not be here.
     pub(super) fn put_evicted(&mut self, number: u64, page: PagePlace, marks: &mut Marks) {
         marks.evicted += 1;
+        marks.index.leaves += 1;
+        marks.index.clean_bytes += usize::from(page.bytes);
         let kept = Kept {
             leaf: None,
             page: Some(page),
@@ -280,7 +283,11 @@ impl Leaves {
         else {
             return false;
         };
-        if let (None, Some(leaf)) = (kept.page.replace(page), &kept.leaf) {
+        marks.index.clean_bytes += usize::from(page.bytes);
+        if let Some(old) = kept.page.replace(page) {
+            marks.index.clean_bytes -= usize::from(old.bytes);
+        } else if let Some(leaf) = &kept.leaf {
+            marks.index.dirty_bytes -= leaf.page_bytes_max();
             marks.clean_bytes += leaf.memory_bytes();
         }
         kept.leaf.is_some() && !std::mem::replace(&mut kept.is_queued, true)

@@ -37,6 +37,7 @@ mod chain;
 mod changed;
 mod digest;
 mod fill;
+mod index_size;
 mod layer;
 mod leaf;
 mod leaves;
@@ -59,6 +60,7 @@ use cairn_api::units::Lba;
 
 pub(crate) use self::absent::Missing;
 pub use self::changed::{Change, ChangeKind, ChangedRows};
+pub(crate) use self::index_size::IndexSize;
 pub use self::layer::{LeafId, Owner};
 pub use self::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
 pub(crate) use self::leaves::Eviction;

@@ -24,7 +24,7 @@ use super::layer::{LeafId, Owner};
 use super::leaf::{Content, LEAF_SLOTS, Leaf};
 use super::leaves::Eviction;
 use super::volume::{BaseState, leaves_of};
-use super::{BlockMap, DiskBlock, DiskRun};
+use super::{BlockMap, DiskBlock, DiskRun, IndexSize};
 use crate::mutation::mutated;
 
 /// Marks of one map.
@@ -40,6 +40,7 @@ pub(super) struct Marks {
     pub(super) clean_bytes: usize,
     /// Leaves that are evicted.
     pub(super) evicted: usize,
+    pub(super) index: IndexSize,
     /// What the pager was last told.
     told: Weight,
 }
@@ -51,6 +52,7 @@ pub(crate) struct Weight {
     pub(crate) bytes: usize,
     /// Those of them that may be evicted.
     pub(crate) clean: usize,
+    pub(crate) index: IndexSize,
 }
 
 /// What the leaves of a map took before, and take now.
@@ -65,6 +67,20 @@ impl Marks {
     pub(super) fn keep_aside(&mut self, id: LeafId, leaf: Leaf) {
         self.came(leaf.memory_bytes());
         self.aside.insert(id, leaf);
+    }
+
+    /// A dirty leaf is added to the map, or has just changed.
+    pub(super) fn count_dirty(&mut self, leaf: &Leaf) {
+        self.came(leaf.memory_bytes());
+        self.index.leaves += 1;
+        self.index.dirty_bytes += leaf.page_bytes_max();
+    }
+
+    /// A dirty leaf is removed from the map, or is about to change.
+    pub(super) fn uncount_dirty(&mut self, leaf: &Leaf) {
+        self.went(leaf.memory_bytes());
+        self.index.leaves -= 1;
+        self.index.dirty_bytes -= leaf.page_bytes_max();
     }
 
     /// So many bytes are in memory more.
@@ -212,6 +228,7 @@ impl BlockMap {
         let now = Weight {
             bytes: self.marks.bytes,
             clean: self.marks.clean_bytes,
+            index: self.marks.index,
         };
         let before = std::mem::replace(&mut self.marks.told, now);
         WeightChange { before, now }

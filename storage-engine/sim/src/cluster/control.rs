@@ -8,7 +8,7 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_core::event::{
-    Command, CommandError, CommandId, CommandReply, DeviceId, Event, GroupSpec, GroupStatus, Member, Role,
+    Command, CommandError, CommandId, CommandReply, DeviceId, Event, GroupSpec, GroupStatus, Member, Role, SpaceStatus,
 };
 use cairn_core::map::MapRun;
 use cairn_format::peer::{GatewayOp, GatewayRequest, PeerMessage};
@@ -331,12 +331,20 @@ impl Cluster {
         let is_short = |(node, state): (usize, GroupStatus)| {
             let own = state.space.stored();
             match self.command(node, Command::Space) {
-                Ok(CommandReply::Space(space)) => space.live_blocks + needed > space.capacity_blocks + own,
+                Ok(CommandReply::Space(space)) => space.used_blocks() + needed > space.capacity_blocks + own,
                 _ => false,
             }
             .then_some(node)
         };
         states.into_iter().filter_map(is_short).collect()
+    }
+
+    /// What a running node's disk is used for.
+    pub fn space_of(&mut self, node: usize) -> SpaceStatus {
+        match self.command(node, Command::Space) {
+            Ok(CommandReply::Space(space)) => space,
+            other => panic!("node {node} does not report its space: {other:?}"),
+        }
     }
 
     /// What the disks' space is used for.

@@ -381,6 +381,10 @@ impl Cluster {
             node.disk.was_harmed || !core.has_damaged_log(),
             "[disk] node {number} finds a damaged header on a disk that nothing was done to"
         );
+        assert!(
+            !core.is_checkpoint_starved(),
+            "[ledger] a checkpoint of node {number} finds no free segment"
+        );
         // A run has no planner that would rebuild one replica: it replaces the disk.
         if let Some(why) = core.lost_replica().filter(|_| self.takes_notice).map(str::to_owned) {
             return self.on_disk_failed(number, why);

@@ -22,6 +22,10 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with = "scenario")]
     pub(crate) control_plane: bool,
 
+    /// Run on used, unevenly and nearly filled disks, where garbage collection never rests.
+    #[arg(long, conflicts_with_all = ["scenario", "control_plane"])]
+    pub(crate) aged: bool,
+
     /// How many seeds; 100 unless a time is given.
     #[arg(long)]
     pub(crate) seeds: Option<u64>,
@@ -60,7 +64,7 @@ pub(crate) struct Arguments {
 
     /// Test the checks: give every core one seeded fault after the other, and ask that each is caught within so many seeds.
     #[cfg(feature = "mutations")]
-    #[arg(long, value_name = "SEEDS", num_args = 0..=1, default_missing_value = "300")]
+    #[arg(long, value_name = "SEEDS", num_args = 0..=1, default_missing_value = "300", conflicts_with = "aged")]
     pub(crate) mutants: Option<u64>,
 
     /// With --mutants: begin with the seed that caught each fault before, so that most of the hunting is spared.
@@ -70,7 +74,7 @@ pub(crate) struct Arguments {
 
     /// Only this seeded fault; with --seed, in that run.
     #[cfg(feature = "mutations")]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", conflicts_with = "aged")]
     pub(crate) mutant: Option<String>,
 
     /// Print what happens in the seed or scenario.

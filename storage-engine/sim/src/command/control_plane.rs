@@ -1,13 +1,9 @@
 //! `--control-plane`: runs seeds with the real catalogue and planner, and the mutation tests of those.
 
-use std::time::Instant;
-
 use anyhow::Result;
 #[cfg(feature = "mutations")]
 use cairn_catalogue::mutation::{Mutation, SEEDED};
-use cairn_sim::campaign::{Failure, Plan, each_seed};
-use cairn_sim::control_plane::{Counts, run};
-use serde::Serialize;
+use cairn_sim::control_plane::run;
 
 use crate::args::Arguments;
 
@@ -32,57 +28,13 @@ const MUTANTS: [(Mutation, u64); 16] = [
     (Mutation::ReturnedUnheard, 6),
 ];
 
-#[derive(Default, Serialize)]
-struct Summary {
-    seeds: u64,
-    failures: Vec<Failure>,
-    counts: Counts,
-}
-
 /// Does what was asked for; false if something was violated.
 pub(crate) fn act(arguments: &Arguments) -> Result<bool> {
     #[cfg(feature = "mutations")]
     if arguments.mutants.is_some() || arguments.mutant.is_some() {
         return hunt(arguments);
     }
-    let plan: Plan = arguments.seed.map_or_else(
-        || arguments.plan(),
-        |start| Plan {
-            start,
-            seeds: 1,
-            ..arguments.plan()
-        },
-    );
-    let (began, mut summary) = (Instant::now(), Summary::default());
-    let run_seed = |seed: u64| (seed, run(seed, arguments.trace));
-    each_seed(&plan, run_seed, |(seed, outcome), _| {
-        summary.seeds += 1;
-        match outcome {
-            Ok(counts) => counts
-                .into_iter()
-                .for_each(|(what, count)| *summary.counts.entry(what).or_default() += count),
-            Err(violation) => {
-                println!("seed {seed} fails at {}: {}", violation.place, violation.message);
-                println!("  cargo xtask sim --control-plane --seed {seed} --trace");
-                summary.failures.push(Failure { seed, violation });
-            }
-        }
-        if summary.seeds.is_multiple_of(100) {
-            println!("{} seeds so far", summary.seeds);
-        }
-        summary.failures.len()
-    });
-    for (what, count) in &summary.counts {
-        println!("{count:>9}  {what}");
-    }
-    println!(
-        "{} seeds, {} s: {} failed",
-        summary.seeds,
-        began.elapsed().as_secs(),
-        summary.failures.len()
-    );
-    arguments.write_json(&summary)?;
-    Ok(summary.failures.is_empty())
+    crate::counted::seeds(arguments, "--control-plane", run)
 }
 
 /// Looks for a seed that fails with each mistake, and holds without it.

@@ -4,6 +4,7 @@
 
 mod args;
 mod control_plane;
+mod counted;
 #[cfg(feature = "mutations")]
 mod known;
 #[cfg(feature = "mutations")]
@@ -36,6 +37,9 @@ fn main() -> ExitCode {
 
 /// Does what was asked for; false if something was violated.
 fn act(arguments: &Arguments) -> Result<bool> {
+    if arguments.aged {
+        return counted::seeds(arguments, "--aged", cairn_sim::aged::run);
+    }
     if arguments.control_plane {
         return control_plane::act(arguments);
     }

@@ -33,7 +33,7 @@ use cairn_history::rng::Rng;
 
 use self::engine::Engine;
 use self::events::{Drain, Sequel};
-use crate::check::{Violation, catching};
+use crate::check::{Counts, Violation, catching};
 use crate::cluster::{Cluster, Notice, Setup, disk_id, node_id};
 use crate::workload::Workload;
 
@@ -47,9 +47,6 @@ const EVENTS: usize = 16;
 /// Runs that end in a disaster, in percent, and the events before it: such a run costs about as much as another.
 const DISASTERS: u64 = 40;
 const EVENTS_BEFORE_DISASTER: usize = 5;
-
-/// How often each thing has happened.
-pub type Counts = BTreeMap<String, u64>;
 
 /// A machine beside its core.
 #[derive(Default)]

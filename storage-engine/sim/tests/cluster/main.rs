@@ -31,6 +31,7 @@ mod guards;
 mod hung;
 mod io;
 mod lease;
+mod ledger;
 mod limits;
 mod members;
 mod order;

@@ -73,8 +73,14 @@ impl Head {
         }
     }
 
-    /// A place for so many blocks; `None` while no segment can be taken.
-    pub(crate) fn place(&mut self, blocks: u32, log: &mut LogWriter, segments: &mut Segments) -> Option<AppendPlace> {
+    /// A place for so many blocks; `None` if that needs a segment, and no more than `floor` are free.
+    pub(crate) fn place(
+        &mut self,
+        blocks: u32,
+        floor: usize,
+        log: &mut LogWriter,
+        segments: &mut Segments,
+    ) -> Option<AppendPlace> {
         let blocks = u64::from(blocks);
         if let Some(open) = &mut self.open
             && open.next_block + blocks <= segments.blocks_of(open.segment).end
@@ -88,7 +94,7 @@ impl Head {
                 header: None,
             });
         }
-        let (taken, header) = log.take_segment(self.kind)?;
+        let (taken, header) = log.take_segment(self.kind, floor)?;
         let role = match self.kind {
             HeadKind::Index => Role::Index,
             HeadKind::Cold => Role::Cold,

@@ -4,8 +4,10 @@
 pub(crate) mod anchors;
 pub(crate) mod discarded;
 pub(crate) mod head;
+pub(crate) mod ledger;
 pub(crate) mod retired;
 pub(crate) mod segments;
 pub(crate) mod status;
 pub(crate) mod stretch;
+pub(crate) mod waiters;
 pub(crate) mod writers;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::segments::Role;
-use crate::capacity::{capacity_blocks, reserve_segments};
+use crate::capacity::capacity_blocks;
 use crate::disk::Shared;
 use crate::event::{Report, SpaceStatus};
 use crate::time::Timestamp;
@@ -39,8 +39,10 @@ impl Shared {
         let mut status = SpaceStatus {
             segment_bytes: geometry.segment_size,
             segments: geometry.segment_count,
-            reserve: u32::try_from(reserve_segments(geometry)).unwrap_or(u32::MAX),
+            reserve: u32::try_from(self.ledger.reserve()).unwrap_or(u32::MAX),
             live_blocks: self.segments.live_blocks(),
+            charged_blocks: self.charged_blocks(),
+            transfer_blocks: self.ledger.transfer_blocks,
             capacity_blocks: capacity_blocks(geometry),
             free_blocks: self.log.free_blocks(),
             starved: u32::try_from(self.starved.len()).unwrap_or(u32::MAX),

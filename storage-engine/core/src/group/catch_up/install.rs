@@ -64,6 +64,8 @@ impl Group {
         let receiver = self.restoring.take().expect("a state was received");
         let state = receiver.offer.state;
         assert_eq!(state.index, LogIndex(index), "raft-rs restores what was received");
+        // Earlier releases replay those moves differently, so they should leave the log soon.
+        shared.wants_checkpoint |= receiver.staging.has_moves;
         let map = receiver.staging.finish(&state, &self.map);
         let mut map = map.expect("what was received is whole");
         // What was kept is in both.
@@ -75,6 +77,7 @@ impl Group {
         self.reads.completeness = Completeness::after_installation();
         self.early_acks.applied(index);
         self.staging_since = None;
+        shared.ledger.reserve_transfer(self.spec.group, 0);
         self.membership = membership_of(&state);
         self.members_changed = true;
         (self.epoch, self.holder) = (state.epoch, state.holder);

@@ -1,4 +1,8 @@
 //! The leader's side of state transfer: creates and drops the mark, sends offers, and times out unreachable receivers.
+//!
+//! A follower whose disk has no capacity for the next entry is offered a state too, because the volume may have shrunk since. For the
+//! same reason, offers to such a follower do not keep the mark: unless it pulls, the mark lapses, and the next one has the volume's new
+//! size.
 
 use std::collections::BTreeMap;
 
@@ -48,12 +52,12 @@ impl Group {
         if wanted.is_empty() || !self.is_leader() {
             return;
         }
-        self.leading.needed = shared.now;
         // Made before a learner came it is of no use to it; whoever uses it comes first.
         let is_of_use = |state: &VolumeState| wanted.iter().all(|replica| state.has_member(*replica));
         if !self.marked_state().is_some_and(is_of_use) && !self.is_mark_used(shared) {
             self.drop_mark();
             self.make_mark();
+            self.leading.needed = shared.now;
         }
     }
 
@@ -82,7 +86,7 @@ impl Group {
                 if is_silent {
                     silent.push(replica);
                 } else {
-                    is_needed = true;
+                    is_needed |= !self.rooms.is_stuck(replica, now);
                 }
             } else if replica != self.replica && progress.matched < held_from {
                 // On its way from the mark to where the log would begin without it, if it gets on at all.
@@ -103,6 +107,26 @@ impl Group {
         if now.since(self.leading.needed) >= timeout * MARK_PAUSE {
             self.drop_mark();
         }
+        self.skip_what_does_not_fit(now);
+    }
+
+    /// Compacts the log past an entry at which a follower is stuck for lack of capacity. raft-rs then asks for a state.
+    fn skip_what_does_not_fit(&mut self, now: Timestamp) {
+        let stuck = self
+            .node
+            .raft
+            .prs()
+            .iter()
+            .filter(|(replica, _)| self.rooms.is_stuck(ReplicaId(**replica), now));
+        let Some(next) = stuck
+            .map(|(_, progress)| (progress.matched + 1).min(self.applied))
+            .max()
+        else {
+            return;
+        };
+        if next > self.node.store().truncated() {
+            self.cut_log(next);
+        }
     }
 
     /// raft-rs sends its snapshot: only the offer leaves.
@@ -117,13 +141,13 @@ impl Group {
             // Dropped since. The state that raft-rs takes it for ends with the next tick.
             return;
         };
-        self.leading.heard(to, shared.now);
+        self.leading.heard.insert(to, shared.now);
         let offer = CatchUpOffer {
             group: self.spec.group,
             from: self.replica,
             to,
             term: Term(message.term),
-            blocks: self.map.blocks_in_all(),
+            blocks: self.mark.as_ref().map_or(0, |mark| mark.blocks),
             state,
         };
         shared.send(disk, PeerMessage::CatchUpOffer(offer));

@@ -13,6 +13,8 @@ use crate::map::Marked;
 /// See the module.
 pub(crate) struct Mark {
     pub(super) state: VolumeState,
+    /// Its blocks with data, snapshots included.
+    pub(super) blocks: u64,
     marked: Marked,
 }
 
@@ -50,7 +52,8 @@ impl Group {
             members: conf_state(membership),
         };
         self.node.mut_store().offer(Some(offered));
-        self.mark = Some(Mark { state, marked });
+        let blocks: u64 = self.map.blocks_in_all();
+        self.mark = Some(Mark { state, blocks, marked });
     }
 
     /// Ends keeping it.

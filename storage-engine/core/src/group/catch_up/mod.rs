@@ -76,9 +76,10 @@
 //!   reply says so, and the follower waits for the next offer.
 //! - *The follower fails or is unreachable:* after an election timeout without a request, the leader takes it out of raft-rs's snapshot
 //!   state and probes it, which leads to a new offer. A mark that stays unused for several timeouts is dropped.
-//! - *The follower's disk is full:* it starts no transfer and sends no request without space for a reply. Staged data is discarded when
-//!   garbage collection needs the space. If the disk cannot store both states, the replica discards its own ([`renew`]). If the new
-//!   state does not fit even then, the replica reports that, and lags until space is freed or it is moved to another disk.
+//! - *The follower's disk is full:* a transfer reserves its growth before it starts. If that exceeds the capacity, the replica reports
+//!   it, and lags until space is freed or it is moved to another disk. No request is sent without space for a reply. Staged data is
+//!   discarded when garbage collection finds no other space. If the disk cannot store both states, the replica discards its own
+//!   ([`renew`]).
 //! - *The group is dropped:* the staged data is dropped with it. Recovery does the same at that record.
 //!
 //! # Limits

@@ -1,6 +1,7 @@
 //! The receiving side of state transfer: requests the state at a mark in address order, and stages it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
@@ -11,6 +12,7 @@ use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::{Message, MessageType};
 
 use super::super::Group;
+use super::super::free_space::Shortage;
 use super::super::storage::snapshot_for;
 use super::cut::{cut, record_blocks};
 use super::staging::Staging;
@@ -27,6 +29,8 @@ pub(crate) const UNPLACED_BLOCKS_MAX: u64 = 1024;
 const SLOT_BYTES: u64 = 16;
 /// What an answer takes on the disk as a rule: its data, and headers.
 pub(crate) const REPLY_ROOM_BLOCKS: u64 = 256 + 64;
+/// A transfer without a leader for so long is abandoned, because it pins the log and holds capacity.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
 
 /// A request that is under way.
 struct PortionRequest {
@@ -49,6 +53,8 @@ pub(crate) struct Receiver {
     /// The last offer of this state, and the disk that it came from.
     pub(super) offer: CatchUpOffer,
     source: DiskId,
+    /// When the last offer or reply came.
+    heard: Timestamp,
     pub(in crate::group) staging: Staging,
     /// Where to ask next; `None` when all has come.
     next: Option<Lba>,
@@ -164,13 +170,11 @@ impl Group {
             self.renewal = Some(offer);
             return;
         }
-        if let Some(blocks) = self.missing_room(shared, &offer) {
-            return self.lacks(shared, blocks);
-        }
         match &mut self.receiver {
             Some(receiver) if (receiver.staging.mark, receiver.staging.term) == (state.index, state.term) => {
                 if offer.term >= receiver.offer.term {
                     (receiver.offer, receiver.source, receiver.is_gone) = (offer, disk, false);
+                    receiver.heard = shared.now;
                 }
             }
             Some(receiver) if (receiver.offer.term, receiver.staging.mark) > (offer.term, state.index) => return,
@@ -198,6 +202,13 @@ impl Group {
     }
 
     fn begin_receiving(&mut self, shared: &mut Shared, source: DiskId, offer: CatchUpOffer) {
+        let growth: u64 = offer.blocks.saturating_sub(self.map.space().stored());
+        let missing: u64 = growth.saturating_sub(shared.room_to_catch_up(self.spec.group, self.may_overdraw));
+        if missing > 0 {
+            // What was staged of an earlier state would pin the log for as long as this lasts.
+            self.receiver = None;
+            return self.lacks(shared, Shortage::Capacity, missing);
+        }
         let map_bytes = offer.blocks.saturating_mul(SLOT_BYTES);
         let limit = shared.config.limits.map_bytes_max;
         let needed: u64 = if self.is_external() { 1 } else { REPLY_ROOM_BLOCKS };
@@ -227,10 +238,12 @@ impl Group {
         let before = self.receiver.take();
         let resumed = before.as_ref().and_then(Receiver::resumable);
         let before = before.map(|before| before.staging);
-        shared.staging.insert(self.spec.group);
+        shared.ledger.reserve_transfer(group, growth);
+        self.lacks_nothing(shared);
         self.receiver = Some(Receiver {
             offer,
             source,
+            heard: shared.now,
             staging: Staging::new(mark, term, have, shared.seeded).following(before),
             resumed,
             is_gone: false,
@@ -322,7 +335,7 @@ impl Group {
                 return shared.postpone(Postponed::Peer(from, again), self.spec.group, missing);
             }
         };
-        receiver.asked = None;
+        (receiver.asked, receiver.heard) = (None, shared.now);
         if !is_kept {
             // PortionRequest for in full everything that is not here comes along, so that this happens once an address.
             receiver.in_full = true;
@@ -392,6 +405,8 @@ impl Group {
 
     /// Time passes: what was asked for and did not come is asked for again.
     pub(in crate::group) fn tick_receiver(&mut self, shared: &mut Shared) {
+        self.receiver
+            .take_if(|receiver| shared.now.since(receiver.heard) >= SILENCE_MAX);
         let patience = shared.config.timing.election_timeout() / 4;
         if let Some(receiver) = &mut self.receiver {
             receiver

@@ -55,17 +55,11 @@ impl Group {
     /// Whether the replica is to give its own state up for the one that is offered: what it has received beside its own had to be given
     /// up for want of room, and would have to be again.
     pub(super) fn is_to_renew(&self, shared: &Shared, offer: &CatchUpOffer) -> bool {
-        let room = shared.room(false).room_blocks;
+        let room: u64 = shared.room_to_catch_up(self.spec.group, self.may_overdraw);
         let own = self.map.space().stored();
         let is_hopeless = self.floor.is_some() || (offer.blocks > room && own > 0);
         let fits = offer.blocks <= room + own;
         self.is_crowded_out && is_hopeless && fits && !mutated!(shared.seeded, NeverRenewed)
-    }
-
-    /// Blocks that the disk lacks for the state that is offered, even without the replica's own. Nothing is said of one that was never tried.
-    pub(super) fn missing_room(&self, shared: &Shared, offer: &CatchUpOffer) -> Option<u64> {
-        let room = shared.room(false).room_blocks + self.map.space().stored();
-        (self.is_crowded_out && offer.blocks > room).then(|| offer.blocks - room)
     }
 
     /// The offer for which the replica is to begin anew.

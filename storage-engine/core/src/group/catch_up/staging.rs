@@ -25,6 +25,8 @@ pub(crate) struct Staging {
     earlier: VecDeque<StagedMap>,
     /// Why it cannot be installed.
     flaw: Option<String>,
+    /// Garbage collection has moved blocks of the replica meanwhile.
+    pub(super) has_moves: bool,
     seeded: Seeded,
 }
 
@@ -37,6 +39,7 @@ impl Staging {
             map: StagedMap::default(),
             earlier: VecDeque::new(),
             flaw: None,
+            has_moves: false,
             seeded,
         }
     }
@@ -137,6 +140,7 @@ impl Staging {
 
     /// Garbage collection has moved a block of the replica's own map, which may have been kept.
     pub(crate) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) {
+        self.has_moves = true;
         for map in self.earlier.iter_mut().chain([&mut self.map]) {
             map.relocate(lba, old, new);
         }

@@ -3,7 +3,6 @@
 
 use cairn_api::units::BLOCK_BYTES;
 
-use crate::capacity::needed_segments;
 use crate::disk::Shared;
 
 /// The longest read of collection: clients' requests wait for no more than that.
@@ -26,9 +25,7 @@ pub(super) struct Headroom {
 
 impl Headroom {
     pub(super) fn of(shared: &Shared) -> Self {
-        let geometry = &shared.config.geometry;
-        let needed = needed_segments(geometry);
-        let low = shared.config.limits.space.free_segments_low(geometry);
+        let (needed, low): (usize, usize) = (shared.ledger.needed(), shared.ledger.low());
         Self {
             span: low.saturating_sub(needed).max(1),
             free: shared.log.free_segments_count().saturating_sub(needed),

@@ -61,7 +61,6 @@ use cairn_format::frame::MovedRun;
 use cairn_format::moved::{self, MOVED_BLOCKS_MAX, MovedBlocks};
 use cairn_format::segment::HeadKind;
 
-use crate::capacity::reserve_segments;
 use crate::disk::space::head::Head;
 use crate::disk::space::segments::Role;
 use crate::disk::{CollectionRead, ReadPurpose, Shared};
@@ -84,6 +83,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(1);
 const LEAVE_ALONE: Duration = Duration::from_secs(10);
 /// A victim of which more than this part is alive is not worth the writing: of 64 MiB, 4 would be gained.
 const LIVE_PART_MAX: f64 = 15.0 / 16.0;
+/// The same while a write waits: index segments take up to a third of the sixteenth that the capacity leaves for garbage.
+const LIVE_PART_BLOCKED_MAX: f64 = 31.0 / 32.0;
 /// The longest pause while something is put in order, as a multiple of what an operation took. Whoever reads it in pieces meanwhile asks more
 /// of the disk than this does.
 const ORDER_PAUSE_MAX: f64 = 2.0;
@@ -154,21 +155,11 @@ impl Collector {
         if !shared.log.is_open() {
             return false;
         }
-        shared
-            .staging
-            .retain(|number| groups.get(number).is_some_and(Group::is_staging));
-        let is_staging: bool = !shared.staging.is_empty();
-        let is_pressing = shared.log.free_segments_count() <= reserve_segments(&shared.config.geometry) + 1;
-        let is_starved = is_staging && (is_pressing || shared.log.free_blocks() < REPLY_ROOM_BLOCKS);
         if self.victim.is_none() {
             self.choose(shared, groups);
         }
-        if is_starved
-            && self.victim.is_none()
-            && shared.segments.without_life_count() + shared.segments.dead_count() == 0
-        {
-            // Nothing is to be gained: what was received holds the log, and all that was written since.
-            groups.values_mut().for_each(Group::give_up_staging);
+        if self.victim.is_none() {
+            self.abandon_starved_transfers(shared, groups);
         }
         let batch_max = self.batch_max(shared);
         let Some(victim) = &mut self.victim else { return false };
@@ -180,7 +171,7 @@ impl Collector {
         }
         victim.take_wanted(shared, groups);
         if victim.is_batch_full() || (victim.is_over() && !victim.batch.is_empty()) {
-            self.write(shared);
+            self.write(shared, groups);
         } else if victim.is_over() {
             self.end(shared);
         } else {
@@ -191,6 +182,25 @@ impl Collector {
             self.read_all(shared, &runs);
         }
         true
+    }
+
+    /// Collection cannot go on. If segments have run out and no checkpoint would free any, only the log that transfers pin is left.
+    fn abandon_starved_transfers(&self, shared: &Shared, groups: &mut Groups) {
+        if !shared.ledger.has_transfers() {
+            return;
+        }
+        let is_starved: bool = shared.log.free_segments_count() <= shared.ledger.reserve() + 1
+            || shared.log.free_blocks() < REPLY_ROOM_BLOCKS
+            || shared.is_first_waiter_blocked();
+        let is_head_empty: bool = self
+            .head
+            .segment()
+            .is_some_and(|head| shared.segments.live_in(head) == 0);
+        if is_starved
+            && shared.segments.without_life_count() + shared.segments.dead_count() == usize::from(is_head_empty)
+        {
+            groups.values_mut().for_each(Group::give_up_staging);
+        }
     }
 
     fn read_all(&mut self, shared: &mut Shared, runs: &[DiskRun]) {
@@ -219,7 +229,7 @@ impl Collector {
 
     /// Chooses a victim: a segment that is worth it if free ones are few, else what is to be put in order.
     fn choose(&mut self, shared: &mut Shared, groups: &Groups) {
-        let low = shared.config.limits.space.free_segments_low(&shared.config.geometry);
+        let low: usize = shared.ledger.low();
         let dying = shared.segments.without_life_count() + shared.segments.dead_count();
         let now = shared.now;
         if shared.log.free_segments_count() + dying >= low {
@@ -239,10 +249,15 @@ impl Collector {
             let age = (newest - segments.filled(segment)) as f64;
             (1.0 - live) * age / (1.0 + live)
         };
+        let live_part_max: f64 = if shared.is_first_waiter_blocked() {
+            LIVE_PART_BLOCKED_MAX
+        } else {
+            LIVE_PART_MAX
+        };
         let is_candidate = |segment: &u32| {
             let live = segments.live_in(*segment);
             live > 0
-                && f64::from(live) / blocks <= LIVE_PART_MAX
+                && f64::from(live) / blocks <= live_part_max
                 && self.head.segment() != Some(*segment)
                 && !self.left_alone.contains_key(segment)
         };
@@ -288,7 +303,7 @@ impl Collector {
     }
 
     /// Writes what is gathered to the cold head.
-    fn write(&mut self, shared: &mut Shared) {
+    fn write(&mut self, shared: &mut Shared, groups: &mut Groups) {
         let Some(victim) = &mut self.victim else { return };
         victim.batch.sort_by_key(|(moving, _)| (moving.group, moving.lba));
         let names = names_of(victim.batch.iter().map(|(moving, _)| moving));
@@ -296,11 +311,16 @@ impl Collector {
         let header_blocks = chunk_blocks(body.len());
         #[allow(clippy::cast_possible_truncation, reason = "at most 256")]
         let blocks = header_blocks + victim.batch_blocks() as u32;
-        let Some(place) = self.head.place(blocks, &mut shared.log, &mut shared.segments) else {
-            // Nothing is free but what the log needs itself: a checkpoint may free what is dead.
+        let Some(place) = self.head.place(
+            blocks,
+            shared.ledger.collection_floor(),
+            &mut shared.log,
+            &mut shared.segments,
+        ) else {
+            // Nothing is free but what the log and a checkpoint need, which may free what is dead.
             shared.wants_checkpoint = true;
             self.next = shared.now.after(shared.config.timing.tick);
-            return;
+            return self.abandon_starved_transfers(shared, groups);
         };
         shared.cold_segment = self.head.segment();
         let info = ChunkInfo {

@@ -34,9 +34,11 @@ pub(super) struct Dense {
     places: [PackedSlot; SLOTS],
     crcs: [u32; SLOTS],
     data_slots: usize,
+    /// Slots that are no holes.
+    filled_slots: usize,
 }
 
-const _: () = assert!(size_of::<Dense>() <= 16 * SLOTS + 8);
+const _: () = assert!(size_of::<Dense>() <= 16 * SLOTS + 16);
 
 impl Dense {
     pub(super) const fn new() -> Self {
@@ -44,6 +46,7 @@ impl Dense {
             places: [PackedSlot::new(HOLE, 0); SLOTS],
             crcs: [0; SLOTS],
             data_slots: 0,
+            filled_slots: 0,
         }
     }
 
@@ -51,14 +54,19 @@ impl Dense {
         self.data_slots
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.places.iter().all(|place| place.block() == HOLE)
+    pub(super) const fn filled_slots(&self) -> usize {
+        self.filled_slots
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.filled_slots == 0
     }
 
     /// Puts an extent where there are holes.
     pub(super) fn put(&mut self, extent: &Extent, crcs: &[u32]) {
         self.set(extent.range(), extent.block(), extent.birth(), crcs);
         self.data_slots += crcs.len();
+        self.filled_slots += extent.range().len();
     }
 
     fn set(&mut self, range: Range<usize>, first: u64, birth: u64, crcs: &[u32]) {
@@ -74,9 +82,12 @@ impl Dense {
     }
 
     pub(super) fn fill(&mut self, range: Range<usize>, content: Content<'_>, birth: u64) {
-        let had = self.places[range.clone()].iter().filter(|place| place.block() < ZERO);
-        self.data_slots -= had.count();
+        for place in &self.places[range.clone()] {
+            self.data_slots -= usize::from(place.block() < ZERO);
+            self.filled_slots -= usize::from(place.block() != HOLE);
+        }
         let code = content_code(&content);
+        self.filled_slots += if code == HOLE { 0 } else { range.len() };
         let birth = if code == HOLE { 0 } else { birth };
         self.set(range, code, birth, content.crcs());
         self.data_slots += content.crcs().len();

@@ -6,6 +6,8 @@ mod pieces;
 
 use std::ops::Range;
 
+use cairn_format::page::page_bytes;
+
 use self::dense::Dense;
 use self::extents::{Extent, Extents};
 pub use self::pieces::{Content, Piece};
@@ -168,6 +170,14 @@ impl Leaf {
     /// Whether nothing in it was born after `birth`.
     pub(super) fn is_born_by(&self, birth: u64) -> bool {
         self.filled().all(|piece| piece.birth <= birth)
+    }
+
+    /// An upper bound on the length of its page.
+    pub(super) fn page_bytes_max(&self) -> usize {
+        match &self.slots {
+            Slots::Extents(leaf) => page_bytes(leaf.count(), leaf.data_slots()),
+            Slots::Dense(leaf) => page_bytes(leaf.filled_slots(), leaf.data_slots()),
+        }
     }
 
     /// Bytes of memory.

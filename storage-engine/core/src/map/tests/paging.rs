@@ -82,7 +82,14 @@ impl Pair {
             return;
         }
         let digest = self.look(BlockMap::digest);
+        let unmoved: Vec<(LeafId, Option<PagePlace>)> = self.map.begin_checkpoint(|_| false);
+        let dirty: Vec<LeafId> = unmoved
+            .iter()
+            .filter(|(_, page)| page.is_none())
+            .map(|(id, _)| *id)
+            .collect();
         let leaves = self.map.begin_checkpoint(|page| page.block % 4 < moves);
+        self.check_index_size(leaves.len(), &dirty);
         self.pages.under = Some(Under {
             leaves,
             digest,
@@ -94,6 +101,26 @@ impl Pair {
             snapshots: self.map.to_snapshots(),
             snapshot_last: self.map.snapshot_last(),
         });
+    }
+
+    /// Recounts the map's size, and checks the bound on each dirty leaf's page against its encoding.
+    fn check_index_size(&mut self, leaves: usize, dirty: &[LeafId]) {
+        let mut dirty_bytes: usize = 0;
+        for (id, leaf) in self.map.leaves().filter(|(id, _)| dirty.contains(id)) {
+            let mut page: BytesMut = BytesMut::new();
+            self.map.encode_page(id.page_key(GROUP), &mut page);
+            assert!(page.len() <= leaf.page_bytes_max(), "{id:?}");
+            dirty_bytes += leaf.page_bytes_max();
+        }
+        let clean_bytes: usize = self.map.pages().map(|page| usize::from(page.bytes)).sum();
+        assert_eq!(
+            self.map.weigh().now.index,
+            crate::map::IndexSize {
+                leaves,
+                clean_bytes,
+                dirty_bytes
+            }
+        );
     }
 
     /// Writes what is marked. What is read back of it is the map as it was when it was marked.

@@ -1,0 +1,205 @@
+//! The ledger: a disk's two space accounts, from which all admission and reclaiming follow. RFC 0008 has the argument for progress.
+//!
+//! # Capacity
+//! *Held* blocks are the live ones, the growth that state transfers have reserved, and the charge for the block maps beyond their
+//! allowance. Nothing that grows is admitted beyond the capacity. A disk that holds more is *in debt*: it admits no growth, and still
+//! serves reads, overwrites, trims and deletions.
+//!
+//! # Free segments
+//! Each consumer leaves what those before it need:
+//! 1. The log's last segment, for records without payload.
+//! 2. The next checkpoint, at its worst size. Only a checkpoint frees segments, so it must always fit.
+//! 3. Garbage collection and the meta group, in the rest of the reserve. The reserve grows if the checkpoint outgrows its part.
+//! 4. Payload. Writes that wait for it ([`Waiters`]) raise the number of segments that reclaiming must keep free.
+//!
+//! Nothing of the ledger is stored: recovery counts live blocks and maps, and leaders repeat their offers and demands.
+
+use std::collections::BTreeMap;
+
+use cairn_api::ids::GroupId;
+use cairn_api::units::BLOCK_BYTES;
+
+use super::waiters::Waiters;
+use super::writers::Writers;
+use crate::capacity::{
+    LOG_SEGMENTS_MIN, RESERVE_SEGMENTS_MIN, capacity_blocks, margin_blocks, needed_segments, promised_blocks,
+    reserve_segments,
+};
+use crate::config::CoreConfig;
+use crate::disk::{Room, Shared};
+
+/// What the maps may take for each block of capacity at no charge: enough for data that was written block by block.
+const ALLOWANCE_BYTES: u64 = 21;
+/// Each further byte of the maps is charged so many times: four for index segments that are a quarter full, and one for its next copy.
+pub(crate) const INDEX_CHARGE: u64 = 5;
+/// A replica that its quorum needs may exceed the capacity by this part, as a divisor: half of what that leaves for garbage.
+const OVERDRAFT_PART: u64 = 32;
+
+/// The limits that follow from the disk's geometry, and the reservations against them.
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    capacity_blocks: u64,
+    margin_blocks: u64,
+    promised_blocks: u64,
+    allowance_bytes: u64,
+    reserve: usize,
+    needed: usize,
+    low: usize,
+    /// Free segments that the checkpoint in progress, or else the next one, may take.
+    checkpoint: usize,
+    /// By how many segments the reserve has grown for checkpoints.
+    extra: usize,
+    /// Blocks by which each replica grows when it installs the state that it is receiving.
+    transfers: BTreeMap<GroupId, u64>,
+    pub(super) transfer_blocks: u64,
+    pub(crate) writers: Writers,
+    pub(crate) waiters: Waiters,
+}
+
+impl Ledger {
+    pub(crate) fn new(config: &CoreConfig) -> Self {
+        let geometry = &config.geometry;
+        Self {
+            capacity_blocks: capacity_blocks(geometry),
+            margin_blocks: margin_blocks(geometry),
+            promised_blocks: promised_blocks(geometry).max(1),
+            allowance_bytes: (capacity_blocks(geometry) * ALLOWANCE_BYTES).max(geometry.segment_size / 4),
+            reserve: reserve_segments(geometry),
+            needed: needed_segments(geometry),
+            low: config.limits.space.free_segments_low(geometry),
+            checkpoint: 0,
+            extra: 0,
+            transfers: BTreeMap::new(),
+            transfer_blocks: 0,
+            writers: Writers::default(),
+            waiters: Waiters::default(),
+        }
+    }
+
+    /// The free segments that garbage collection must leave.
+    pub(crate) const fn collection_floor(&self) -> usize {
+        LOG_SEGMENTS_MIN + self.checkpoint
+    }
+
+    /// The free segments that payload must leave.
+    pub(crate) const fn reserve(&self) -> usize {
+        self.reserve + self.extra
+    }
+
+    /// With no more free segments than this, writers wait or are about to.
+    pub(crate) fn needed(&self) -> usize {
+        self.needed + self.raised()
+    }
+
+    /// With fewer free segments than this, garbage collection runs.
+    pub(crate) fn low(&self) -> usize {
+        self.low + self.raised()
+    }
+
+    fn raised(&self) -> usize {
+        match self.waiters.blocks() {
+            0 => self.extra,
+            blocks => self.extra + u32::try_from(blocks.div_ceil(self.promised_blocks)).unwrap_or(u32::MAX) as usize,
+        }
+    }
+
+    /// The blocks of capacity that maps of this size are charged.
+    const fn charge(&self, index_bytes: u64) -> u64 {
+        (index_bytes.saturating_sub(self.allowance_bytes) * INDEX_CHARGE).div_ceil(BLOCK_BYTES)
+    }
+
+    /// Reserves the growth of a state transfer, in place of the group's earlier one.
+    pub(crate) fn reserve_transfer(&mut self, group: GroupId, blocks: u64) {
+        self.transfer_blocks += blocks;
+        self.transfer_blocks -= self.transfers.insert(group, blocks).unwrap_or(0);
+    }
+
+    /// Releases the reservations of all other transfers.
+    pub(crate) fn retain_transfers(&mut self, is_running: impl Fn(GroupId) -> bool) {
+        if self.has_transfers() {
+            self.transfers.retain(|group, _| is_running(*group));
+            self.transfer_blocks = self.transfers.values().sum();
+        }
+    }
+
+    pub(crate) fn has_transfers(&self) -> bool {
+        !self.transfers.is_empty()
+    }
+}
+
+impl Shared {
+    /// Sets `segments` aside for the checkpoint in progress, or else the next one. One that begins a segment would take `segments_max`.
+    pub(crate) fn fund_checkpoint(&mut self, segments: usize, segments_max: usize) {
+        let ledger: &mut Ledger = &mut self.ledger;
+        ledger.checkpoint = segments;
+        // The smallest reserve has one segment for checkpoints.
+        ledger.extra = (RESERVE_SEGMENTS_MIN - 1 + segments_max).saturating_sub(ledger.reserve);
+        self.log.set_floors(
+            ledger.reserve(),
+            (LOG_SEGMENTS_MIN + segments_max).max(ledger.reserve / 2),
+        );
+    }
+
+    /// Whether writers wait for free segments, or are about to.
+    pub(crate) fn is_pressed(&self) -> bool {
+        self.log.free_segments_count() <= self.ledger.needed()
+    }
+
+    /// Whether a write waits for this disk, and not only for another one.
+    pub(crate) fn is_first_waiter_blocked(&self) -> bool {
+        self.ledger.waiters.first_blocks() > self.log.free_blocks().saturating_sub(self.ledger.margin_blocks)
+    }
+
+    /// What counts against the disk's capacity.
+    const fn held_blocks(&self) -> u64 {
+        self.segments.live_blocks() + self.ledger.transfer_blocks + self.charged_blocks()
+    }
+
+    /// The maps' part of that.
+    pub(super) const fn charged_blocks(&self) -> u64 {
+        self.ledger.charge(self.pager.index().bytes())
+    }
+
+    /// By how many blocks that rises if the maps grow by so many bytes.
+    pub(crate) const fn charge_for(&self, bytes: u64) -> u64 {
+        self.ledger.charge(self.pager.index().bytes() + bytes) - self.charged_blocks()
+    }
+
+    /// By how many blocks the group's replica may grow to catch up.
+    pub(crate) fn room_to_catch_up(&self, group: GroupId, may_overdraw: bool) -> u64 {
+        let reserved: u64 = self.ledger.transfers.get(&group).copied().unwrap_or(0);
+        let overdraft: u64 = u64::from(may_overdraw) * self.ledger.capacity_blocks / OVERDRAFT_PART;
+        (self.ledger.capacity_blocks + overdraft + reserved).saturating_sub(self.held_blocks())
+    }
+
+    /// What the disk can still take. The meta group may take half of the reserve: deleting a volume to make space needs it.
+    pub(crate) fn room(&self, is_meta: bool) -> Room {
+        Room {
+            free_blocks: if is_meta {
+                self.log.free_blocks_in_reserve()
+            } else {
+                self.log.free_blocks()
+            },
+            room_blocks: self
+                .ledger
+                .capacity_blocks
+                .saturating_sub(self.held_blocks() + self.log.waiting_blocks()),
+        }
+    }
+
+    /// What the leader of a volume may count on: its demand if it is its turn, or else a share of what no waiter needs.
+    pub(crate) fn credit(&self, group: GroupId) -> Room {
+        let Ledger {
+            writers,
+            waiters,
+            margin_blocks,
+            ..
+        } = &self.ledger;
+        let room: Room = self.room(false);
+        let free: u64 = room.free_blocks.saturating_sub(*margin_blocks);
+        Room {
+            free_blocks: waiters.granted(group, free) + writers.share_of_free(free.saturating_sub(waiters.blocks())),
+            room_blocks: room.room_blocks.saturating_sub(*margin_blocks) / writers.shares(),
+        }
+    }
+}

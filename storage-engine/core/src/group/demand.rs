@@ -1,0 +1,106 @@
+//! A leader's demand for free segments: the longest write that it has had to refuse.
+//!
+//! The demand is queued on the leader's disk, and travels with appends and heartbeats to the followers' (`disk::space::waiters`).
+//! Shorter writes of the same volume leave it its space. If a minority cannot grant it for long, the write goes ahead without those
+//! replicas, and so do later ones until all have space again.
+//!
+//! The same messages say whether the quorum can do without their recipient. If not, it may overdraw its capacity.
+
+use std::time::Duration;
+
+use cairn_api::ids::ReplicaId;
+use cairn_format::peer::RaftMessage;
+
+use super::Group;
+use crate::disk::space::waiters::{DEMAND_LAPSES, Demand};
+use crate::disk::{Room, Shared};
+use crate::time::Timestamp;
+
+/// How long a write waits for a minority's garbage collection.
+const MINORITY_PATIENCE: Duration = Duration::from_secs(5);
+/// The wait at which the rank first rises: more than a heartbeat's period, so that all disks hear of each rank.
+const RANK_MS: u128 = 250;
+
+/// Set in the rank for a follower that the quorum does not need. Earlier releases never set it.
+const DISPENSABLE: u64 = 1 << 63;
+
+/// By default nothing waits.
+#[derive(Debug, Default)]
+pub(super) struct Waiting {
+    blocks: u32,
+    since: Timestamp,
+    /// When a write of that length was last refused.
+    asked: Timestamp,
+    /// A minority has exhausted its patience.
+    is_quorum_enough: bool,
+}
+
+impl Waiting {
+    fn demand(&self, now: Timestamp) -> Demand {
+        if self.blocks == 0 || now.since(self.asked) >= DEMAND_LAPSES {
+            return Demand::default();
+        }
+        Demand {
+            blocks: self.blocks,
+            rank: (now.since(self.since).as_millis() / RANK_MS + 1).ilog2().into(),
+        }
+    }
+
+    pub(super) const fn is_any(&self) -> bool {
+        self.blocks > 0 || self.is_quorum_enough
+    }
+}
+
+impl Group {
+    /// Puts the demand into a leader's message.
+    pub(super) fn tell_demand(&self, shared: &Shared, wire: &mut RaftMessage) {
+        let Demand { blocks, rank } = self.waiting.demand(shared.now);
+        (wire.free_blocks, wire.room_blocks) = (blocks.into(), rank | DISPENSABLE);
+        if self.rooms.is_full(wire.to) && self.membership.is_voter(wire.to) {
+            let serves = |voter: &ReplicaId| {
+                *voter != wire.to && self.is_live(shared, *voter) && !self.rooms.lacks_capacity(*voter)
+            };
+            if self.other_voters().filter(serves).count() < self.membership.voters.len() / 2 {
+                wire.room_blocks = rank;
+            }
+        }
+    }
+
+    /// Queues the demand in a leader's message.
+    pub(super) fn hear_demand(&mut self, shared: &mut Shared, wire: &RaftMessage) {
+        let demand: Demand = Demand {
+            blocks: u32::try_from(wire.free_blocks).unwrap_or(u32::MAX),
+            rank: wire.room_blocks & !DISPENSABLE,
+        };
+        shared.ledger.waiters.set(wire.group, demand, shared.now);
+        self.may_overdraw = wire.room_blocks & DISPENSABLE == 0;
+    }
+
+    /// Whether so many blocks may be proposed now. If not, they are demanded, and the caller is to ask again.
+    pub(super) fn claim_free(&mut self, shared: &mut Shared, blocks: u64) -> bool {
+        let now: Timestamp = shared.now;
+        let demanded: u64 = self.waiting.demand(now).blocks.into();
+        if demanded == 0 {
+            self.waiting.since = now;
+        }
+        let needed: u64 = if blocks < demanded { demanded + blocks } else { blocks };
+        let fits = |room: Room| room.free_blocks >= needed;
+        let all_have: bool = self.all_have(shared, fits);
+        let is_overdue: bool = now.since(self.waiting.since) >= MINORITY_PATIENCE;
+        self.waiting.is_quorum_enough = !all_have && (self.waiting.is_quorum_enough || is_overdue);
+        let is_granted: bool = all_have || (self.waiting.is_quorum_enough && self.quorum_has(shared, fits));
+        if blocks >= demanded {
+            self.waiting.blocks = if is_granted {
+                0
+            } else {
+                u32::try_from(blocks).unwrap_or(u32::MAX)
+            };
+            self.waiting.asked = now;
+            shared
+                .ledger
+                .waiters
+                .set(self.spec.group, self.waiting.demand(now), now);
+        }
+        is_granted
+    }
+}

@@ -1,0 +1,95 @@
+//! How many free segments checkpoints need, so that the ledger can keep them from all other consumers.
+//!
+//! Any leaf may be dirty by then, so the bound is a copy of all maps: 0.5% of the disk while they are within their allowance.
+//! It counts whole chunks of the greatest length. Each but the last of the pages lacks less than one page of being full, and
+//! the table begins a chunk of its own. The table's part that is not leaves is taken from the last table.
+
+use std::collections::BTreeSet;
+
+use cairn_api::units::BLOCK_BYTES;
+use cairn_format::chunk::CHUNK_HEAD_BYTES;
+use cairn_format::page::{LEAF_SLOTS, page_bytes};
+use cairn_format::table::LEAF_BYTES;
+
+use crate::capacity::LOG_SEGMENTS_MIN;
+use crate::disk::Shared;
+use crate::disk::space::head::Head;
+
+/// The longest chunk: a write of this length does not delay clients noticeably.
+const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_BLOCKS: u64 = CHUNK_BYTES as u64 / BLOCK_BYTES;
+pub(super) const BODY_BYTES_MAX: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
+const BODY_BYTES_MIN: u64 = (BODY_BYTES_MAX - page_bytes(LEAF_SLOTS as usize, LEAF_SLOTS as usize)) as u64;
+
+/// What checkpoints have yet to write.
+pub(super) struct Funds {
+    /// What is left of the checkpoint in progress, at most.
+    owed_bytes: u64,
+    /// The last table without its leaves.
+    groups_bytes: u64,
+    /// The chunks that the ledger was last told of, unless the head has moved since.
+    funded: Option<u64>,
+}
+
+impl Funds {
+    pub(super) const NEW: Self = Self {
+        owed_bytes: 0,
+        groups_bytes: 0,
+        funded: None,
+    };
+
+    /// Brings the ledger up to date. It is called in every turn.
+    pub(super) fn set_aside(&mut self, shared: &mut Shared, head: &Head) {
+        let chunks: u64 = chunks_for(self.owed_bytes.max(shared.pager.index().bytes() + self.groups_bytes));
+        if self.funded.replace(chunks) != Some(chunks) {
+            let behind_head: usize = segments_for(shared, chunks, head.left(&shared.segments));
+            shared.fund_checkpoint(behind_head, segments_for(shared, chunks, 0));
+        }
+    }
+
+    /// A checkpoint begins. Returns those of the sparse segments that it has the space to empty, the emptiest first.
+    pub(super) fn begin(&mut self, shared: &Shared, head: &Head, mut sparse: Vec<(u64, u32)>) -> BTreeSet<u32> {
+        self.owed_bytes = shared.pager.index().unwritten_bytes() + self.groups_bytes;
+        // Payload that was admitted already may take all but the reserve, and a segment of that.
+        let free: usize = shared
+            .log
+            .free_segments_count()
+            .min(shared.ledger.reserve() - 1)
+            .saturating_sub(LOG_SEGMENTS_MIN);
+        let mut emptied: BTreeSet<u32> = BTreeSet::new();
+        sparse.sort_unstable();
+        for (bytes, segment) in sparse {
+            if segments_for(shared, chunks_for(self.owed_bytes + bytes), head.left(&shared.segments)) > free {
+                break;
+            }
+            self.owed_bytes += bytes;
+            emptied.insert(segment);
+        }
+        emptied
+    }
+
+    /// A chunk with so long a body has its place.
+    pub(super) const fn spend(&mut self, bytes: usize) {
+        self.owed_bytes = self.owed_bytes.saturating_sub(bytes as u64);
+        self.funded = None;
+    }
+
+    /// All pages are written, and only this table is left.
+    pub(super) const fn table_encoded(&mut self, bytes: usize, leaves: usize) {
+        self.owed_bytes = bytes as u64;
+        self.groups_bytes = (bytes - leaves * LEAF_BYTES) as u64;
+    }
+}
+
+const fn chunks_for(bytes: u64) -> u64 {
+    bytes.div_ceil(BODY_BYTES_MIN) + 1
+}
+
+/// The segments that so many chunks take, after `left_blocks` of the one that is open.
+fn segments_for(shared: &Shared, chunks: u64, left_blocks: u64) -> usize {
+    let in_each: u64 = (shared.config.geometry.segment_blocks() - 1) / CHUNK_BLOCKS;
+    let segments: u64 = chunks
+        .saturating_sub(left_blocks / CHUNK_BLOCKS)
+        .div_ceil(in_each.max(1));
+    u32::try_from(segments).unwrap_or(u32::MAX) as usize
+}

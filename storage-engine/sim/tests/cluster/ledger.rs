@@ -1,0 +1,248 @@
+//! Used and nearly full disks keep serving: one test for each way in which the ledger prevents a dead end.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply, Tag};
+use cairn_api::ids::GroupId;
+use cairn_core::event::{Command, DeviceId, SpaceStatus};
+use cairn_history::rng::Rng;
+use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+
+/// Blocks of a MiB.
+const MIB: u64 = 256;
+const SEED: u64 = 1;
+const SHARED: GroupId = GroupId(2);
+const LOCAL: GroupId = GroupId(3);
+
+static DATA: [u8; 1 << 20] = [7; 1 << 20];
+
+fn write(lba: u64, blocks: u64) -> BlockOp {
+    let (offset, data) = (lba * 4096, Bytes::from_static(&DATA[..blocks as usize * 4096]));
+    BlockOp::Write { offset, data }
+}
+
+fn in_order(size: u64, blocks: u64) -> impl Iterator<Item = BlockOp> {
+    (0..size / blocks).map(move |place| write(place * blocks, blocks))
+}
+
+fn at_random(seed: u64, size: u64, blocks: u64) -> impl Iterator<Item = BlockOp> {
+    let mut rng = Rng::new(seed);
+    std::iter::repeat_with(move || write(rng.below(size / blocks) * blocks, blocks))
+}
+
+/// A cluster, and the capacity of each of its disks.
+fn cluster(nodes: usize, disk_mib: u64, segment_mib: u64) -> (Cluster, u64) {
+    let mut setup = Setup {
+        nodes,
+        disk_bytes: disk_mib << 20,
+        segment_bytes: segment_mib << 20,
+        ..Setup::new(SEED)
+    };
+    setup.limits.scrub.bytes_per_s = 0;
+    let mut cluster = Cluster::new(setup);
+    cluster.await_recovery();
+    let capacity: u64 = cluster.space_of(0).capacity_blocks;
+    (cluster, capacity)
+}
+
+/// A volume that is open on the node of its first member.
+#[derive(Clone, Copy)]
+struct Volume {
+    node: usize,
+    device: DeviceId,
+}
+
+impl Volume {
+    fn create(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize]) -> Self {
+        let spec = cluster.spec_on(group, size, members);
+        cluster.create(&spec);
+        Self::open(cluster, group, size, members)
+    }
+
+    fn open(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize]) -> Self {
+        let (spec, node) = (cluster.spec_on(group, size, members), members[0]);
+        let device = cluster.open(node, &spec);
+        Self { node, device }
+    }
+
+    /// So many requests at a time, all of which must succeed.
+    #[track_caller]
+    fn serve(self, cluster: &mut Cluster, depth: usize, ops: impl Iterator<Item = BlockOp>) {
+        let Self { node, device } = self;
+        let mut ops = ops.peekable();
+        while ops.peek().is_some() {
+            let batch = ops.by_ref().take(depth);
+            let tags: Vec<Tag> = batch.map(|op| cluster.submit(node, device, op)).collect();
+            for tag in tags {
+                cluster.run_until(Duration::from_secs(90), |cluster| {
+                    cluster.nodes[node].replies.contains_key(&(device, tag))
+                });
+                let reply = cluster.take_reply(node, device, tag);
+                assert_eq!(reply, Some(Ok(BlockReply::Done)), "{}", cluster.describe_space());
+            }
+        }
+    }
+}
+
+/// Node 2 is 90 % full of a volume of its own. While it is away, a volume of all three nodes grows by so many percent of a disk.
+fn return_to_a_grown_volume(disk_mib: u64, segment_mib: u64, percent: u64) {
+    let (mut cluster, capacity) = cluster(3, disk_mib, segment_mib);
+    let cluster = &mut cluster;
+    let shared = Volume::create(cluster, SHARED, capacity, &[0, 1, 2]);
+    let local = Volume::create(cluster, LOCAL, capacity, &[2]);
+    let [own, grown] = [90, percent].map(|percent| capacity * percent / 100 / 64 * 64);
+    shared.serve(cluster, 1, in_order(1, 1));
+    local.serve(cluster, 8, in_order(own, 64));
+    cluster.run(Duration::from_secs(2));
+    cluster.crash(2);
+    shared.serve(cluster, 8, in_order(grown, 64));
+    cluster.start(2);
+    cluster.run(Duration::from_secs(20));
+    shared.serve(cluster, 8, at_random(SEED, grown, 1).take(20_000));
+    let local = Volume::open(cluster, LOCAL, capacity, &[2]);
+    local.serve(cluster, 8, at_random(SEED, own, 1).take(5_000));
+}
+
+#[test]
+fn the_log_is_cut_when_a_state_was_given_up() {
+    return_to_a_grown_volume(512, 8, 30);
+}
+
+#[test]
+fn a_follower_takes_no_more_than_its_capacity() {
+    return_to_a_grown_volume(256, 4, 22);
+}
+
+#[test]
+fn a_follower_catches_up_on_a_disk_whose_room_is_garbage() {
+    let (mut cluster, _) = cluster(3, 768, 4);
+    let cluster = &mut cluster;
+    let (size, own) = (150 * MIB, 250 * MIB);
+    let shared = Volume::create(cluster, SHARED, size, &[0, 1, 2]);
+    let local = Volume::create(cluster, LOCAL, own, &[2]);
+    shared.serve(cluster, 4, in_order(size, 64));
+    local.serve(cluster, 4, in_order(own, 64));
+    local.serve(cluster, 8, at_random(SEED, own, 8).take(24_576));
+    cluster.run(Duration::from_secs(3));
+    cluster.crash(2);
+    shared.serve(cluster, 4, in_order(size, 64));
+    cluster.start(2);
+    cluster.await_recovery();
+    let local = Volume::open(cluster, LOCAL, own, &[2]);
+    let (mut ops, end) = (at_random(SEED + 1, own, 8), cluster.now + 30 * SECOND);
+    while cluster.now < end {
+        local.serve(cluster, 1, ops.by_ref().take(1));
+        cluster.run(Duration::from_millis(2));
+    }
+    let [leader, follower] = [0, 2].map(|node| cluster.status(node, SHARED).applied);
+    let received_mib = cluster.nodes[2].caught_up_bytes >> 20;
+    assert_eq!(follower, leader, "{received_mib} MiB were received of 150");
+}
+
+#[test]
+fn volumes_are_deleted_one_after_the_other() {
+    let (mut cluster, capacity) = cluster(1, 1024, 4);
+    let cluster = &mut cluster;
+    let size = capacity * 80 / 100 / MIB * MIB;
+    let volume = Volume::create(cluster, SHARED, size, &[0]);
+    let others = (3..153).map(GroupId);
+    for group in others.clone() {
+        let spec = cluster.spec_on(group, 16, &[0]);
+        cluster.create(&spec);
+    }
+    volume.serve(cluster, 64, in_order(size, 1));
+    volume.serve(cluster, 32, at_random(SEED, size, 1).take(87_381));
+    cluster.nodes[0].write_latency = Some((4 * MILLISECOND, 8 * MILLISECOND));
+    let mut ops = at_random(SEED + 1, size, 1);
+    for group in others {
+        for op in ops.by_ref().take(16) {
+            cluster.submit(0, volume.device, op);
+        }
+        cluster.start_command(0, Command::DropGroup(group));
+        cluster.run(Duration::from_millis(60));
+    }
+    cluster.nodes[0].write_latency = None;
+    cluster.run(Duration::from_secs(5));
+    volume.serve(cluster, 1, ops.take(1));
+}
+
+#[test]
+fn zeros_in_a_thin_volume_leave_its_neighbour_alone() {
+    let (mut cluster, _) = cluster(1, 64, 2);
+    let cluster = &mut cluster;
+    let neighbour = Volume::create(cluster, SHARED, 4 * MIB, &[0]);
+    neighbour.serve(cluster, 4, in_order(4 * MIB, 64));
+    let thin = Volume::create(cluster, LOCAL, MIB << 20, &[0]);
+    for gib in 0..1024 {
+        let (offset, length, no_hole) = (gib << 30, 1 << 30, true);
+        // It may be refused.
+        drop(cluster.call(
+            0,
+            thin.device,
+            BlockOp::WriteZeroes {
+                offset,
+                length,
+                no_hole,
+            },
+        ));
+    }
+    neighbour.serve(cluster, 4, at_random(SEED, 4 * MIB, 16).take(1024));
+}
+
+#[test]
+fn a_long_write_is_served_beside_short_ones() {
+    let (mut cluster, capacity) = cluster(1, 64, 2);
+    let cluster = &mut cluster;
+    let size = capacity / 2 / MIB * MIB;
+    let volume = Volume::create(cluster, SHARED, size, &[0]);
+    volume.serve(cluster, 1, in_order(size, 64));
+    volume.serve(cluster, 4, at_random(SEED, size, 8).take(2048));
+    let others = [3, 4].map(|group| Volume::create(cluster, GroupId(group), 16, &[0]));
+    let mut tag = None;
+    for round in 0..130 {
+        others.iter().for_each(|other| other.serve(cluster, 1, in_order(1, 1)));
+        if round == 3 {
+            tag = Some(cluster.submit(0, volume.device, write(0, MIB)));
+        }
+        cluster.run(Duration::from_millis(500));
+    }
+    let reply = cluster.take_reply(0, volume.device, tag.unwrap());
+    assert_eq!(reply, Some(Ok(BlockReply::Done)), "{}", cluster.describe_space());
+}
+
+#[test]
+fn a_follower_overdraws_only_when_the_quorum_needs_it() {
+    let (mut cluster, capacity): (Cluster, u64) = cluster(3, 128, 2);
+    let cluster: &mut Cluster = &mut cluster;
+    let shared: Volume = Volume::create(cluster, SHARED, capacity, &[0, 1, 2]);
+    let local: Volume = Volume::create(cluster, LOCAL, capacity, &[2]);
+    local.serve(cluster, 8, in_order(capacity * 90 / 100, 64));
+    cluster.crash(2);
+    shared.serve(cluster, 8, in_order(capacity * 12 / 100, 64));
+    cluster.start(2);
+    cluster.run(Duration::from_secs(20));
+    let space: SpaceStatus = cluster.space_of(2);
+    assert!(space.used_blocks() <= capacity && space.starved == 1, "{space:?}");
+    cluster.crash(1);
+    let (offset, length): (u64, u64) = (0, capacity * 4096);
+    shared.serve(cluster, 1, std::iter::once(BlockOp::Trim { offset, length }));
+}
+
+#[test]
+fn a_follower_catches_up_once_the_volume_was_trimmed_to_fit() {
+    let (mut cluster, capacity): (Cluster, u64) = cluster(3, 128, 2);
+    let cluster: &mut Cluster = &mut cluster;
+    let shared: Volume = Volume::create(cluster, SHARED, capacity, &[0, 1, 2]);
+    let local: Volume = Volume::create(cluster, LOCAL, capacity, &[2]);
+    local.serve(cluster, 8, in_order(capacity * 96 / 100, 16));
+    cluster.crash(2);
+    shared.serve(cluster, 8, in_order(capacity * 6 / 100, 64));
+    cluster.start(2);
+    cluster.run(Duration::from_secs(20));
+    assert!(cluster.status(2, SHARED).applied < cluster.status(0, SHARED).applied);
+    let (offset, length): (u64, u64) = (4096, capacity / 2 * 4096);
+    shared.serve(cluster, 1, std::iter::once(BlockOp::Trim { offset, length }));
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(cluster.status(2, SHARED).applied, cluster.status(0, SHARED).applied);
+}
