@@ -16,6 +16,8 @@ use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 use cairn_format::segment::{HeadKind, SegmentHeader};
 use cairn_format::superblock::Geometry;
 
+use crate::solo::Disk;
+
 const BLOCK: usize = 4096;
 const BLOCK_U64: u64 = BLOCK as u64;
 /// The longest request of a client, and the longest read of a core.
@@ -123,11 +125,6 @@ impl MemoryDisk {
         }
     }
 
-    /// Its layout.
-    pub const fn geometry(&self) -> Geometry {
-        self.geometry
-    }
-
     /// What clients are to write.
     pub const fn payload(&self) -> &Payload {
         &self.payload
@@ -136,63 +133,6 @@ impl MemoryDisk {
     /// What was written so far.
     pub const fn written(&self) -> Written {
         self.written
-    }
-
-    /// Bytes that were read so far.
-    pub const fn read_bytes(&self) -> u64 {
-        self.read_bytes
-    }
-
-    /// Carries out a write.
-    pub fn write(&mut self, offset: u64, buffers: &[Bytes]) {
-        let segment = self.geometry.segment_of(offset).map(|segment| segment as usize);
-        if let (Some(segment), Some(first)) = (segment, buffers.first())
-            && self.geometry.segment_offset(u32::try_from(segment).expect("a segment")) == offset
-            && let Ok(header) = SegmentHeader::decode(&first[..BLOCK])
-        {
-            self.kinds[segment] = header.head;
-        }
-        let kind = segment.map(|segment| self.kinds[segment]);
-        let mut block = offset / BLOCK_U64;
-        for buffer in buffers {
-            let is_payload = self.payload.holds(buffer);
-            let count = match kind {
-                Some(HeadKind::Hot) if is_payload => &mut self.written.payload,
-                Some(HeadKind::Hot) => &mut self.written.headers,
-                Some(HeadKind::Cold) => &mut self.written.moved,
-                Some(HeadKind::Index) | None => &mut self.written.checkpoints,
-            };
-            *count += buffer.len() as u64;
-            for at in (0..buffer.len()).step_by(BLOCK) {
-                self.set_payload(block, is_payload);
-                if is_payload {
-                    self.others.remove(&block);
-                } else {
-                    self.others.insert(block, buffer.slice(at..at + BLOCK));
-                }
-                block += 1;
-            }
-        }
-    }
-
-    /// Carries out a read.
-    pub fn read(&mut self, offset: u64, length: u32) -> Bytes {
-        self.read_bytes += u64::from(length);
-        let length = length as usize;
-        let first = offset / BLOCK_U64;
-        let blocks = first..first + (length / BLOCK) as u64;
-        if length <= PAYLOAD_BYTES && blocks.clone().all(|block| self.has_payload(block)) {
-            return self.payload.of(length);
-        }
-        let mut bytes = BytesMut::with_capacity(length);
-        for block in blocks {
-            match self.others.get(&block) {
-                Some(other) => bytes.extend_from_slice(other),
-                None if self.has_payload(block) => bytes.extend_from_slice(&self.payload.0[..BLOCK]),
-                None => bytes.resize(bytes.len() + BLOCK, 0),
-            }
-        }
-        bytes.freeze()
     }
 
     fn has_payload(&self, block: u64) -> bool {
@@ -254,6 +194,66 @@ impl MemoryDisk {
         let blocks = numbers.into_iter().map(|number| (number, all.split_to(BLOCK)));
         disk.others = blocks.collect();
         disk
+    }
+}
+
+impl Disk for MemoryDisk {
+    fn geometry(&self) -> Geometry {
+        self.geometry
+    }
+
+    fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
+    fn write(&mut self, offset: u64, buffers: &[Bytes]) {
+        let segment = self.geometry.segment_of(offset).map(|segment| segment as usize);
+        if let (Some(segment), Some(first)) = (segment, buffers.first())
+            && self.geometry.segment_offset(u32::try_from(segment).expect("a segment")) == offset
+            && let Ok(header) = SegmentHeader::decode(&first[..BLOCK])
+        {
+            self.kinds[segment] = header.head;
+        }
+        let kind = segment.map(|segment| self.kinds[segment]);
+        let mut block = offset / BLOCK_U64;
+        for buffer in buffers {
+            let is_payload = self.payload.holds(buffer);
+            let count = match kind {
+                Some(HeadKind::Hot) if is_payload => &mut self.written.payload,
+                Some(HeadKind::Hot) => &mut self.written.headers,
+                Some(HeadKind::Cold) => &mut self.written.moved,
+                Some(HeadKind::Index) | None => &mut self.written.checkpoints,
+            };
+            *count += buffer.len() as u64;
+            for at in (0..buffer.len()).step_by(BLOCK) {
+                self.set_payload(block, is_payload);
+                if is_payload {
+                    self.others.remove(&block);
+                } else {
+                    self.others.insert(block, buffer.slice(at..at + BLOCK));
+                }
+                block += 1;
+            }
+        }
+    }
+
+    fn read(&mut self, offset: u64, length: u32) -> Bytes {
+        self.read_bytes += u64::from(length);
+        let length = length as usize;
+        let first = offset / BLOCK_U64;
+        let blocks = first..first + (length / BLOCK) as u64;
+        if length <= PAYLOAD_BYTES && blocks.clone().all(|block| self.has_payload(block)) {
+            return self.payload.of(length);
+        }
+        let mut bytes = BytesMut::with_capacity(length);
+        for block in blocks {
+            match self.others.get(&block) {
+                Some(other) => bytes.extend_from_slice(other),
+                None if self.has_payload(block) => bytes.extend_from_slice(&self.payload.0[..BLOCK]),
+                None => bytes.resize(bytes.len() + BLOCK, 0),
+            }
+        }
+        bytes.freeze()
     }
 }
 

@@ -11,6 +11,7 @@ use cairn_core::time::Timestamp;
 use cairn_format::superblock::Geometry;
 
 use crate::disk::{MemoryDisk, Payload};
+use crate::solo::Disk as _;
 
 /// Blocks of the volume.
 pub const VOLUME_BLOCKS: u64 = 1 << 18;

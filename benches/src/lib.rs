@@ -12,6 +12,7 @@
 
 pub mod disk;
 mod instant;
+pub mod large;
 pub mod map;
 pub mod paging;
 pub mod pattern;
@@ -20,4 +21,4 @@ mod solo;
 pub mod space;
 
 pub use instant::{Instant, VOLUME_BLOCKS};
-pub use solo::{DiskModel, Recovery, Solo, Work};
+pub use solo::{Disk, DiskModel, Recovery, Solo, Work};

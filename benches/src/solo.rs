@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockOp, BlockReply, DeviceInfo, Tag};
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use cairn_core::Core;
@@ -18,12 +19,25 @@ use cairn_core::event::{
 };
 use cairn_core::time::Timestamp;
 use cairn_format::superblock::Geometry;
+use nix::time::ClockId;
 
 use crate::disk::{MemoryDisk, Payload};
 
 const NODE: NodeId = NodeId::from_bytes([0xA0; 16]);
-const DISK: DiskId = DiskId::from_bytes([0xD0; 16]);
+pub(crate) const DISK: DiskId = DiskId::from_bytes([0xD0; 16]);
 const BLOCK: u64 = 4096;
+
+/// What a disk holds.
+pub trait Disk {
+    /// Its layout.
+    fn geometry(&self) -> Geometry;
+    /// Bytes that were read so far.
+    fn read_bytes(&self) -> u64;
+    /// Carries out a write.
+    fn write(&mut self, offset: u64, buffers: &[Bytes]);
+    /// Carries out a read.
+    fn read(&mut self, offset: u64, length: u32) -> Bytes;
+}
 
 /// How a disk keeps time.
 #[derive(Debug, Clone, Copy)]
@@ -98,10 +112,10 @@ pub struct Recovery {
 }
 
 /// See the module.
-pub struct Solo {
+pub struct Solo<D = MemoryDisk> {
     core: Core,
     config: CoreConfig,
-    disk: MemoryDisk,
+    disk: D,
     model: DiskModel,
     now: u64,
     /// The disk has something to do until then.
@@ -123,11 +137,18 @@ impl Solo {
         Self::on(MemoryDisk::formatted(geometry, DISK), limits, model).0
     }
 
+    /// What clients are to write.
+    pub fn payload(&self) -> Payload {
+        self.disk.payload().clone()
+    }
+}
+
+impl<D: Disk> Solo<D> {
     /// A core on a disk that another has used, and what its start took.
     ///
     /// # Panics
     /// If the disk is refused.
-    pub fn on(disk: MemoryDisk, limits: Limits, model: DiskModel) -> (Self, Recovery) {
+    pub fn on(disk: D, limits: Limits, model: DiskModel) -> (Self, Recovery) {
         let config = CoreConfig {
             cluster: ClusterId::from_bytes([0xC1; 16]),
             node: NODE,
@@ -177,23 +198,18 @@ impl Solo {
     }
 
     /// What the disk holds.
-    pub fn into_disk(self) -> MemoryDisk {
+    pub fn into_disk(self) -> D {
         self.disk
     }
 
     /// The disk.
-    pub const fn disk(&self) -> &MemoryDisk {
+    pub const fn disk(&self) -> &D {
         &self.disk
     }
 
     /// The core.
     pub const fn core(&self) -> &Core {
         &self.core
-    }
-
-    /// What clients are to write.
-    pub fn payload(&self) -> Payload {
-        self.disk.payload().clone()
     }
 
     /// What the core has done by itself.
@@ -338,6 +354,21 @@ impl Solo {
 
     /// Goes on to the next moment at which something happens.
     pub fn step(&mut self) {
+        self.turn();
+        self.carry_out_turn();
+    }
+
+    /// As [`Self::step`]. Returns the CPU time of the core's turn, without the disk's.
+    pub fn step_timed(&mut self) -> Duration {
+        let cpu_time = || Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("a thread's clock"));
+        let before: Duration = cpu_time();
+        self.turn();
+        let took: Duration = cpu_time().saturating_sub(before);
+        self.carry_out_turn();
+        took
+    }
+
+    fn turn(&mut self) {
         let deadline = self.core.next_deadline();
         let tick_at = self.now.max(deadline.as_nanos());
         let next = self.coming.peek().map_or(u64::MAX, |Reverse(coming)| coming.at);
@@ -355,6 +386,11 @@ impl Solo {
             self.core.handle(now, Event::Tick, &mut effects);
         }
         self.core.poll(now, &mut effects);
+        self.effects = effects;
+    }
+
+    fn carry_out_turn(&mut self) {
+        let mut effects: Vec<Effect> = std::mem::take(&mut self.effects);
         self.carry_out(&mut effects);
         self.effects = effects;
     }

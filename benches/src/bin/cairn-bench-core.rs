@@ -10,14 +10,16 @@
 
 use std::path::Path;
 
+use cairn_benches::large;
 use cairn_benches::map::{self, Layout};
 use cairn_benches::paging;
 use cairn_benches::pattern::Pattern;
 use cairn_benches::snapshots;
 use cairn_benches::space::{self, Case};
+use cairn_format::superblock::Geometry;
 
 const USAGE: &str = "one of\n  space PATTERN FILL_PERCENT WRITE_BYTES\n  map sequential|scattered BLOCKS,... DIR\n  \
-                     volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS";
+                     volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS\n  large DISK_BYTES MAP_BYTES FILE";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -43,6 +45,10 @@ fn main() {
         ["paging", map_bytes_max] => paging::requests(number(map_bytes_max), show),
         ["snapshots", size_bytes] => snapshots::snapshots(number(size_bytes), show),
         ["start", file, blocks] => show(map::started(Path::new(file), number(blocks))),
+        ["large", disk_bytes, map_bytes_max, file] => {
+            let geometry: Geometry = Geometry::for_device(number(disk_bytes), 64 << 20).expect("a valid layout");
+            show(large::measure(geometry, number(map_bytes_max), Path::new(file)));
+        }
         _ => panic!("{USAGE}"),
     }
 }

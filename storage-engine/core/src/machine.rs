@@ -909,6 +909,7 @@ impl Running {
         let held = waiting().filter_map(Gateway::release_at).map(|at| at.max(soon));
         let own = [
             self.scrub.next_deadline(),
+            self.checkpoints.next_deadline(),
             self.merger.next_deadline(),
             self.flattener.next_deadline(),
             self.collector.next_deadline(),

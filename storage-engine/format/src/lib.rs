@@ -8,6 +8,7 @@ pub mod anchor;
 pub mod base;
 pub mod checksum;
 pub mod chunk;
+pub mod counts;
 pub mod entry;
 pub mod error;
 pub mod frame;

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
 
 use crate::base::{Base, put_base, take_base};
+use crate::counts::{Counts, RANGE_BYTES};
 use crate::entry::{EntryId, HEADER_BYTES_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBERS_MAX, Member};
@@ -41,6 +42,8 @@ pub struct Table {
     pub next_sequence: u64,
     /// All older frames were durable before the anchor was written. Earlier releases did not wait for them.
     pub vouches: bool,
+    /// The sums over its pages, if they were known exactly.
+    pub counts: Option<Counts>,
 }
 
 /// A replica.
@@ -161,40 +164,42 @@ impl Table {
     /// Encodes the table.
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(64 + LEAF_BYTES * self.leaves.len() + 512 * self.groups.len());
+        self.encode_head(self.leaves.len(), &mut buffer);
+        self.leaves.iter().for_each(|leaf| leaf.encode_into(&mut buffer));
+        buffer.freeze()
+    }
+
+    /// Encodes all but the leaves, of which so many are to follow ([`LeafPlace::encode_into`]).
+    pub fn encode_head(&self, leaves: usize, buffer: &mut BytesMut) {
         let has_cuts: bool = self.groups.iter().any(|group| group.cut.is_some());
         buffer.put_u16_le(if has_cuts { VERSION_WITH_CUTS } else { VERSION });
         buffer.put_u16_le(0); // flags
         buffer.put_u64_le(self.next_sequence);
-        put_count(&mut buffer, self.groups.len());
+        put_count(buffer, self.groups.len());
         for group in &self.groups {
-            group.encode_into(&mut buffer);
+            group.encode_into(buffer);
             if has_cuts {
                 buffer.put_u8(u8::from(group.cut.is_some()));
-                group.cut.iter().for_each(|cut| cut.encode_into(&mut buffer));
+                group.cut.iter().for_each(|cut| cut.encode_into(buffer));
             }
         }
-        put_count(&mut buffer, self.dropped.len());
+        put_count(buffer, self.dropped.len());
         for (group, replica) in &self.dropped {
             buffer.put_u64_le(group.0);
             buffer.put_u64_le(replica.0);
         }
-        put_count(&mut buffer, self.free.len() + usize::from(self.vouches));
-        for (first, count) in self.free.iter().chain(self.vouches.then_some(&VOUCHES)) {
-            buffer.put_u32_le(*first);
-            buffer.put_u32_le(*count);
+        let counts_bytes: usize = self.counts.as_ref().map_or(0, Counts::encoded_bytes);
+        put_count(
+            buffer,
+            self.free.len() + counts_bytes / RANGE_BYTES + usize::from(self.vouches),
+        );
+        let range = |(first, count): (u32, u32)| u64::from(first) | u64::from(count) << 32;
+        self.free.iter().for_each(|free| buffer.put_u64_le(range(*free)));
+        self.counts.iter().for_each(|counts| counts.encode_into(buffer));
+        if self.vouches {
+            buffer.put_u64_le(range(VOUCHES));
         }
-        put_count(&mut buffer, self.leaves.len());
-        for LeafPlace { key, page } in &self.leaves {
-            assert!(page.block < U48_END && page.at < 4096, "a place on a disk");
-            buffer.put_u64_le(key.group.0);
-            buffer.put_uint_le(key.owner, 6);
-            buffer.put_u64_le(key.leaf);
-            buffer.put_uint_le(page.block, 6);
-            buffer.put_u16_le(page.at);
-            buffer.put_u16_le(page.bytes);
-            buffer.put_u32_le(page.crc);
-        }
-        buffer.freeze()
+        put_count(buffer, leaves);
     }
 
     /// Decodes a table. Headers of kept entries are slices of `bytes`.
@@ -240,6 +245,7 @@ impl Table {
             groups,
             dropped,
             leaves: Vec::new(),
+            counts: Counts::take_from(&mut free),
             free,
             next_sequence,
             vouches,
@@ -271,6 +277,22 @@ fn take_list<T>(
 }
 
 impl LeafPlace {
+    /// Appends one leaf of a table.
+    ///
+    /// # Panics
+    /// If its page cannot be on a disk.
+    pub fn encode_into(&self, buffer: &mut BytesMut) {
+        let Self { key, page } = self;
+        assert!(page.block < U48_END && page.at < 4096, "a place on a disk");
+        buffer.put_u64_le(key.group.0);
+        buffer.put_uint_le(key.owner, 6);
+        buffer.put_u64_le(key.leaf);
+        buffer.put_uint_le(page.block, 6);
+        buffer.put_u16_le(page.at);
+        buffer.put_u16_le(page.bytes);
+        buffer.put_u32_le(page.crc);
+    }
+
     /// Decodes one leaf of a table, from [`LEAF_BYTES`] bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         take_leaf(&mut Reader::new(STRUCTURE, bytes))

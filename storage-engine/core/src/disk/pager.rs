@@ -1,8 +1,8 @@
 //! The page cache of the block maps, with second-chance (CLOCK) eviction.
 //!
 //! The leaves of all maps on a disk share `Limits::map_bytes_max`. Beyond that, leaves that were not used recently are evicted, from a
-//! queue of all leaves that have a page on the disk. An evicted leaf keeps only its directory entry (`map::leaves`): about 90 bytes per
-//! 2 MiB of a volume.
+//! queue of all leaves that have a page on the disk. An evicted leaf keeps only its directory entry (`map::leaves`): up to 96 bytes per
+//! 2 MiB of a volume. The directory counts against the limit, but never takes more than half of it from the leaves.
 //!
 //! # A miss is retried
 //! A core never blocks. An operation that finds leaves evicted requests them here, and is retried in each turn until it succeeds. Each
@@ -29,7 +29,7 @@ use cairn_format::table::PagePlace;
 
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DiskFault, ReadRange};
-use crate::map::{BlockMap, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange};
+use crate::map::{BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange};
 
 /// Pages that are read at once: enough to keep any disk busy.
 const READS_MAX: usize = 256;
@@ -38,6 +38,9 @@ const READS_MAX: usize = 256;
 const TRIES_MAX: u32 = 32;
 /// The queue is not looked through for leaves that have gone before it is so long.
 const QUEUE_MIN: usize = 4096;
+/// Leaves that are visited, or considered for eviction, in one turn.
+const STEP_LEAVES_MAX: usize = 8192;
+const STEP_LEAVES_MIN: usize = 2;
 /// Leaves that have changed may always take so much: two of the largest.
 const CHANGED_BYTES_MIN: usize = 16 << 10;
 
@@ -104,8 +107,6 @@ pub(crate) struct Pager {
     weight: Weight,
     /// Leaves that have a page, those first that are considered next; and some that have gone.
     queue: VecDeque<LeafKey>,
-    /// When it is so long, those are looked for.
-    queue_max: usize,
     reading: BTreeSet<LeafKey>,
     /// Groups that wait for leaves, or until more may change.
     waiting: BTreeSet<GroupId>,
@@ -121,7 +122,6 @@ impl Pager {
             bytes_max: limit.unwrap_or(usize::MAX),
             weight: Weight::default(),
             queue: VecDeque::new(),
-            queue_max: QUEUE_MIN,
             reading: BTreeSet::new(),
             waiting: BTreeSet::new(),
             pages_read: 0,
@@ -139,8 +139,23 @@ impl Pager {
     }
 
     /// Whether there is no room for another leaf without evicting one.
-    pub(crate) const fn is_full(&self) -> bool {
-        self.weight.bytes >= self.bytes_max
+    pub(crate) fn is_full(&self) -> bool {
+        self.weight.bytes >= self.leaves_bytes_max()
+    }
+
+    /// What the directory leaves of the limit.
+    fn leaves_bytes_max(&self) -> usize {
+        self.bytes_max - (self.weight.index.leaves * DIRECTORY_BYTES).min(self.bytes_max / 2)
+    }
+
+    /// Whether pages of so many bytes would fit in memory.
+    pub(crate) const fn would_hold(&self, bytes: usize) -> bool {
+        bytes <= self.bytes_max
+    }
+
+    /// The leaves that a walk over the directory visits in one turn: no more than the limit has room for.
+    pub(crate) fn step_leaves(&self) -> usize {
+        (self.bytes_max / DIRECTORY_BYTES).clamp(STEP_LEAVES_MIN, STEP_LEAVES_MAX)
     }
 
     /// A map may have another weight than when it was last weighed.
@@ -148,6 +163,7 @@ impl Pager {
         let WeightChange { before, now } = map.weigh();
         self.weight.bytes = self.weight.bytes + now.bytes - before.bytes;
         self.weight.clean = self.weight.clean + now.clean - before.clean;
+        self.weight.evicted = self.weight.evicted + now.evicted - before.evicted;
         self.weight.index.replace(before.index, now.index);
     }
 
@@ -157,6 +173,7 @@ impl Pager {
         let last = map.weigh().now;
         self.weight.bytes -= last.bytes;
         self.weight.clean -= last.clean;
+        self.weight.evicted -= last.evicted;
         self.weight.index.replace(last.index, IndexSize::default());
         self.reading.retain(|key| key.group != group);
     }
@@ -177,12 +194,12 @@ impl Pager {
 
     /// Whether so much has changed that a checkpoint should be made for it.
     pub(crate) fn wants_checkpoint(&self) -> bool {
-        self.changed_bytes() > (self.bytes_max / 2).max(CHANGED_BYTES_MIN / 2)
+        self.changed_bytes() > (self.leaves_bytes_max() / 2).max(CHANGED_BYTES_MIN / 2)
     }
 
     /// Whether no more leaves should change until a checkpoint has written those that have.
     pub(crate) fn holds_back(&self) -> bool {
-        self.changed_bytes() > self.bytes_max.max(CHANGED_BYTES_MIN)
+        self.changed_bytes() > self.leaves_bytes_max().max(CHANGED_BYTES_MIN)
     }
 
     /// The group is to be driven in the next turn again.
@@ -266,11 +283,11 @@ impl Pager {
         if self.bytes_max == usize::MAX {
             return self.queue.clear();
         }
-        if self.queue.len() >= self.queue_max {
+        if self.queue.len() >= 2 * (self.weight.index.leaves - self.weight.evicted) + QUEUE_MIN {
             self.tidy(groups, &map_of);
         }
-        let mut considered = self.queue.len();
-        while self.weight.bytes > self.bytes_max && considered > 0 {
+        let mut considered: usize = self.queue.len().min(STEP_LEAVES_MAX);
+        while considered > 0 && self.weight.bytes > self.leaves_bytes_max() {
             considered -= 1;
             let Some(key) = self.queue.pop_front() else {
                 return;
@@ -288,7 +305,7 @@ impl Pager {
 
 impl Pager {
     /// Drops what stands in the queue for leaves that have gone, or twice: they would pile up where memory never gets short. It is done
-    /// each time that the queue has doubled, so that it costs next to nothing.
+    /// only when they are half of the queue, so that it costs next to nothing.
     fn tidy<G>(&mut self, groups: &mut BTreeMap<GroupId, G>, map_of: impl Fn(&mut G) -> &mut BlockMap) {
         let mut is_due = |key: &LeafKey, is_queued: bool| {
             let map = groups.get_mut(&key.group).map(&map_of);
@@ -299,7 +316,6 @@ impl Pager {
         self.queue.iter().for_each(|key| {
             is_due(key, true);
         });
-        self.queue_max = self.queue.len() * 2 + QUEUE_MIN;
     }
 }
 
@@ -338,12 +354,13 @@ mod tests {
         for round in 1..=3 * QUEUE_MIN as u64 {
             map.zero(Lba(0), 1024, false, LogIndex(2 * round));
             map.write(Lba(0), DiskBlock(1000), &[1; 1024], LogIndex(2 * round + 1));
-            for (leaf, _) in map.begin_checkpoint(|_| false) {
-                let key = leaf.page_key(GROUP);
-                map.page_encoded(key);
-                assert!(map.set_page(key, place), "a new leaf is to be queued");
-                pager.queue(key);
+            map.freeze();
+            for leaf in [0, 1].map(LeafId::head) {
+                map.page_encoded(leaf);
+                assert!(map.set_page(leaf, place), "a new leaf is to be queued");
+                pager.queue(leaf.page_key(GROUP));
             }
+            map.thaw_before(None);
             map.take_garbage();
             maps.insert(GROUP, map);
             pager.evict_excess(&mut maps, |map| map);

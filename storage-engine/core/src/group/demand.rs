@@ -54,7 +54,7 @@ impl Waiting {
 impl Group {
     /// Puts the demand into a leader's message.
     pub(super) fn tell_demand(&self, shared: &Shared, wire: &mut RaftMessage) {
-        let Demand { blocks, rank } = self.waiting.demand(shared.now);
+        let Demand { blocks, rank } = self.admission.waiting.demand(shared.now);
         (wire.free_blocks, wire.room_blocks) = (blocks.into(), rank | DISPENSABLE);
         if self.rooms.is_full(wire.to) && self.membership.is_voter(wire.to) {
             let serves = |voter: &ReplicaId| {
@@ -79,27 +79,27 @@ impl Group {
     /// Whether so many blocks may be proposed now. If not, they are demanded, and the caller is to ask again.
     pub(super) fn claim_free(&mut self, shared: &mut Shared, blocks: u64) -> bool {
         let now: Timestamp = shared.now;
-        let demanded: u64 = self.waiting.demand(now).blocks.into();
+        let demanded: u64 = self.admission.waiting.demand(now).blocks.into();
         if demanded == 0 {
-            self.waiting.since = now;
+            self.admission.waiting.since = now;
         }
         let needed: u64 = if blocks < demanded { demanded + blocks } else { blocks };
         let fits = |room: Room| room.free_blocks >= needed;
         let all_have: bool = self.all_have(shared, fits);
-        let is_overdue: bool = now.since(self.waiting.since) >= MINORITY_PATIENCE;
-        self.waiting.is_quorum_enough = !all_have && (self.waiting.is_quorum_enough || is_overdue);
-        let is_granted: bool = all_have || (self.waiting.is_quorum_enough && self.quorum_has(shared, fits));
+        let is_overdue: bool = now.since(self.admission.waiting.since) >= MINORITY_PATIENCE;
+        self.admission.waiting.is_quorum_enough = !all_have && (self.admission.waiting.is_quorum_enough || is_overdue);
+        let is_granted: bool = all_have || (self.admission.waiting.is_quorum_enough && self.quorum_has(shared, fits));
         if blocks >= demanded {
-            self.waiting.blocks = if is_granted {
+            self.admission.waiting.blocks = if is_granted {
                 0
             } else {
                 u32::try_from(blocks).unwrap_or(u32::MAX)
             };
-            self.waiting.asked = now;
+            self.admission.waiting.asked = now;
             shared
                 .ledger
                 .waiters
-                .set(self.spec.group, self.waiting.demand(now), now);
+                .set(self.spec.group, self.admission.waiting.demand(now), now);
         }
         is_granted
     }

@@ -21,6 +21,7 @@
 //! # Overwrites need no new capacity
 //! A write whose blocks all exist, and are pinned by no snapshot, frees as many blocks as it takes. It only needs free segments
 //! temporarily, which garbage collection provides. So a filesystem on a full disk can still write its journal and delete files.
+//! The mark of a state transfer pins the old blocks on the leader alone. It may use the overdraft, and is dropped beyond that.
 //!
 //! # How long a write waits
 //! A failed write can shut a filesystem down. So a write that needs new blocks waits for [`Limits::full_wait`] before it fails, in case
@@ -39,6 +40,8 @@ use cairn_api::units::{BLOCK_BYTES, ByteSize, Lba};
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
 
+use super::demand::Waiting;
+use super::zeros::Unapplied;
 use super::{Group, STAGED_KEPT};
 use crate::disk::{Room, Shared};
 use crate::map::Missing;
@@ -206,6 +209,17 @@ impl Rooms {
     }
 }
 
+/// What a leader remembers of the requests that it has admitted or refused.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    /// Writes that find no room for new blocks.
+    full: Option<Refused>,
+    /// Writes that wait for collection.
+    crowded: Option<Refused>,
+    pub(super) waiting: Waiting,
+    pub(super) zeros: Unapplied,
+}
+
 /// Writes that find no room.
 #[derive(Debug)]
 pub(super) struct Refused {
@@ -368,14 +382,16 @@ impl Group {
     ) -> Result<Option<GatewayResult>, Missing> {
         let is_short: bool = !self.all_have(shared, |room| room.room_blocks.min(room.free_blocks) >= blocks);
         if !is_short || self.all_have(shared, |room| room.room_blocks >= blocks) {
-            taken(&mut self.full, blocks);
+            taken(&mut self.admission.full, blocks);
         } else if self.map.look(|map| map.replaceable_blocks(lba, blocks))? < blocks {
             return Ok(Some(self.refuse_growth(shared, blocks)));
+        } else if shared.room_to_catch_up(self.spec.group, true) < blocks + shared.log.waiting_blocks() {
+            self.drop_mark();
         }
-        if is_short || self.waiting.is_any() {
+        if is_short || self.admission.waiting.is_any() {
             return Ok(self.refuse_for_segments(shared, blocks));
         }
-        taken(&mut self.crowded, blocks);
+        taken(&mut self.admission.crowded, blocks);
         Ok(None)
     }
 
@@ -391,7 +407,7 @@ impl Group {
             .full_wait
             .max(timing.tick * timing.heartbeat_ticks * 3);
         refusal(has_waited(
-            &mut self.full,
+            &mut self.admission.full,
             blocks,
             shared.segments.live_blocks(),
             shared.now,
@@ -402,12 +418,12 @@ impl Group {
     /// The answer to a request that has to wait for garbage collection, if it has to.
     pub(super) fn refuse_for_segments(&mut self, shared: &mut Shared, blocks: u64) -> Option<GatewayResult> {
         if self.claim_free(shared, blocks) {
-            taken(&mut self.crowded, blocks);
+            taken(&mut self.admission.crowded, blocks);
             return None;
         }
         let live: u64 = shared.segments.live_blocks();
         Some(refusal(has_waited(
-            &mut self.crowded,
+            &mut self.admission.crowded,
             blocks,
             live,
             shared.now,

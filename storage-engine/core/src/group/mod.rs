@@ -205,16 +205,11 @@ pub(crate) struct Group {
     demand: restore::Demand,
     /// What followers last said their disks can take.
     rooms: free_space::Rooms,
-    /// Writes that find no room for new blocks.
-    full: Option<free_space::Refused>,
+    admission: free_space::Admission,
     /// What the disk has no room for.
     lack: Option<free_space::Lack>,
-    /// Writes that wait for collection.
-    crowded: Option<free_space::Refused>,
-    waiting: demand::Waiting,
     /// Its leader has said that the quorum needs it.
     may_overdraw: bool,
-    zeros: zeros::Unapplied,
     heard: HeardStamp,
     started: Timestamp,
     /// The sequence of the frame that created it; above all others until that frame is composed.
@@ -371,11 +366,8 @@ impl Group {
             flattening: flatten::Flattening::default(),
             demand: restore::Demand::default(),
             rooms: free_space::Rooms::default(),
-            full: None,
-            crowded: None,
-            waiting: demand::Waiting::default(),
+            admission: free_space::Admission::default(),
             may_overdraw: false,
-            zeros: zeros::Unapplied::default(),
             lack: None,
             heard: HeardStamp::default(),
             started: shared.now,
@@ -820,7 +812,7 @@ impl Group {
             self.holder_at = None;
             self.measured_to = self.node.store().last();
             self.rooms.clear();
-            self.zeros = zeros::Unapplied::default();
+            self.admission.zeros = zeros::Unapplied::default();
             self.feeding.begin();
             self.succession = leader_transfer::Succession::default();
         }

@@ -176,10 +176,15 @@ impl Group {
         shared.pager.weigh(&mut self.map);
     }
 
+    /// The payloads of kept entries that count as live blocks.
+    pub(crate) fn counted_payloads(&self) -> Vec<DiskRun> {
+        payloads(self.node.store(), BASE, self.counted_to)
+    }
+
     /// The replica is gone from this disk: what it named is garbage.
     pub(crate) fn discard(&mut self, shared: &mut Shared) {
         self.unstage(shared);
-        for run in payloads(self.node.store(), BASE, self.counted_to) {
+        for run in self.counted_payloads() {
             shared.segments.gone(run);
         }
         shared.discard_map(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));

@@ -42,8 +42,8 @@ impl Group {
     /// The answer to zeros or a trim for which there is no space now. With `None`, the entry is to be proposed next.
     pub(super) fn refuse_zeros(&mut self, shared: &mut Shared, header: &EntryHeader) -> Option<GatewayResult> {
         let own: u64 = Some(self.index_growth(header)).filter(|bytes| *bytes > 0)?;
-        let earlier: u64 = if self.applied < self.zeros.index {
-            self.zeros.bytes
+        let earlier: u64 = if self.applied < self.admission.zeros.index {
+            self.admission.zeros.bytes
         } else {
             0
         };
@@ -62,7 +62,7 @@ impl Group {
                 return Some(refusal);
             }
         }
-        self.zeros = Unapplied {
+        self.admission.zeros = Unapplied {
             bytes: earlier + own,
             index: self.last_proposed().index.get() + 1,
         };

@@ -56,7 +56,7 @@ impl FreeSegments {
     }
 
     /// The segments in the order in which they will be taken.
-    pub fn in_order(&self) -> impl Iterator<Item = u32> + '_ {
+    pub fn in_order(&self) -> impl DoubleEndedIterator<Item = u32> + '_ {
         let first = self.last_taken.map_or(0, |last| last + 1);
         self.epochs
             .range(first..)
@@ -88,7 +88,7 @@ impl FreeSegments {
 
     /// Takes the segment that would come last, for what is not part of the log: so the order of the others stays.
     pub(super) fn take_last(&mut self) -> Option<SegmentEpoch> {
-        let segment = self.in_order().last()?;
+        let segment = self.in_order().next_back()?;
         let epoch = self.epochs.remove(&segment)?;
         Some(SegmentEpoch { segment, epoch })
     }

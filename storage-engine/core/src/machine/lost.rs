@@ -11,9 +11,9 @@
 //! - one of the voters that it knew still contacts it as leader after [`SILENCE_TIMEOUTS`] election timeouts. A leader
 //!   without a quorum steps down sooner, so a quorum has the volume without this replica.
 //!
-//! Until then the disk begins no checkpoint. The last one to begin has the replica, and it and its log stay intact. A
-//! restart finds the same loss again. If the page is readable by then, the replica resumes as after any downtime:
-//! nothing that it had promised was discarded.
+//! Until then the disk begins no checkpoint. The last one to begin has the replica, and it and its log stay intact. After
+//! a restart the replica resumes as after any downtime, because nothing that it had promised was discarded. It stops
+//! again as soon as the page is read and is still lost.
 //!
 //! A disk cannot run without checkpoints forever. If writers have to wait for one after a grace period, the disk fails
 //! rather than destroy the replica.

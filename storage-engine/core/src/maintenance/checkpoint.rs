@@ -3,9 +3,8 @@
 //! A checkpoint lets the log before it be truncated, empty segments be reused, and dirty map leaves be evicted.
 //!
 //! # It contains the state at one moment, T
-//! At T, the groups' state is copied into the table, all leaves are listed, and those changed since their last page are marked. A
-//! marked leaf is copied aside before it changes or is removed (`map::paging`). So pages and table both show the state at T, as if they
-//! had been written atomically.
+//! At T, the groups' state and the block counts ([`counts`]) are copied into the table, and all maps are frozen (`map::frozen`). So pages
+//! and table both show the state at T, as if they had been written atomically, although that takes many turns ([`writer`]).
 //!
 //! # Recovery needs nothing before the log's new beginning
 //! The new beginning is the start of a segment, and the state at T covers everything before it. Each group's next entry to apply is
@@ -46,35 +45,29 @@
 //! A state that is still being received is not part of a checkpoint. The log is retained from that transfer's first record, and
 //! recovery replays it.
 
+mod counts;
 mod funds;
+mod walk;
+mod writer;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_api::units::BLOCK_BYTES;
-use cairn_format::anchor::{Anchor, CheckpointPlace, LogBeginning, TablePlace};
-use cairn_format::chunk::{self, CHUNK_HEAD_BYTES, ChunkInfo, ChunkKind, chunk_blocks};
+use cairn_format::anchor::LogBeginning;
 use cairn_format::segment::HeadKind;
-use cairn_format::table::{LeafPlace, PagePlace, Table};
+use cairn_format::table::Table;
 
-use crate::capacity::LOG_SEGMENTS_MIN;
 use crate::disk::Shared;
-use crate::disk::space::head::{AppendPlace, ChunkPlace, Head};
+use crate::disk::space::head::Head;
 use crate::disk::space::retired::RetiredMaps;
-use crate::disk::space::segments::Role;
-use crate::event::{CheckpointReport, Effect, IoId, Report};
+use crate::event::{CheckpointReport, IoId, Report};
 use crate::group::Group;
-use crate::map::{BlockMap, LeafId, Missing};
 use crate::mutation::mutated;
 use crate::time::Timestamp;
-use funds::{BODY_BYTES_MAX, Funds};
+use funds::Funds;
+use writer::{Index, Writer};
 
-/// An index segment of whose bytes less than one in so many is used is emptied by the next checkpoint.
-const SPARSE_PART: u64 = 4;
-/// Leaves that are to be in memory before their pages are written: more than a chunk has of those that are hardly filled.
-const PAGES_AHEAD: usize = 128;
 /// The shortest time between checkpoints that free nothing, in segments of the log.
 const PAUSE_SEGMENTS: u64 = 1;
 /// The shortest time between checkpoints that are made only to put volumes in order: one writes up to 12 KiB for each block that was written
@@ -83,56 +76,15 @@ const ORDER_PAUSE: Duration = Duration::from_secs(60);
 /// How long after the last checkpoint a blocked write causes another, although that is not known to free anything.
 const INDEX_PAUSE: Duration = Duration::from_secs(1);
 
-/// What is being written.
-enum Stage {
-    Pages,
-    Table { body: Bytes, at: usize },
-    Anchor,
-}
-
-/// A checkpoint under way.
-struct PendingCheckpoint {
-    generation: u64,
-    begins: LogBeginning,
-    table: Table,
-    /// Places in the table's leaves whose pages are not written yet.
-    pending: VecDeque<usize>,
-    /// Segments that had nothing alive at T; with those of the index that only older checkpoints use, once all pages are written.
-    unused: BTreeSet<u32>,
-    /// Segments that were free at T.
-    free: BTreeSet<u32>,
-    stage: Stage,
-    /// The chunks of the table, as far as they are written.
-    chunks: Vec<ChunkPlace>,
-    /// The write under way.
-    io: Option<IoId>,
-    /// Pages and bytes that it wrote.
-    pages: u64,
-    bytes: u64,
-}
-
-impl PendingCheckpoint {
-    /// The last chunk of the table; one of no blocks before the first.
-    fn last_chunk(&self) -> ChunkPlace {
-        let none = ChunkPlace { block: 0, blocks: 0 };
-        self.chunks.last().copied().unwrap_or(none)
-    }
-}
-
 /// The checkpoints of one disk.
 pub(crate) struct Checkpoints {
     /// Of the last one.
     generation: u64,
-    /// Where the table of the last one is.
-    chunks: Vec<ChunkPlace>,
-    head: Head,
-    under: Option<PendingCheckpoint>,
+    index: Index,
+    under: Option<Writer>,
     /// The log's window was so long when the last one was begun, in segments ever begun.
     begun_at: u64,
     is_wanted: bool,
-    funds: Funds,
-    /// The last chunk found no free segment.
-    is_starved: bool,
     next_for_index: Timestamp,
     /// Not before then is there another to put volumes in order.
     next_for_order: Timestamp,
@@ -147,17 +99,18 @@ pub(crate) struct Replicas<'a> {
 }
 
 impl Checkpoints {
-    /// Checkpoints that go on behind the one that recovery began at.
-    pub(crate) const fn new(generation: u64, chunks: Vec<ChunkPlace>) -> Self {
+    /// Checkpoints that go on behind the one that recovery began at. With `is_wanted`, the first begins at once.
+    pub(crate) const fn new(generation: u64, is_wanted: bool) -> Self {
         Self {
             generation,
-            chunks,
-            head: Head::new(HeadKind::Index),
+            index: Index {
+                head: Head::new(HeadKind::Index),
+                funds: Funds::NEW,
+                is_starved: false,
+            },
             under: None,
             begun_at: 0,
-            is_wanted: false,
-            funds: Funds::NEW,
-            is_starved: false,
+            is_wanted,
             next_for_index: Timestamp::from_nanos(0),
             next_for_order: Timestamp::from_nanos(0),
             order_waits_for: None,
@@ -166,7 +119,7 @@ impl Checkpoints {
 
     /// The index goes on behind what recovery knows to be used.
     pub(crate) fn go_on_in(&mut self, segment: u32, epoch: u64, next_block: u64) {
-        self.head.go_on_in(segment, epoch, next_block);
+        self.index.head.go_on_in(segment, epoch, next_block);
     }
 
     /// Somebody asks for one.
@@ -185,14 +138,19 @@ impl Checkpoints {
         {
             self.begin(shared, replicas);
         }
-        if self.under.as_ref().is_some_and(|under| under.io.is_none()) {
-            self.write(shared, replicas.groups);
+        if let Some(under) = &mut self.under {
+            under.step(shared, replicas.groups, &mut self.index);
         }
-        self.funds.set_aside(shared, &self.head);
+        self.index.funds.set_aside(shared, &self.index.head);
+    }
+
+    /// When a pause of the checkpoint in progress ends.
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        self.under.as_ref().map(|under| under.next)
     }
 
     pub(crate) const fn is_starved(&self) -> bool {
-        self.is_starved
+        self.index.is_starved
     }
 
     fn is_due(&self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
@@ -258,6 +216,7 @@ impl Checkpoints {
         let mut table = Table {
             next_sequence: log.next_sequence(),
             vouches: true,
+            counts: counts::at_present(shared, replicas.groups),
             dropped: replicas
                 .dropped
                 .iter()
@@ -265,76 +224,20 @@ impl Checkpoints {
                 .collect(),
             ..Table::default()
         };
-        let mut pending = VecDeque::new();
-        let sparse: Vec<(u64, u32)> = self.sparse(shared, replicas.groups);
-        let sparse: BTreeSet<u32> = self.funds.begin(shared, &self.head, sparse);
-        let geometry = shared.config.geometry;
-        let is_sparse = |page: PagePlace| {
-            let segment = geometry.segment_of(page.block * BLOCK_BYTES);
-            segment.is_some_and(|segment| sparse.contains(&segment))
-        };
-        for (number, group) in replicas.groups.iter_mut() {
+        for group in replicas.groups.values_mut() {
             table.groups.push(group.to_table(is_before));
-            for (leaf, page) in group.map_mut().begin_checkpoint(is_sparse) {
-                let key = leaf.page_key(*number);
-                if page.is_none() {
-                    pending.push_back(table.leaves.len());
-                }
-                let page = page.unwrap_or(PagePlace {
-                    block: 0,
-                    at: 0,
-                    bytes: 0,
-                    crc: 0,
-                });
-                table.leaves.push(LeafPlace { key, page });
-            }
+            group.map_mut().freeze();
+            shared.pager.weigh(group.map_mut());
         }
-        debug_assert_eq!(
-            table.leaves.len(),
-            shared.pager.index().leaves,
-            "the ledger knows every leaf"
-        );
+        self.index.funds.begin(shared);
         let mut unused: BTreeSet<u32> = self.lifeless(shared).into_iter().collect();
-        let pages = pending.len() as u64;
-        let mut free: BTreeSet<u32> = shared.log.free_segments().collect();
-        // What waits for its last readers has been given up before.
-        free.extend(shared.segments.of_role(|role| matches!(role, Role::Dead(_))));
         if mutated!(shared.seeded, FreedBeforeDurable) {
-            free.extend(&unused);
             std::mem::take(&mut unused)
                 .into_iter()
                 .for_each(|segment| shared.retire_segment(segment));
         }
         shared.retired.begin();
-        self.under = Some(PendingCheckpoint {
-            generation: self.generation + 1,
-            begins,
-            table,
-            pending,
-            unused,
-            free,
-            stage: Stage::Pages,
-            chunks: Vec::new(),
-            io: None,
-            pages,
-            bytes: 0,
-        });
-    }
-
-    /// The index segments that are worth emptying: the bytes still used in each, and its number.
-    fn sparse(&self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Vec<(u64, u32)> {
-        let geometry = shared.config.geometry;
-        let mut used: BTreeMap<u32, u64> = BTreeMap::new();
-        for page in groups.values().flat_map(|group| group.map().pages()) {
-            if let Some(segment) = geometry.segment_of(page.block * BLOCK_BYTES) {
-                *used.entry(segment).or_default() += u64::from(page.bytes);
-            }
-        }
-        let is_sparse = |(segment, bytes): (u32, u64)| {
-            let is_head = self.head.segment() == Some(segment);
-            (!is_head && bytes < geometry.segment_size / SPARSE_PART).then_some((bytes, segment))
-        };
-        used.into_iter().filter_map(is_sparse).collect()
+        self.under = Some(Writer::new(shared, self.generation + 1, begins, table, unused));
     }
 
     /// The segments that nothing durable will name when this checkpoint is durable, those of the index aside: they hold the
@@ -345,175 +248,21 @@ impl Checkpoints {
         lifeless.filter(|segment| Some(*segment) != cold).collect()
     }
 
-    fn write(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) {
-        let Some(under) = &mut self.under else { return };
-        if matches!(under.stage, Stage::Pages) {
-            if under.pending.is_empty() {
-                under
-                    .unused
-                    .extend(unused_index(shared, &under.table, self.head.segment()));
-                under.table.free = ranges(under.free.union(&under.unused).copied());
-                let body = under.table.encode();
-                self.funds.table_encoded(body.len(), under.table.leaves.len());
-                under.stage = Stage::Table { body, at: 0 };
-            } else {
-                return self.write_pages(shared, groups);
-            }
-        }
-        if let Stage::Table { body, at } = &under.stage {
-            if *at < body.len() {
-                let end = body.len().min(at + BODY_BYTES_MAX);
-                let piece = body.slice(*at..end);
-                return self.write_table(shared, &piece, end);
-            }
-            if shared.log.is_durable(under.table.durable_upto()) {
-                under.stage = Stage::Anchor;
-                self.write_anchor(shared);
-            }
-        }
-    }
-
-    fn write_pages(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) {
-        let Some(under) = &mut self.under else { return };
-        if !load_pending(shared, groups, under) {
-            return;
-        }
-        // The place is taken before the pages are: what was taken from a map must be written.
-        let place: Option<AppendPlace> = self.head.place(
-            chunk_blocks(BODY_BYTES_MAX),
-            LOG_SEGMENTS_MIN,
-            &mut shared.log,
-            &mut shared.segments,
-        );
-        self.is_starved = place.is_none();
-        let Some(mut place) = place else { return };
-        let mut body = BytesMut::with_capacity(BODY_BYTES_MAX);
-        let mut page = BytesMut::new();
-        while let Some(leaf) = under.pending.front().copied() {
-            let key = under.table.leaves[leaf].key;
-            page.clear();
-            let is_retired: bool = shared.retired.has(key.group);
-            let present: Option<&mut BlockMap> = groups.get_mut(&key.group).map(Group::map_mut);
-            let Some(map) = shared.retired.get_mut(key.group).or(present) else {
-                break;
-            };
-            if let Some(old) = map.evicted(LeafId::of_page(key)) {
-                if !is_retired {
-                    break;
-                }
-                // The leaf is unchanged, and was only to leave a sparse segment.
-                under.table.leaves[leaf].page = old;
-                under.pending.pop_front();
-                continue;
-            }
-            let crc = map.encode_page(key, &mut page);
-            if body.len() + page.len() > BODY_BYTES_MAX {
-                break;
-            }
-            under.pending.pop_front();
-            map.page_encoded(key);
-            let at = (CHUNK_HEAD_BYTES + body.len()) as u64;
-            #[allow(
-                clippy::cast_possible_truncation,
-                reason = "below 4,096, and pages of at most 12 KiB"
-            )]
-            let page_place = PagePlace {
-                block: place.block + at / BLOCK_BYTES,
-                at: (at % BLOCK_BYTES) as u16,
-                bytes: page.len() as u16,
-                crc,
-            };
-            under.table.leaves[leaf].page = page_place;
-            body.extend_from_slice(&page);
-        }
-        self.funds.spend(body.len());
-        let blocks = chunk_blocks(body.len());
-        under.bytes += u64::from(blocks) * BLOCK_BYTES;
-        self.head.give_back(place.block + u64::from(blocks));
-        let header = place.header.take();
-        let info = ChunkInfo {
-            disk: shared.config.disk,
-            block: place.block,
-            epoch: place.epoch,
-            kind: ChunkKind::Pages,
-            generation: under.generation,
-            previous_block: 0,
-            previous_blocks: 0,
-        };
-        let chunk = chunk::encode(&info, &body);
-        under.io = Some(write(shared, place.block, header, chunk));
-    }
-
-    fn write_table(&mut self, shared: &mut Shared, piece: &Bytes, end: usize) {
-        let Some(under) = &mut self.under else { return };
-        let blocks = chunk_blocks(piece.len());
-        let place: Option<AppendPlace> =
-            self.head
-                .place(blocks, LOG_SEGMENTS_MIN, &mut shared.log, &mut shared.segments);
-        self.is_starved = place.is_none();
-        let Some(place) = place else { return };
-        self.funds.spend(piece.len());
-        let previous = under.last_chunk();
-        let info = ChunkInfo {
-            disk: shared.config.disk,
-            block: place.block,
-            epoch: place.epoch,
-            kind: ChunkKind::Table,
-            generation: under.generation,
-            previous_block: previous.block,
-            previous_blocks: previous.blocks,
-        };
-        under.bytes += u64::from(blocks) * BLOCK_BYTES;
-        let block = place.block;
-        under.chunks.push(ChunkPlace { block, blocks });
-        if let Stage::Table { at, .. } = &mut under.stage {
-            *at = end;
-        }
-        let chunk = chunk::encode(&info, piece);
-        under.io = Some(write(shared, place.block, place.header, chunk));
-    }
-
-    #[allow(clippy::cast_possible_truncation, reason = "a table of fewer than 2^32 chunks")]
-    fn write_anchor(&mut self, shared: &mut Shared) {
-        let Some(under) = &mut self.under else { return };
-        let last = under.last_chunk();
-        let anchor = Anchor {
-            disk: shared.config.disk,
-            generation: under.generation,
-            checkpoint: Some(CheckpointPlace {
-                begins: under.begins,
-                table: TablePlace {
-                    block: last.block,
-                    blocks: last.blocks,
-                    chunks: under.chunks.len() as u32,
-                },
-            }),
-        };
-        let io = shared.io.next();
-        shared.effects.push(Effect::Write {
-            io,
-            offset: anchor.offset(),
-            buffers: vec![anchor.encode()],
-        });
-        under.io = Some(io);
-    }
-
     /// A write has ended well. Says whether it was one of a checkpoint.
     pub(crate) fn written(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, io: IoId) -> bool {
-        let Some(under) = self.under.as_mut().filter(|under| under.io == Some(io)) else {
+        let Some(under) = self.under.as_mut().filter(|under| under.is_waiting_for(io)) else {
             return false;
         };
-        under.io = None;
-        if matches!(under.stage, Stage::Anchor)
+        if under.written(shared, replicas.groups)
             && let Some(under) = self.under.take()
         {
-            self.install(shared, replicas, under);
+            self.install(shared, replicas, &under);
         }
         true
     }
 
     /// The checkpoint is durable: what only the one before named may go.
-    fn install(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, under: PendingCheckpoint) {
+    fn install(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, under: &Writer) {
         self.generation = under.generation;
         self.next_for_index = shared.now.after(INDEX_PAUSE);
         let cut = shared.log.begin_at(under.begins);
@@ -533,23 +282,11 @@ impl Checkpoints {
                 present.cut_log(group.begins_behind.index.get());
             }
         }
-        for leaf in under.table.leaves.iter().filter(|leaf| !retired.has(leaf.key.group)) {
-            if let Some(group) = replicas.groups.get_mut(&leaf.key.group)
-                && group.map_mut().set_page(leaf.key, leaf.page)
-            {
-                shared.pager.queue(leaf.key);
-            }
-        }
-        for group in replicas.groups.values_mut() {
-            shared.pager.weigh(group.map_mut());
-        }
-        self.chunks = under.chunks;
         // A map that was discarded after the table was made still has its old pages read. The next checkpoint frees their segments.
-        for segment in under
-            .unused
-            .difference(&shared.discarded.segments(&shared.config.geometry))
-        {
-            shared.retire_segment(*segment);
+        for segment in &under.unused {
+            if !shared.discarded.has_pages_in(*segment) {
+                shared.retire_segment(*segment);
+            }
         }
         let report = CheckpointReport {
             generation: self.generation,
@@ -617,60 +354,4 @@ fn choose_beginning(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Optio
         let begins = log.beginning(ordinal)?;
         Some(Beginning { ordinal, begins })
     })
-}
-
-/// Whether the leaves are here whose pages are written next: those that are evicted are written anew from sparse segments. Asks for them.
-fn load_pending(shared: &mut Shared, groups: &BTreeMap<GroupId, Group>, under: &PendingCheckpoint) -> bool {
-    let mut missing: BTreeMap<GroupId, Missing> = BTreeMap::new();
-    for place in under.pending.iter().take(PAGES_AHEAD) {
-        let key = under.table.leaves[*place].key;
-        let leaf = LeafId::of_page(key);
-        let group = groups.get(&key.group).filter(|_| !shared.retired.has(key.group));
-        if group.is_some_and(|group| group.map().evicted(leaf).is_some()) {
-            missing.entry(key.group).or_default().push(leaf);
-        }
-    }
-    let is_all_here = missing.is_empty();
-    for (number, missing) in missing {
-        if let Some(group) = groups.get(&number) {
-            shared.load(number, group.map(), missing);
-        }
-    }
-    is_all_here
-}
-
-/// The segments of the index in which only older checkpoints have anything, once all pages of this one are written: its table
-/// goes on in the head's segment, and in free ones.
-fn unused_index(shared: &Shared, table: &Table, head: Option<u32>) -> BTreeSet<u32> {
-    let geometry = shared.config.geometry;
-    let leaves = table.leaves.iter();
-    let used: BTreeSet<u32> = leaves
-        .filter_map(|leaf| geometry.segment_of(leaf.page.block * BLOCK_BYTES))
-        .chain(head)
-        .chain(shared.discarded.segments(&geometry))
-        .collect();
-    let index = shared.segments.of_role(|role| role == Role::Index);
-    index.filter(|segment| !used.contains(segment)).collect()
-}
-
-fn write(shared: &mut Shared, block: u64, header: Option<Bytes>, chunk: Bytes) -> IoId {
-    let io = shared.io.next();
-    let (offset, buffers) = match header {
-        Some(header) => ((block - 1) * BLOCK_BYTES, vec![header, chunk]),
-        None => (block * BLOCK_BYTES, vec![chunk]),
-    };
-    shared.effects.push(Effect::Write { io, offset, buffers });
-    io
-}
-
-/// Rising numbers as ranges: the first, and how many.
-fn ranges(numbers: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
-    let mut ranges: Vec<(u32, u32)> = Vec::new();
-    for number in numbers {
-        match ranges.last_mut() {
-            Some((first, count)) if *first + *count == number => *count += 1,
-            _ => ranges.push((number, 1)),
-        }
-    }
-    ranges
 }

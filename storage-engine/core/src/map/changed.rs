@@ -6,14 +6,22 @@
 //!
 //! In a clone, a block that shows the base in both snapshots has not changed, even if it was filled in between. Filling affects all
 //! snapshots that show the base at once ([`super::fill`]), so both have no slot, or both have the same one.
+//!
+//! # Unchanged leaves are not read
+//! If no delta from the earlier snapshot up to the later one has a leaf, both find the same slot first at each of its addresses. If
+//! that was born by the earlier one, both show it. The directory knows both facts without the leaf, once it has been read since the start.
 
 use cairn_api::units::Lba;
 
 use super::chain::NOW;
+use super::layer::Owner;
 use super::leaf::{Content, LEAF_SLOTS, Piece, SLOTS};
 use super::view::View;
 use super::volume::{check, leaves_of, slots_of};
 use crate::mutation::mutated;
+
+/// So many unchanged leaves are skipped in the time that one is compared in.
+const SKIPS_PER_LEAF: usize = 4;
 
 /// What a changed block is at the later time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,7 +71,10 @@ impl<'a> View<'a> {
         check(lba, blocks.max(1), self.size_blocks());
         let range = lba.0..lba.0 + blocks;
         let earliest = from.map_or(self.at, |from| from.at);
-        let numbers = self.map().leaf_numbers(earliest, leaves_of(&range));
+        let numbers = self
+            .map()
+            .leaf_numbers(earliest, leaves_of(&range))
+            .filter(move |number| self.may_differ(from, *number));
         let mut changes = numbers.flat_map(move |number| {
             let slots = slots_of(number, &range);
             let map = self.map();
@@ -112,8 +123,20 @@ impl<'a> View<'a> {
         let size = self.size_blocks();
         assert!(lba.0 <= size, "{lba} is beyond a volume of {size} blocks");
         let earliest = from.map_or(self.at, |from| from.at);
-        let mut leaves = self.map().leaf_numbers(earliest, leaves_of(&(lba.0..size)));
-        let end = leaves.nth(leaves_max).map_or(size, |number| number * LEAF_SLOTS);
+        let mut left: usize = leaves_max.saturating_mul(SKIPS_PER_LEAF);
+        let beyond: Option<u64> = self
+            .map()
+            .leaf_numbers(earliest, leaves_of(&(lba.0..size)))
+            .find(|number| {
+                let is_spent: bool = left == 0;
+                left = left.saturating_sub(if self.may_differ(from, *number) {
+                    SKIPS_PER_LEAF
+                } else {
+                    1
+                });
+                is_spent
+            });
+        let end: u64 = beyond.map_or(size, |number| number * LEAF_SLOTS);
         let mut rows = Vec::new();
         if lba.0 == size {
             return ChangedRows { rows, next: None };
@@ -127,6 +150,22 @@ impl<'a> View<'a> {
         }
         let next = (end < size).then_some(Lba(end));
         ChangedRows { rows, next }
+    }
+
+    /// `false` if the leaves of a number are known to show the same at `from` and at this time.
+    fn may_differ(self, from: Option<Self>, number: u64) -> bool {
+        let Some(from) = from else { return true };
+        let is_younger = |owner: Owner| {
+            self.map()
+                .layer(owner)
+                .is_some_and(|layer| !layer.leaves.is_born_by(number, from.at))
+        };
+        is_younger(Owner::Head)
+            || self
+                .map()
+                .deltas
+                .holders(number, from.at)
+                .any(|at| at < self.at || is_younger(Owner::Delta(at)))
     }
 
     /// Whether this is an earlier time of the same map than `other`, or the same one.

@@ -163,7 +163,7 @@ impl Deltas {
     pub(super) fn put_leaf(&mut self, at: u64, number: u64, leaf: Leaf, marks: &mut Marks) -> &mut Counts {
         self.holders.insert((number, at));
         let layer = self.layers.entry(at).or_default();
-        layer.leaves.put(number, leaf, marks);
+        layer.leaves.put(LeafId::delta(at, number), leaf, marks);
         &mut layer.counts
     }
 
@@ -181,10 +181,6 @@ impl Deltas {
         let leaf = leaves.take(LeafId::delta(at, number), marks)?;
         self.holders.remove(&(number, at));
         Some((number, leaf))
-    }
-
-    pub(super) fn counts_of(&mut self, at: u64) -> &mut Counts {
-        &mut self.layers.entry(at).or_default().counts
     }
 
     /// Bytes of memory that it takes to know where all leaves are.

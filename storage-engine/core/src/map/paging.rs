@@ -1,26 +1,22 @@
-//! The map's side of checkpoints and paging: which leaves are dirty, and which are in memory.
+//! The map's side of paging: which leaves are in memory, and how a map is restored from a checkpoint ([`super::frozen`] writes one).
 //!
-//! # Checkpoints
-//! A checkpoint marks the leaves that have changed since their last page. A marked leaf is copied aside before it changes or is removed
-//! (copy-on-write). So the pages show the map at the moment of marking, whenever they are encoded. Blocks that become garbage are
-//! recorded for the segments' live counts.
+//! Blocks that become garbage are recorded here too, for the segments' live counts.
 //!
 //! # Eviction
 //! A clean leaf may be evicted, and the directory keeps the location of its page. A caller that wants to read it ([`BlockMap::look`])
 //! or change it ([`BlockMap::evicted_for`]) is told which leaves are evicted, and retries when they are loaded. The pager decides how
 //! much stays in memory (`crate::disk::pager`).
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use bytes::BytesMut;
 use cairn_api::ids::SnapshotId;
 use cairn_format::page::{LeafKey, LeafPage, PageRun, PageSlots};
 use cairn_format::table::{PagePlace, TableSnapshot};
 
 use super::absent::Missing;
 use super::chain::MARK;
-use super::layer::{LeafId, Owner};
+use super::frozen::Frozen;
+use super::layer::{Layer, LeafId, Owner};
 use super::leaf::{Content, LEAF_SLOTS, Leaf};
 use super::leaves::Eviction;
 use super::volume::{BaseState, leaves_of};
@@ -30,8 +26,7 @@ use crate::mutation::mutated;
 /// Marks of one map.
 #[derive(Default)]
 pub(super) struct Marks {
-    /// Marked leaves that have changed since, as they were.
-    aside: BTreeMap<LeafId, Leaf>,
+    pub(super) frozen: Frozen,
     /// Data that nothing names any more.
     garbage: Vec<DiskRun>,
     /// Bytes of the leaves in memory, those aside included.
@@ -52,6 +47,8 @@ pub(crate) struct Weight {
     pub(crate) bytes: usize,
     /// Those of them that may be evicted.
     pub(crate) clean: usize,
+    /// Leaves that are evicted.
+    pub(crate) evicted: usize,
     pub(crate) index: IndexSize,
 }
 
@@ -63,12 +60,6 @@ pub(crate) struct WeightChange {
 }
 
 impl Marks {
-    /// A marked leaf changes: the checkpoint will want it as it was.
-    pub(super) fn keep_aside(&mut self, id: LeafId, leaf: Leaf) {
-        self.came(leaf.memory_bytes());
-        self.aside.insert(id, leaf);
-    }
-
     /// A dirty leaf is added to the map, or has just changed.
     pub(super) fn count_dirty(&mut self, leaf: &Leaf) {
         self.came(leaf.memory_bytes());
@@ -96,12 +87,6 @@ impl Marks {
     pub(super) fn garbage(&mut self, content: &Content<'_>) {
         if let Content::Data { block, crcs } = content {
             self.garbage.push(DiskRun::new(block.0, crcs.len() as u64));
-        }
-    }
-
-    fn drop_aside(&mut self, id: LeafId) {
-        if let Some(leaf) = self.aside.remove(&id) {
-            self.went(leaf.memory_bytes());
         }
     }
 }
@@ -147,33 +132,6 @@ impl BlockMap {
     /// Takes a page of a checkpoint, which the map does not have yet, and counts its slots; the leaf is evicted until [`Self::load`] has it.
     /// Says what is wrong if the slots cannot be this map's.
     pub fn put_page(&mut self, page: &LeafPage, place: PagePlace) -> Result<(), String> {
-        let owner = self.owner_of(page)?;
-        let number = page.key.leaf;
-        match owner {
-            Owner::Head => self.head.leaves.put_evicted(number, place, &mut self.marks),
-            Owner::Delta(at) => self.deltas.put_evicted(at, number, place, &mut self.marks),
-        }
-        for run in page.runs() {
-            if let PageSlots::Data { crcs, .. } = run.slots {
-                let interval = self.chain.interval(run.birth);
-                let counts = match owner {
-                    Owner::Head => &mut self.head.counts,
-                    Owner::Delta(at) => self.deltas.counts_of(at),
-                };
-                counts.add(interval, crcs.len() as u64);
-            }
-        }
-        Ok(())
-    }
-
-    /// Whose leaf a page is of; what is wrong if it cannot be one of this map.
-    fn owner_of(&self, page: &LeafPage) -> Result<Owner, String> {
-        let number = page.key.leaf;
-        let size = self.size_blocks();
-        let is_inside = number.checked_mul(LEAF_SLOTS).is_some_and(|first| first < size);
-        if !is_inside {
-            return Err(format!("leaf {number} is not in a volume of {size} blocks"));
-        }
         let no_place = page.runs().find_map(|run| match run.slots {
             PageSlots::Data { block, crcs } if block > DiskBlock::MAX.0 - crcs.len() as u64 => Some(block),
             _ => None,
@@ -181,12 +139,39 @@ impl BlockMap {
         if let Some(block) = no_place {
             return Err(format!("{:?} is not a place on a disk", DiskBlock(block)));
         }
-        match LeafId::of_page(page.key).owner {
-            Owner::Delta(at) if !self.deltas.layers.contains_key(&at) => {
-                Err(format!("the volume has no snapshot of index {at}"))
+        self.put_evicted(page.key, place)?;
+        for run in page.runs() {
+            if let PageSlots::Data { crcs, .. } = run.slots {
+                self.put_count(page.key.owner, run.birth, crcs.len() as u64)?;
             }
-            owner => Ok(owner),
         }
+        Ok(())
+    }
+
+    /// As [`Self::put_page`], for a page that is not read: [`Self::put_count`] counts its slots.
+    pub(crate) fn put_evicted(&mut self, key: LeafKey, place: PagePlace) -> Result<(), String> {
+        let (LeafId { owner, number }, size): (LeafId, u64) = (LeafId::of_page(key), self.size_blocks());
+        if number >= size.div_ceil(LEAF_SLOTS) {
+            return Err(format!("leaf {number} is not in a volume of {size} blocks"));
+        }
+        match owner {
+            Owner::Head => self.head.leaves.put_evicted(number, place, &mut self.marks),
+            Owner::Delta(at) if self.deltas.layers.contains_key(&at) => {
+                self.deltas.put_evicted(at, number, place, &mut self.marks);
+            }
+            Owner::Delta(at) => return Err(no_snapshot(at)),
+        }
+        Ok(())
+    }
+
+    /// Counts data slots of a checkpoint, which were born in the same interval between snapshots as `birth`.
+    pub(crate) fn put_count(&mut self, owner: u64, birth: u64, slots: u64) -> Result<(), String> {
+        let layer: &mut Layer = match owner {
+            0 => &mut self.head,
+            at => self.deltas.layers.get_mut(&at).ok_or_else(|| no_snapshot(at))?,
+        };
+        layer.counts.add(self.chain.interval(birth), slots);
+        Ok(())
     }
 
     /// A leaf that is evicted has come back: it is in this page. Says whether the pager is to queue it.
@@ -199,7 +184,7 @@ impl BlockMap {
     /// Evicts a leaf, if nobody needs it.
     pub(crate) fn evict(&mut self, leaf: LeafId) -> Eviction {
         let (layer, marks) = self.layer_and_marks(leaf.owner);
-        layer.map_or(Eviction::Not, |layer| layer.leaves.evict(leaf.number, marks))
+        layer.map_or(Eviction::Not, |layer| layer.leaves.evict(leaf, marks))
     }
 
     /// Says that a leaf is in the pager's queue, or is not; gives what was said before.
@@ -228,6 +213,7 @@ impl BlockMap {
         let now = Weight {
             bytes: self.marks.bytes,
             clean: self.marks.clean_bytes,
+            evicted: self.marks.evicted,
             index: self.marks.index,
         };
         let before = std::mem::replace(&mut self.marks.told, now);
@@ -324,77 +310,22 @@ impl BlockMap {
         }
     }
 
-    /// Marks all leaves that have changed since their last page, and those whose page `is_to_move`. Gives every leaf that there
-    /// is, with its last page; without one if it is marked.
-    pub fn begin_checkpoint(&mut self, is_to_move: impl Fn(PagePlace) -> bool) -> Vec<(LeafId, Option<PagePlace>)> {
-        assert!(self.marks.aside.is_empty(), "one checkpoint at a time");
-        let deltas = self.deltas.layers.iter_mut();
-        let layers = deltas.map(|(at, layer)| (Owner::Delta(*at), layer));
-        let layers = std::iter::once((Owner::Head, &mut self.head)).chain(layers);
-        let mut leaves = Vec::new();
-        for (owner, layer) in layers {
-            let marked = layer.leaves.mark(&is_to_move);
-            leaves.extend(marked.map(|(number, page)| (LeafId { owner, number }, page)));
-        }
-        leaves
-    }
-
     /// Where the pages of leaves are that have not changed since.
     pub fn pages(&self) -> impl Iterator<Item = PagePlace> {
-        self.layers().flat_map(|(_, layer)| layer.leaves.pages())
+        self.layers()
+            .flat_map(|(_, layer)| layer.leaves.pages_from(0))
+            .filter_map(|(_, page)| page)
     }
 
     /// The leaves that are evicted, and where their pages are.
     pub fn evicted_pages(&self) -> impl Iterator<Item = (LeafId, PagePlace)> {
-        let evicted = |(owner, layer): (Owner, &'_ super::layer::Layer)| {
+        let evicted = |(owner, layer): (Owner, &'_ Layer)| {
             let evicted: Vec<_> = layer.leaves.all_evicted().collect();
             evicted
                 .into_iter()
                 .map(move |(number, page)| (LeafId { owner, number }, page))
         };
         self.layers().flat_map(evicted)
-    }
-
-    /// Appends the page of a marked leaf as it was when it was marked; gives its checksum.
-    ///
-    /// # Panics
-    /// If it is not marked, or evicted: a checkpoint encodes each of its leaves once, and has it loaded before.
-    #[expect(clippy::expect_used, reason = "a marked leaf is in the map or kept aside")]
-    pub fn encode_page(&self, key: LeafKey, buffer: &mut BytesMut) -> u32 {
-        let id = LeafId::of_page(key);
-        let present = || self.layer(id.owner)?.leaves.here(id.number);
-        let leaf = self.marks.aside.get(&id).or_else(present).expect("a marked leaf");
-        let mut page = LeafPage::new(key);
-        #[allow(clippy::cast_possible_truncation, reason = "places and counts of 512 slots")]
-        for piece in leaf.filled() {
-            page.push(PageRun {
-                first: piece.start as u16,
-                birth: piece.birth,
-                slots: match piece.content {
-                    Content::Data { block, crcs } => PageSlots::Data { block: block.0, crcs },
-                    Content::Zero => PageSlots::Zero(piece.slots as u16),
-                    Content::Trimmed | Content::Hole => PageSlots::Trimmed(piece.slots as u16),
-                },
-            });
-        }
-        page.encode_into(buffer).1
-    }
-
-    /// The page of a marked leaf is on its way.
-    pub fn page_encoded(&mut self, key: LeafKey) {
-        let id = LeafId::of_page(key);
-        let (layer, marks) = self.layer_and_marks(id.owner);
-        marks.drop_aside(id);
-        if let Some(layer) = layer {
-            layer.leaves.unmark(id.number);
-        }
-    }
-
-    /// The checkpoint is durable, and the leaf's page is there. Says whether the pager is to queue the leaf.
-    pub fn set_page(&mut self, key: LeafKey, page: PagePlace) -> bool {
-        let is_unchecked = mutated!(self.seeded, PageOfThePast);
-        let (layer, marks) = self.layer_and_marks(LeafId::of_page(key).owner);
-        layer.is_some_and(|layer| layer.leaves.set_page(key.leaf, page, is_unchecked, marks))
     }
 
     /// What became garbage since this was last asked.
@@ -410,6 +341,10 @@ impl BlockMap {
             Content::Zero | Content::Trimmed | Content::Hole => None,
         })
     }
+}
+
+fn no_snapshot(at: u64) -> String {
+    format!("the volume has no snapshot of index {at}")
 }
 
 /// A run of a page as a leaf has it.

@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use cairn_api::ids::{LogIndex, SnapshotId};
+use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::Lba;
+use cairn_format::counts::SlotCount;
 
 use super::BlockMap;
 use super::chain::{MARK, NOW};
-use super::layer::Owner;
+use super::layer::{LeafId, Owner};
 
 /// Slots with data by the interval of their birth.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -121,11 +122,11 @@ impl BlockMap {
         }
     }
 
-    /// Blocks of a range whose data would become garbage if they were written anew: those that only the volume as it is shows.
+    /// Blocks of a range whose data would become garbage if they were written anew: those that no user's snapshot shows.
     pub fn replaceable_blocks(&self, lba: Lba, blocks: u64) -> u64 {
-        let newest = self.chain.newest().unwrap_or(0);
+        let newest: Option<u64> = self.chain.users().next_back().map(|(at, _)| at);
         let spans = self.head.spans(Owner::Head, lba.0..lba.0 + blocks, &self.absent);
-        let alone = spans.filter(|span| self.chain.newest().is_none() || span.piece.birth > newest);
+        let alone = spans.filter(|span| newest.is_none_or(|at| span.piece.birth > at));
         alone.map(|span| span.piece.data_slots()).sum()
     }
 
@@ -148,6 +149,19 @@ impl BlockMap {
     /// How many snapshots of users there are that are not deleted.
     pub fn snapshot_count(&self) -> usize {
         self.chain.living_count() - usize::from(self.chain.find(MARK).is_some())
+    }
+
+    /// All its counts, as a checkpoint stores them.
+    pub(crate) fn slot_counts(&self, group: GroupId) -> impl Iterator<Item = SlotCount> {
+        self.layers().flat_map(move |(owner, layer)| {
+            let owner: u64 = LeafId { owner, number: 0 }.page_key(group).owner;
+            layer.counts.intervals.iter().map(move |(&interval, &slots)| SlotCount {
+                group,
+                owner,
+                interval,
+                slots,
+            })
+        })
     }
 
     /// The last interval of the head ends at `at` from here on.

@@ -14,7 +14,7 @@ use cairn_api::units::Lba;
 use cairn_format::volume_state::StateSnapshot;
 
 use super::chain::MARK;
-use super::layer::Owner;
+use super::layer::{LeafId, Owner};
 use super::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
 use super::relocate::{block_in, relocate_in};
 use super::volume::{BaseState, leaves_of, place, slots_of};
@@ -238,7 +238,7 @@ impl BlockMap {
             .map_or(0, |piece| number * LEAF_SLOTS + piece.range().end as u64);
         let (size_blocks, counts) = match owner {
             Owner::Head => {
-                self.head.leaves.put(number, leaf, &mut self.marks);
+                self.head.leaves.put(LeafId::head(number), leaf, &mut self.marks);
                 (self.size_blocks(), &mut self.head.counts)
             }
             Owner::Delta(at) => {

@@ -163,7 +163,9 @@ impl BlockMap {
         }
         for number in numbers {
             self.retire_leaf(number);
-            self.head.leaves.put(number, Leaf::all(content, birth), &mut self.marks);
+            self.head
+                .leaves
+                .put(LeafId::head(number), Leaf::all(content, birth), &mut self.marks);
         }
     }
 

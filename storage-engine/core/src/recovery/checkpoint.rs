@@ -1,6 +1,10 @@
 //! Loads the last checkpoint when a disk is opened: the anchors, then the table, then the pages. The log is read afterwards, from the
 //! beginning that the anchor names.
 //!
+//! # When the pages are read
+//! They are needed only to count live blocks. If the table has those counts, large maps start evicted, and a lost page is found when it is
+//! first used or scrubbed. The pages are still read if that is quick and they fit in memory, or if only one anchor is valid.
+//!
 //! # What is trusted
 //! - Of two valid anchors, the one with the higher generation counts. If one is corrupt or unreadable, the other may be older than the
 //!   last checkpoint. All later changes are then in the log after it, and if any of that space was reused, a checksum or the log's
@@ -11,13 +15,14 @@
 //! - A page that is corrupt or unreadable is read once more, alone, and then costs its replica (`machine::lost`). With only one anchor
 //!   it costs the disk: it may show that the checkpoint is an old one, whose space was reused.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::anchor::{ANCHOR_BYTES, ANCHOR_OFFSETS, Anchor, CheckpointPlace};
 use cairn_format::chunk::{self, CHUNK_BLOCKS_MAX, ChunkKind};
+use cairn_format::counts::Counts;
 use cairn_format::error::FormatError;
 use cairn_format::page::LeafPage;
 use cairn_format::superblock::Geometry;
@@ -32,9 +37,12 @@ use crate::disk::space::stretch::{self, Flaw, Stretch};
 use crate::event::{DiskFault, IoId, ReadRange};
 use crate::group::Recovered;
 use crate::log::recovery::{EndedRead, LogRead, RetriedReads, Row, Rows};
+use crate::map::{BlockMap, DiskRun};
 
 /// Reads of pages under way at once.
 const READS_MAX: usize = 16;
+/// Pages that take about half a second to read and count.
+const QUICK_BYTES_MAX: usize = 256 << 20;
 
 /// What was read of a checkpoint.
 pub(crate) struct Loaded {
@@ -42,8 +50,10 @@ pub(crate) struct Loaded {
     pub(crate) generation: u64,
     /// Where it is; `None` where there was none yet.
     pub(crate) place: Option<CheckpointPlace>,
-    /// Its table.
+    /// Its table, without the leaves.
     pub(crate) table: Table,
+    /// The segments in which its pages are.
+    pub(crate) pages: BTreeSet<u32>,
     /// The chunks of the table, last first.
     pub(crate) chunks: Vec<ChunkPlace>,
     /// The replicas. Of the leaves of their maps as many are in memory as may be, in the order in which they were read.
@@ -54,6 +64,8 @@ pub(crate) struct Loaded {
     pub(crate) segments: Segments,
     /// The replicas of which a page is lost, with what is wrong with the disk.
     pub(crate) lost: BTreeMap<GroupId, String>,
+    /// Its pages were read only because it has no block counts.
+    pub(crate) lacks_counts: bool,
     /// Bytes read.
     pub(crate) bytes_read: u64,
 }
@@ -65,11 +77,13 @@ impl Loaded {
             generation: 0,
             place: None,
             table: Table::default(),
+            pages: BTreeSet::new(),
             chunks: Vec::new(),
             groups: BTreeMap::new(),
             pager: Pager::new(map_bytes_max),
             segments: Segments::new(geometry),
             lost: BTreeMap::new(),
+            lacks_counts: false,
             bytes_read: 0,
         }
     }
@@ -359,19 +373,43 @@ impl Loading {
         for chunk in self.chunks.drain(..).rev() {
             bytes.extend_from_slice(&chunk);
         }
-        let table = Table::decode(&bytes.freeze()).map_err(|error| self.not_decoded(offset, &error))?;
+        let mut table = Table::decode(&bytes.freeze()).map_err(|error| self.not_decoded(offset, &error))?;
         for group in &table.groups {
             self.loaded.groups.insert(group.group, Recovered::from_table(group));
         }
-        for leaf in &table.leaves {
+        let leaves: Vec<LeafPlace> = std::mem::take(&mut table.leaves);
+        for leaf in &leaves {
             let bytes = stretch::bytes_of(leaf);
             if bytes.start < self.geometry.segments_start || bytes.end > self.geometry.end() {
                 return Err(self.damaged(bytes.start, "a page cannot be there"));
             }
+            self.loaded.pages.extend(self.geometry.segment_of(bytes.start));
         }
-        self.stretches = stretch::plan(table.leaves.clone());
+        let bytes: usize = leaves.iter().map(|leaf| usize::from(leaf.page.bytes)).sum();
+        let is_small: bool = bytes <= QUICK_BYTES_MAX && self.loaded.pager.would_hold(bytes);
+        let is_usable = |counts: &Counts| counts.live_blocks.len() == self.geometry.segment_count as usize;
+        match table.counts.take().filter(is_usable) {
+            Some(counts) if !is_small && self.has_both_anchors() => {
+                self.loaded
+                    .put_unread(&leaves, &counts)
+                    .map_err(|words| self.damaged(offset, &words))?;
+            }
+            counts => {
+                self.loaded.lacks_counts = !is_small && counts.is_none();
+                if self.loaded.lacks_counts {
+                    tracing::info!(disk = %self.disk, bytes, "the last checkpoint has no block counts, so this start reads all block maps");
+                }
+                self.stretches = stretch::plan(leaves);
+            }
+        }
         self.loaded.table = table;
         Ok(())
+    }
+
+    fn has_both_anchors(&self) -> bool {
+        self.anchors
+            .iter()
+            .all(|found| matches!(found, Some(FoundAnchor::Anchor(_))))
     }
 
     fn read_pages(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) {
@@ -401,10 +439,7 @@ impl Loading {
     }
 
     fn pages(&mut self, stretch: &Stretch, read: &Result<Bytes, String>, is_alone: bool) -> Result<(), String> {
-        let has_both_anchors: bool = self
-            .anchors
-            .iter()
-            .all(|found| matches!(found, Some(FoundAnchor::Anchor(_))));
+        let has_both_anchors: bool = self.has_both_anchors();
         for leaf in &stretch.leaves {
             let offset = leaf.page.block * BLOCK_BYTES + u64::from(leaf.page.at);
             let what: String = match read.as_ref().map(|bytes| stretch.page(leaf, bytes)) {
@@ -433,18 +468,38 @@ impl Loading {
 impl Loaded {
     /// Counts what a page names, and keeps the leaf in memory if there is room.
     fn put(&mut self, page: &LeafPage, leaf: &LeafPlace) -> Result<(), String> {
-        let number = leaf.key.group;
-        let Some(group) = self.groups.get_mut(&number) else {
-            return Err("a leaf of a group that the table does not have".to_owned());
-        };
-        group.map.put_page(page, leaf.page)?;
-        if !self.pager.is_full() && group.map.load(page) {
+        let map: &mut BlockMap = map_of(&mut self.groups, leaf.key.group)?;
+        map.put_page(page, leaf.page)?;
+        if !self.pager.is_full() && map.load(page) {
             self.pager.queue(leaf.key);
         }
-        self.pager.weigh(&mut group.map);
+        self.pager.weigh(map);
         data_of(page).for_each(|run| self.segments.born(run));
         Ok(())
     }
+
+    /// Takes all leaves as evicted, and the table's counts in place of their pages'.
+    fn put_unread(&mut self, leaves: &[LeafPlace], counts: &Counts) -> Result<(), String> {
+        for leaf in leaves {
+            map_of(&mut self.groups, leaf.key.group)?.put_evicted(leaf.key, leaf.page)?;
+        }
+        for count in &counts.slots {
+            map_of(&mut self.groups, count.group)?.put_count(count.owner, count.interval, count.slots)?;
+        }
+        for (segment, live) in (0..).zip(&counts.live_blocks) {
+            self.segments
+                .born(DiskRun::new(self.segments.blocks_of(segment).start, (*live).into()));
+        }
+        self.groups
+            .values_mut()
+            .for_each(|group| self.pager.weigh(&mut group.map));
+        Ok(())
+    }
+}
+
+fn map_of(groups: &mut BTreeMap<GroupId, Recovered>, group: GroupId) -> Result<&mut BlockMap, String> {
+    let map: Option<&mut BlockMap> = groups.get_mut(&group).map(|found| &mut found.map);
+    map.ok_or_else(|| "a leaf of a group that the table does not have".to_owned())
 }
 
 fn replace(disk: DiskId) -> String {

@@ -36,6 +36,7 @@ struct Reading {
     recovery: Recovery,
     /// What the checkpoint was that the log begins at.
     generation: u64,
+    lacks_counts: bool,
     chunks: Vec<ChunkPlace>,
     /// The segments in which its pages are.
     pages: BTreeSet<u32>,
@@ -155,7 +156,7 @@ impl Recovering {
         index.extend(chunks.iter().filter_map(|chunk| segment_of(chunk.block)));
         assign_roles(segments, &mut tail, &recovery, &index, &lost.held());
         let last = chunks.first().copied();
-        let mut checkpoints = Checkpoints::new(reading.generation, chunks);
+        let mut checkpoints = Checkpoints::new(reading.generation, reading.lacks_counts);
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
         {
@@ -190,9 +191,6 @@ impl Recovering {
 impl Reading {
     fn new(config: &CoreConfig, seeded: Seeded, loaded: Loaded) -> Self {
         let geometry = config.geometry;
-        let leaves = loaded.table.leaves.iter();
-        let pages = leaves.filter_map(|leaf| geometry.segment_of(leaf.page.block * BLOCK_BYTES));
-        let pages = pages.collect();
         let footprint = MapFootprint {
             pager: loaded.pager,
             segments: loaded.segments,
@@ -217,8 +215,9 @@ impl Reading {
         Self {
             recovery: Recovery::new(config.disk, geometry, start).seeded(seeded),
             generation: loaded.generation,
+            lacks_counts: loaded.lacks_counts,
             chunks: loaded.chunks,
-            pages,
+            pages: loaded.pages,
             replay,
             leaves: BTreeMap::new(),
             waiting: VecDeque::new(),

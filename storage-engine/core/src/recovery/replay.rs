@@ -204,7 +204,7 @@ impl Replay {
     /// What a record needs of the maps and is evicted. What is committed by it is applied by a step of its own.
     fn evicted_for(&self, record: &RecoveredRecord) -> Option<MissingLeaves> {
         let (group, leaves): (&GroupId, Missing) = match record {
-            RecoveredRecord::Moved { group, runs, .. } => {
+            RecoveredRecord::Moved { group, runs, sequence } if *sequence >= self.next_sequence => {
                 let map = &self.groups.get(group)?.map;
                 let missing = |run: &MovedRun| {
                     let end = run.lba.saturating_add(u64::from(run.blocks));

@@ -8,6 +8,7 @@ use cairn_format::anchor::{Anchor, CheckpointPlace, LogBeginning, TablePlace};
 use cairn_format::base::Base;
 use cairn_format::checksum::block_crcs;
 use cairn_format::chunk::{ChunkInfo, ChunkKind};
+use cairn_format::counts::{Counts, SlotCount};
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::frame::{FrameInfo, FrameRecord, MovedRun};
 use cairn_format::member::{Member, MemberChange};
@@ -384,6 +385,19 @@ fn table_group() -> impl Strategy<Value = TableGroup> {
     )
 }
 
+fn counts() -> impl Strategy<Value = Counts> {
+    let slot =
+        (any::<u64>(), any::<u64>(), u64::MAX - 2.., any::<u64>()).prop_map(|(group, owner, interval, slots)| {
+            SlotCount {
+                group: GroupId(group),
+                owner,
+                interval,
+                slots,
+            }
+        });
+    (vec(any::<u32>(), 0..6), vec(slot, 0..4)).prop_map(|(live_blocks, slots)| Counts { live_blocks, slots })
+}
+
 pub(crate) fn table() -> impl Strategy<Value = Table> {
     let leaf = (any::<(u64, u64, u16, u32)>(), 0..U48_END, 0..U48_END, 0_u16..4096).prop_map(
         |((group, leaf, bytes, crc), owner, block, at)| LeafPlace {
@@ -402,8 +416,10 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
         vec(leaf, 0..20),
         vec(any::<(u32, u32)>(), 0..6),
         any::<u64>(),
+        proptest::option::of(counts()),
     )
-        .prop_map(|(groups, dropped, leaves, free, next_sequence)| Table {
+        .prop_map(|(groups, dropped, leaves, free, next_sequence, counts)| Table {
+            counts,
             groups,
             dropped,
             leaves,

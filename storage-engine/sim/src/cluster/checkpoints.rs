@@ -2,14 +2,21 @@
 //!
 //! The check runs at the first write to a segment, and reads the checkpoint from the disk alone; disks with injected damage are exempt.
 //! If it did not hold, recovery after a crash would follow that checkpoint, or the log after it, to overwritten data.
+//!
+//! Also recounts the pages of checkpoints, because a start trusts their stored block counts.
 
+use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
 use bytes::{Bytes, BytesMut};
+use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::anchor::{ANCHOR_BYTES, ANCHOR_OFFSETS, Anchor};
 use cairn_format::chunk;
-use cairn_format::table::Table;
+use cairn_format::counts::{Counts, SlotCount};
+use cairn_format::page::{LeafPage, PageSlots};
+use cairn_format::superblock::Geometry;
+use cairn_format::table::{LeafPlace, Table, TableSnapshot};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
@@ -62,6 +69,60 @@ impl Cluster {
         );
         self.space.begun += 1;
     }
+
+    /// A node's checkpoint is durable. Its first ones are recounted, and then a sample.
+    pub(super) fn check_counts(&self, number: usize, generation: u64) {
+        let disk: &SimDisk = &self.nodes[number].disk;
+        if !disk.was_harmed
+            && (generation < 8 || generation.is_multiple_of(8))
+            && let Some(table) = last_table(disk).filter(|table| table.counts.is_some())
+        {
+            assert_eq!(
+                table.counts,
+                recount(disk, &self.nodes[number].config.geometry, &table),
+                "[checkpoint] node {number} stores other counts than its pages have"
+            );
+        }
+    }
+}
+
+/// The sums over a table's pages; `None` if one of them is not there.
+fn recount(disk: &SimDisk, geometry: &Geometry, table: &Table) -> Option<Counts> {
+    let mut live_blocks: Vec<u32> = vec![0; geometry.segment_count as usize];
+    let mut slots: BTreeMap<(GroupId, u64, u64), u64> = BTreeMap::new();
+    for LeafPlace { key, page } in &table.leaves {
+        let snapshots: &[TableSnapshot] = &table.groups.iter().find(|group| group.group == key.group)?.snapshots;
+        let bytes: Bytes = disk
+            .read(
+                page.block * BLOCK_BYTES,
+                u32::from(page.at + page.bytes).next_multiple_of(BLOCK_SIZE),
+            )
+            .ok()?;
+        let found: LeafPage = LeafPage::decode(&bytes[page.at.into()..][..page.bytes.into()])
+            .ok()
+            .filter(|found| found.key == *key)?;
+        for run in found.runs() {
+            if let PageSlots::Data { block, crcs } = run.slots {
+                let interval: u64 = snapshots
+                    .iter()
+                    .map(|snapshot| snapshot.at)
+                    .find(|at| *at >= run.birth)
+                    .unwrap_or(u64::MAX);
+                *slots.entry((key.group, key.owner, interval)).or_default() += crcs.len() as u64;
+                live_blocks[geometry.segment_of(block * BLOCK_BYTES)? as usize] += u32::try_from(crcs.len()).ok()?;
+            }
+        }
+    }
+    let slots: Vec<SlotCount> = slots
+        .into_iter()
+        .map(|((group, owner, interval), slots)| SlotCount {
+            group,
+            owner,
+            interval,
+            slots,
+        })
+        .collect();
+    Some(Counts { live_blocks, slots })
 }
 
 /// The table of the last checkpoint that is durable; none if there is none, or if it cannot be read.

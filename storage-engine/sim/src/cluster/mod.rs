@@ -508,6 +508,7 @@ impl Cluster {
                 *throttled = (throttled.0 + 1, throttled.1 + nanos);
             }
             Report::Checkpointed(report) => {
+                self.check_counts(number, report.generation);
                 self.space.checkpoints += 1;
                 self.space.freed += report.segments_freed;
             }

@@ -130,6 +130,37 @@ fn a_volume_that_is_dropped_gives_back_all_its_space() {
     }
 }
 
+/// The blocks behind a lost page stay counted, and must not get into the counts that later starts trust.
+#[test]
+fn a_start_reads_no_page_and_a_lost_one_leaks_no_space() {
+    let mut cluster: Cluster = cluster(1203);
+    let device: DeviceId = scatter(&mut cluster);
+    cluster.close(0, device);
+    let restart = |cluster: &mut Cluster| {
+        cluster.crash(0);
+        cluster.start(0);
+        cluster.await_recovery();
+        assert_eq!(cluster.nodes[0].core.as_ref().unwrap().lost_replica(), None);
+        space(cluster, 0).live_blocks
+    };
+    let block: u64 = cluster.nodes[0]
+        .core
+        .as_ref()
+        .unwrap()
+        .map(VOLUME)
+        .unwrap()
+        .pages()
+        .last()
+        .unwrap()
+        .block;
+    cluster.nodes[0].disk.spoil(block * BLOCK_BYTES);
+    assert_eq!(restart(&mut cluster), WRITES);
+    assert_eq!(cluster.command(0, Command::DropGroup(VOLUME)), Ok(CommandReply::Done));
+    cluster.run(Duration::from_secs(2));
+    assert!(space(&mut cluster, 0).live_blocks > 0);
+    assert_eq!(restart(&mut cluster), 0);
+}
+
 /// Nobody can know what a lost part of a map said: the replica is out, and the others serve.
 #[test]
 fn a_replica_that_has_lost_a_part_of_its_map_is_given_up() {

@@ -11,7 +11,7 @@ use super::{Report, Stage};
 const NOTE: &str = "From the start of a core to the end of its recovery from a checkpoint, on a disk in memory whose reads take \
      no time, in a process of its own: the median of five. sequential: written in order by 1 MiB, scattered: one by one in no \
      order. user mode: the same without the kernel, which clears the memory. read: what a disk would have to read. resident: by how \
-     much the process grew.";
+     much the process grew. Maps of more than 256 MiB are not read.";
 const HEAD: [&str; 9] = [
     "layout",
     "blocks",

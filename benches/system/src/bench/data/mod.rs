@@ -10,6 +10,7 @@ mod core;
 mod csi;
 mod encryption;
 mod expand;
+mod large;
 mod limits;
 mod links;
 mod map;
@@ -42,7 +43,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 15] = [
+const SECTIONS: [Section; 16] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -82,6 +83,11 @@ const SECTIONS: [Section; 15] = [
         name: "map",
         about: "recovery time and memory of maps up to 50 million blocks, and of 10,000 volumes; maps that do not fit into memory",
         run: map::run,
+    },
+    Section {
+        name: "large",
+        about: "turns, start, memory and amplification on modelled disks of 1 to 30 TB that are 80% full and aged",
+        run: large::run,
     },
     Section {
         name: "snapshots",

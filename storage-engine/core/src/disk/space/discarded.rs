@@ -2,16 +2,14 @@
 //!
 //! A map is discarded when its replica is dropped, or a received state replaces it. The blocks of its leaves in memory become garbage
 //! at once. Evicted leaves must be read first, in disk order. Until then their blocks count as live, so segments may be freed late, but
-//! never early. The pages stay readable meanwhile, because no checkpoint frees their segments (`maintenance::checkpoint`). A restart
-//! recounts live blocks, and has no discarded maps.
+//! never early. The pages stay readable meanwhile, because no checkpoint frees their segments (`maintenance::checkpoint`). Such a
+//! checkpoint stores no block counts, so a start from it recounts live blocks, and has no discarded maps.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
-use cairn_api::units::BLOCK_BYTES;
 use cairn_format::page::{LeafPage, PageSlots};
-use cairn_format::superblock::Geometry;
 use cairn_format::table::LeafPlace;
 
 use super::segments::Segments;
@@ -32,6 +30,8 @@ pub(crate) struct DiscardedMaps {
     stretches: VecDeque<(Stretch, u32)>,
     reading: BTreeMap<u64, (Stretch, u32)>,
     serial: u64,
+    /// How many of them each segment has.
+    pages: BTreeMap<u32, usize>,
 }
 
 impl DiscardedMaps {
@@ -44,6 +44,9 @@ impl DiscardedMaps {
             page,
         });
         let stretches = stretch::plan(leaves.collect());
+        for leaf in stretches.iter().flat_map(|stretch| &stretch.leaves) {
+            *self.pages.entry(segments.segment_of(leaf.page.block)).or_default() += 1;
+        }
         self.stretches.extend(stretches.into_iter().map(|stretch| (stretch, 0)));
         pager.forget(group, map);
     }
@@ -53,13 +56,15 @@ impl DiscardedMaps {
         self.stretches.is_empty() && self.reading.is_empty()
     }
 
-    /// The segments in which the pages are.
-    pub(crate) fn segments(&self, geometry: &Geometry) -> BTreeSet<u32> {
-        let waiting = self.stretches.iter().chain(self.reading.values());
-        let leaves = waiting.flat_map(|(stretch, _)| &stretch.leaves);
-        leaves
-            .filter_map(|leaf| geometry.segment_of(leaf.page.block * BLOCK_BYTES))
-            .collect()
+    /// Whether pages that are still to be read are in a segment.
+    pub(crate) fn has_pages_in(&self, segment: u32) -> bool {
+        self.pages.contains_key(&segment)
+    }
+
+    /// A page will not be read any more.
+    fn done(&mut self, segment: u32) {
+        let left: Option<usize> = self.pages.remove(&segment).filter(|pages| *pages > 1);
+        self.pages.extend(left.map(|pages| (segment, pages - 1)));
     }
 }
 
@@ -90,26 +95,27 @@ impl Shared {
         };
         let bytes = result.unwrap_or_default();
         let leaves = std::mem::take(&mut stretch.leaves);
-        let (mut pages, mut flawed) = (Vec::new(), Vec::new());
+        let mut lost: usize = 0;
         for leaf in leaves {
             match stretch.page(&leaf, &bytes) {
-                Ok(page) => pages.push(page),
-                Err(_) => flawed.push(leaf),
+                Ok(page) => data_of(&page).for_each(|run| self.segments.gone(run)),
+                Err(_) if tried + 1 < READ_TRIES => {
+                    stretch.leaves.push(leaf);
+                    continue;
+                }
+                Err(_) => lost += 1,
             }
+            self.discarded.done(self.segments.segment_of(leaf.page.block));
         }
-        for run in pages.iter().flat_map(data_of) {
-            self.segments.gone(run);
-        }
-        if flawed.is_empty() {
-            return;
-        }
-        stretch.leaves = flawed;
-        if tried + 1 < READ_TRIES {
+        if !stretch.leaves.is_empty() {
             self.discarded.stretches.push_back((stretch, tried + 1));
-        } else {
-            let disk = self.config.disk;
-            tracing::warn!(%disk, pages = stretch.leaves.len(), "pages of a map that was given up cannot be read: what they name is free after a restart");
         }
+        if lost > 0 {
+            let disk = self.config.disk;
+            tracing::warn!(%disk, pages = lost, "pages of a discarded block map cannot be read: their blocks are freed by the next restart");
+        }
+        // One with counts spares the next start the recount. If pages are lost, one without makes it recount.
+        self.wants_checkpoint |= self.discarded.is_empty();
     }
 }
 

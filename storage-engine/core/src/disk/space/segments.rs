@@ -7,6 +7,7 @@
 //! - Even then, reuse waits for every read and write-back that began while the segment was in use. Such a read could return the next
 //!   user's bytes and look like corruption, and such a write-back would cause corruption.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairn_api::units::BLOCK_BYTES;
@@ -46,10 +47,6 @@ impl Segment {
     fn is_without_life(&self) -> bool {
         matches!(self.role, Role::Data | Role::Cold) && self.live_blocks == 0
     }
-
-    fn is_dead(&self) -> bool {
-        matches!(self.role, Role::Dead(_))
-    }
 }
 
 /// All segments of a disk.
@@ -58,9 +55,9 @@ pub(crate) struct Segments {
     geometry: Geometry,
     segments: Vec<Segment>,
     live_blocks: u64,
-    /// How many are filled and hold nothing alive, and how many are dead: asked for in every turn, on disks of any size.
+    /// How many are filled and hold nothing alive, and which are dead: asked for in every turn, on disks of any size.
     without_life: usize,
-    dead: usize,
+    dead: BTreeSet<u32>,
 }
 
 impl Segments {
@@ -77,7 +74,7 @@ impl Segments {
             segments: vec![unused; geometry.segment_count as usize],
             live_blocks: 0,
             without_life: 0,
-            dead: 0,
+            dead: BTreeSet::new(),
         }
     }
 
@@ -97,8 +94,8 @@ impl Segments {
         self.segments[segment as usize].live_blocks
     }
 
-    pub(crate) fn filled(&self, segment: u32) -> u64 {
-        self.segments[segment as usize].filled
+    pub(crate) fn live_by_segment(&self) -> Vec<u32> {
+        self.segments.iter().map(|known| known.live_blocks).collect()
     }
 
     /// Live blocks on the whole disk.
@@ -117,10 +114,8 @@ impl Segments {
     fn change(&mut self, segment: u32, change: impl FnOnce(&mut Segment)) {
         let known = &mut self.segments[segment as usize];
         self.without_life -= usize::from(known.is_without_life());
-        self.dead -= usize::from(known.is_dead());
         change(known);
         self.without_life += usize::from(known.is_without_life());
-        self.dead += usize::from(known.is_dead());
     }
 
     /// The log is no longer in these segments.
@@ -135,6 +130,25 @@ impl Segments {
         (0..)
             .zip(&self.segments)
             .filter_map(move |(segment, known)| wanted(known.role).then_some(segment))
+    }
+
+    /// Of the filled segments with up to `live_max` live blocks, the one that is most worth collecting when the log is at `sequence`.
+    pub(crate) fn best_victim(&self, live_max: u64, sequence: u64, is_excluded: impl Fn(u32) -> bool) -> Option<u32> {
+        let blocks: u64 = self.geometry.segment_blocks();
+        let (mut best, mut best_benefit, mut best_cost): (Option<u32>, u128, u128) = (None, 0, 1);
+        for (segment, known) in (0..).zip(&self.segments) {
+            let live: u64 = known.live_blocks.into();
+            if (1..=live_max).contains(&live) && matches!(known.role, Role::Data | Role::Cold) {
+                let benefit: u128 = (blocks - live)
+                    .saturating_mul(sequence.saturating_sub(known.filled).max(1))
+                    .into();
+                let cost: u128 = (blocks + live).into();
+                if benefit * best_cost > best_benefit * cost && !is_excluded(segment) {
+                    (best, best_benefit, best_cost) = (Some(segment), benefit, cost);
+                }
+            }
+        }
+        best
     }
 
     /// Those that hold blocks that may be alive and are not written any more, but hold none that is.
@@ -152,6 +166,7 @@ impl Segments {
     /// Nothing durable names the segment any more.
     pub(crate) fn died(&mut self, segment: u32, last_begun: IoId) {
         self.change(segment, |known| known.role = Role::Dead(last_begun));
+        self.dead.insert(segment);
     }
 
     /// Dead segments of which nobody reads or writes any more, with the epochs under which they may be begun anew.
@@ -162,12 +177,13 @@ impl Segments {
     ) -> Vec<SegmentEpoch> {
         let is_quiet = |role| matches!(role, Role::Dead(last) if oldest_under_way.is_none_or(|oldest| last < oldest));
         let buried: Vec<u32> = self
-            .of_role(is_quiet)
-            .filter(|segment| !is_used(&self.blocks_of(*segment)))
+            .dead()
+            .filter(|segment| is_quiet(self.role(*segment)) && !is_used(&self.blocks_of(*segment)))
             .collect();
         let mut freed = Vec::new();
         for segment in buried {
             self.change(segment, |known| known.role = Role::Free);
+            self.dead.remove(&segment);
             let epoch = self.epoch(segment) + 1;
             freed.push(SegmentEpoch { segment, epoch });
         }
@@ -175,8 +191,12 @@ impl Segments {
     }
 
     /// How many are dead and not free yet.
-    pub(crate) const fn dead_count(&self) -> usize {
-        self.dead
+    pub(crate) fn dead_count(&self) -> usize {
+        self.dead.len()
+    }
+
+    pub(crate) fn dead(&self) -> impl Iterator<Item = u32> {
+        self.dead.iter().copied()
     }
 
     /// The disk's blocks of a segment.

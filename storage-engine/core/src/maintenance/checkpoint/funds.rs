@@ -4,12 +4,9 @@
 //! It counts whole chunks of the greatest length. Each but the last of the pages lacks less than one page of being full, and
 //! the table begins a chunk of its own. The table's part that is not leaves is taken from the last table.
 
-use std::collections::BTreeSet;
-
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::chunk::CHUNK_HEAD_BYTES;
 use cairn_format::page::{LEAF_SLOTS, page_bytes};
-use cairn_format::table::LEAF_BYTES;
 
 use crate::capacity::LOG_SEGMENTS_MIN;
 use crate::disk::Shared;
@@ -25,7 +22,7 @@ const BODY_BYTES_MIN: u64 = (BODY_BYTES_MAX - page_bytes(LEAF_SLOTS as usize, LE
 pub(super) struct Funds {
     /// What is left of the checkpoint in progress, at most.
     owed_bytes: u64,
-    /// The last table without its leaves.
+    /// The last table without its leaves and counts.
     groups_bytes: u64,
     /// The chunks that the ledger was last told of, unless the head has moved since.
     funded: Option<u64>,
@@ -47,25 +44,24 @@ impl Funds {
         }
     }
 
-    /// A checkpoint begins. Returns those of the sparse segments that it has the space to empty, the emptiest first.
-    pub(super) fn begin(&mut self, shared: &Shared, head: &Head, mut sparse: Vec<(u64, u32)>) -> BTreeSet<u32> {
+    /// A checkpoint begins.
+    pub(super) const fn begin(&mut self, shared: &Shared) {
         self.owed_bytes = shared.pager.index().unwritten_bytes() + self.groups_bytes;
+    }
+
+    /// Whether it has the space for so many bytes that it could do without. If so, that is set aside too.
+    pub(super) fn afford(&mut self, shared: &Shared, head: &Head, bytes: u64) -> bool {
         // Payload that was admitted already may take all but the reserve, and a segment of that.
         let free: usize = shared
             .log
             .free_segments_count()
             .min(shared.ledger.reserve() - 1)
             .saturating_sub(LOG_SEGMENTS_MIN);
-        let mut emptied: BTreeSet<u32> = BTreeSet::new();
-        sparse.sort_unstable();
-        for (bytes, segment) in sparse {
-            if segments_for(shared, chunks_for(self.owed_bytes + bytes), head.left(&shared.segments)) > free {
-                break;
-            }
+        let fits: bool = segments_for(shared, chunks_for(self.owed_bytes + bytes), head.left(&shared.segments)) <= free;
+        if fits {
             self.owed_bytes += bytes;
-            emptied.insert(segment);
         }
-        emptied
+        fits
     }
 
     /// A chunk with so long a body has its place.
@@ -75,9 +71,9 @@ impl Funds {
     }
 
     /// All pages are written, and only this table is left.
-    pub(super) const fn table_encoded(&mut self, bytes: usize, leaves: usize) {
-        self.owed_bytes = bytes as u64;
-        self.groups_bytes = (bytes - leaves * LEAF_BYTES) as u64;
+    pub(super) const fn table_begun(&mut self, groups_bytes: usize, other_bytes: usize) {
+        self.owed_bytes = (groups_bytes + other_bytes) as u64;
+        self.groups_bytes = groups_bytes as u64;
     }
 }
 

@@ -62,7 +62,6 @@ use cairn_format::moved::{self, MOVED_BLOCKS_MAX, MovedBlocks};
 use cairn_format::segment::HeadKind;
 
 use crate::disk::space::head::Head;
-use crate::disk::space::segments::Role;
 use crate::disk::{CollectionRead, ReadPurpose, Shared};
 use crate::event::{CollectionReport, DiskFault, Effect, IoId, Report};
 use crate::group::{Group, Moving, REPLY_ROOM_BLOCKS};
@@ -77,14 +76,15 @@ use victim::Victim;
 const NAMES_BLOCKS_MAX: u64 = 2;
 /// What is left of the cold segment is not filled up for less than so many blocks.
 const BATCH_BLOCKS_MIN: u64 = 8;
-/// It looks again for a victim where there was none after so long: the look takes time in proportion to the disk.
+/// The pause after a search that found no victim, for each so many segments that it went through.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const LOOK_SEGMENTS: u32 = 4096;
 /// A segment that could not be emptied because of damage is left alone for so long.
 const LEAVE_ALONE: Duration = Duration::from_secs(10);
-/// A victim of which more than this part is alive is not worth the writing: of 64 MiB, 4 would be gained.
-const LIVE_PART_MAX: f64 = 15.0 / 16.0;
+/// A victim with less garbage than this part, as a divisor, is not worth the writing: of 64 MiB, 4 would be gained.
+const GAIN_PART: u64 = 16;
 /// The same while a write waits: index segments take up to a third of the sixteenth that the capacity leaves for garbage.
-const LIVE_PART_BLOCKED_MAX: f64 = 31.0 / 32.0;
+const GAIN_PART_BLOCKED: u64 = 32;
 /// The longest pause while something is put in order, as a multiple of what an operation took. Whoever reads it in pieces meanwhile asks more
 /// of the disk than this does.
 const ORDER_PAUSE_MAX: f64 = 2.0;
@@ -171,6 +171,10 @@ impl Collector {
         }
         victim.take_wanted(shared, groups);
         if victim.is_batch_full() || (victim.is_over() && !victim.batch.is_empty()) {
+            // Moves can dirty leaves faster than a checkpoint writes them, which would exceed the memory limit and starve clients.
+            if shared.pager.holds_back() {
+                return false;
+            }
             self.write(shared, groups);
         } else if victim.is_over() {
             self.end(shared);
@@ -242,31 +246,16 @@ impl Collector {
         }
         self.left_alone.retain(|_, until| *until > now);
         let segments = &shared.segments;
-        let blocks = shared.config.geometry.segment_blocks() as f64;
-        let newest = shared.log.next_sequence();
-        let worth = |segment: u32| {
-            let live = f64::from(segments.live_in(segment)) / blocks;
-            let age = (newest - segments.filled(segment)) as f64;
-            (1.0 - live) * age / (1.0 + live)
-        };
-        let live_part_max: f64 = if shared.is_first_waiter_blocked() {
-            LIVE_PART_BLOCKED_MAX
+        let blocks: u64 = shared.config.geometry.segment_blocks();
+        let gain_part: u64 = if shared.is_first_waiter_blocked() {
+            GAIN_PART_BLOCKED
         } else {
-            LIVE_PART_MAX
+            GAIN_PART
         };
-        let is_candidate = |segment: &u32| {
-            let live = segments.live_in(*segment);
-            live > 0
-                && f64::from(live) / blocks <= live_part_max
-                && self.head.segment() != Some(*segment)
-                && !self.left_alone.contains_key(segment)
-        };
-        let candidates = segments.of_role(|role| matches!(role, Role::Data | Role::Cold));
-        let best = candidates
-            .filter(is_candidate)
-            .max_by(|a, b| worth(*a).total_cmp(&worth(*b)));
-        let Some(segment) = best else {
-            self.look_again = shared.now.after(LOOK_AGAIN);
+        let is_excluded = |segment: u32| self.head.segment() == Some(segment) || self.left_alone.contains_key(&segment);
+        let Some(segment) = segments.best_victim(blocks - blocks / gain_part, shared.log.next_sequence(), is_excluded)
+        else {
+            self.look_again = shared.now.after(LOOK_AGAIN * segments.count().div_ceil(LOOK_SEGMENTS));
             return;
         };
         self.victim = Some(Victim::segment(

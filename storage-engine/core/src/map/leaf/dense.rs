@@ -36,9 +36,11 @@ pub(super) struct Dense {
     data_slots: usize,
     /// Slots that are no holes.
     filled_slots: usize,
+    /// The latest birth that any slot has had.
+    birth_max: u64,
 }
 
-const _: () = assert!(size_of::<Dense>() <= 16 * SLOTS + 16);
+const _: () = assert!(size_of::<Dense>() <= 16 * SLOTS + 24);
 
 impl Dense {
     pub(super) const fn new() -> Self {
@@ -47,6 +49,7 @@ impl Dense {
             crcs: [0; SLOTS],
             data_slots: 0,
             filled_slots: 0,
+            birth_max: 0,
         }
     }
 
@@ -58,19 +61,29 @@ impl Dense {
         self.filled_slots
     }
 
+    pub(super) const fn birth_max(&self) -> u64 {
+        self.birth_max
+    }
+
     pub(super) const fn is_empty(&self) -> bool {
         self.filled_slots == 0
     }
 
     /// Puts an extent where there are holes.
+    #[inline]
     pub(super) fn put(&mut self, extent: &Extent, crcs: &[u32]) {
         self.set(extent.range(), extent.block(), extent.birth(), crcs);
         self.data_slots += crcs.len();
         self.filled_slots += extent.range().len();
     }
 
+    #[inline]
     fn set(&mut self, range: Range<usize>, first: u64, birth: u64, crcs: &[u32]) {
-        if first < ZERO {
+        self.birth_max = self.birth_max.max(birth);
+        if let [crc] = crcs {
+            // Most rows of a dense leaf.
+            (self.crcs[range.start], self.places[range.start]) = (*crc, PackedSlot::new(first, birth));
+        } else if first < ZERO {
             self.crcs[range.clone()].copy_from_slice(crcs);
             for (place, block) in self.places[range].iter_mut().zip(first..) {
                 *place = PackedSlot::new(block, birth);

@@ -133,6 +133,10 @@ impl Extents {
         self.crcs.len()
     }
 
+    pub(super) fn birth_max(&self) -> u64 {
+        self.extents.iter().map(Extent::birth).max().unwrap_or(0)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.extents.is_empty()
     }

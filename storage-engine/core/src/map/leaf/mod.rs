@@ -172,6 +172,14 @@ impl Leaf {
         self.filled().all(|piece| piece.birth <= birth)
     }
 
+    /// An upper bound on the births of its slots.
+    pub(super) fn birth_max(&self) -> u64 {
+        match &self.slots {
+            Slots::Extents(leaf) => leaf.birth_max(),
+            Slots::Dense(leaf) => leaf.birth_max(),
+        }
+    }
+
     /// An upper bound on the length of its page.
     pub(super) fn page_bytes_max(&self) -> usize {
         match &self.slots {

@@ -88,7 +88,7 @@ fn allocated_zeros_cost_little_a_leaf() {
     };
     assert_eq!(runs[3], rest);
     assert_eq!(map.allocated_blocks(), 1);
-    assert!(map.memory_bytes() < 2048 * 112, "{} bytes", map.memory_bytes());
+    assert!(map.memory_bytes() <= 2048 * 112, "{} bytes", map.memory_bytes());
 }
 
 #[test]

@@ -132,6 +132,7 @@ impl Pair {
     }
 
     pub(super) fn apply(&mut self, step: &Step) {
+        self.step_checkpoint();
         match *step {
             Step::Write {
                 at,

@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_format::counts::SlotCount;
 use cairn_format::page::LeafPage;
 use cairn_format::table::{PagePlace, TableSnapshot};
 
 use super::model::Pair;
 use super::*;
 
-/// Leaves of the map that a checkpoint has, or will have.
-type Marked = Vec<(LeafId, Option<PagePlace>)>;
-
 /// A checkpoint under way, and what the map was when it was begun.
 struct Under {
-    leaves: Marked,
+    leaves: usize,
+    to_move: Vec<LeafId>,
+    in_flight: Option<(LeafId, PagePlace)>,
+    listed: Vec<(LeafId, PagePlace)>,
+    /// The leaf to list next.
+    next: Option<LeafId>,
+    counts: Vec<SlotCount>,
     digest: u32,
     size_blocks: u64,
     base: BaseState,
@@ -82,16 +86,24 @@ impl Pair {
             return;
         }
         let digest = self.look(BlockMap::digest);
-        let unmoved: Vec<(LeafId, Option<PagePlace>)> = self.map.begin_checkpoint(|_| false);
-        let dirty: Vec<LeafId> = unmoved
-            .iter()
-            .filter(|(_, page)| page.is_none())
-            .map(|(id, _)| *id)
-            .collect();
-        let leaves = self.map.begin_checkpoint(|page| page.block % 4 < moves);
-        self.check_index_size(leaves.len(), &dirty);
+        self.map.freeze();
+        let dirty: Vec<LeafId> = self.map.pending().collect();
+        let mut clean: Vec<(LeafId, PagePlace)> = Vec::new();
+        self.map.visit_frozen(LeafId::FIRST, &mut { usize::MAX }, |leaf, page| {
+            clean.push((leaf, page))
+        });
+        self.check_index_size(dirty.len() + clean.len(), &dirty);
         self.pages.under = Some(Under {
-            leaves,
+            leaves: dirty.len() + clean.len(),
+            to_move: clean
+                .iter()
+                .filter(|(_, page)| page.block % 4 < moves)
+                .map(|(leaf, _)| *leaf)
+                .collect(),
+            in_flight: None,
+            listed: Vec::new(),
+            next: Some(LeafId::FIRST),
+            counts: self.map.slot_counts(GROUP).collect(),
             digest,
             size_blocks: self.map.size_blocks(),
             base: BaseState {
@@ -123,21 +135,46 @@ impl Pair {
         );
     }
 
-    /// Writes what is marked. What is read back of it is the map as it was when it was marked.
-    pub(super) fn write_pages(&mut self) {
-        let Some(under) = self.pages.under.take() else { return };
-        let mut written = Vec::new();
-        for (leaf, page) in &under.leaves {
-            let place = page.unwrap_or_else(|| self.write_page(*leaf));
-            written.push((leaf.page_key(GROUP), place));
+    /// Takes the smallest step of the checkpoint in progress. Returns whether there was one left.
+    pub(super) fn step_checkpoint(&mut self) -> bool {
+        let Some(mut under) = self.pages.under.take_if(|under| under.next.is_some()) else {
+            return false;
+        };
+        let pending: Option<LeafId> = self.map.pending().next();
+        if let Some(leaf) = under.to_move.pop() {
+            self.map.rewrite(leaf);
+        } else if let Some((leaf, page)) = under.in_flight.take() {
+            self.map.set_page(leaf, page);
+        } else if let Some(leaf) = pending {
+            under.in_flight = Some((leaf, self.write_page(leaf)));
+        } else if let Some(from) = under.next {
+            under.next = self
+                .map
+                .visit_frozen(from, &mut 1, |leaf, page| under.listed.push((leaf, page)));
+            self.map.thaw_before(under.next);
         }
+        self.pages.under = Some(under);
+        true
+    }
+
+    /// Completes the checkpoint. What is read back of it is the map as it was when it began.
+    pub(super) fn write_pages(&mut self) {
+        while self.step_checkpoint() {}
+        let Some(under) = self.pages.under.take() else { return };
+        assert_eq!(under.listed.len(), under.leaves);
+        assert_eq!(
+            self.map.leaves_bytes(),
+            self.map.leaves().map(|(_, leaf)| leaf.memory_bytes()).sum::<usize>()
+        );
+        assert!(under.listed.is_sorted_by(|(first, _), (second, _)| first < second));
         let mut restored = BlockMap::restored(under.size_blocks, under.base, &under.snapshots, under.snapshot_last);
-        for (key, place) in written {
+        for (leaf, place) in under.listed {
             let page = &self.pages.written[&place.block];
+            assert_eq!(page.key, leaf.page_key(GROUP));
             restored.put_page(page, place).unwrap();
             assert!(restored.load(page));
-            self.map.set_page(key, place);
         }
+        assert_eq!(restored.slot_counts(GROUP).collect::<Vec<_>>(), under.counts);
         assert_eq!(
             restored.digest(),
             under.digest,
@@ -150,7 +187,7 @@ impl Pair {
         self.load(vec![leaf]);
         let mut buffer = BytesMut::new();
         let crc = self.map.encode_page(key, &mut buffer);
-        self.map.page_encoded(key);
+        self.map.page_encoded(leaf);
         let block = self.pages.written.keys().next_back().map_or(1, |last| last + 1);
         self.pages.written.insert(block, LeafPage::decode(&buffer).unwrap());
         PagePlace {
@@ -200,4 +237,40 @@ fn what_is_away_is_not_read_by_accident() {
     let mut pair = checkpointed(1);
     pair.evict();
     pair.map.slot(Lba(model::range().start));
+}
+
+#[test]
+fn a_difference_of_snapshots_reads_only_the_leaves_that_changed() {
+    let mut map: BlockMap = BlockMap::new(100 * LEAF_SLOTS);
+    for number in 0..100 {
+        map.write(
+            Lba(number * LEAF_SLOTS),
+            DiskBlock(1000 + number),
+            &[1],
+            LogIndex(10 + number),
+        );
+    }
+    map.create_snapshot(SnapshotId(1), LogIndex(200));
+    map.write(Lba(7 * LEAF_SLOTS + 1), DiskBlock(2000), &[2], LogIndex(201));
+    map.zero(Lba(50 * LEAF_SLOTS), 1, false, LogIndex(202));
+    map.create_snapshot(SnapshotId(2), LogIndex(203));
+    let mut pair: Pair = Pair::new(false);
+    pair.map = map;
+    pair.mark(0);
+    pair.write_pages();
+    pair.evict();
+    let changes: ChangedRows = pair.look(|map| {
+        map.snapshot(SnapshotId(2))
+            .unwrap()
+            .changes_from(map.snapshot(SnapshotId(1)), Lba(0), 10, 10)
+    });
+    let changed: Vec<u64> = changes.rows.iter().map(|row| row.lba.0).collect();
+    assert_eq!(
+        (changed, changes.next),
+        (vec![7 * LEAF_SLOTS + 1, 50 * LEAF_SLOTS], None)
+    );
+    assert_eq!(
+        pair.map.leaves().map(|(id, _)| id.number).collect::<Vec<u64>>(),
+        [7, 50]
+    );
 }

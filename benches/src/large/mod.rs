@@ -1,0 +1,159 @@
+//! One core on a modelled disk of many terabytes that is 80% full and aged, under random requests of 4 KiB.
+//!
+//! Such a disk would take days to reach its steady state. So the client writes one block for each that garbage collection gains,
+//! which is that state, and bytes are counted from the end of one checkpoint to the end of the next. The power fails just before
+//! that one's anchor, which leaves the most to replay.
+//!
+//! Two things are younger than on a real disk: the log has not reached its full length, and no index segment is sparse yet.
+
+mod disk;
+mod layout;
+
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::BlockOp;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_core::config::Limits;
+use cairn_core::event::DeviceId;
+use cairn_format::superblock::Geometry;
+use cairn_history::rng::Rng;
+use nix::sys::resource::{UsageWho, getrusage};
+use serde_json::{Value, json};
+
+use self::disk::{AgedDisk, Power, ZEROS};
+use self::layout::VOLUME;
+use crate::solo::{Disk as _, DiskModel, Recovery, Solo, Work};
+
+const DEPTH: u64 = 32;
+const READS: u64 = 20_000;
+
+/// Measures one size of disk. `file` must not exist, and needs space for about twice `map_bytes_max`.
+pub fn measure(geometry: Geometry, map_bytes_max: u64, file: &Path) -> Value {
+    let mut limits: Limits = Limits {
+        map_bytes_max,
+        ..Limits::default()
+    };
+    limits.scrub.bytes_per_s = 0;
+    let disk: AgedDisk = AgedDisk::new(geometry, file);
+    let mut client: Client = Client::new(Solo::on(disk, limits, DiskModel::FLASH).0);
+    let (writes_before, bytes_before): (u64, u64) = client.write_until(|solo| solo.work().checkpoints == 1);
+    client.solo.disk().power.set(Power::FailsAtAnchor);
+    let (writes, bytes): (u64, u64) = client.write_until(|solo| solo.disk().power.get() == Power::Off);
+    let peak_kib: i64 = getrusage(UsageWho::RUSAGE_SELF).expect("the process's usage").max_rss();
+    let (peak_bytes, turn_max): (u64, Duration) = (peak_kib.unsigned_abs() << 10, client.turn_max);
+
+    let disk: AgedDisk = client.solo.into_disk();
+    disk.power.set(Power::On);
+    // Garbage collection's reads would be taken for the client's.
+    limits.space.free_segments_low = Some(0);
+    let (solo, start): (Solo<AgedDisk>, Recovery) = Solo::on(disk, limits, DiskModel::FLASH);
+    let mut client: Client = Client::new(solo);
+    assert_eq!(
+        client.solo.space().live_blocks,
+        client.solo.disk().blocks(),
+        "every block is counted once"
+    );
+    let ratio = |part: u64, whole: u64| (part as f64 / whole as f64 * 100.0).round() / 100.0;
+    json!({
+        "turn_cpu_ms_max": (turn_max.as_secs_f64() * 1e4).round() / 10.0,
+        "start_read_mib": start.read_bytes >> 20,
+        "memory_beyond_setting_mib": peak_bytes.saturating_sub(map_bytes_max) >> 20,
+        "write_amplification": ratio(bytes - bytes_before, (writes - writes_before) * BLOCK_BYTES),
+        "disk_reads_per_read": ratio(client.read(), READS),
+    })
+}
+
+struct Client {
+    solo: Solo<AgedDisk>,
+    device: DeviceId,
+    rng: Rng,
+    /// Writes that were submitted, and that have completed.
+    submitted: u64,
+    completed: u64,
+    turn_max: Duration,
+}
+
+impl Client {
+    fn new(mut solo: Solo<AgedDisk>) -> Self {
+        let device: DeviceId = solo.open(VOLUME, solo.disk().blocks());
+        Self {
+            rng: Rng::new(solo.now()),
+            solo,
+            device,
+            submitted: 0,
+            completed: 0,
+            turn_max: Duration::ZERO,
+        }
+    }
+
+    fn offset(&mut self) -> u64 {
+        self.rng.below(self.solo.disk().blocks()) * BLOCK_BYTES
+    }
+
+    /// Returns the writes that have completed in all, and the bytes that the disk has taken.
+    fn write_until(&mut self, is_done: impl Fn(&Solo<AgedDisk>) -> bool) -> (u64, u64) {
+        let mut gained: u64 = self.submitted;
+        while !is_done(&self.solo) {
+            let Work {
+                segments_emptied,
+                blocks_moved,
+                ..
+            } = self.solo.work();
+            gained = gained
+                .max((segments_emptied * self.solo.disk().geometry().segment_blocks()).saturating_sub(blocks_moved));
+            while self.submitted < gained.min(self.completed + DEPTH) {
+                let offset: u64 = self.offset();
+                self.solo.submit(
+                    self.device,
+                    BlockOp::Write {
+                        offset,
+                        data: Bytes::from_static(&ZEROS),
+                    },
+                );
+                self.submitted += 1;
+            }
+            self.turn_max = self.turn_max.max(self.solo.step_timed());
+            self.completed += std::iter::from_fn(|| self.solo.take_if_any()).count() as u64;
+        }
+        (self.completed, self.solo.disk().written_bytes)
+    }
+
+    /// Returns the disk's reads.
+    fn read(&mut self) -> u64 {
+        let before: u64 = self.solo.disk().reads;
+        for _ in 0..READS {
+            let offset: u64 = self.offset();
+            self.solo.submit(
+                self.device,
+                BlockOp::Read {
+                    offset,
+                    length: BLOCK_SIZE,
+                },
+            );
+            self.solo.take();
+        }
+        self.solo.disk().reads - before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    /// The pages take 230 MiB, and the table several chunks.
+    #[test]
+    fn an_aged_disk_starts_without_reading_its_maps() {
+        let file: PathBuf = std::env::temp_dir().join(format!("cairn-aged-{}.img", std::process::id()));
+        let figures: Value = measure(Geometry::for_device(64 << 30, 8 << 20).unwrap(), 64 << 20, &file);
+        assert!(figures["start_read_mib"].as_u64().unwrap() < 180, "{figures}");
+        assert!(figures["write_amplification"].as_f64().unwrap() > 2.0, "{figures}");
+        assert!(
+            (1.5..=2.0).contains(&figures["disk_reads_per_read"].as_f64().unwrap()),
+            "{figures}"
+        );
+    }
+}
