@@ -18,7 +18,8 @@ use super::{ScenarioRun, group_of};
 ///
 /// The parts of it, each at its worst: a restarted replica grants no vote for an election time-out (1 s); an election may
 /// fail by a split vote a few times (1.5 s each); a holder that is gone is waited for (5 s) and its successor may be
-/// refused once (1 s); requests to a member that is gone are given up after 2 s.
+/// refused once (1 s); requests to a member that is gone are given up after 2 s; a write to a full disk waits 3 s for its
+/// refusal.
 pub(super) const SERVES_WITHIN: Duration = Duration::from_secs(20);
 /// How long after everything has healed whatever was asked for must have ended.
 const ENDS_WITHIN: Duration = Duration::from_secs(40);
@@ -112,79 +113,78 @@ impl ScenarioRun<'_> {
         self.cluster.unblock(from, to);
     }
 
-    /// Every volume must serve a write and a read through a node that has healed.
+    /// Every volume must serve a write and a read through a node that has healed. All are asked at once: in turn, the waits of one
+    /// would be taken from the time of the next.
     fn serve(&mut self, healed: &[usize]) {
-        let mut end = self.cluster.now + u64::try_from(SERVES_WITHIN.as_nanos()).unwrap();
-        for volume in 0..self.users.len() {
-            let node = healed[self.rng.pick(healed.len())];
-            let mut attempts = 0;
-            loop {
-                let left = Duration::from_nanos(end.saturating_sub(self.cluster.now));
-                assert!(
-                    !left.is_zero(),
-                    "[liveness] volume {volume} does not serve through node {node} within {SERVES_WITHIN:?} of the \
-                     healing of {healed:?}, after {attempts} refusals"
-                );
-                attempts += 1;
-                let refusals: u64 = self.users[volume].load.refusals;
-                if self.serves(volume, node, left) {
-                    // The disk is full, and the write has waited as it must. That time is not the next volume's, which is asked only now.
-                    if self.users[volume].load.refusals > refusals {
-                        let waited: Duration = self.cluster.nodes[node].config.limits.full_wait;
-                        end += u64::try_from(waited.as_nanos()).unwrap();
-                    }
-                    break;
-                }
-            }
-            if self.is_short_of_room {
-                return;
-            }
-        }
-    }
-
-    /// Opens the volume, writes and reads a little, and closes it; false if it was refused.
-    fn serves(&mut self, volume: usize, node: usize, limit: Duration) -> bool {
-        let ready = self.run_until(limit, |run| run.cluster.nodes[node].recovered.is_some());
-        assert!(ready, "[liveness] node {node} does not recover within {limit:?}");
-        let users = &mut self.users[volume];
-        users.load.open(&mut self.cluster, node);
-        let Some(client) = users.load.clients.last() else {
-            return false;
-        };
-        let device = client.device;
-        self.devices.insert(device, volume);
-        users.load.submit_probe(&mut self.cluster);
-        let done = self.run_until(limit, |run| {
+        let end: u64 = self.cluster.now + u64::try_from(SERVES_WITHIN.as_nanos()).unwrap();
+        let mut waiting: BTreeMap<usize, usize> = (0..self.users.len())
+            .map(|volume| (volume, healed[self.rng.pick(healed.len())]))
+            .collect();
+        let ready: bool = self.run_until(SERVES_WITHIN, |run| {
+            waiting
+                .values()
+                .all(|node| run.cluster.nodes[*node].recovered.is_some())
+        });
+        assert!(
+            ready,
+            "[liveness] one of {healed:?} does not recover within {SERVES_WITHIN:?}"
+        );
+        waiting.iter().for_each(|(volume, node)| self.probe(*volume, *node));
+        let is_answered = |run: &Self, volume: usize| {
             run.users[volume]
                 .load
                 .clients
                 .iter()
                 .all(|client| client.under_way() == 0)
-        });
-        let users = &mut self.users[volume];
-        let stuck: Vec<String> = users.load.clients.iter().flat_map(|client| client.describe()).collect();
-        if !done && self.has_full_member(volume) {
+        };
+        while !waiting.is_empty() && self.cluster.now < end {
+            let left: Duration = Duration::from_nanos(end - self.cluster.now);
+            self.run_until(left, |run| waiting.keys().any(|volume| is_answered(run, *volume)));
+            waiting.retain(|volume, node| !is_answered(self, *volume) || self.probe_again(*volume, *node));
+        }
+        for (volume, node) in waiting {
+            let stuck: Vec<String> = self.users[volume]
+                .load
+                .clients
+                .iter()
+                .flat_map(|client| client.describe())
+                .collect();
             // Who is needed for a majority has fallen behind, and its disk cannot hold the leader's state beside its own.
-            self.is_short_of_room = true;
-            return true;
-        }
-        if !done {
-            let space = self.cluster.describe_space();
-            panic!(
-                "[liveness] volume {volume} does not serve through node {node} within {SERVES_WITHIN:?} of the healing of \
-                 a majority: {stuck:?}; {space}"
+            assert!(
+                self.has_full_member(volume),
+                "[liveness] volume {volume} does not serve through node {node} within {SERVES_WITHIN:?} of the healing of {healed:?}: \
+                 {stuck:?}; {}",
+                self.cluster.describe_space()
             );
+            self.is_short_of_room = true;
         }
-        let users = &mut self.users[volume];
-        let is_refused = users.load.clients.last().is_some_and(|client| {
+    }
+
+    /// Opens the volume, and writes and reads a little.
+    fn probe(&mut self, volume: usize, node: usize) {
+        let load = &mut self.users[volume].load;
+        load.open(&mut self.cluster, node);
+        self.devices
+            .extend(load.clients.last().map(|client| (client.device, volume)));
+        load.submit_probe(&mut self.cluster);
+    }
+
+    /// Closes a probe that is answered. If the volume was in use elsewhere, starts another and returns `true`.
+    fn probe_again(&mut self, volume: usize, node: usize) -> bool {
+        let load = &mut self.users[volume].load;
+        let is_refused: bool = load.clients.last().is_none_or(|client| {
             matches!(
                 client.refused,
                 Some(BlockError::Busy { .. } | BlockError::Fenced { .. })
             )
         });
-        let last = users.load.clients.len() - 1;
-        users.load.close(&mut self.cluster, last);
-        !is_refused
+        if let Some(last) = load.clients.len().checked_sub(1) {
+            load.close(&mut self.cluster, last);
+        }
+        if is_refused {
+            self.probe(volume, node);
+        }
+        is_refused
     }
 
     /// Whether a running member of the volume has no room for the state that it needs.
