@@ -359,6 +359,7 @@ impl<D: Disk> Solo<D> {
     }
 
     /// As [`Self::step`]. Returns the CPU time of the core's turn, without the disk's.
+    #[inline(never)]
     pub fn step_timed(&mut self) -> Duration {
         let cpu_time = || Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("a thread's clock"));
         let before: Duration = cpu_time();
@@ -368,6 +369,8 @@ impl<D: Disk> Solo<D> {
         took
     }
 
+    /// Callgrind counts it by this name.
+    #[inline(never)]
     fn turn(&mut self) {
         let deadline = self.core.next_deadline();
         let tick_at = self.now.max(deadline.as_nanos());

@@ -9,6 +9,7 @@
 )]
 
 use std::path::Path;
+use std::process::{self, Command};
 
 use cairn_benches::large;
 use cairn_benches::map::{self, Layout};
@@ -18,8 +19,12 @@ use cairn_benches::snapshots;
 use cairn_benches::space::{self, Case};
 use cairn_format::superblock::Geometry;
 
+/// The engine's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const USAGE: &str = "one of\n  space PATTERN FILL_PERCENT WRITE_BYTES\n  map sequential|scattered BLOCKS,... DIR\n  \
-                     volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS\n  large DISK_BYTES MAP_BYTES FILE";
+                     volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS\n  large|turns DISK_BYTES MAP_BYTES FILE";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -46,11 +51,46 @@ fn main() {
         ["snapshots", size_bytes] => snapshots::snapshots(number(size_bytes), show),
         ["start", file, blocks] => show(map::started(Path::new(file), number(blocks))),
         ["large", disk_bytes, map_bytes_max, file] => {
-            let geometry: Geometry = Geometry::for_device(number(disk_bytes), 64 << 20).expect("a valid layout");
-            show(large::measure(geometry, number(map_bytes_max), Path::new(file)));
+            let geometry: Geometry = geometry(disk_bytes);
+            show(large::measure(
+                geometry,
+                number(map_bytes_max),
+                large::steady_writes(&geometry),
+                Path::new(file),
+            ));
+        }
+        ["turns", disk_bytes, map_bytes_max, file] => {
+            large::turns(
+                geometry(disk_bytes),
+                number(map_bytes_max),
+                Path::new(file),
+                instrument,
+                long_turn,
+            );
         }
         _ => panic!("{USAGE}"),
     }
+}
+
+fn geometry(disk_bytes: &str) -> Geometry {
+    Geometry::for_device(number(disk_bytes), 64 << 20).expect("a valid layout")
+}
+
+/// Has callgrind, under which this process runs, start counting. Until then it is ten times as fast.
+fn instrument() {
+    let asked = Command::new("callgrind_control")
+        .args(["--instr=on", &process::id().to_string()])
+        .output();
+    assert!(
+        asked.expect("callgrind_control").status.success(),
+        "callgrind does not answer"
+    );
+}
+
+/// Callgrind writes the count of the last turn when this is called.
+#[inline(never)]
+fn long_turn() {
+    std::hint::black_box(());
 }
 
 fn number(word: &str) -> u64 {

@@ -3,28 +3,32 @@
 //! Client data is zeros, which are not stored. The file keeps the model out of the process's memory, which is measured.
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use cairn_api::ids::LogIndex;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::config::Limits;
 use cairn_core::map::LEAF_SLOTS;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor, CheckpointPlace, TablePlace};
+use cairn_format::checksum::crc32c;
 use cairn_format::chunk::{self, ChunkInfo, ChunkKind};
-use cairn_format::counts::{Counts, SlotCount};
+use cairn_format::counts::{Counts, SegmentUse, SlotCount};
+use cairn_format::directory::{Directory, DirectoryChunk, SweepPosition};
+use cairn_format::listing::{Encoder, StoredLeaf};
+use cairn_format::page::LeafKey;
 use cairn_format::segment::HeadKind;
 use cairn_format::superblock::Geometry;
 use cairn_format::table::{Table, TableGroup};
 
-use super::layout::{self, Layout, SPARE_SEGMENTS, VOLUME};
+use super::layout::{self, APPLIED, Layout, SPARE_SEGMENTS, VOLUME};
 use crate::solo::{DISK, Disk, DiskModel, Solo};
 
-/// The entries that the volume has applied: above every birth of the layout.
-const APPLIED: LogIndex = LogIndex(1 << 40);
+/// As long as the chunks that a core writes.
+const CHUNK_BLOCKS: u64 = 64;
+const BODY_BYTES: usize = (256 << 10) - chunk::CHUNK_HEAD_BYTES;
 pub(super) static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
 
 /// Writes are lost while it is off.
@@ -50,7 +54,7 @@ pub(super) struct AgedDisk {
 
 impl AgedDisk {
     /// A core creates the volume and writes a checkpoint, which then gets the layout's leaves.
-    pub(super) fn new(geometry: Geometry, path: &Path) -> Self {
+    pub(super) fn new(geometry: Geometry, limits: &Limits, path: &Path) -> Self {
         let file: File = File::create_new(path).expect("a new file");
         fs::remove_file(path).expect("the file is kept open");
         file.set_len(geometry.segments_start).expect("a sparse file");
@@ -69,7 +73,7 @@ impl AgedDisk {
             disk.write(offset, &[Anchor::formatted(DISK).encode()]);
         }
         let mut solo: Solo<Self> = Solo::on(disk, Limits::default(), DiskModel::INSTANT).0;
-        let layout: Layout = Layout::new(geometry, &solo.space());
+        let layout: Layout = Layout::new(geometry, &solo.space(), limits);
         solo.create_volume(VOLUME, layout.blocks);
         solo.open(VOLUME, layout.blocks);
         solo.checkpoint();
@@ -107,11 +111,20 @@ impl AgedDisk {
         (group.applied.index, group.hard_state.commit) = (APPLIED, APPLIED);
         group.begins_behind = group.applied;
         table.free = vec![(1, layout.data.start - 1)];
-        table.leaves = (0..layout.blocks / LEAF_SLOTS).map(|leaf| layout.leaf(leaf)).collect();
+        let mut written: u64 = 0;
+        table.directory = Some(self.write_directory(layout, anchor.generation, &mut written));
+        let used = |segment: u32| {
+            Some(SegmentUse {
+                head: layout.head(segment)?,
+                epoch: 1,
+                sequence: 1,
+            })
+        };
         table.counts = Some(Counts {
             live_blocks: (0..self.geometry.segment_count)
                 .map(|segment| layout.live_blocks(segment))
                 .collect(),
+            uses: (0..self.geometry.segment_count).map(used).collect(),
             slots: vec![SlotCount {
                 group: VOLUME,
                 owner: 0,
@@ -119,45 +132,94 @@ impl AgedDisk {
                 slots: layout.blocks,
             }],
         });
-        place.table = self.write_table(&table.encode(), anchor.generation);
-        self.write(anchor.offset(), &[anchor.encode()]);
-    }
-
-    fn write_table(&mut self, table: &[u8], generation: u64) -> TablePlace {
-        let mut last: TablePlace = TablePlace {
+        place.table = TablePlace {
             block: 0,
             blocks: 0,
             chunks: 0,
         };
-        let mut bodies = table.chunks(chunk::CHUNK_BODY_BYTES_MAX);
-        for segment in self.geometry.segment_count - SPARE_SEGMENTS..self.geometry.segment_count {
-            let offset: u64 = self.geometry.segment_offset(segment);
-            self.write(offset, &[layout::header(segment, HeadKind::Index)]);
-            let stride: u64 = chunk::CHUNK_BLOCKS_MAX.into();
-            for (number, body) in (0..(self.geometry.segment_blocks() - 1) / stride).zip(&mut bodies) {
-                let block: u64 = offset / BLOCK_BYTES + 1 + number * stride;
-                let info: ChunkInfo = ChunkInfo {
-                    disk: DISK,
-                    block,
-                    epoch: 1,
-                    kind: ChunkKind::Table,
+        for body in table.encode().chunks(BODY_BYTES) {
+            place.table = self.write_chunk((ChunkKind::Table, anchor.generation), body, place.table, &mut written);
+        }
+        self.write(anchor.offset(), &[anchor.encode()]);
+    }
+
+    fn write_directory(&mut self, layout: &Layout, generation: u64, written: &mut u64) -> Directory {
+        let (mut entries, mut chunks): (Encoder, Vec<DirectoryChunk>) = (Encoder::new(BODY_BYTES), Vec::new());
+        let leaves: u64 = layout.blocks / LEAF_SLOTS;
+        for leaf in 0..leaves {
+            let (key, stored): (LeafKey, StoredLeaf) = layout.entry(leaf);
+            entries.push(key, Some(&stored));
+            if leaf + 1 == leaves {
+                entries.close();
+            }
+            while let Some((body, last)) = entries.pop() {
+                let none: TablePlace = TablePlace {
+                    block: 0,
+                    blocks: 0,
+                    chunks: 0,
+                };
+                let TablePlace { block, blocks, .. } =
+                    self.write_chunk((ChunkKind::Directory, generation), &body, none, written);
+                let until: SweepPosition = SweepPosition {
+                    round: 0,
+                    key: LeafKey {
+                        leaf: last.leaf + 1,
+                        ..last
+                    },
+                };
+                chunks.push(DirectoryChunk {
                     generation,
-                    previous_block: last.block,
-                    previous_blocks: last.blocks,
-                };
-                self.write(block * BLOCK_BYTES, &[chunk::encode(&info, body)]);
-                last = TablePlace {
                     block,
-                    blocks: chunk::chunk_blocks(body.len()),
-                    chunks: last.chunks + 1,
-                };
+                    blocks,
+                    crc: crc32c(&body),
+                    until,
+                });
             }
         }
-        assert!(
-            bodies.next().is_none(),
-            "the table needs more than {SPARE_SEGMENTS} segments"
-        );
-        last
+        Directory {
+            since: BTreeMap::from([(VOLUME, generation)]),
+            next: SweepPosition {
+                round: 0,
+                key: LeafKey::FIRST,
+            },
+            chunks,
+        }
+    }
+
+    /// Writes a chunk to the spare segments, which have `written` already.
+    fn write_chunk(
+        &mut self,
+        (kind, generation): (ChunkKind, u64),
+        body: &[u8],
+        previous: TablePlace,
+        written: &mut u64,
+    ) -> TablePlace {
+        let in_each: u64 = (self.geometry.segment_blocks() - 1) / CHUNK_BLOCKS;
+        let spare: Option<u32> = u32::try_from(*written / in_each)
+            .ok()
+            .filter(|spare| *spare < SPARE_SEGMENTS);
+        let segment: u32 = self.geometry.segment_count - SPARE_SEGMENTS + spare.expect("enough spare segments");
+        let offset: u64 = self.geometry.segment_offset(segment);
+        if written.is_multiple_of(in_each) {
+            self.write(offset, &[layout::header(segment, HeadKind::Index)]);
+        }
+        let block: u64 = offset / BLOCK_BYTES + 1 + *written % in_each * CHUNK_BLOCKS;
+        *written += 1;
+        let info: ChunkInfo = ChunkInfo {
+            disk: DISK,
+            block,
+            epoch: 1,
+            kind,
+            generation,
+            previous_block: previous.block,
+            previous_blocks: previous.blocks,
+        };
+        self.write(block * BLOCK_BYTES, &[chunk::encode(&info, body)]);
+        TablePlace {
+            block,
+            blocks: chunk::chunk_blocks(body.len()),
+            chunks: previous.chunks + 1,
+        }
     }
 
     /// The place in the file, or else the segment of the layout.

@@ -3,18 +3,23 @@
 //! One volume fills 80% of the capacity with blocks of zeros. They are in cold segments of [`AGES`] ages. Blocks die at a constant rate,
 //! so a segment's live part falls exponentially with its age, down to the part at which garbage collection takes it. A multiplication
 //! modulo the volume's size scatters the volume over those places, so that every leaf has 512 runs.
+//!
+//! Patches have all lengths equally often, as in the steady state. They repeat what their pages say.
 
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{GroupId, LogIndex};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_core::config::Limits;
 use cairn_core::event::SpaceStatus;
-use cairn_core::map::LEAF_SLOTS;
+use cairn_core::map::{LEAF_SLOTS, patch_slots_max};
 use cairn_format::checksum::crc32c;
 use cairn_format::chunk::{self, ChunkInfo, ChunkKind};
+use cairn_format::listing::{StoredLeaf, Summary};
 use cairn_format::moved::{self, MovedBlocks};
 use cairn_format::page::{LeafKey, LeafPage, PageRun, PageSlots};
+use cairn_format::patch::{Patch, PatchSlot, Patched};
 use cairn_format::segment::{HeadKind, SegmentHeader};
 use cairn_format::superblock::Geometry;
 use cairn_format::table::{LeafPlace, PagePlace};
@@ -22,12 +27,14 @@ use cairn_format::table::{LeafPlace, PagePlace};
 use crate::solo::DISK;
 
 pub(super) const VOLUME: GroupId = GroupId(2);
+/// The entries that the volume has applied: above every birth.
+pub(super) const APPLIED: LogIndex = LogIndex(1 << 40);
 const AGES: u32 = 64;
 /// A cold chunk has so many blocks of names, and then so many of data.
 const NAMES: u64 = 2;
 const MOVED: u64 = 256;
 const PAGE_BYTES: u16 = 32 + 20 * 512;
-/// At the end of the disk, for the table.
+/// At the end of the disk, for the directory and the table.
 pub(super) const SPARE_SEGMENTS: u32 = 16;
 
 /// The segments of one age. All ages have the same number of live blocks.
@@ -48,6 +55,7 @@ pub(super) struct Layout {
     pub(super) data: Range<u32>,
     index: Range<u32>,
     zeros_crc: u32,
+    patch_slots_max: u64,
 }
 
 impl Layout {
@@ -57,11 +65,11 @@ impl Layout {
         clippy::cast_sign_loss,
         reason = "counts of segments, and parts of 256"
     )]
-    pub(super) fn new(geometry: Geometry, empty: &SpaceStatus) -> Self {
+    pub(super) fn new(geometry: Geometry, empty: &SpaceStatus, limits: &Limits) -> Self {
         let blocks: u64 = (empty.capacity_blocks * 4 / 5).next_multiple_of(LEAF_SLOTS);
         let end: u32 = geometry.segment_count - SPARE_SEGMENTS;
         let index: Range<u32> = end - (blocks / LEAF_SLOTS).div_ceil(pages_per_segment(&geometry)) as u32..end;
-        let segments: u32 = index.start - empty.reserve - geometry.segment_count / 32;
+        let segments: u32 = index.start - empty.reserve.midpoint(limits.space.free_segments_low(&geometry) as u32);
         let mean: f64 = blocks as f64 / (u64::from(segments) * chunks_per_segment(&geometry) * MOVED) as f64;
         let victim: f64 = (0..200).fold(0.0, |part: f64, _| ((part - 1.0) / mean).exp());
         let (mut ages, mut first): (Vec<Age>, u32) = (Vec::new(), index.start);
@@ -86,6 +94,7 @@ impl Layout {
             data: first..index.start,
             index,
             zeros_crc,
+            patch_slots_max: patch_slots_max(limits.map_bytes_max as usize, (blocks / LEAF_SLOTS) as usize) as u64,
         }
     }
 
@@ -121,9 +130,29 @@ impl Layout {
         segment + 1 + chunk % chunks * (NAMES + MOVED) + NAMES + shuffled(within % age.live)
     }
 
-    /// A leaf's entry in the table. Its page is given the leaf's number as its checksum, so that it need not be made for this.
+    /// A leaf's entry in the directory.
+    pub(super) fn entry(&self, leaf: u64) -> (LeafKey, StoredLeaf) {
+        let (LeafPlace { key, page }, mut patch): (LeafPlace, Patch) = (self.leaf(leaf), Patch::default());
+        for (slot, lba) in (leaf * LEAF_SLOTS..leaf * LEAF_SLOTS + leaf % (self.patch_slots_max + 1)).enumerate() {
+            let number: u64 = product(lba, self.scatter, self.blocks);
+            let (block, crc): (u64, u32) = (self.place(number), self.zeros_crc);
+            patch.set(PatchSlot::new(slot, number + 1, Patched::Data { block, crc }, false));
+        }
+        let summary: Summary = Summary::new(APPLIED.get(), true);
+        (key, StoredLeaf { page, summary, patch })
+    }
+
+    /// What a segment holds, if anything.
+    pub(super) fn head(&self, segment: u32) -> Option<HeadKind> {
+        match segment {
+            _ if self.data.contains(&segment) => Some(HeadKind::Cold),
+            _ => (segment >= self.index.start).then_some(HeadKind::Index),
+        }
+    }
+
+    /// A leaf's page is given the leaf's number as its checksum, so that it need not be made for this.
     #[expect(clippy::cast_possible_truncation, reason = "a segment, and a place in a block")]
-    pub(super) fn leaf(&self, leaf: u64) -> LeafPlace {
+    fn leaf(&self, leaf: u64) -> LeafPlace {
         let pages: u64 = pages_per_segment(&self.geometry);
         let offset: u64 = self.geometry.segment_offset(self.index.start + (leaf / pages) as u32)
             + BLOCK_BYTES

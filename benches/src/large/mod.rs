@@ -1,10 +1,10 @@
 //! One core on a modelled disk of many terabytes that is 80% full and aged, under random requests of 4 KiB.
 //!
 //! Such a disk would take days to reach its steady state. So the client writes one block for each that garbage collection gains,
-//! which is that state, and bytes are counted from the end of one checkpoint to the end of the next. The power fails just before
-//! that one's anchor, which leaves the most to replay.
+//! which is that state. Bytes are counted from the end of the first checkpoint to the end of the last. By then the log has its full
+//! length, and the directory has been swept once. The power fails just before that checkpoint's anchor, which leaves the most to replay.
 //!
-//! Two things are younger than on a real disk: the log has not reached its full length, and no index segment is sparse yet.
+//! One thing is younger than on a real disk: no index segment is sparse yet, so no page is written only to empty one.
 
 mod disk;
 mod layout;
@@ -17,6 +17,7 @@ use cairn_api::block::BlockOp;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_core::config::Limits;
 use cairn_core::event::DeviceId;
+use cairn_core::map::LEAF_SLOTS;
 use cairn_format::superblock::Geometry;
 use cairn_history::rng::Rng;
 use nix::sys::resource::{UsageWho, getrusage};
@@ -28,21 +29,48 @@ use crate::solo::{Disk as _, DiskModel, Recovery, Solo, Work};
 
 const DEPTH: u64 = 32;
 const READS: u64 = 20_000;
+/// Under callgrind, a turn of a million instructions takes longer than this on any machine.
+const LONG_TURN: Duration = Duration::from_millis(3);
 
-/// Measures one size of disk. `file` must not exist, and needs space for about twice `map_bytes_max`.
-pub fn measure(geometry: Geometry, map_bytes_max: u64, file: &Path) -> Value {
+/// The length of a run after which all is as in the steady state, in blocks that the client has written.
+pub fn steady_writes(geometry: &Geometry) -> u64 {
+    // The sweep passes three leaves for each that changes, and each write changes more than two.
+    (geometry.end() / BLOCK_BYTES / LEAF_SLOTS / 8).max(1 << 18)
+}
+
+fn limits(map_bytes_max: u64) -> Limits {
     let mut limits: Limits = Limits {
         map_bytes_max,
         ..Limits::default()
     };
     limits.scrub.bytes_per_s = 0;
-    let disk: AgedDisk = AgedDisk::new(geometry, file);
-    let mut client: Client = Client::new(Solo::on(disk, limits, DiskModel::FLASH).0);
-    let (writes_before, bytes_before): (u64, u64) = client.write_until(|solo| solo.work().checkpoints == 1);
+    limits
+}
+
+fn client(geometry: Geometry, limits: Limits, file: &Path) -> Client {
+    Client::new(Solo::on(AgedDisk::new(geometry, &limits, file), limits, DiskModel::FLASH).0)
+}
+
+/// Writes through two checkpoints, for callgrind to count the core's turns. `started` is called once the core serves, and `long_turn`
+/// after each turn that may be the longest.
+pub fn turns(geometry: Geometry, map_bytes_max: u64, file: &Path, started: fn(), long_turn: fn()) {
+    let mut client: Client = Client {
+        long_turn,
+        ..client(geometry, limits(map_bytes_max), file)
+    };
+    started();
+    client.write_until(|client| client.solo.work().checkpoints == 2);
+}
+
+/// Measures one size of disk, for at least so many writes. `file` must not exist, and needs space for 8 KiB for each.
+pub fn measure(geometry: Geometry, map_bytes_max: u64, writes_min: u64, file: &Path) -> Value {
+    let mut limits: Limits = limits(map_bytes_max);
+    let mut client: Client = client(geometry, limits, file);
+    let (writes_before, bytes_before): (u64, u64) = client.write_until(|client| client.solo.work().checkpoints == 1);
+    client.write_until(|client| client.completed >= writes_min);
     client.solo.disk().power.set(Power::FailsAtAnchor);
-    let (writes, bytes): (u64, u64) = client.write_until(|solo| solo.disk().power.get() == Power::Off);
-    let peak_kib: i64 = getrusage(UsageWho::RUSAGE_SELF).expect("the process's usage").max_rss();
-    let (peak_bytes, turn_max): (u64, Duration) = (peak_kib.unsigned_abs() << 10, client.turn_max);
+    let (writes, bytes): (u64, u64) = client.write_until(|client| client.solo.disk().power.get() == Power::Off);
+    let turn_max: Duration = client.turn_max;
 
     let disk: AgedDisk = client.solo.into_disk();
     disk.power.set(Power::On);
@@ -55,6 +83,11 @@ pub fn measure(geometry: Geometry, map_bytes_max: u64, file: &Path) -> Value {
         client.solo.disk().blocks(),
         "every block is counted once"
     );
+    let peak_bytes: u64 = getrusage(UsageWho::RUSAGE_SELF)
+        .expect("the process's usage")
+        .max_rss()
+        .unsigned_abs()
+        << 10;
     let ratio = |part: u64, whole: u64| (part as f64 / whole as f64 * 100.0).round() / 100.0;
     json!({
         "turn_cpu_ms_max": (turn_max.as_secs_f64() * 1e4).round() / 10.0,
@@ -72,7 +105,10 @@ struct Client {
     /// Writes that were submitted, and that have completed.
     submitted: u64,
     completed: u64,
+    /// The blocks that garbage collection has gained.
+    gained: u64,
     turn_max: Duration,
+    long_turn: fn(),
 }
 
 impl Client {
@@ -84,7 +120,9 @@ impl Client {
             device,
             submitted: 0,
             completed: 0,
+            gained: 0,
             turn_max: Duration::ZERO,
+            long_turn: || (),
         }
     }
 
@@ -93,17 +131,17 @@ impl Client {
     }
 
     /// Returns the writes that have completed in all, and the bytes that the disk has taken.
-    fn write_until(&mut self, is_done: impl Fn(&Solo<AgedDisk>) -> bool) -> (u64, u64) {
-        let mut gained: u64 = self.submitted;
-        while !is_done(&self.solo) {
+    fn write_until(&mut self, is_done: impl Fn(&Self) -> bool) -> (u64, u64) {
+        while !is_done(self) {
             let Work {
                 segments_emptied,
                 blocks_moved,
                 ..
             } = self.solo.work();
-            gained = gained
+            self.gained = self
+                .gained
                 .max((segments_emptied * self.solo.disk().geometry().segment_blocks()).saturating_sub(blocks_moved));
-            while self.submitted < gained.min(self.completed + DEPTH) {
+            while self.submitted < self.gained.min(self.completed + DEPTH) {
                 let offset: u64 = self.offset();
                 self.solo.submit(
                     self.device,
@@ -114,7 +152,11 @@ impl Client {
                 );
                 self.submitted += 1;
             }
-            self.turn_max = self.turn_max.max(self.solo.step_timed());
+            let took: Duration = self.solo.step_timed();
+            if took > LONG_TURN {
+                (self.long_turn)();
+            }
+            self.turn_max = self.turn_max.max(took);
             self.completed += std::iter::from_fn(|| self.solo.take_if_any()).count() as u64;
         }
         (self.completed, self.solo.disk().written_bytes)
@@ -146,11 +188,19 @@ mod tests {
 
     /// The pages take 230 MiB, and the table several chunks.
     #[test]
-    fn an_aged_disk_starts_without_reading_its_maps() {
+    fn an_aged_disk_rewrites_few_pages_and_starts_without_reading_its_maps() {
         let file: PathBuf = std::env::temp_dir().join(format!("cairn-aged-{}.img", std::process::id()));
-        let figures: Value = measure(Geometry::for_device(64 << 30, 8 << 20).unwrap(), 64 << 20, &file);
+        let figures: Value = measure(
+            Geometry::for_device(64 << 30, 8 << 20).unwrap(),
+            64 << 20,
+            20_000,
+            &file,
+        );
         assert!(figures["start_read_mib"].as_u64().unwrap() < 180, "{figures}");
-        assert!(figures["write_amplification"].as_f64().unwrap() > 2.0, "{figures}");
+        assert!(
+            (2.0..4.5).contains(&figures["write_amplification"].as_f64().unwrap()),
+            "{figures}"
+        );
         assert!(
             (1.5..=2.0).contains(&figures["disk_reads_per_read"].as_f64().unwrap()),
             "{figures}"

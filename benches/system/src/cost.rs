@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -99,24 +99,16 @@ impl Cost {
     }
 }
 
-fn measure() -> Result<Budget> {
-    apt::ensure(&[GCC, VALGRIND])?;
-    let program: PathBuf = product::build_cost()?;
-    let profiles: PathBuf = target_dir().join("cost");
-    fs::create_dir_all(&profiles)?;
-    let ran = Tool::new("valgrind")
+/// Callgrind, which counts only where further options say, and writes its profiles to a folder.
+pub(crate) fn callgrind(profiles: &Path) -> Tool {
+    Tool::new("valgrind")
         .args([
             "--tool=callgrind",
             "--collect-atstart=no",
             "--compress-strings=no",
             "--compress-pos=no",
         ])
-        .args([
-            "--toggle-collect=cairn_cost::measured",
-            "--dump-after=cairn_cost::measured",
-        ])
         .arg(format!("--callgrind-out-file={}/callgrind", profiles.display()))
-        .arg(program)
         // The allocator would give memory back by the clock.
         .env("MIMALLOC_PURGE_DELAY", "-1")
         // String instructions would count once for each byte.
@@ -124,6 +116,24 @@ fn measure() -> Result<Budget> {
             "GLIBC_TUNABLES",
             "glibc.cpu.x86_rep_stosb_threshold=1073741824:glibc.cpu.x86_rep_movsb_threshold=1073741824",
         )
+}
+
+/// All that one profile has counted.
+pub(crate) fn instructions(profile: &str) -> u64 {
+    Cost::parse(profile, 1).total
+}
+
+fn measure() -> Result<Budget> {
+    apt::ensure(&[GCC, VALGRIND])?;
+    let program: PathBuf = product::build_cost()?;
+    let profiles: PathBuf = target_dir().join("cost");
+    fs::create_dir_all(&profiles)?;
+    let ran = callgrind(&profiles)
+        .args([
+            "--toggle-collect=cairn_cost::measured",
+            "--dump-after=cairn_cost::measured",
+        ])
+        .arg(program)
         .timeout(Duration::from_secs(1800))
         .ok()?;
     let mut operations: BTreeMap<String, Cost> = BTreeMap::new();

@@ -121,25 +121,13 @@ pub struct SpaceSettings {
 }
 
 impl SpaceSettings {
-    /// A thirty-second of the disk, between 4 segments and 256 (16 GiB).
-    pub(crate) fn window_segments_max(&self, geometry: &Geometry) -> usize {
-        let set = self
-            .window_segments_max
-            .unwrap_or((geometry.segment_count / 32).clamp(4, 256));
-        set.max(2) as usize
-    }
-
-    /// So much of the log stays behind a checkpoint: half of the longest, so that a follower that was away for a moment finds
-    /// what it lacks.
-    pub(crate) fn window_segments_kept(&self, geometry: &Geometry) -> usize {
-        self.window_segments_max(geometry) / 2
-    }
-
-    /// A sixteenth of the disk, at least 2 segments, beyond what writers must find free.
-    pub(crate) fn free_segments_low(&self, geometry: &Geometry) -> usize {
+    /// Beyond what writers must find free: a sixteenth of a small disk, at least 2 segments, and a hundredth of a large one. What is
+    /// kept free cannot hold garbage, and so makes collection move more.
+    pub fn free_segments_low(&self, geometry: &Geometry) -> usize {
         let needed = needed_segments(geometry);
         let set = self.free_segments_low.map(|set| set as usize);
-        set.unwrap_or(needed + (geometry.segment_count as usize / 16).max(2))
+        let count: usize = geometry.segment_count as usize;
+        set.unwrap_or(needed + (count / 16).clamp(2, 256).max(count / 100))
     }
 }
 

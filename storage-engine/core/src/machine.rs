@@ -202,7 +202,7 @@ impl Core {
     pub fn load_maps(&mut self, read: &mut dyn FnMut(u64, u32) -> bytes::Bytes) {
         if let Phase::Running(running) = &mut self.phase {
             for group in running.groups.values_mut() {
-                group.load_all(&mut running.shared.pager, read);
+                group.load_all(&mut running.shared, read);
             }
         }
     }

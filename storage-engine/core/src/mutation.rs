@@ -185,6 +185,9 @@ mutations! {
     PageOfThePast, "page-of-the-past":
         "A leaf that has changed since a checkpoint marked it counts as written with it, and is evicted.";
         caught by "the history: what was written since is gone, or comparing the replicas block for block".
+    RemovalNotListed, "removal-not-listed":
+        "An incremental checkpoint does not say that a leaf is gone.";
+        caught by "recounting the checkpoint, or a start that finds the leaf again".
     MissingTakenForHole, "missing-taken-for-hole":
         "A look at a map does not notice that leaves are evicted.";
         caught by "the history: a read of zeros where something was written".

@@ -7,6 +7,8 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 use cairn_format::chunk::{self, CHUNK_BLOCKS_MAX, ChunkInfo, ChunkKind};
+use cairn_format::listing::StoredLeaf;
+use cairn_format::page::LeafKey;
 use cairn_format::table::{LEAF_BYTES, LeafPlace, Table};
 
 use crate::source::{NewerFormat, Source, Window, intact};
@@ -14,7 +16,10 @@ use crate::source::{NewerFormat, Source, Window, intact};
 /// A chunk's first block and its length in blocks.
 type ChunkPlace = (u64, u32);
 
-/// A checkpoint whose table is intact; the default is the state of a disk that was just formatted.
+/// A leaf of a map, and where it is stored.
+pub(crate) type Leaf = (LeafKey, StoredLeaf);
+
+/// A checkpoint whose table is intact, with its directory; the default is the state of a disk that was just formatted.
 #[derive(Default)]
 pub(crate) struct Checkpoint {
     pub(crate) generation: u64,
@@ -101,31 +106,51 @@ impl Checkpoint {
             };
             head.extend_from_slice(&body);
             if let Some((table, leaves)) = intact(Table::decode_head(&Bytes::copy_from_slice(&head)))? {
-                return Ok((leaves.end == table_bytes).then_some(Self {
+                let found: Self = Self {
                     generation,
                     table,
                     chunks,
                     leaves_at: leaves.start,
-                }));
+                };
+                let has_directory = || found.table.directory.is_none() || found.listed(source, None).is_some();
+                return Ok((leaves.end == table_bytes && has_directory()).then_some(found));
             }
         }
         Ok(None)
     }
 
-    /// The pages of a group's map, by the numbers of their leaves; `None` if the table cannot be read any more.
-    pub(crate) fn pages_of(&self, source: Source<'_>, group: GroupId) -> Option<Vec<LeafPlace>> {
-        let (mut pages, mut rest): (Vec<LeafPlace>, BytesMut) = Default::default();
+    /// The leaves of a group's map, by their numbers; `None` if the table cannot be read any more.
+    pub(crate) fn pages_of(&self, source: Source<'_>, group: GroupId) -> Option<Vec<Leaf>> {
+        let mut pages: Vec<Leaf> = match self.table.directory {
+            Some(_) => self.listed(source, Some(group))?,
+            None => self.in_table(source, group)?,
+        };
+        pages.sort_unstable_by_key(|(key, _)| key.leaf);
+        Some(pages)
+    }
+
+    /// Reads the whole directory, and keeps the leaves of one group, if any.
+    fn listed(&self, source: Source<'_>, group: Option<GroupId>) -> Option<Vec<Leaf>> {
+        let leaves: BTreeMap<LeafKey, StoredLeaf> = self.table.directory.as_ref()?.leaves(
+            |own| Some(own) == group,
+            |chunk| source.read(chunk.block, chunk.blocks.min(CHUNK_BLOCKS_MAX) as usize),
+        )?;
+        Some(leaves.into_iter().collect())
+    }
+
+    fn in_table(&self, source: Source<'_>, group: GroupId) -> Option<Vec<Leaf>> {
+        let (mut pages, mut rest): (Vec<Leaf>, BytesMut) = Default::default();
         let mut skip: usize = self.leaves_at;
         for place in &self.chunks {
             let (_, body): (ChunkInfo, Bytes) = table_chunk(source, *place)?;
             rest.extend_from_slice(body.get(skip..).unwrap_or_default());
             skip = skip.saturating_sub(body.len());
             while rest.len() >= LEAF_BYTES {
-                pages.extend(Some(LeafPlace::decode(&rest[..LEAF_BYTES]).ok()?).filter(|leaf| leaf.key.group == group));
+                let LeafPlace { key, page } = LeafPlace::decode(&rest[..LEAF_BYTES]).ok()?;
+                pages.extend((key.group == group).then(|| (key, page.into())));
                 rest.advance(LEAF_BYTES);
             }
         }
-        pages.sort_unstable_by_key(|leaf| leaf.key.leaf);
         Some(pages)
     }
 

@@ -17,10 +17,11 @@ use bytes::Bytes;
 use cairn_core::map::LEAF_SLOTS;
 use cairn_format::entry::EntryHeader;
 use cairn_format::frame::{Frame, FrameRecord};
+use cairn_format::listing::StoredLeaf;
 use cairn_format::page::{LeafPage, PageSlots};
 use cairn_format::portion::{Portion, RowContent};
-use cairn_format::table::LeafPlace;
 
+use crate::checkpoint::Leaf;
 use crate::frames::payload_block;
 use crate::history::History;
 use crate::region::Region;
@@ -87,7 +88,7 @@ pub(crate) struct Layer<'a> {
     pub(crate) at: u64,
     pub(crate) size_blocks: u64,
     /// By leaf; `None` if the table cannot be read.
-    pages: Option<Vec<LeafPlace>>,
+    pages: Option<Vec<Leaf>>,
     /// Places in the history's changes: by leaf, and those that cover many.
     listed: BTreeMap<u64, Vec<usize>>,
     wide: Vec<usize>,
@@ -127,7 +128,7 @@ impl<'a> Layer<'a> {
                 leaves.for_each(|leaf| listed.entry(leaf).or_default().push(place));
             }
         }
-        let pages: Option<Vec<LeafPlace>> = match replica.has_pages {
+        let pages: Option<Vec<Leaf>> = match replica.has_pages {
             true => region.checkpoint.pages_of(region.source, replica.group),
             false => Some(Vec::new()),
         };
@@ -153,8 +154,8 @@ impl<'a> Layer<'a> {
     pub(crate) fn next_leaf(&self, leaf: u64) -> Option<u64> {
         let paged: Option<u64> = match &self.pages {
             Some(pages) => pages
-                .get(pages.partition_point(|page| page.key.leaf < leaf))
-                .map(|page| page.key.leaf),
+                .get(pages.partition_point(|page| page.0.leaf < leaf))
+                .map(|page| page.0.leaf),
             None => Some(leaf),
         };
         let logged: Option<&u64> = self.listed.range(leaf..).next().map(|(leaf, _)| leaf);
@@ -215,14 +216,14 @@ impl<'a> Layer<'a> {
         let Some(pages) = &self.pages else {
             return Owners::from([(NOW, None)]);
         };
-        let pages = pages[pages.partition_point(|page| page.key.leaf < leaf)..].iter();
+        let pages = pages[pages.partition_point(|page| page.0.leaf < leaf)..].iter();
         // A received state may keep blocks of any snapshot.
-        let is_needed = |page: &&LeafPlace| owner_of(page.key.owner) >= self.at || self.replica.installed.is_some();
-        let pages = pages.take_while(|page| page.key.leaf == leaf).filter(is_needed);
-        pages.map(|page| (owner_of(page.key.owner), self.page(page))).collect()
+        let is_needed = |page: &&Leaf| owner_of(page.0.owner) >= self.at || self.replica.installed.is_some();
+        let pages = pages.take_while(|page| page.0.leaf == leaf).filter(is_needed);
+        pages.map(|page| (owner_of(page.0.owner), self.page(page))).collect()
     }
 
-    fn page(&self, LeafPlace { key, page }: &LeafPlace) -> Option<Slots> {
+    fn page(&self, (key, StoredLeaf { page, patch, .. }): &Leaf) -> Option<Slots> {
         let range: Range<usize> = usize::from(page.at)..usize::from(page.at) + usize::from(page.bytes);
         let bytes: Bytes = self
             .region
@@ -231,7 +232,7 @@ impl<'a> Layer<'a> {
             .slice(range);
         let is_meant = |found: &LeafPage| found.key == *key && LeafPage::checksum_in(&bytes) == Some(page.crc);
         let mut slots: Vec<(u64, (u64, Slot))> = Vec::new();
-        for run in LeafPage::decode(&bytes).ok().filter(is_meant)?.runs() {
+        for run in patch.runs(&LeafPage::decode(&bytes).ok().filter(is_meant)?) {
             let first: u64 = key.leaf * LEAF_SLOTS + u64::from(run.first);
             slots.extend((0..run.slots.count()).map(|at| {
                 let slot: Slot = match run.slots {

@@ -33,6 +33,8 @@ pub enum ChunkKind {
     Table,
     /// The names of the blocks that collection has moved behind it.
     Moved,
+    /// Entries of the directory.
+    Directory,
 }
 
 /// What a chunk says of itself.
@@ -76,6 +78,7 @@ pub fn encode(info: &ChunkInfo, body: &[u8]) -> Bytes {
         ChunkKind::Pages => 1,
         ChunkKind::Table => 2,
         ChunkKind::Moved => 3,
+        ChunkKind::Directory => 4,
     });
     buffer.put_slice(&info.disk.to_bytes());
     for field in [info.block, info.epoch, info.generation, info.previous_block] {
@@ -120,7 +123,14 @@ pub fn decode(bytes: &Bytes) -> Result<(ChunkInfo, Bytes), FormatError> {
         1 => ChunkKind::Pages,
         2 => ChunkKind::Table,
         3 => ChunkKind::Moved,
-        found => return Err(reader.unknown("kind", u64::from(found), "1 pages, 2 table, 3 moved blocks")),
+        4 => ChunkKind::Directory,
+        found => {
+            return Err(reader.unknown(
+                "kind",
+                u64::from(found),
+                "1 pages, 2 table, 3 moved blocks, 4 directory",
+            ));
+        }
     };
     let info = ChunkInfo {
         disk: reader.disk("disk")?,

@@ -1,18 +1,31 @@
 //! The block counts of a checkpoint: what a start would otherwise have to read all pages for.
 //!
-//! They are optional, and stand among the table's free ranges, four bytes in each, with a length of 0. Such a range names no segment,
+//! They are optional. In a table of version 1 or 2 they stand among the table's free ranges, four bytes in each, with a length of 0. Such a range names no segment,
 //! so earlier releases pass over it, and an upgrade can be rolled back. Their own tables have no counts.
 //!
 //! The words are: a marker, the number of segments, each segment's live blocks, eight for each [`SlotCount`], and the marker again.
+//!
+//! A table of version 3 ends with them: the slot counts, and then one record for each segment, in numbers of variable length. A record
+//! also repeats what a start needs of the segment's header ([`SegmentUse`]).
+
+use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
 use cairn_api::ids::GroupId;
+
+use crate::error::FormatError;
+use crate::segment::HeadKind;
+use crate::table::{put_count, take_list};
+use crate::wire::{Reader, VARINT_BYTES_MAX, put_varint};
 
 /// No disk has a segment of this number.
 const MARKER: u32 = u32::MAX - 1;
 const SLOT_COUNT_WORDS: usize = 8;
 /// Bytes of an encoded range.
 pub(crate) const RANGE_BYTES: usize = 8;
+/// The uses that a segment's record can have, by the lowest two bits of its first number. The live blocks are above them.
+const HEADS: [Option<HeadKind>; 4] = [None, Some(HeadKind::Hot), Some(HeadKind::Cold), Some(HeadKind::Index)];
+const RECORD_BYTES_MAX: usize = 5 + 2 * VARINT_BYTES_MAX;
 
 /// The sums over all pages of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,6 +34,19 @@ pub struct Counts {
     pub live_blocks: Vec<u32>,
     /// None of them is 0.
     pub slots: Vec<SlotCount>,
+    /// In version 3, for each segment, its use. `None` if it is free, or in the log.
+    pub uses: Vec<Option<SegmentUse>>,
+}
+
+/// What a segment was last started for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SegmentUse {
+    /// What is in it.
+    pub head: HeadKind,
+    /// The epoch of that use.
+    pub epoch: u64,
+    /// The log's sequence at about that time.
+    pub sequence: u64,
 }
 
 /// The data slots of one owner that were written between two snapshots.
@@ -37,8 +63,11 @@ pub struct SlotCount {
 }
 
 impl Counts {
-    /// By how much they lengthen a table.
+    /// By how much they lengthen a table; with uses, at most.
     pub const fn encoded_bytes(&self) -> usize {
+        if !self.uses.is_empty() {
+            return 8 + self.uses.len() * RECORD_BYTES_MAX + self.slots.len() * SLOT_COUNT_WORDS * 4;
+        }
         (3 + self.live_blocks.len() + self.slots.len() * SLOT_COUNT_WORDS) * RANGE_BYTES
     }
 
@@ -53,9 +82,9 @@ impl Counts {
             .collect();
         buffer.put_slice(live.as_flattened());
         for count in &self.slots {
-            let fields: [u64; 4] = [count.group.0, count.owner, count.interval, count.slots];
-            let words: [[[u8; RANGE_BYTES]; 2]; 4] =
-                fields.map(|field| [field & u64::from(u32::MAX), field >> 32].map(u64::to_le_bytes));
+            let words: [[[u8; RANGE_BYTES]; 2]; 4] = count
+                .fields()
+                .map(|field| [field & u64::from(u32::MAX), field >> 32].map(u64::to_le_bytes));
             buffer.put_slice(words.as_flattened().as_flattened());
         }
         buffer.put_u64_le(MARKER.into());
@@ -89,7 +118,70 @@ impl Counts {
         Some(Self {
             live_blocks: live_blocks.to_vec(),
             slots: slots.iter().map(decode).collect(),
+            uses: Vec::new(),
         })
+    }
+
+    /// Version 3: all that precedes the segments.
+    pub(crate) fn encode_head(&self, buffer: &mut BytesMut) {
+        put_count(buffer, self.slots.len());
+        for field in self.slots.iter().flat_map(SlotCount::fields) {
+            buffer.put_u64_le(field);
+        }
+        put_count(buffer, self.live_blocks.len());
+    }
+
+    /// Version 3: appends the records of some segments.
+    ///
+    /// # Panics
+    /// If it has no counts or no uses of them.
+    pub fn encode_segments(&self, segments: Range<usize>, buffer: &mut BytesMut) {
+        for (live, used) in self.live_blocks[segments.clone()].iter().zip(&self.uses[segments]) {
+            let kind: Option<usize> = HEADS.iter().position(|head| *head == used.map(|used| used.head));
+            put_varint(buffer, u64::from(*live) << 2 | kind.unwrap_or(0) as u64);
+            if let Some(used) = used {
+                put_varint(buffer, used.epoch);
+                put_varint(buffer, used.sequence);
+            }
+        }
+    }
+
+    /// Version 3: a flag, and the counts if it is set.
+    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Option<Self>, FormatError> {
+        if !reader.bool("whether there are counts")? {
+            return Ok(None);
+        }
+        let slots: Vec<SlotCount> = take_list(reader, "count of slot counts", SLOT_COUNT_WORDS * 4, |reader| {
+            Ok(SlotCount {
+                group: GroupId(reader.u64("group")?),
+                owner: reader.u64("owner")?,
+                interval: reader.u64("interval")?,
+                slots: reader.u64("slots")?,
+            })
+        })?;
+        let segments: Vec<(u32, Option<SegmentUse>)> = take_list(reader, "segment count", 1, take_segment)?;
+        let (live_blocks, uses): (Vec<u32>, Vec<Option<SegmentUse>>) = segments.into_iter().unzip();
+        Ok(Some(Self {
+            live_blocks,
+            slots,
+            uses,
+        }))
+    }
+}
+
+fn take_segment(reader: &mut Reader<'_>) -> Result<(u32, Option<SegmentUse>), FormatError> {
+    let first: u64 = reader.varint("live blocks")?;
+    let live: u32 = u32::try_from(first >> 2).map_err(|_| reader.out_of_range("live blocks", first >> 2, "32 bits"))?;
+    let Some(head) = HEADS[(first % 4) as usize] else {
+        return Ok((live, None));
+    };
+    let (epoch, sequence): (u64, u64) = (reader.varint("epoch")?, reader.varint("sequence")?);
+    Ok((live, Some(SegmentUse { head, epoch, sequence })))
+}
+
+impl SlotCount {
+    const fn fields(&self) -> [u64; 4] {
+        [self.group.0, self.owner, self.interval, self.slots]
     }
 }
 
@@ -109,6 +201,7 @@ mod tests {
             Counts {
                 live_blocks: vec![u32::MAX; 3],
                 slots: vec![slots],
+                uses: Vec::new(),
             },
             BytesMut::new(),
         );

@@ -3,6 +3,8 @@
 //! A page is a list of runs in the order of their slots. It has a checksum of its own, so that it can be read without the
 //! chunk around it.
 
+use std::ops::Range;
+
 use bytes::{BufMut, BytesMut};
 use cairn_api::ids::GroupId;
 
@@ -37,6 +39,23 @@ pub struct LeafKey {
     pub leaf: u64,
 }
 
+impl LeafKey {
+    /// Before every other.
+    pub const FIRST: Self = Self {
+        group: GroupId(0),
+        owner: 0,
+        leaf: 0,
+    };
+
+    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        Ok(Self {
+            group: GroupId(reader.u64("group")?),
+            owner: reader.u64("owner")?,
+            leaf: reader.u64("leaf")?,
+        })
+    }
+}
+
 /// Slots of one kind in a row, written by one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageRun<'a> {
@@ -46,6 +65,33 @@ pub struct PageRun<'a> {
     pub birth: u64,
     /// What they are.
     pub slots: PageSlots<'a>,
+}
+
+impl PageRun<'_> {
+    /// Its slots.
+    pub const fn range(&self) -> Range<usize> {
+        self.first as usize..self.first as usize + self.slots.count()
+    }
+
+    /// Its part in a range of slots, if it has one.
+    #[expect(clippy::cast_possible_truncation, reason = "at most 512")]
+    pub fn within(&self, slots: Range<usize>) -> Option<Self> {
+        let own: Range<usize> = self.range();
+        let (start, end): (usize, usize) = (own.start.max(slots.start), own.end.min(slots.end));
+        let (skipped, count): (usize, usize) = (start - own.start, end.checked_sub(start).filter(|count| *count > 0)?);
+        Some(Self {
+            first: start as u16,
+            birth: self.birth,
+            slots: match self.slots {
+                PageSlots::Data { block, crcs } => PageSlots::Data {
+                    block: block + skipped as u64,
+                    crcs: &crcs[skipped..][..count],
+                },
+                PageSlots::Zero(_) => PageSlots::Zero(count as u16),
+                PageSlots::Trimmed(_) => PageSlots::Trimmed(count as u16),
+            },
+        })
+    }
 }
 
 /// What the slots of a run are.
@@ -213,11 +259,7 @@ impl LeafPage {
         }
         let count = usize::from(reader.u16("run count")?);
         reader.no_flags()?;
-        let key = LeafKey {
-            group: GroupId(reader.u64("group")?),
-            owner: reader.u64("owner")?,
-            leaf: reader.u64("leaf")?,
-        };
+        let key: LeafKey = LeafKey::take(&mut reader)?;
         if count > reader.remaining() / RUN_HEAD_BYTES {
             return Err(reader.out_of_range("run count", count as u64, "no more than fit"));
         }

@@ -1,12 +1,14 @@
 //! The checkpoint table: the state of all replicas on a disk, except the slots of their block maps, whose pages it points to.
 //!
-//! It is one byte string, split into chunks ([`crate::chunk`]), each of which points to the previous one.
+//! It is one byte string, split into chunks ([`crate::chunk`]), each of which points to the previous one. Versions 1 and 2 end with the
+//! place of every page. Version 3 refers to a [directory](crate::directory) instead, and ends with the [counts](crate::counts).
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
 
 use crate::base::{Base, put_base, take_base};
 use crate::counts::{Counts, RANGE_BYTES};
+use crate::directory::Directory;
 use crate::entry::{EntryId, HEADER_BYTES_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBERS_MAX, Member};
@@ -19,6 +21,8 @@ const STRUCTURE: &str = "checkpoint table";
 const VERSION: u16 = 1;
 /// Each group says where its log was cut.
 const VERSION_WITH_CUTS: u16 = 2;
+/// The leaves are in a directory. Only disks with large maps have it.
+const VERSION_WITH_DIRECTORY: u16 = 3;
 /// Bytes of an encoded [`LeafPlace`].
 pub const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
@@ -34,8 +38,10 @@ pub struct Table {
     pub groups: Vec<TableGroup>,
     /// The number under which each group was last dropped.
     pub dropped: Vec<(GroupId, ReplicaId)>,
-    /// Where each leaf of each map is.
+    /// Where each leaf of each map is, unless there is a directory.
     pub leaves: Vec<LeafPlace>,
+    /// In version 3.
+    pub directory: Option<Directory>,
     /// The segments that may be taken, as ranges: the first, and how many.
     pub free: Vec<(u32, u32)>,
     /// The sequence of the first frame that was composed later: moves that older ones record are contained.
@@ -142,7 +148,7 @@ pub struct LeafPlace {
 }
 
 /// A stretch of bytes in an index segment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PagePlace {
     /// The disk's block that it starts in.
     pub block: u64,
@@ -165,20 +171,29 @@ impl Table {
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(64 + LEAF_BYTES * self.leaves.len() + 512 * self.groups.len());
         self.encode_head(self.leaves.len(), &mut buffer);
-        self.leaves.iter().for_each(|leaf| leaf.encode_into(&mut buffer));
+        match (&self.directory, &self.counts) {
+            (None, _) => self.leaves.iter().for_each(|leaf| leaf.encode_into(&mut buffer)),
+            (Some(_), Some(counts)) => counts.encode_segments(0..counts.live_blocks.len(), &mut buffer),
+            (Some(_), None) => {}
+        }
         buffer.freeze()
     }
 
-    /// Encodes all but the leaves, of which so many are to follow ([`LeafPlace::encode_into`]).
+    /// Encodes all but the leaves, of which so many are to follow ([`LeafPlace::encode_into`]). With a directory, the segments of its
+    /// counts are to follow instead ([`Counts::encode_segments`]).
     pub fn encode_head(&self, leaves: usize, buffer: &mut BytesMut) {
-        let has_cuts: bool = self.groups.iter().any(|group| group.cut.is_some());
-        buffer.put_u16_le(if has_cuts { VERSION_WITH_CUTS } else { VERSION });
+        let version: u16 = match self.directory {
+            Some(_) => VERSION_WITH_DIRECTORY,
+            None if self.groups.iter().any(|group| group.cut.is_some()) => VERSION_WITH_CUTS,
+            None => VERSION,
+        };
+        buffer.put_u16_le(version);
         buffer.put_u16_le(0); // flags
         buffer.put_u64_le(self.next_sequence);
         put_count(buffer, self.groups.len());
         for group in &self.groups {
             group.encode_into(buffer);
-            if has_cuts {
+            if version != VERSION {
                 buffer.put_u8(u8::from(group.cut.is_some()));
                 group.cut.iter().for_each(|cut| cut.encode_into(buffer));
             }
@@ -188,25 +203,33 @@ impl Table {
             buffer.put_u64_le(group.0);
             buffer.put_u64_le(replica.0);
         }
-        let counts_bytes: usize = self.counts.as_ref().map_or(0, Counts::encoded_bytes);
+        let as_ranges: Option<&Counts> = self.counts.as_ref().filter(|_| self.directory.is_none());
+        let counts_bytes: usize = as_ranges.map_or(0, Counts::encoded_bytes);
         put_count(
             buffer,
             self.free.len() + counts_bytes / RANGE_BYTES + usize::from(self.vouches),
         );
         let range = |(first, count): (u32, u32)| u64::from(first) | u64::from(count) << 32;
         self.free.iter().for_each(|free| buffer.put_u64_le(range(*free)));
-        self.counts.iter().for_each(|counts| counts.encode_into(buffer));
+        as_ranges.iter().for_each(|counts| counts.encode_into(buffer));
         if self.vouches {
             buffer.put_u64_le(range(VOUCHES));
         }
-        put_count(buffer, leaves);
+        let Some(directory) = &self.directory else {
+            return put_count(buffer, leaves);
+        };
+        directory.encode_into(buffer);
+        buffer.put_u8(u8::from(self.counts.is_some()));
+        self.counts.iter().for_each(|counts| counts.encode_head(buffer));
     }
 
     /// Decodes a table. Headers of kept entries are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
         let mut reader: Reader<'_> = Reader::new(STRUCTURE, bytes);
         let mut table: Self = Self::take_head(&mut reader, bytes)?;
-        table.leaves = take_list(&mut reader, "leaf count", LEAF_BYTES, take_leaf)?;
+        if table.directory.is_none() {
+            table.leaves = take_list(&mut reader, "leaf count", LEAF_BYTES, take_leaf)?;
+        }
         reader.end()?;
         Ok(table)
     }
@@ -215,23 +238,28 @@ impl Table {
     pub fn decode_head(bytes: &Bytes) -> Result<(Self, std::ops::Range<usize>), FormatError> {
         let mut reader: Reader<'_> = Reader::new(STRUCTURE, bytes);
         let table: Self = Self::take_head(&mut reader, bytes)?;
-        let count: usize = reader.u32("leaf count")? as usize;
+        let count: usize = match table.directory {
+            Some(_) => 0,
+            None => reader.u32("leaf count")? as usize,
+        };
         Ok((table, reader.position()..reader.position() + count * LEAF_BYTES))
     }
 
     fn take_head(reader: &mut Reader<'_>, bytes: &Bytes) -> Result<Self, FormatError> {
-        let has_cuts: bool = !bytes.starts_with(&VERSION.to_le_bytes());
-        reader.version(if has_cuts { VERSION_WITH_CUTS } else { VERSION })?;
+        let is_found = |version: &u16| bytes.starts_with(&version.to_le_bytes());
+        let earlier: Option<u16> = [VERSION, VERSION_WITH_CUTS].into_iter().find(is_found);
+        let version: u16 = earlier.unwrap_or(VERSION_WITH_DIRECTORY);
+        reader.version(version)?;
         reader.no_flags()?;
         let next_sequence = reader.u64("sequence")?;
         let groups = take_list(reader, "group count", 100, |reader| {
             let mut group: TableGroup = TableGroup::take(reader, bytes)?;
-            if has_cuts && reader.bool("whether the log was cut")? {
+            if version != VERSION && reader.bool("whether the log was cut")? {
                 group.cut = Some(VolumeState::take(reader)?);
             }
             Ok(group)
         })?;
-        if has_cuts && groups.iter().all(|group| group.cut.is_none()) {
+        if version == VERSION_WITH_CUTS && groups.iter().all(|group| group.cut.is_none()) {
             return Err(reader.out_of_range("count of cut logs", 0, "at least 1 in version 2"));
         }
         let dropped = take_list(reader, "count of dropped groups", 16, |reader| {
@@ -241,11 +269,16 @@ impl Table {
             Ok((reader.u32("segment")?, reader.u32("segments")?))
         })?;
         let vouches: bool = free.pop_if(|last| *last == VOUCHES).is_some();
+        let (directory, counts): (Option<Directory>, Option<Counts>) = match earlier {
+            Some(_) => (None, Counts::take_from(&mut free)),
+            None => (Some(Directory::take(reader)?), Counts::take(reader)?),
+        };
         Ok(Self {
             groups,
             dropped,
             leaves: Vec::new(),
-            counts: Counts::take_from(&mut free),
+            directory,
+            counts,
             free,
             next_sequence,
             vouches,
@@ -254,12 +287,12 @@ impl Table {
 }
 
 #[allow(clippy::cast_possible_truncation, reason = "counts of what is in memory: below 2^32")]
-fn put_count(buffer: &mut BytesMut, count: usize) {
+pub(crate) fn put_count(buffer: &mut BytesMut, count: usize) {
     buffer.put_u32_le(count as u32);
 }
 
 /// A count, and so many things of at least `bytes_min` each.
-fn take_list<T>(
+pub(crate) fn take_list<T>(
     reader: &mut Reader<'_>,
     field: &'static str,
     bytes_min: usize,
@@ -305,16 +338,28 @@ fn take_leaf(reader: &mut Reader<'_>) -> Result<LeafPlace, FormatError> {
         owner: reader.u48("owner")?,
         leaf: reader.u64("leaf")?,
     };
-    let page = PagePlace {
-        block: reader.u48("block of the page")?,
-        at: reader.u16("place of the page")?,
-        bytes: reader.u16("length of the page")?,
-        crc: reader.u32("checksum of the page")?,
-    };
-    if page.at >= 4096 {
-        return Err(reader.out_of_range("place of the page", u64::from(page.at), "below 4,096"));
-    }
+    let block: u64 = reader.u48("block of the page")?;
+    let page: PagePlace = PagePlace::take(reader, block)?;
     Ok(LeafPlace { key, page })
+}
+
+impl PagePlace {
+    /// The fields after the block.
+    pub(crate) fn take(reader: &mut Reader<'_>, block: u64) -> Result<Self, FormatError> {
+        let page: Self = Self {
+            block,
+            at: reader.u16("place of the page")?,
+            bytes: reader.u16("length of the page")?,
+            crc: reader.u32("checksum of the page")?,
+        };
+        if block >= U48_END {
+            return Err(reader.out_of_range("block of the page", block, "48 bits"));
+        }
+        if page.at >= 4096 {
+            return Err(reader.out_of_range("place of the page", u64::from(page.at), "below 4,096"));
+        }
+        Ok(page)
+    }
 }
 
 fn put_members(buffer: &mut BytesMut, members: &[Member]) {

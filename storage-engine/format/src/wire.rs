@@ -1,8 +1,22 @@
 //! The reader behind every decoder: takes fields one by one and names the one that is missing.
 
+use bytes::{BufMut, BytesMut};
 use cairn_api::ids::{ClusterId, DiskId, NodeId};
 
 use crate::error::FormatError;
+
+/// The longest number of variable length.
+pub(crate) const VARINT_BYTES_MAX: usize = 10;
+
+/// Appends a number in as few bytes as it needs (LEB128).
+#[inline]
+pub(crate) fn put_varint(buffer: &mut BytesMut, mut value: u64) {
+    while value >= 0x80 {
+        buffer.put_u8(value.to_le_bytes()[0] | 0x80);
+        value >>= 7;
+    }
+    buffer.put_u8(value.to_le_bytes()[0]);
+}
 
 /// A cursor over the bytes of one structure.
 #[derive(Clone, Debug)]
@@ -72,6 +86,23 @@ impl<'a> Reader<'a> {
         let mut bytes = [0; 8];
         bytes[..6].copy_from_slice(self.take(field, 6)?);
         Ok(u64::from_le_bytes(bytes))
+    }
+
+    /// A number as [`put_varint`] writes it, and in no longer form.
+    pub(crate) fn varint(&mut self, field: &'static str) -> Result<u64, FormatError> {
+        let mut value: u64 = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte: u8 = self.u8(field)?;
+            let bits: u64 = u64::from(byte & 0x7f);
+            if (bits << shift) >> shift != bits || (byte == 0 && shift > 0) {
+                break;
+            }
+            value |= bits << shift;
+            if byte < 0x80 {
+                return Ok(value);
+            }
+        }
+        Err(self.out_of_range(field, value, "64 bits in their shortest form"))
     }
 
     pub(crate) fn cluster(&mut self, field: &'static str) -> Result<ClusterId, FormatError> {

@@ -1,8 +1,8 @@
 //! The page cache of the block maps, with second-chance (CLOCK) eviction.
 //!
 //! The leaves of all maps on a disk share `Limits::map_bytes_max`. Beyond that, leaves that were not used recently are evicted, from a
-//! queue of all leaves that have a page on the disk. An evicted leaf keeps only its directory entry (`map::leaves`): up to 96 bytes per
-//! 2 MiB of a volume. The directory counts against the limit, but never takes more than half of it from the leaves.
+//! queue of all leaves that have a page on the disk. An evicted leaf keeps only its directory entry (`map::leaves`): up to 128 bytes per
+//! 2 MiB of a volume, and its patch. Those count against the limit, but never take more than half of it from the leaves.
 //!
 //! # A miss is retried
 //! A core never blocks. An operation that finds leaves evicted requests them here, and is retried in each turn until it succeeds. Each
@@ -14,6 +14,10 @@
 //! A dirty leaf cannot be evicted until a checkpoint has written it. A checkpoint is requested when dirty leaves take half of the
 //! limit. If they take all of it, entries that change a map are not applied until it is done: memory stays bounded, and writers wait
 //! for the disk. This cannot deadlock, because a checkpoint needs no entry to be applied.
+//!
+//! # Large maps
+//! Maps are *large* if rewriting them at each checkpoint would cost too much. They then get patches (`map::patch`) and incremental
+//! checkpoints, and the table becomes one of version 3. Smaller ones keep a form that earlier releases can open.
 //!
 //! # Unreadable pages
 //! A failed read of a page is retried, because disks have transient errors. If the page stays unreadable or corrupt, part of the map is
@@ -29,7 +33,9 @@ use cairn_format::table::PagePlace;
 
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DiskFault, ReadRange};
-use crate::map::{BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange};
+use crate::map::{
+    BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange, patch_slots_max,
+};
 
 /// Pages that are read at once: enough to keep any disk busy.
 const READS_MAX: usize = 256;
@@ -43,6 +49,12 @@ const STEP_LEAVES_MAX: usize = 8192;
 const STEP_LEAVES_MIN: usize = 2;
 /// Leaves that have changed may always take so much: two of the largest.
 const CHANGED_BYTES_MIN: usize = 16 << 10;
+/// Maps are large beyond this, or beyond half of the limit. It is about 13 GiB of volumes that were written at random.
+const LARGE_BYTES: usize = 64 << 20;
+/// The memory of a patched slot, with its part of an allocation.
+const PATCH_SLOT_MEMORY: usize = 28;
+/// Large maps get a checkpoint when so many leaves have changed. A start reads up to 300 MiB of pages to replay that.
+const CHANGED_LEAVES_MAX: usize = 24_576;
 
 /// Why something cannot be done now.
 #[derive(Debug)]
@@ -145,7 +157,28 @@ impl Pager {
 
     /// What the directory leaves of the limit.
     fn leaves_bytes_max(&self) -> usize {
-        self.bytes_max - (self.weight.index.leaves * DIRECTORY_BYTES).min(self.bytes_max / 2)
+        let IndexSize {
+            leaves, patch_slots, ..
+        } = self.weight.index;
+        self.bytes_max - (leaves * DIRECTORY_BYTES + patch_slots * PATCH_SLOT_MEMORY).min(self.bytes_max / 2)
+    }
+
+    pub(crate) fn is_large(&self) -> bool {
+        self.weight.index.bytes() > LARGE_BYTES.min(self.bytes_max / 2) as u64
+    }
+
+    /// The most slots that a patch should get.
+    pub(crate) fn patch_slots_max(&self) -> usize {
+        if self.is_large() {
+            patch_slots_max(self.bytes_max, self.weight.index.leaves)
+        } else {
+            0
+        }
+    }
+
+    /// Leaves that have changed since the last checkpoint began, at most.
+    pub(crate) const fn changed_leaves(&self) -> usize {
+        self.weight.changed
     }
 
     /// Whether pages of so many bytes would fit in memory.
@@ -159,11 +192,12 @@ impl Pager {
     }
 
     /// A map may have another weight than when it was last weighed.
-    pub(crate) const fn weigh(&mut self, map: &mut BlockMap) {
+    pub(crate) fn weigh(&mut self, map: &mut BlockMap) {
         let WeightChange { before, now } = map.weigh();
         self.weight.bytes = self.weight.bytes + now.bytes - before.bytes;
         self.weight.clean = self.weight.clean + now.clean - before.clean;
         self.weight.evicted = self.weight.evicted + now.evicted - before.evicted;
+        self.weight.changed = self.weight.changed + now.changed - before.changed;
         self.weight.index.replace(before.index, now.index);
     }
 
@@ -174,6 +208,7 @@ impl Pager {
         self.weight.bytes -= last.bytes;
         self.weight.clean -= last.clean;
         self.weight.evicted -= last.evicted;
+        self.weight.changed -= last.changed;
         self.weight.index.replace(last.index, IndexSize::default());
         self.reading.retain(|key| key.group != group);
     }
@@ -195,6 +230,7 @@ impl Pager {
     /// Whether so much has changed that a checkpoint should be made for it.
     pub(crate) fn wants_checkpoint(&self) -> bool {
         self.changed_bytes() > (self.leaves_bytes_max() / 2).max(CHANGED_BYTES_MIN / 2)
+            || (self.weight.changed > CHANGED_LEAVES_MAX && self.is_large())
     }
 
     /// Whether no more leaves should change until a checkpoint has written those that have.
@@ -354,13 +390,13 @@ mod tests {
         for round in 1..=3 * QUEUE_MIN as u64 {
             map.zero(Lba(0), 1024, false, LogIndex(2 * round));
             map.write(Lba(0), DiskBlock(1000), &[1; 1024], LogIndex(2 * round + 1));
-            map.freeze();
+            map.freeze(round);
             for leaf in [0, 1].map(LeafId::head) {
                 map.page_encoded(leaf);
-                assert!(map.set_page(leaf, place), "a new leaf is to be queued");
+                assert!(map.set_page(leaf, place.into()), "a new leaf is to be queued");
                 pager.queue(leaf.page_key(GROUP));
             }
-            map.thaw_before(None);
+            map.thaw();
             map.take_garbage();
             maps.insert(GROUP, map);
             pager.evict_excess(&mut maps, |map| map);

@@ -125,7 +125,7 @@ pub(crate) fn apply_header(
 /// The leaves that are evicted and must be here before the entry is applied.
 pub(crate) fn evicted_for(header: &EntryHeader, map: &BlockMap) -> Missing {
     let (touching, first, blocks) = match header {
-        EntryHeader::Write { lba, block_crcs, .. } => (Touching::Head, lba.0, block_crcs.len() as u64),
+        EntryHeader::Write { lba, block_crcs, .. } => (Touching::Write, lba.0, block_crcs.len() as u64),
         EntryHeader::Zero { lba, blocks, .. } => (Touching::Head, lba.0, *blocks),
         EntryHeader::Fill { lba, skip, block_crcs } => {
             (Touching::All, lba.0.saturating_add(*skip), block_crcs.len() as u64)

@@ -409,7 +409,7 @@ impl Group {
         refusal(has_waited(
             &mut self.admission.full,
             blocks,
-            shared.segments.live_blocks(),
+            shared.live_blocks(),
             shared.now,
             wait,
         ))
@@ -421,7 +421,7 @@ impl Group {
             taken(&mut self.admission.crowded, blocks);
             return None;
         }
-        let live: u64 = shared.segments.live_blocks();
+        let live: u64 = shared.live_blocks();
         Some(refusal(has_waited(
             &mut self.admission.crowded,
             blocks,

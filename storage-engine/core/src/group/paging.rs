@@ -3,14 +3,15 @@
 use bytes::Bytes;
 
 use super::Group;
-use crate::disk::pager::{Arrival, PageRead, Pager};
+use crate::disk::pager::{Arrival, PageRead};
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DiskFault, ReadRange};
 
 impl Group {
-    /// See [`Pager::load_all`].
-    pub(crate) fn load_all(&mut self, pager: &mut Pager, read: &mut dyn FnMut(u64, u32) -> Bytes) {
-        pager.load_all(self.spec.group, &mut self.map, read);
+    /// See [`crate::disk::pager::Pager::load_all`].
+    pub(crate) fn load_all(&mut self, shared: &mut Shared, read: &mut dyn FnMut(u64, u32) -> Bytes) {
+        shared.pager.load_all(self.spec.group, &mut self.map, read);
+        self.account(shared);
     }
 
     /// The page of a leaf has come from the disk. Says what is wrong with the disk if the page is lost.
@@ -21,7 +22,7 @@ impl Group {
         result: Result<Bytes, DiskFault>,
     ) -> Result<(), String> {
         match shared.pager.arrived(self.map_mut(), page, result) {
-            Arrival::Done => {}
+            Arrival::Done => self.account(shared),
             Arrival::Again(page) => {
                 let ReadRange { offset, length } = page.range();
                 shared.read(offset, length, ReadPurpose::Page(page));

@@ -121,9 +121,8 @@ impl Group {
             return false;
         };
         let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
-        let (space, geometry) = (&shared.config.limits.space, &shared.config.geometry);
         let held_max = if log.free_segments_count() > shared.ledger.low() {
-            space.window_segments_max(geometry)
+            shared.window_segments_max()
         } else {
             HELD_SEGMENTS_MAX
         };
@@ -140,7 +139,7 @@ impl Group {
         let blocks: u64 = entries
             .map(|entry| u64::from(payload_blocks(&entry.header).unwrap_or(0)) + 1)
             .sum();
-        (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * geometry.segment_blocks())
+        (holds_damage || blocks * GROWN_BY_MIN <= held as u64 * shared.config.geometry.segment_blocks())
             && blocks <= log.free_blocks_in_reserve()
     }
 

@@ -324,6 +324,15 @@ impl LogWriter {
         self.window.len()
     }
 
+    /// The mean length of its frames, taking its last segment for full.
+    pub(crate) fn frame_bytes_mean(&self) -> u64 {
+        let frames: u64 = self
+            .window
+            .front()
+            .map_or(0, |first| self.next_sequence() - first.sequence);
+        self.window.len() as u64 * self.geometry.segment_size / frames.max(1)
+    }
+
     /// The place of the frame at `offset` among the segments that the log is in, counted from its beginning; `None` if the
     /// frame stands before it.
     pub fn ordinal(&self, offset: u64) -> Option<usize> {

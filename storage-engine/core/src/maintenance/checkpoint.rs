@@ -14,7 +14,7 @@
 //! entries may be in unwritten frames. So the checkpoint records only applied entries as committed.
 //!
 //! # Nothing is freed before the anchor is durable
-//! Pages, table and anchor are written in that order, each durable before the next. Until the anchor is durable, the previous
+//! Pages, directory, table and anchor are written in that order, each durable before the next. Until the anchor is durable, the previous
 //! checkpoint and its log stay intact. Only then are Raft logs truncated, and the segments freed that had no live blocks at T. Blocks
 //! that became garbage later may still be in the pages of T.
 //!
@@ -24,8 +24,8 @@
 //! has lost data.
 //!
 //! # When it happens
-//! A checkpoint starts on request, when the log exceeds its maximum length, when the pager has too many dirty leaves, or to free space.
-//! Under random writes it rewrites nearly all pages, however little the log has grown. So one that is meant to free space is deferred
+//! A checkpoint starts on request, when the log is too long (`disk::space::window`), when too many leaves have changed, or to free space.
+//! Under random writes it rewrites nearly all pages of small maps, however little the log has grown. So one that is meant to free space is deferred
 //! until it frees more segments than writers have left. That is at least half of what garbage collection keeps free, and less as
 //! writers come closer to stalling.
 //!
@@ -47,6 +47,7 @@
 
 mod counts;
 mod funds;
+mod sweep;
 mod walk;
 mod writer;
 
@@ -56,7 +57,7 @@ use std::time::Duration;
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_format::anchor::LogBeginning;
 use cairn_format::segment::HeadKind;
-use cairn_format::table::Table;
+use cairn_format::table::{LEAF_BYTES, Table};
 
 use crate::disk::Shared;
 use crate::disk::space::head::Head;
@@ -66,7 +67,9 @@ use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
 use funds::Funds;
-use writer::{Index, Writer};
+use sweep::Listing;
+pub(crate) use sweep::Sweep;
+use writer::{Index, Plan, Writer};
 
 /// The shortest time between checkpoints that free nothing, in segments of the log.
 const PAUSE_SEGMENTS: u64 = 1;
@@ -84,6 +87,8 @@ pub(crate) struct Checkpoints {
     under: Option<Writer>,
     /// The log's window was so long when the last one was begun, in segments ever begun.
     begun_at: u64,
+    /// The same when it was last found that none would shorten a log beyond its usual length.
+    held_at: u64,
     is_wanted: bool,
     next_for_index: Timestamp,
     /// Not before then is there another to put volumes in order.
@@ -100,16 +105,18 @@ pub(crate) struct Replicas<'a> {
 
 impl Checkpoints {
     /// Checkpoints that go on behind the one that recovery began at. With `is_wanted`, the first begins at once.
-    pub(crate) const fn new(generation: u64, is_wanted: bool) -> Self {
+    pub(crate) const fn new(generation: u64, sweep: Sweep, is_wanted: bool) -> Self {
         Self {
             generation,
             index: Index {
                 head: Head::new(HeadKind::Index),
                 funds: Funds::NEW,
+                sweep,
                 is_starved: false,
             },
             under: None,
             begun_at: 0,
+            held_at: 0,
             is_wanted,
             next_for_index: Timestamp::from_nanos(0),
             next_for_order: Timestamp::from_nanos(0),
@@ -134,6 +141,7 @@ impl Checkpoints {
             && shared.log.is_open()
             && (is_due_for_damage(shared, replicas.groups)
                 || self.is_due(shared, replicas.groups)
+                || self.is_due_for_start(shared, replicas.groups)
                 || self.is_due_for_order(shared, replicas.groups))
         {
             self.begin(shared, replicas);
@@ -154,7 +162,7 @@ impl Checkpoints {
     }
 
     fn is_due(&self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
-        let window_max = shared.config.limits.space.window_segments_max(&shared.config.geometry);
+        let window_max = shared.window_segments_max();
         let window = shared.log.window_len();
         let is_pausing = shared.log.segments_begun() < self.begun_at + PAUSE_SEGMENTS;
         if self.is_wanted
@@ -177,6 +185,15 @@ impl Checkpoints {
         // Garbage in index segments is counted nowhere, and only a checkpoint collects it.
         let is_last_resort = || shared.now >= self.next_for_index && shared.is_first_waiter_blocked();
         beyond == 0 && ((window > 2 && cuts_any()) || is_last_resort())
+    }
+
+    /// Whether the log is longer than usual, and half of the usual length could go. That is looked into once for each new segment.
+    fn is_due_for_start(&mut self, shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> bool {
+        let (usual, begun): (usize, u64) = (shared.window_segments_usual(), shared.log.segments_begun());
+        shared.log.window_len() > usual
+            && usual < shared.window_segments_max()
+            && std::mem::replace(&mut self.held_at, begun) != begun
+            && choose_beginning(shared, groups).is_some_and(|beginning| beginning.ordinal + 1 >= usual / 2)
     }
 
     /// Whether blocks would leave the log that are to be put in order. Sees to it that they will.
@@ -211,12 +228,23 @@ impl Checkpoints {
         (self.is_wanted, shared.wants_checkpoint) = (false, false);
         shared.disorder.is_held_by_log = false;
         self.begun_at = shared.log.segments_begun();
+        let (generation, index): (u64, &mut Index) = (self.generation + 1, &mut self.index);
+        index.funds.begin(shared);
+        let listing: Listing = index.sweep.plan(shared, |entries| {
+            index.funds.afford(shared, &index.head, (entries * LEAF_BYTES) as u64)
+        });
+        let plan: Plan = Plan {
+            generation,
+            begins,
+            listing,
+            mirrors: listing != Listing::InTable || index.sweep.directory.is_some(),
+        };
         let log = &shared.log;
         let is_before = |offset: u64| log.ordinal(offset).is_none_or(|found| found < ordinal);
         let mut table = Table {
             next_sequence: log.next_sequence(),
             vouches: true,
-            counts: counts::at_present(shared, replicas.groups),
+            counts: counts::at_present(shared, replicas.groups, listing != Listing::InTable),
             dropped: replicas
                 .dropped
                 .iter()
@@ -224,12 +252,15 @@ impl Checkpoints {
                 .collect(),
             ..Table::default()
         };
-        for group in replicas.groups.values_mut() {
+        let (patch_slots_max, mut since): (usize, BTreeMap<GroupId, u64>) =
+            (shared.pager.patch_slots_max(), BTreeMap::new());
+        for (number, group) in replicas.groups.iter_mut() {
             table.groups.push(group.to_table(is_before));
-            group.map_mut().freeze();
+            since.insert(*number, group.map_mut().freeze(generation));
+            group.map_mut().allow_patches(patch_slots_max);
             shared.pager.weigh(group.map_mut());
         }
-        self.index.funds.begin(shared);
+        index.sweep.begin(listing, since);
         let mut unused: BTreeSet<u32> = self.lifeless(shared).into_iter().collect();
         if mutated!(shared.seeded, FreedBeforeDurable) {
             std::mem::take(&mut unused)
@@ -237,7 +268,7 @@ impl Checkpoints {
                 .for_each(|segment| shared.retire_segment(segment));
         }
         shared.retired.begin();
-        self.under = Some(Writer::new(shared, self.generation + 1, begins, table, unused));
+        self.under = Some(Writer::new(shared, plan, table, unused));
     }
 
     /// The segments that nothing durable will name when this checkpoint is durable, those of the index aside: they hold the
@@ -263,9 +294,9 @@ impl Checkpoints {
 
     /// The checkpoint is durable: what only the one before named may go.
     fn install(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, under: &Writer) {
-        self.generation = under.generation;
+        self.generation = under.plan.generation;
         self.next_for_index = shared.now.after(INDEX_PAUSE);
-        let cut = shared.log.begin_at(under.begins);
+        let cut = shared.log.begin_at(under.plan.begins);
         let sequence = shared.log.next_sequence();
         shared.segments.cut_off(&cut, sequence);
         if shared
@@ -324,28 +355,27 @@ fn choose_beginning(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Optio
     if !groups.values().all(|group| log.is_durable(group.created_sequence)) {
         return None;
     }
-    let geometry = &shared.config.geometry;
     // Writers wait, or are about to: nothing is kept for who is behind.
     let is_pressing: bool = shared.is_pressed();
     let is_for_order = shared.disorder.is_held_by_log && !is_pressing && shared.damaged_frame.is_none();
-    let kept = match (is_pressing, is_for_order) {
-        (true, _) => 1,
-        (false, true) => 0,
-        (false, false) => shared.config.limits.space.window_segments_kept(geometry),
+    // The segments that stay for followers that may come to lack them, and for those that do.
+    let (kept, kept_if_lacked): (usize, usize) = match (is_pressing, is_for_order) {
+        (true, _) => (1, 1),
+        (false, true) => (0, log.window_len()),
+        (false, false) => (shared.window_segments_usual() / 2, shared.window_segments_max() / 2),
     };
     let past_damage: Option<usize> = shared.damaged_frame.map(|first| log.ordinal_of(first) + 1);
-    let latest = log.window_len().saturating_sub(1 + kept).max(past_damage.unwrap_or(0));
+    let keeping = |kept: usize| log.window_len().saturating_sub(1 + kept).max(past_damage.unwrap_or(0));
+    let ordinal = |offset: u64| log.ordinal(offset).unwrap_or(0);
     let needed = groups
         .values()
         .filter_map(|group| group.oldest_frame_needed(!is_pressing && past_damage.is_none()));
     let lacked = groups
         .values()
-        .filter(|_| is_for_order)
-        .filter_map(Group::oldest_frame_lacked);
-    let oldest = needed
-        .chain(lacked)
-        .map(|offset| log.ordinal(offset).unwrap_or(0))
-        .fold(latest, usize::min);
+        .filter(|_| kept_if_lacked > kept)
+        .filter_map(Group::oldest_frame_lacked)
+        .map(|offset| ordinal(offset).max(keeping(kept_if_lacked)));
+    let oldest = needed.map(ordinal).chain(lacked).fold(keeping(kept), usize::min);
     let staging = groups.values().filter_map(Group::staging_since);
     let oldest = staging
         .map(|sequence| log.ordinal_of(sequence))

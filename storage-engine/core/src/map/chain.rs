@@ -80,6 +80,11 @@ impl Chain {
         self.id_last
     }
 
+    /// Whether there is none, not even one that is being merged away.
+    pub(super) fn is_empty(&self) -> bool {
+        self.links.is_empty()
+    }
+
     pub(super) fn newest(&self) -> Option<u64> {
         self.living.last().copied()
     }

@@ -3,20 +3,24 @@
 //! At T, the dirty leaves become *pending*. A pending leaf is copied aside before it changes or is removed, so its page shows T whenever
 //! it is encoded. Once that page is durable, the leaf is clean and may be evicted, unless it has changed again.
 //!
-//! The checkpoint then lists the page that each leaf had at T. For a leaf that is still clean, that is in the directory. For any other
-//! it is *superseded*, and kept here until the listing has passed it. A leaf that was created after T has neither, and is not listed.
-//! So the view takes memory in proportion to the changes, and not to the map.
+//! The checkpoint then lists the stored form that each leaf had at T: its page and its patch. For a leaf that has not changed since,
+//! that is in the directory. For any other it is *superseded*, and kept here until the checkpoint ends. A leaf that was created after T
+//! has neither, and is not listed. So the view takes memory in proportion to the changes, and not to the map.
+//!
+//! A leaf is *restated* if its stored form differs from that in the previous checkpoint: it was patched, settled, written or removed.
+//! An incremental checkpoint must list all of those.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 
 use bytes::BytesMut;
+use cairn_format::listing::{StoredLeaf, Summary};
 use cairn_format::page::{LeafKey, LeafPage, PageRun, PageSlots};
-use cairn_format::table::PagePlace;
 
-use super::BlockMap;
 use super::layer::{Layer, LeafId};
 use super::leaf::{Content, Leaf};
 use super::paging::Marks;
+use super::{BlockMap, DiskRun};
 use crate::mutation::mutated;
 
 /// By default no checkpoint is in progress.
@@ -24,90 +28,132 @@ use crate::mutation::mutated;
 pub(super) struct Frozen {
     /// Alternates at each T. A leaf is dirty from the present round or from the one before, because each checkpoint ends.
     pub(super) round: bool,
-    /// The leaves that have changed since the last T.
+    /// The leaves that have become dirty since the last T.
     pub(super) dirty: BTreeSet<LeafId>,
+    /// The leaves that were patched, settled or removed since then.
+    pub(super) changed: BTreeSet<LeafId>,
     /// The leaves whose pages are still to be encoded.
     pub(super) pending: BTreeSet<LeafId>,
     /// Pending leaves that have changed, as they were.
     aside: BTreeMap<LeafId, Leaf>,
-    superseded: BTreeMap<LeafId, PagePlace>,
-    /// The checkpoint has yet to list the leaves from here on.
-    from: Option<LeafId>,
+    superseded: BTreeMap<LeafId, StoredLeaf>,
+    restated: BTreeSet<LeafId>,
+    /// Blocks that were displaced at T, and that the pages written for T do not have any more.
+    pub(super) released: Vec<DiskRun>,
+    /// The generation of the first checkpoint that had this map.
+    pub(super) since: Option<u64>,
+    is_active: bool,
+}
+
+impl Frozen {
+    fn supersede(&mut self, id: LeafId, stored: &StoredLeaf) {
+        if self.is_active {
+            self.superseded.entry(id).or_insert_with(|| stored.clone());
+        }
+    }
+
+    /// The patch of a clean leaf that is not pending is about to change.
+    pub(super) fn before_patch(&mut self, id: LeafId, stored: &StoredLeaf) {
+        self.changed.insert(id);
+        self.supersede(id, stored);
+    }
 }
 
 impl Marks {
-    /// A leaf is about to change for the first time since T. `page` is its page if it was clean.
-    pub(super) fn first_change(&mut self, id: LeafId, leaf: &Leaf, page: Option<PagePlace>) {
+    /// A leaf is about to become dirty for the first time since T. `stored` is its stored form if it was clean.
+    pub(super) fn first_change(&mut self, id: LeafId, leaf: &Leaf, stored: Option<&StoredLeaf>) {
         self.frozen.dirty.insert(id);
         if self.frozen.pending.contains(&id) {
             let copy: Leaf = leaf.clone();
             self.came(copy.memory_bytes());
             self.frozen.aside.insert(id, copy);
-        } else if self.frozen.from.is_some_and(|from| from <= id) {
-            self.frozen.superseded.extend(page.map(|page| (id, page)));
+        } else if let Some(stored) = stored {
+            self.frozen.supersede(id, stored);
         }
     }
 }
 
 impl BlockMap {
-    /// The moment T.
+    /// The moment T of the checkpoint `generation`. Returns the generation of the first checkpoint that had this map.
     ///
     /// # Panics
     /// If the previous checkpoint has not written and listed all leaves.
-    pub(crate) fn freeze(&mut self) {
+    pub(crate) fn freeze(&mut self, generation: u64) -> u64 {
         let frozen: &mut Frozen = &mut self.marks.frozen;
         assert!(
-            frozen.from.is_none() && frozen.pending.is_empty(),
+            !frozen.is_active && frozen.pending.is_empty(),
             "one checkpoint at a time"
         );
         frozen.pending = std::mem::take(&mut frozen.dirty);
-        frozen.round = !frozen.round;
-        frozen.from = Some(LeafId::FIRST);
+        frozen.restated = std::mem::take(&mut frozen.changed);
+        (frozen.round, frozen.is_active) = (!frozen.round, true);
+        *frozen.since.get_or_insert(generation)
     }
 
-    /// The leaves before `next` are listed, or with `None` all.
-    pub(crate) fn thaw_before(&mut self, next: Option<LeafId>) {
+    /// The checkpoint has listed all that it will.
+    pub(crate) fn thaw(&mut self) {
         let frozen: &mut Frozen = &mut self.marks.frozen;
-        frozen.superseded = next.map(|next| frozen.superseded.split_off(&next)).unwrap_or_default();
-        frozen.from = next;
+        frozen.superseded.clear();
+        frozen.restated.clear();
+        frozen.is_active = false;
     }
 
-    /// Visits the pages of T that are on the disk, in the order of their leaves from `from` on. Each leaf that is looked at takes one
-    /// of `budget`. Returns where to continue if that runs out.
+    /// Visits the leaves of T that are on the disk, in order from `from` to `until`. Each leaf that is looked at takes one of `budget`.
+    /// Returns where to continue if that runs out.
     pub(crate) fn visit_frozen(
+        &self,
+        (from, until): (LeafId, impl RangeBounds<LeafId>),
+        budget: &mut usize,
+        mut visit: impl FnMut(LeafId, &StoredLeaf),
+    ) -> Option<LeafId> {
+        let mut superseded = self.marks.frozen.superseded.range(from..).peekable();
+        let mut step = |id: LeafId, stored: Option<&StoredLeaf>| -> Result<(), Option<LeafId>> {
+            if !until.contains(&id) {
+                return Err(None);
+            }
+            *budget = budget.checked_sub(1).ok_or(Some(id))?;
+            stored.into_iter().for_each(|stored| visit(id, stored));
+            Ok(())
+        };
+        let mut walk = || -> Result<(), Option<LeafId>> {
+            for (owner, layer) in self.layers().filter(|(owner, _)| *owner >= from.owner) {
+                for (number, stored) in layer
+                    .leaves
+                    .stored_from(if owner == from.owner { from.number } else { 0 })
+                {
+                    let id: LeafId = LeafId { owner, number };
+                    while let Some((removed, stored)) = superseded.next_if(|(other, _)| **other < id) {
+                        step(*removed, Some(stored))?;
+                    }
+                    let earlier: Option<(&LeafId, &StoredLeaf)> = superseded.next_if(|(other, _)| **other == id);
+                    step(id, earlier.map(|(_, stored)| stored).or(stored))?;
+                }
+            }
+            superseded.try_for_each(|(removed, stored)| step(*removed, Some(stored)))
+        };
+        walk().err().flatten()
+    }
+
+    /// As [`Self::visit_frozen`] for the restated leaves, once all pages are durable. One without a stored form was removed.
+    pub(crate) fn visit_restated(
         &self,
         from: LeafId,
         budget: &mut usize,
-        mut visit: impl FnMut(LeafId, PagePlace),
+        mut visit: impl FnMut(LeafId, Option<&StoredLeaf>),
     ) -> Option<LeafId> {
-        let mut superseded = self.marks.frozen.superseded.range(from..).peekable();
-        let mut step = |id: LeafId, page: Option<PagePlace>| -> Result<(), LeafId> {
-            *budget = budget.checked_sub(1).ok_or(id)?;
-            page.into_iter().for_each(|page| visit(id, page));
-            Ok(())
-        };
-        let mut walk = || -> Result<(), LeafId> {
-            for (owner, layer) in self.layers().filter(|(owner, _)| *owner >= from.owner) {
-                for (number, page) in layer
-                    .leaves
-                    .pages_from(if owner == from.owner { from.number } else { 0 })
-                {
-                    let id: LeafId = LeafId { owner, number };
-                    while let Some((removed, page)) = superseded.next_if(|(other, _)| **other < id) {
-                        step(*removed, Some(*page))?;
-                    }
-                    step(
-                        id,
-                        superseded
-                            .next_if(|(other, _)| **other == id)
-                            .map(|(_, page)| *page)
-                            .or(page),
-                    )?;
-                }
-            }
-            superseded.try_for_each(|(removed, page)| step(*removed, Some(*page)))
-        };
-        walk().err()
+        for id in self.marks.frozen.restated.range(from..) {
+            let Some(left) = budget.checked_sub(1) else {
+                return Some(*id);
+            };
+            *budget = left;
+            let present = || self.layer(id.owner)?.leaves.stored(id.number);
+            visit(*id, self.marks.frozen.superseded.get(id).or_else(present));
+        }
+        None
+    }
+
+    pub(crate) fn is_restated(&self, id: LeafId) -> bool {
+        self.marks.frozen.restated.contains(&id)
     }
 
     /// Makes a leaf pending so that its page moves. Returns `false` if it has changed since T: then the page must stay.
@@ -116,16 +162,21 @@ impl BlockMap {
         !frozen.superseded.contains_key(&id) && frozen.pending.insert(id)
     }
 
+    /// The blocks that the counts of T have, and its pages and patches do not.
+    pub(crate) fn take_released(&mut self) -> Vec<DiskRun> {
+        std::mem::take(&mut self.marks.frozen.released)
+    }
+
     pub(crate) fn pending(&self) -> impl Iterator<Item = LeafId> {
         self.marks.frozen.pending.iter().copied()
     }
 
-    /// Appends the page of a pending leaf as it was at T, and returns its checksum.
+    /// Appends the page of a pending leaf as it was at T. Returns its checksum and its summary.
     ///
     /// # Panics
     /// If the leaf is evicted.
     #[expect(clippy::expect_used, reason = "a pending leaf is in the map or kept aside")]
-    pub(crate) fn encode_page(&self, key: LeafKey, buffer: &mut BytesMut) -> u32 {
+    pub(crate) fn encode_page(&self, key: LeafKey, buffer: &mut BytesMut) -> (u32, Summary) {
         let id: LeafId = LeafId::of_page(key);
         let present = || self.layer(id.owner)?.leaves.here(id.number);
         let leaf: &Leaf = self
@@ -148,7 +199,7 @@ impl BlockMap {
                 },
             });
         }
-        page.encode_into(buffer).1
+        (page.encode_into(buffer).1, leaf.summary())
     }
 
     /// The leaf is pending no more.
@@ -160,13 +211,15 @@ impl BlockMap {
     }
 
     /// The page of a leaf at T is durable. Returns whether the pager is to queue the leaf.
-    pub(crate) fn set_page(&mut self, id: LeafId, page: PagePlace) -> bool {
+    pub(crate) fn set_page(&mut self, id: LeafId, written: StoredLeaf) -> bool {
         let is_unchecked: bool = mutated!(self.seeded, PageOfThePast);
         let (layer, marks): (Option<&mut Layer>, &mut Marks) = self.layer_and_marks(id.owner);
-        let is_to_queue: Option<bool> = layer.and_then(|layer| layer.leaves.set_page(id, page, is_unchecked, marks));
-        is_to_queue.unwrap_or_else(|| {
-            marks.frozen.superseded.insert(id, page);
-            false
-        })
+        let is_to_queue: Option<bool> =
+            layer.and_then(|layer| layer.leaves.set_page(id, &written, is_unchecked, marks));
+        marks.frozen.restated.insert(id);
+        if is_to_queue.is_none() || marks.frozen.changed.contains(&id) {
+            marks.frozen.superseded.insert(id, written);
+        }
+        is_to_queue.unwrap_or(false)
     }
 }

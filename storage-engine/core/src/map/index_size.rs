@@ -1,6 +1,8 @@
 //! What block maps take in a checkpoint. It is updated with each change of a leaf, so that the ledger never walks a map.
 
+use cairn_format::listing::StoredLeaf;
 use cairn_format::page::page_bytes;
+use cairn_format::patch::PATCH_SLOT_BYTES;
 use cairn_format::table::LEAF_BYTES;
 
 /// The size of one map, or of all on a disk.
@@ -12,19 +14,41 @@ pub(crate) struct IndexSize {
     pub(crate) clean_bytes: usize,
     /// An upper bound on the pages of dirty leaves.
     pub(crate) dirty_bytes: usize,
+    /// The slots of all patches, and the blocks that they displace.
+    pub(crate) patch_slots: usize,
+    pub(crate) displaced_blocks: usize,
 }
 
 impl IndexSize {
     /// What a range of zeros adds for each leaf that it covers.
     pub(crate) const ZERO_LEAF_BYTES: u64 = (LEAF_BYTES + page_bytes(1, 0)) as u64;
 
-    /// What the next checkpoint has to write of it.
+    /// What listing all leaves takes.
+    pub(crate) const fn listing_bytes(&self) -> u64 {
+        (self.leaves * LEAF_BYTES + self.patch_slots * PATCH_SLOT_BYTES) as u64
+    }
+
+    /// What the next checkpoint has to write of it, at most.
     pub(crate) const fn unwritten_bytes(&self) -> u64 {
-        (self.leaves * LEAF_BYTES + self.dirty_bytes) as u64
+        self.listing_bytes() + self.dirty_bytes as u64
     }
 
     pub(crate) const fn bytes(&self) -> u64 {
         self.unwritten_bytes() + self.clean_bytes as u64
+    }
+
+    /// A leaf has this stored form from now on.
+    pub(super) fn add(&mut self, stored: &StoredLeaf) {
+        self.clean_bytes += usize::from(stored.page.bytes);
+        self.patch_slots += stored.patch.slots().len();
+        self.displaced_blocks += stored.patch.displaced_count();
+    }
+
+    /// It is about to change, or to be out of date.
+    pub(super) fn remove(&mut self, stored: &StoredLeaf) {
+        self.clean_bytes -= usize::from(stored.page.bytes);
+        self.patch_slots -= stored.patch.slots().len();
+        self.displaced_blocks -= stored.patch.displaced_count();
     }
 
     /// One of the maps in this sum has changed its size.
@@ -32,5 +56,7 @@ impl IndexSize {
         self.leaves = self.leaves + now.leaves - before.leaves;
         self.clean_bytes = self.clean_bytes + now.clean_bytes - before.clean_bytes;
         self.dirty_bytes = self.dirty_bytes + now.dirty_bytes - before.dirty_bytes;
+        self.patch_slots = self.patch_slots + now.patch_slots - before.patch_slots;
+        self.displaced_blocks = self.displaced_blocks + now.displaced_blocks - before.displaced_blocks;
     }
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use cairn_api::ids::GroupId;
+use cairn_format::listing::StoredLeaf;
 use cairn_format::page::LeafKey;
-use cairn_format::table::PagePlace;
 
 use super::absent::Absent;
 use super::leaf::{Leaf, Piece};
@@ -149,9 +149,11 @@ impl Deltas {
     pub(super) fn put(&mut self, at: u64, number: u64, piece: &Piece<'_>, interval: u64, marks: &mut Marks) {
         self.holders.insert((number, at));
         let layer = self.layers.entry(at).or_default();
-        layer.leaves.change(LeafId::delta(at, number), marks, |leaf| {
-            leaf.fill(piece.range(), piece.content, piece.birth);
-        });
+        layer
+            .leaves
+            .change(LeafId::delta(at, number), piece.range(), marks, |leaf| {
+                leaf.fill(piece.range(), piece.content, piece.birth);
+            });
         layer.counts.add(interval, piece.data_slots());
     }
 
@@ -168,10 +170,10 @@ impl Deltas {
     }
 
     /// As [`Leaves::put_evicted`].
-    pub(super) fn put_evicted(&mut self, at: u64, number: u64, page: PagePlace, marks: &mut Marks) {
+    pub(super) fn put_evicted(&mut self, at: u64, number: u64, stored: StoredLeaf, marks: &mut Marks) -> bool {
         self.holders.insert((number, at));
         let layer = self.layers.entry(at).or_default();
-        layer.leaves.put_evicted(number, page, marks);
+        layer.leaves.put_evicted(number, stored, marks)
     }
 
     /// Takes the first leaf out of a delta; its slots are counted by the caller.

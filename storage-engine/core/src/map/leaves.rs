@@ -1,19 +1,22 @@
 //! The directory of the head's or one delta's leaves, by number. A leaf is either in memory (*here*) or *evicted*: only in a page on
 //! the disk.
 //!
-//! A leaf that has not changed since its last page was written is *clean*. It may be evicted, and is reloaded from that page. An
-//! evicted leaf never changes, because it must be loaded first.
+//! A leaf is *clean* if its stored form, a page and a [patch](super::patch), gives its content. It may then be evicted, and is reloaded
+//! from those. Only a blind write changes an evicted leaf: any other change must load it first.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 
+use cairn_format::listing::StoredLeaf;
 use cairn_format::table::PagePlace;
 
 use super::absent::Absent;
 use super::layer::{LeafId, Owner};
 use super::leaf::Leaf;
 use super::paging::Marks;
+use super::{DiskBlock, DiskRun, patch};
 
 /// The memory of one directory entry, in a B-tree whose nodes are half full.
 pub(crate) const DIRECTORY_BYTES: usize = 2 * ENTRY_BYTES;
@@ -24,11 +27,9 @@ struct Kept {
     /// `None` if it is evicted.
     leaf: Option<Box<Leaf>>,
     /// Meaningful only while it is clean.
-    last_page: PagePlace,
-    /// The round in which it last changed (`super::frozen`); `None` if it is clean.
+    stored: StoredLeaf,
+    /// The round in which it last became dirty (`super::frozen`); `None` if it is clean.
     changed_in: Option<bool>,
-    /// While it is evicted, no slot in it is younger. `u64::MAX` if it has not been read since the start.
-    birth_max: u64,
     /// It was looked at since it was last considered for being evicted.
     is_used: Cell<bool>,
     /// It stands in the queue of those that may be evicted.
@@ -36,12 +37,11 @@ struct Kept {
 }
 
 impl Kept {
-    const fn evicted(page: PagePlace) -> Self {
+    const fn evicted(stored: StoredLeaf) -> Self {
         Self {
             leaf: None,
-            last_page: page,
+            stored,
             changed_in: None,
-            birth_max: u64::MAX,
             is_used: Cell::new(true),
             is_queued: false,
         }
@@ -53,38 +53,42 @@ impl Kept {
         Self {
             leaf: Some(Box::new(leaf)),
             changed_in: Some(marks.frozen.round),
-            ..Self::evicted(PagePlace {
-                block: 0,
-                at: 0,
-                bytes: 0,
-                crc: 0,
-            })
+            ..Self::evicted(StoredLeaf::default())
         }
     }
 
-    /// Its page, if it is clean. An evicted leaf always is.
-    fn page(&self) -> Option<PagePlace> {
-        self.changed_in.is_none().then_some(self.last_page)
+    /// Its stored form, if it is clean. An evicted leaf always is.
+    fn stored(&self) -> Option<&StoredLeaf> {
+        self.changed_in.is_none().then_some(&self.stored)
     }
 
-    /// It is about to change, or to go.
+    /// Whether a change of these slots can be a patch. A pending leaf is about to get another page.
+    fn may_patch(&self, id: LeafId, slots: &Range<usize>, marks: &Marks) -> bool {
+        self.stored()
+            .is_some_and(|stored| patch::has_room(stored, slots, marks.patch_slots_max))
+            && !marks.frozen.pending.contains(&id)
+    }
+
+    /// It is about to become dirty, or to go.
     ///
     /// # Panics
     /// If it is evicted: a change of what is not known would lose what was there.
     #[expect(clippy::panic, reason = "the invariant above")]
     fn touch(&mut self, id: LeafId, marks: &mut Marks) -> &mut Leaf {
-        let page: Option<PagePlace> = self.page();
         let Some(leaf) = &mut self.leaf else {
             let LeafId { owner, number } = id;
             panic!("leaf {number} of {owner:?} is evicted and about to change")
         };
-        if self.changed_in.replace(marks.frozen.round) != Some(marks.frozen.round) {
-            marks.first_change(id, leaf, page);
-        }
-        if let Some(page) = page {
-            marks.index.clean_bytes -= usize::from(page.bytes);
-            marks.index.dirty_bytes += leaf.page_bytes_max();
-            marks.clean_bytes -= leaf.memory_bytes();
+        match self.changed_in.replace(marks.frozen.round) {
+            Some(round) if round == marks.frozen.round => {}
+            Some(_) => marks.first_change(id, leaf, None),
+            None => {
+                let stored: StoredLeaf = std::mem::take(&mut self.stored);
+                marks.first_change(id, leaf, Some(&stored));
+                marks.index.remove(&stored);
+                marks.index.dirty_bytes += leaf.page_bytes_max();
+                marks.clean_bytes -= leaf.memory_bytes();
+            }
         }
         self.is_used.set(true);
         leaf
@@ -173,43 +177,90 @@ impl Leaves {
             .filter_map(|(number, kept)| Some((*number, kept.leaf.as_deref()?)))
     }
 
-    /// Where the pages of those are that are evicted.
-    pub(super) fn all_evicted(&self) -> impl Iterator<Item = (u64, PagePlace)> {
+    /// The stored forms of those that are evicted.
+    pub(super) fn all_evicted(&self) -> impl Iterator<Item = (u64, &StoredLeaf)> {
         let evicted = self.kept.iter().filter(|(_, kept)| kept.leaf.is_none());
-        evicted.filter_map(|(number, kept)| Some((*number, kept.page()?)))
+        evicted.map(|(number, kept)| (*number, &kept.stored))
     }
 
-    /// The leaves from a number on, with the pages of the clean ones.
-    pub(super) fn pages_from(&self, number: u64) -> impl Iterator<Item = (u64, Option<PagePlace>)> {
-        self.kept.range(number..).map(|(number, kept)| (*number, kept.page()))
+    /// The leaves from a number on, with the stored forms of the clean ones.
+    pub(super) fn stored_from(&self, number: u64) -> impl Iterator<Item = (u64, Option<&StoredLeaf>)> {
+        self.kept.range(number..).map(|(number, kept)| (*number, kept.stored()))
+    }
+
+    /// The stored form of one that is clean.
+    pub(super) fn stored(&self, number: u64) -> Option<&StoredLeaf> {
+        self.kept.get(&number)?.stored()
     }
 
     /// Whether a leaf is known to have no slot that was born after `birth`. It need not be here.
     pub(super) fn is_born_by(&self, number: u64, birth: u64) -> bool {
-        self.kept
-            .get(&number)
-            .is_none_or(|kept| kept.leaf.as_deref().map_or(kept.birth_max, Leaf::birth_max) <= birth)
+        self.kept.get(&number).is_none_or(|kept| {
+            kept.leaf
+                .as_deref()
+                .map_or(kept.stored.summary.birth_max(), Leaf::birth_max)
+                <= birth
+        })
     }
 
     /// Where the page is of one that is evicted.
     pub(super) fn evicted(&self, number: u64) -> Option<PagePlace> {
-        self.kept.get(&number).filter(|kept| kept.leaf.is_none())?.page()
+        Some(self.kept.get(&number).filter(|kept| kept.leaf.is_none())?.stored.page)
     }
 
-    /// Changes a leaf, made if there is none.
+    /// Changes these slots of a leaf, made if there is none.
     ///
     /// # Panics
     /// If it is evicted.
-    pub(super) fn change<R>(&mut self, id: LeafId, marks: &mut Marks, change: impl FnOnce(&mut Leaf) -> R) -> R {
+    pub(super) fn change<R>(
+        &mut self,
+        id: LeafId,
+        slots: Range<usize>,
+        marks: &mut Marks,
+        change: impl FnOnce(&mut Leaf) -> R,
+    ) -> R {
         let kept = self
             .kept
             .entry(id.number)
             .or_insert_with(|| Kept::new(id, Leaf::new(), marks));
+        if kept.may_patch(id, &slots, marks)
+            && let Some(leaf) = &mut kept.leaf
+        {
+            marks.went_clean(leaf);
+            let result: R = change(leaf);
+            marks.came_clean(leaf);
+            marks.patch(id, &mut kept.stored, |stored, _| patch::record(stored, leaf, slots));
+            kept.is_used.set(true);
+            return result;
+        }
         let leaf = kept.touch(id, marks);
         marks.uncount_dirty(leaf);
         let result = change(leaf);
         marks.count_dirty(leaf);
         result
+    }
+
+    /// Whether a leaf is evicted, and these slots can be written all the same, in a volume without snapshots.
+    pub(super) fn allows_blind(&self, id: LeafId, slots: &Range<usize>, marks: &Marks) -> bool {
+        self.kept.get(&id.number).is_some_and(|kept| {
+            kept.leaf.is_none() && kept.may_patch(id, slots, marks) && patch::allows_blind(&kept.stored, slots)
+        })
+    }
+
+    /// Writes the slots from `first` on where [`Self::allows_blind`] holds.
+    pub(super) fn write_blind(
+        &mut self,
+        id: LeafId,
+        first: usize,
+        data: (DiskBlock, &[u32]),
+        birth: u64,
+        marks: &mut Marks,
+    ) {
+        if let Some(kept) = self.kept.get_mut(&id.number) {
+            marks.patch(id, &mut kept.stored, |stored, marks| {
+                patch::record_blind(stored, first, data, birth, marks)
+            });
+        }
     }
 
     /// Puts a leaf where there is none.
@@ -227,25 +278,34 @@ impl Leaves {
         let leaf = self.kept.remove(&id.number)?.leaf?;
         marks.uncount_dirty(&leaf);
         marks.frozen.dirty.remove(&id);
+        marks.frozen.changed.insert(id);
         Some(*leaf)
     }
 
-    /// One that a checkpoint has, and that need not be here.
-    pub(super) fn put_evicted(&mut self, number: u64, page: PagePlace, marks: &mut Marks) {
-        marks.evicted += 1;
-        marks.index.leaves += 1;
-        marks.index.clean_bytes += usize::from(page.bytes);
-        self.kept.insert(number, Kept::evicted(page));
-    }
-
-    /// One that was evicted is here again, or that a checkpoint has is here; says whether it is to be queued.
-    pub(super) fn load(&mut self, number: u64, leaf: Leaf, marks: &mut Marks) -> bool {
-        let Some(kept) = self.kept.get_mut(&number).filter(|kept| kept.leaf.is_none()) else {
+    /// One that a checkpoint has, and that need not be here. Returns `false`, and changes nothing, if there is one already.
+    pub(super) fn put_evicted(&mut self, number: u64, stored: StoredLeaf, marks: &mut Marks) -> bool {
+        let Entry::Vacant(entry) = self.kept.entry(number) else {
             return false;
         };
+        marks.evicted += 1;
+        marks.index.leaves += 1;
+        marks.index.add(&stored);
+        entry.insert(Kept::evicted(stored));
+        true
+    }
+
+    /// The page of one that was evicted has this leaf; says whether it is to be queued.
+    pub(super) fn load(&mut self, id: LeafId, mut leaf: Leaf, marks: &mut Marks) -> bool {
+        let Some(kept) = self.kept.get_mut(&id.number).filter(|kept| kept.leaf.is_none()) else {
+            return false;
+        };
+        let displaced: Vec<DiskRun> = patch::apply(&kept.stored.patch, &mut leaf);
+        if !displaced.is_empty() {
+            marks.settle(id, &mut kept.stored, displaced);
+        }
+        kept.stored.summary = leaf.summary();
         marks.evicted -= 1;
-        marks.came(leaf.memory_bytes());
-        marks.clean_bytes += leaf.memory_bytes();
+        marks.came_clean(&leaf);
         kept.leaf = Some(Box::new(leaf));
         kept.is_used.set(true);
         !std::mem::replace(&mut kept.is_queued, true)
@@ -264,9 +324,7 @@ impl Leaves {
         kept.is_queued = false;
         match kept.leaf.take_if(|_| is_clean) {
             Some(leaf) => {
-                kept.birth_max = leaf.birth_max();
-                marks.went(leaf.memory_bytes());
-                marks.clean_bytes -= leaf.memory_bytes();
+                marks.went_clean(&leaf);
                 marks.evicted += 1;
                 Eviction::Done
             }
@@ -280,11 +338,11 @@ impl Leaves {
         kept.is_some_and(|kept| std::mem::replace(&mut kept.is_queued, is_queued))
     }
 
-    /// The leaf's page of T is durable. Says whether it is to be queued; `None` if it has changed or gone since T.
+    /// The leaf's page of T is durable. Says whether it is to be queued; `None` if it has become dirty or gone since T.
     pub(super) fn set_page(
         &mut self,
         id: LeafId,
-        page: PagePlace,
+        written: &StoredLeaf,
         is_unchecked: bool,
         marks: &mut Marks,
     ) -> Option<bool> {
@@ -294,14 +352,19 @@ impl Leaves {
         } else if kept.changed_in == Some(marks.frozen.round) {
             return None;
         }
-        marks.index.clean_bytes += usize::from(page.bytes);
-        if let Some(old) = kept.page() {
-            marks.index.clean_bytes -= usize::from(old.bytes);
+        if let Some(old) = kept.stored() {
+            marks.index.remove(old);
         } else if let Some(leaf) = &kept.leaf {
             marks.index.dirty_bytes -= leaf.page_bytes_max();
             marks.clean_bytes += leaf.memory_bytes();
         }
-        (kept.last_page, kept.changed_in) = (page, None);
+        // A page that was only moved may have been patched on its way. Such a patch applies to the new page as to the old.
+        if kept.changed_in.take().is_none() && marks.frozen.changed.contains(&id) {
+            kept.stored.page = written.page;
+        } else {
+            kept.stored = written.clone();
+        }
+        marks.index.add(&kept.stored);
         Some(kept.leaf.is_some() && !std::mem::replace(&mut kept.is_queued, true))
     }
 

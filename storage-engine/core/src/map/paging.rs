@@ -10,6 +10,7 @@
 use std::ops::Range;
 
 use cairn_api::ids::SnapshotId;
+use cairn_format::listing::StoredLeaf;
 use cairn_format::page::{LeafKey, LeafPage, PageRun, PageSlots};
 use cairn_format::table::{PagePlace, TableSnapshot};
 
@@ -19,7 +20,7 @@ use super::frozen::Frozen;
 use super::layer::{Layer, LeafId, Owner};
 use super::leaf::{Content, LEAF_SLOTS, Leaf};
 use super::leaves::Eviction;
-use super::volume::{BaseState, leaves_of};
+use super::volume::{BaseState, leaves_of, slots_of};
 use super::{BlockMap, DiskBlock, DiskRun, IndexSize};
 use crate::mutation::mutated;
 
@@ -36,6 +37,8 @@ pub(super) struct Marks {
     /// Leaves that are evicted.
     pub(super) evicted: usize,
     pub(super) index: IndexSize,
+    /// The most slots that a patch may get.
+    pub(super) patch_slots_max: usize,
     /// What the pager was last told.
     told: Weight,
 }
@@ -49,6 +52,8 @@ pub(crate) struct Weight {
     pub(crate) clean: usize,
     /// Leaves that are evicted.
     pub(crate) evicted: usize,
+    /// Leaves that have changed since the last checkpoint began. Some count twice.
+    pub(crate) changed: usize,
     pub(crate) index: IndexSize,
 }
 
@@ -84,6 +89,45 @@ impl Marks {
         self.bytes -= bytes;
     }
 
+    pub(super) fn came_clean(&mut self, leaf: &Leaf) {
+        self.came(leaf.memory_bytes());
+        self.clean_bytes += leaf.memory_bytes();
+    }
+
+    pub(super) fn went_clean(&mut self, leaf: &Leaf) {
+        self.went(leaf.memory_bytes());
+        self.clean_bytes -= leaf.memory_bytes();
+    }
+
+    /// Changes the patch of a clean leaf that is not pending.
+    pub(super) fn patch(
+        &mut self,
+        id: LeafId,
+        stored: &mut StoredLeaf,
+        change: impl FnOnce(&mut StoredLeaf, &mut Self),
+    ) {
+        self.frozen.before_patch(id, stored);
+        self.index.remove(stored);
+        change(stored, self);
+        self.index.add(stored);
+    }
+
+    /// A leaf's page has told which blocks its patch displaces.
+    pub(super) fn settle(&mut self, id: LeafId, stored: &mut StoredLeaf, displaced: Vec<DiskRun>) {
+        if self.frozen.pending.contains(&id) {
+            self.frozen.released.extend(&displaced);
+        } else {
+            self.frozen.before_patch(id, stored);
+        }
+        self.index.displaced_blocks -= stored.patch.displaced_count();
+        stored.patch.settle();
+        self.garbage.extend(displaced);
+    }
+
+    pub(super) fn garbage_run(&mut self, run: DiskRun) {
+        self.garbage.push(run);
+    }
+
     pub(super) fn garbage(&mut self, content: &Content<'_>) {
         if let Content::Data { block, crcs } = content {
             self.garbage.push(DiskRun::new(block.0, crcs.len() as u64));
@@ -96,12 +140,14 @@ impl Marks {
 pub(crate) enum Touching {
     /// Slots of the volume as it is.
     Head,
+    /// The same, by writing data. That may need no leaf.
+    Write,
     /// Slots of any time.
     All,
 }
 
 impl BlockMap {
-    /// The map of a volume of this size, over a base of which so much is filled, with these snapshots and no slots yet: [`Self::put_page`]
+    /// The map of a volume of this size, over a base of which so much is filled, with these snapshots and no slots yet: [`Self::put_evicted`]
     /// brings them.
     pub fn restored(size_blocks: u64, base: BaseState, snapshots: &[TableSnapshot], snapshot_last: SnapshotId) -> Self {
         let mut map = Self::new(size_blocks);
@@ -129,39 +175,43 @@ impl BlockMap {
             .collect()
     }
 
-    /// Takes a page of a checkpoint, which the map does not have yet, and counts its slots; the leaf is evicted until [`Self::load`] has it.
-    /// Says what is wrong if the slots cannot be this map's.
-    pub fn put_page(&mut self, page: &LeafPage, place: PagePlace) -> Result<(), String> {
-        let no_place = page.runs().find_map(|run| match run.slots {
-            PageSlots::Data { block, crcs } if block > DiskBlock::MAX.0 - crcs.len() as u64 => Some(block),
-            _ => None,
-        });
-        if let Some(block) = no_place {
-            return Err(format!("{:?} is not a place on a disk", DiskBlock(block)));
-        }
-        self.put_evicted(page.key, place)?;
-        for run in page.runs() {
-            if let PageSlots::Data { crcs, .. } = run.slots {
-                self.put_count(page.key.owner, run.birth, crcs.len() as u64)?;
+    /// Counts the slots of a leaf of a checkpoint from its runs. Says what is wrong if they cannot be this map's.
+    pub(crate) fn count_runs(&mut self, key: LeafKey, runs: &[PageRun<'_>]) -> Result<(), String> {
+        for run in runs {
+            if let PageSlots::Data { block, crcs } = run.slots {
+                if block > DiskBlock::MAX.0 - crcs.len() as u64 {
+                    return Err(format!("{:?} is not a place on a disk", DiskBlock(block)));
+                }
+                self.put_count(key.owner, run.birth, crcs.len() as u64)?;
             }
         }
         Ok(())
     }
 
-    /// As [`Self::put_page`], for a page that is not read: [`Self::put_count`] counts its slots.
-    pub(crate) fn put_evicted(&mut self, key: LeafKey, place: PagePlace) -> Result<(), String> {
+    /// Takes a leaf of a checkpoint, which is evicted until [`Self::load`] has it. Its slots are not counted. Returns `false`, and
+    /// changes nothing, if the map has that leaf already.
+    pub(crate) fn put_evicted(&mut self, key: LeafKey, stored: StoredLeaf) -> Result<bool, String> {
         let (LeafId { owner, number }, size): (LeafId, u64) = (LeafId::of_page(key), self.size_blocks());
         if number >= size.div_ceil(LEAF_SLOTS) {
             return Err(format!("leaf {number} is not in a volume of {size} blocks"));
         }
         match owner {
-            Owner::Head => self.head.leaves.put_evicted(number, place, &mut self.marks),
+            Owner::Head => Ok(self.head.leaves.put_evicted(number, stored, &mut self.marks)),
             Owner::Delta(at) if self.deltas.layers.contains_key(&at) => {
-                self.deltas.put_evicted(at, number, place, &mut self.marks);
+                Ok(self.deltas.put_evicted(at, number, stored, &mut self.marks))
             }
-            Owner::Delta(at) => return Err(no_snapshot(at)),
+            Owner::Delta(at) => Err(no_snapshot(at)),
         }
-        Ok(())
+    }
+
+    /// The directory has had this map since the checkpoint `generation`.
+    pub(crate) const fn set_since(&mut self, generation: u64) {
+        self.marks.frozen.since = Some(generation);
+    }
+
+    /// From now on a patch may get so many slots.
+    pub(crate) const fn allow_patches(&mut self, slots_max: usize) {
+        self.marks.patch_slots_max = slots_max;
     }
 
     /// Counts data slots of a checkpoint, which were born in the same interval between snapshots as `birth`.
@@ -174,11 +224,13 @@ impl BlockMap {
         Ok(())
     }
 
-    /// A leaf that is evicted has come back: it is in this page. Says whether the pager is to queue it.
+    /// A leaf that is evicted has come back: it is in this page. Says whether the pager is to queue it. Blocks may become
+    /// garbage.
     pub fn load(&mut self, page: &LeafPage) -> bool {
         let leaf = Leaf::of_rows(page.run_count(), page.runs().map(row_of));
-        let (layer, marks) = self.layer_and_marks(LeafId::of_page(page.key).owner);
-        layer.is_some_and(|layer| layer.leaves.load(page.key.leaf, leaf, marks))
+        let id: LeafId = LeafId::of_page(page.key);
+        let (layer, marks) = self.layer_and_marks(id.owner);
+        layer.is_some_and(|layer| layer.leaves.load(id, leaf, marks))
     }
 
     /// Evicts a leaf, if nobody needs it.
@@ -209,11 +261,12 @@ impl BlockMap {
     }
 
     /// What the leaves take, and took when this was last asked.
-    pub(crate) const fn weigh(&mut self) -> WeightChange {
+    pub(crate) fn weigh(&mut self) -> WeightChange {
         let now = Weight {
             bytes: self.marks.bytes,
             clean: self.marks.clean_bytes,
             evicted: self.marks.evicted,
+            changed: self.marks.frozen.dirty.len() + self.marks.frozen.changed.len(),
             index: self.marks.index,
         };
         let before = std::mem::replace(&mut self.marks.told, now);
@@ -257,9 +310,12 @@ impl BlockMap {
         }
         let numbers = leaves_of(&range);
         match touching {
-            Touching::Head => {
+            Touching::Head | Touching::Write => {
                 let heir = self.chain.newest();
-                for number in self.head.leaves.numbers(numbers) {
+                let is_needed = |number: &u64| {
+                    touching == Touching::Head || !self.allows_blind(*number, &slots_of(*number, &range))
+                };
+                for number in self.head.leaves.numbers(numbers).filter(is_needed) {
                     self.note_evicted(LeafId::head(number), &mut missing);
                     if let Some(at) = heir {
                         self.note_evicted(LeafId::delta(at, number), &mut missing);
@@ -313,19 +369,16 @@ impl BlockMap {
     /// Where the pages of leaves are that have not changed since.
     pub fn pages(&self) -> impl Iterator<Item = PagePlace> {
         self.layers()
-            .flat_map(|(_, layer)| layer.leaves.pages_from(0))
-            .filter_map(|(_, page)| page)
+            .flat_map(|(_, layer)| layer.leaves.stored_from(0))
+            .filter_map(|(_, stored)| Some(stored?.page))
     }
 
-    /// The leaves that are evicted, and where their pages are.
-    pub fn evicted_pages(&self) -> impl Iterator<Item = (LeafId, PagePlace)> {
-        let evicted = |(owner, layer): (Owner, &'_ Layer)| {
-            let evicted: Vec<_> = layer.leaves.all_evicted().collect();
-            evicted
-                .into_iter()
-                .map(move |(number, page)| (LeafId { owner, number }, page))
-        };
-        self.layers().flat_map(evicted)
+    /// The leaves that are evicted, with their stored forms.
+    pub(crate) fn evicted_leaves(&self) -> impl Iterator<Item = (LeafId, &StoredLeaf)> {
+        self.layers().flat_map(|(owner, layer)| {
+            let evicted = layer.leaves.all_evicted();
+            evicted.map(move |(number, stored)| (LeafId { owner, number }, stored))
+        })
     }
 
     /// What became garbage since this was last asked.

@@ -28,7 +28,9 @@ impl BlockMap {
             Owner::Delta(at) => self.deltas.layers.entry(at).or_default(),
         };
         let change = |leaf: &mut Leaf| relocate_in(leaf, slot, new);
-        Ok(layer.leaves.change(LeafId { owner, number }, &mut self.marks, change))
+        Ok(layer
+            .leaves
+            .change(LeafId { owner, number }, slot..slot + 1, &mut self.marks, change))
     }
 }
 

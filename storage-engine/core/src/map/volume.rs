@@ -109,13 +109,24 @@ impl BlockMap {
         let mut done = 0;
         for (leaf, slots) in leaf_ranges(lba.0..lba.0 + blocks) {
             let end = done + slots.len();
-            let content = Content::Data {
-                block: first.advance(done as u64),
-                crcs: &crcs[done..end],
-            };
-            self.fill(leaf, slots, content, birth.get());
+            let (block, crcs): (DiskBlock, &[u32]) = (first.advance(done as u64), &crcs[done..end]);
+            if self.allows_blind(leaf, &slots) {
+                let id: LeafId = LeafId::head(leaf);
+                self.head
+                    .leaves
+                    .write_blind(id, slots.start, (block, crcs), birth.get(), &mut self.marks);
+            } else {
+                self.fill(leaf, slots, Content::Data { block, crcs }, birth.get());
+            }
             done = end;
         }
+    }
+
+    /// Whether slots of a leaf of the head can be written although it is evicted ([`super::patch`]).
+    pub(super) fn allows_blind(&self, number: u64, slots: &Range<usize>) -> bool {
+        self.is_any_evicted()
+            && self.chain.is_empty()
+            && self.head.leaves.allows_blind(LeafId::head(number), slots, &self.marks)
     }
 
     /// Makes the blocks read as zeros: allocated ones, or holes. Without allocation it costs what it drops, not what it
@@ -181,7 +192,7 @@ impl BlockMap {
         }
         let id = LeafId::head(number);
         let born = matches!(content, Content::Data { .. }).then_some(slots.len() as u64);
-        let is_empty = self.head.leaves.change(id, &mut self.marks, |leaf| {
+        let is_empty = self.head.leaves.change(id, slots.clone(), &mut self.marks, |leaf| {
             leaf.fill(slots, content, birth);
             matches!(content, Content::Hole) && leaf.is_empty()
         });

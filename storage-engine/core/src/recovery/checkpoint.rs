@@ -1,42 +1,47 @@
-//! Loads the last checkpoint when a disk is opened: the anchors, then the table, then the pages. The log is read afterwards, from the
-//! beginning that the anchor names.
+//! Loads the last checkpoint when a disk is opened: the anchors, the table, its directory, then the pages. The log is read afterwards,
+//! from the beginning that the anchor names.
 //!
 //! # When the pages are read
 //! They are needed only to count live blocks. If the table has those counts, large maps start evicted, and a lost page is found when it is
 //! first used or scrubbed. The pages are still read if that is quick and they fit in memory, or if only one anchor is valid.
+//!
+//! A table of version 3 also says what most segments are used for, so that their headers need not be read. With only one valid anchor
+//! they are read all the same, because the log may have continued in any segment.
 //!
 //! # What is trusted
 //! - Of two valid anchors, the one with the higher generation counts. If one is corrupt or unreadable, the other may be older than the
 //!   last checkpoint. All later changes are then in the log after it, and if any of that space was reused, a checksum or the log's
 //!   chain fails. So either everything is recovered, or the disk is refused.
 //! - If neither anchor is valid, the disk is refused. It is never mistaken for a new disk, because formatting writes both.
-//! - If the table fails its checksum, or does not belong where it was read, the disk is refused as having lost acknowledged data.
+//! - If the table or its directory fails a checksum, or does not belong where it was read, the disk is refused as having lost acknowledged data.
 //!   If it is only unreadable, the disk is refused too, but recovery may be retried.
 //! - A page that is corrupt or unreadable is read once more, alone, and then costs its replica (`machine::lost`). With only one anchor
 //!   it costs the disk: it may show that the checkpoint is an old one, whose space was reused.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::anchor::{ANCHOR_BYTES, ANCHOR_OFFSETS, Anchor, CheckpointPlace};
 use cairn_format::chunk::{self, CHUNK_BLOCKS_MAX, ChunkKind};
-use cairn_format::counts::Counts;
+use cairn_format::counts::{Counts, SegmentUse};
 use cairn_format::error::FormatError;
-use cairn_format::page::LeafPage;
+use cairn_format::listing::{Entry, StoredLeaf};
+use cairn_format::page::{LeafKey, LeafPage};
 use cairn_format::superblock::Geometry;
-use cairn_format::table::{LeafPlace, Table};
+use cairn_format::table::{PagePlace, Table};
 
+use super::directory::DirectoryReader;
 use crate::disk::pager::Pager;
 use crate::disk::space::anchors::Anchors;
-use crate::disk::space::discarded::data_of;
 use crate::disk::space::head::ChunkPlace;
 use crate::disk::space::segments::Segments;
-use crate::disk::space::stretch::{self, Flaw, Stretch};
+use crate::disk::space::stretch::{self, Flaw, PagedLeaf, Stretch};
 use crate::event::{DiskFault, IoId, ReadRange};
 use crate::group::Recovered;
 use crate::log::recovery::{EndedRead, LogRead, RetriedReads, Row, Rows};
+use crate::maintenance::checkpoint::Sweep;
 use crate::map::{BlockMap, DiskRun};
 
 /// Reads of pages under way at once.
@@ -52,8 +57,10 @@ pub(crate) struct Loaded {
     pub(crate) place: Option<CheckpointPlace>,
     /// Its table, without the leaves.
     pub(crate) table: Table,
-    /// The segments in which its pages are.
-    pub(crate) pages: BTreeSet<u32>,
+    /// Its directory, and the segments that it refers to.
+    pub(crate) sweep: Sweep,
+    /// What it says of each segment, if that can be relied on.
+    pub(crate) uses: Vec<Option<SegmentUse>>,
     /// The chunks of the table, last first.
     pub(crate) chunks: Vec<ChunkPlace>,
     /// The replicas. Of the leaves of their maps as many are in memory as may be, in the order in which they were read.
@@ -77,7 +84,8 @@ impl Loaded {
             generation: 0,
             place: None,
             table: Table::default(),
-            pages: BTreeSet::new(),
+            sweep: Sweep::default(),
+            uses: Vec::new(),
             chunks: Vec::new(),
             groups: BTreeMap::new(),
             pager: Pager::new(map_bytes_max),
@@ -102,6 +110,8 @@ enum CheckpointRead {
     Chunk {
         block: u64,
     },
+    /// The chunk of this number.
+    Directory(usize),
     Pages(Stretch),
     /// One that was flawed among others.
     PageAlone(Stretch),
@@ -122,6 +132,7 @@ pub(crate) struct Loading {
     chosen: Option<Anchor>,
     /// The table's chunks, last first.
     chunks: Vec<Bytes>,
+    directory: Option<DirectoryReader>,
     loaded: Loaded,
     stretches: VecDeque<Stretch>,
     /// Pages that are to be read again, one in each.
@@ -138,6 +149,7 @@ impl Loading {
             anchors: [None, None],
             chosen: None,
             chunks: Vec::new(),
+            directory: None,
             loaded: Loaded::new(geometry, map_bytes_max),
             stretches: VecDeque::new(),
             flawed: VecDeque::new(),
@@ -190,10 +202,14 @@ impl Loading {
                 Ok(bytes) => self.chunk(block, &bytes, io_ids, out),
                 Err(words) => Err(self.unreadable(read.offset, &words)),
             },
+            CheckpointRead::Directory(number) => match result {
+                Ok(bytes) => self.entries(number, read.offset, &bytes),
+                Err(words) => Err(self.unreadable(read.offset, &words)),
+            },
             CheckpointRead::Pages(stretch) => self.pages(&stretch, &result, false),
             CheckpointRead::PageAlone(stretch) => self.pages(&stretch, &result, true),
         };
-        if let Err(reason) = taken {
+        if let Err(reason) = taken.and_then(|()| self.read_directory(io_ids, out)) {
             self.reads.clear();
             return Some(LoadOutcome::Refused(reason));
         }
@@ -261,7 +277,8 @@ impl Loading {
         self.loaded.place = chosen.checkpoint;
         if let Some(checkpoint) = chosen.checkpoint {
             self.rows.insert(Row::Checkpoint);
-            self.read_chunk(checkpoint.table.block, checkpoint.table.blocks, io_ids, out)?;
+            let (block, blocks): (u64, u32) = (checkpoint.table.block, checkpoint.table.blocks);
+            self.read_chunk(block, blocks, CheckpointRead::Chunk { block }, io_ids, out)?;
         }
         Ok(())
     }
@@ -321,6 +338,7 @@ impl Loading {
         &mut self,
         block: u64,
         blocks: u32,
+        purpose: CheckpointRead,
         io_ids: &mut impl FnMut() -> IoId,
         out: &mut Vec<LogRead>,
     ) -> Result<(), String> {
@@ -334,7 +352,6 @@ impl Loading {
         {
             return Err(self.damaged(offset, &format!("a chunk of {blocks} blocks cannot be there")));
         }
-        let purpose = CheckpointRead::Chunk { block };
         self.reads.begin(ReadRange { offset, length }, purpose, io_ids, out);
         Ok(())
     }
@@ -363,7 +380,13 @@ impl Loading {
             (0, have) if have == wanted => self.table(offset),
             (0, have) => Err(self.damaged(offset, &format!("the table has {have} chunks of {wanted}"))),
             (_, have) if have >= wanted => Err(self.damaged(offset, "the table has more chunks than the anchor says")),
-            (previous, _) => self.read_chunk(previous, info.previous_blocks, io_ids, out),
+            (block, _) => self.read_chunk(
+                block,
+                info.previous_blocks,
+                CheckpointRead::Chunk { block },
+                io_ids,
+                out,
+            ),
         }
     }
 
@@ -377,32 +400,99 @@ impl Loading {
         for group in &table.groups {
             self.loaded.groups.insert(group.group, Recovered::from_table(group));
         }
-        let leaves: Vec<LeafPlace> = std::mem::take(&mut table.leaves);
-        for leaf in &leaves {
-            let bytes = stretch::bytes_of(leaf);
-            if bytes.start < self.geometry.segments_start || bytes.end > self.geometry.end() {
-                return Err(self.damaged(bytes.start, "a page cannot be there"));
-            }
-            self.loaded.pages.extend(self.geometry.segment_of(bytes.start));
-        }
-        let bytes: usize = leaves.iter().map(|leaf| usize::from(leaf.page.bytes)).sum();
-        let is_small: bool = bytes <= QUICK_BYTES_MAX && self.loaded.pager.would_hold(bytes);
-        let is_usable = |counts: &Counts| counts.live_blocks.len() == self.geometry.segment_count as usize;
-        match table.counts.take().filter(is_usable) {
-            Some(counts) if !is_small && self.has_both_anchors() => {
+        for leaf in std::mem::take(&mut table.leaves) {
+            let put: Result<(), String> =
                 self.loaded
-                    .put_unread(&leaves, &counts)
-                    .map_err(|words| self.damaged(offset, &words))?;
-            }
-            counts => {
-                self.loaded.lacks_counts = !is_small && counts.is_none();
-                if self.loaded.lacks_counts {
-                    tracing::info!(disk = %self.disk, bytes, "the last checkpoint has no block counts, so this start reads all block maps");
-                }
-                self.stretches = stretch::plan(leaves);
+                    .put_leaf(&self.geometry, leaf.key, leaf.page.into(), self.loaded.generation);
+            put.map_err(|words| self.damaged(offset, &words))?;
+        }
+        self.directory = table.directory.take().map(DirectoryReader::new);
+        self.loaded.table = table;
+        match self.directory {
+            Some(_) => Ok(()),
+            None => self.count(),
+        }
+    }
+
+    /// Reads what is next of the directory, or ends it.
+    fn read_directory(&mut self, io_ids: &mut impl FnMut() -> IoId, out: &mut Vec<LogRead>) -> Result<(), String> {
+        while let Some((number, chunk)) = self.directory.as_mut().and_then(DirectoryReader::next_wanted) {
+            self.read_chunk(
+                chunk.block,
+                chunk.blocks,
+                CheckpointRead::Directory(number),
+                io_ids,
+                out,
+            )?;
+            self.loaded
+                .sweep
+                .note_listed(self.loaded.segments.segment_of(chunk.block), chunk.generation);
+        }
+        let Some(reader) = self.directory.take_if(|reader| reader.is_done()) else {
+            return Ok(());
+        };
+        for (group, found) in &mut self.loaded.groups {
+            reader
+                .directory
+                .since
+                .get(group)
+                .into_iter()
+                .for_each(|since| found.map.set_since(*since));
+        }
+        self.loaded.sweep.directory = Some(reader.directory);
+        self.count()
+    }
+
+    /// A chunk of the directory has come.
+    fn entries(&mut self, number: usize, offset: u64, bytes: &Bytes) -> Result<(), String> {
+        let Some(reader) = &mut self.directory else {
+            return Ok(());
+        };
+        let entries: Vec<Entry> = match reader.directory.entries(&reader.directory.chunks[number], bytes) {
+            Ok(entries) => entries,
+            Err(error) => return Err(self.not_decoded(offset, &error)),
+        };
+        let put = |key: LeafKey, stored: StoredLeaf, generation: u64| {
+            self.loaded.put_leaf(&self.geometry, key, stored, generation)
+        };
+        reader
+            .arrived(number, entries, put)
+            .map_err(|words| self.damaged(offset, &words))
+    }
+
+    /// All leaves are known, and evicted. Takes the table's counts, or plans to read the pages.
+    fn count(&mut self) -> Result<(), String> {
+        let (has_both_anchors, loaded): (bool, &mut Loaded) = (self.has_both_anchors(), &mut self.loaded);
+        loaded
+            .groups
+            .values_mut()
+            .for_each(|group| loaded.pager.weigh(&mut group.map));
+        let patch_slots_max: usize = loaded.pager.patch_slots_max();
+        loaded
+            .groups
+            .values_mut()
+            .for_each(|group| group.map.allow_patches(patch_slots_max));
+        let bytes: usize = loaded.pager.index().clean_bytes;
+        let is_small: bool = bytes <= QUICK_BYTES_MAX && loaded.pager.would_hold(bytes);
+        // The disk may have grown since.
+        let is_usable = |counts: &Counts| counts.live_blocks.len() <= self.geometry.segment_count as usize;
+        let mut counts: Option<Counts> = loaded.table.counts.take().filter(is_usable);
+        loaded.lacks_counts = !is_small && counts.is_none();
+        if let Some(counts) = counts.as_mut().filter(|_| has_both_anchors) {
+            loaded.uses = std::mem::take(&mut counts.uses);
+            if !is_small {
+                let offset: u64 = loaded.place.map_or(0, |place| place.table.block * BLOCK_BYTES);
+                return loaded.put_counts(counts).map_err(|words| self.damaged(offset, &words));
             }
         }
-        self.loaded.table = table;
+        if loaded.lacks_counts {
+            tracing::info!(disk = %self.disk, bytes, "the last checkpoint has no block counts, so this start reads all block maps");
+        }
+        let leaves = loaded
+            .groups
+            .iter()
+            .flat_map(|(group, found)| PagedLeaf::all_of(*group, &found.map));
+        self.stretches = stretch::plan(leaves.collect());
         Ok(())
     }
 
@@ -449,7 +539,7 @@ impl Loading {
                     continue;
                 }
                 _ if !is_alone => {
-                    self.flawed.extend(stretch::plan(vec![*leaf]));
+                    self.flawed.extend(stretch::plan(vec![leaf.clone()]));
                     continue;
                 }
                 Ok(Err(Flaw::Format(error))) if error.is_newer() => return Err(self.not_decoded(offset, &error)),
@@ -466,23 +556,40 @@ impl Loading {
 }
 
 impl Loaded {
-    /// Counts what a page names, and keeps the leaf in memory if there is room.
-    fn put(&mut self, page: &LeafPage, leaf: &LeafPlace) -> Result<(), String> {
-        let map: &mut BlockMap = map_of(&mut self.groups, leaf.key.group)?;
-        map.put_page(page, leaf.page)?;
-        if !self.pager.is_full() && map.load(page) {
-            self.pager.queue(leaf.key);
+    /// Takes a leaf that the checkpoint `generation` has listed, unless a later one has.
+    fn put_leaf(
+        &mut self,
+        geometry: &Geometry,
+        key: LeafKey,
+        stored: StoredLeaf,
+        generation: u64,
+    ) -> Result<(), String> {
+        let page: PagePlace = stored.page;
+        let bytes: std::ops::Range<u64> = stretch::bytes_of(&page);
+        let segment: Option<u32> = geometry.segment_of(bytes.start).filter(|_| bytes.end <= geometry.end());
+        let segment: u32 = segment.ok_or_else(|| format!("a page cannot be at byte {}", bytes.start))?;
+        if map_of(&mut self.groups, key.group)?.put_evicted(key, stored)? {
+            self.sweep.note_listed(segment, generation);
+            self.sweep.note_pages(segment, page.bytes.into());
         }
-        self.pager.weigh(map);
-        data_of(page).for_each(|run| self.segments.born(run));
         Ok(())
     }
 
-    /// Takes all leaves as evicted, and the table's counts in place of their pages'.
-    fn put_unread(&mut self, leaves: &[LeafPlace], counts: &Counts) -> Result<(), String> {
-        for leaf in leaves {
-            map_of(&mut self.groups, leaf.key.group)?.put_evicted(leaf.key, leaf.page)?;
+    /// Counts what a leaf names, and keeps it in memory if there is room.
+    fn put(&mut self, page: &LeafPage, leaf: &PagedLeaf) -> Result<(), String> {
+        let map: &mut BlockMap = map_of(&mut self.groups, leaf.key.group)?;
+        map.count_runs(leaf.key, &leaf.patch.runs(page))?;
+        leaf.counted(page).for_each(|run| self.segments.born(run));
+        if !self.pager.is_full() && map.load(page) {
+            self.pager.queue(leaf.key);
         }
+        map.take_garbage().into_iter().for_each(|run| self.segments.gone(run));
+        self.pager.weigh(map);
+        Ok(())
+    }
+
+    /// Takes the table's counts in place of the pages'.
+    fn put_counts(&mut self, counts: &Counts) -> Result<(), String> {
         for count in &counts.slots {
             map_of(&mut self.groups, count.group)?.put_count(count.owner, count.interval, count.slots)?;
         }
@@ -490,9 +597,6 @@ impl Loaded {
             self.segments
                 .born(DiskRun::new(self.segments.blocks_of(segment).start, (*live).into()));
         }
-        self.groups
-            .values_mut()
-            .for_each(|group| self.pager.weigh(&mut group.map));
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Recovery of a core at startup: loads the last checkpoint, then replays the log from that checkpoint's beginning.
 
 mod checkpoint;
+mod directory;
 mod lost;
 mod replay;
 
@@ -9,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
+use cairn_format::counts::SegmentUse;
 use cairn_format::segment::HeadKind;
 
 use self::checkpoint::{Loaded, Loading};
@@ -28,7 +30,7 @@ use crate::disk::space::discarded::DiscardedMaps;
 use crate::disk::space::head::ChunkPlace;
 use crate::disk::space::segments::{Role, Segments};
 use crate::disk::{IoNumbers, MapFootprint, Shared};
-use crate::maintenance::checkpoint::Checkpoints;
+use crate::maintenance::checkpoint::{Checkpoints, Sweep};
 use crate::time::Timestamp;
 
 /// The log is being read.
@@ -38,8 +40,9 @@ struct Reading {
     generation: u64,
     lacks_counts: bool,
     chunks: Vec<ChunkPlace>,
-    /// The segments in which its pages are.
-    pages: BTreeSet<u32>,
+    sweep: Sweep,
+    /// What it says of the segments whose headers are not read.
+    uses: Vec<Option<SegmentUse>>,
     replay: Replay,
     /// Leaves that the replay waits for.
     leaves: BTreeMap<IoId, PageRead>,
@@ -152,11 +155,11 @@ impl Recovering {
         }
         let segment_of = |block: u64| config.geometry.segment_of(block * BLOCK_BYTES);
         let chunks = reading.chunks;
-        let mut index = reading.pages;
-        index.extend(chunks.iter().filter_map(|chunk| segment_of(chunk.block)));
-        assign_roles(segments, &mut tail, &recovery, &index, &lost.held());
+        let of_table: BTreeSet<u32> = chunks.iter().filter_map(|chunk| segment_of(chunk.block)).collect();
+        let is_index = |segment: u32| of_table.contains(&segment) || reading.sweep.uses(segment);
+        assign_roles(segments, &mut tail, (&recovery, &reading.uses), is_index, &lost.held());
         let last = chunks.first().copied();
-        let mut checkpoints = Checkpoints::new(reading.generation, reading.lacks_counts);
+        let mut checkpoints = Checkpoints::new(reading.generation, reading.sweep, reading.lacks_counts);
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
         {
@@ -198,12 +201,17 @@ impl Reading {
         };
         let mut start = LogStart::default();
         let mut replay = Replay::new(seeded, footprint);
+        let mut uses: Vec<Option<SegmentUse>> = loaded.uses;
         if let Some(place) = loaded.place {
             let ranges = loaded.table.free.iter();
             let free = ranges.flat_map(|(first, count)| *first..first.saturating_add(*count));
             start.begins = Some(place.begins);
             start.durable_upto = loaded.table.durable_upto();
             start.free = Some(free.filter(|segment| *segment < geometry.segment_count).collect());
+            for segment in start.free.iter().flatten() {
+                uses.get_mut(*segment as usize).map(Option::take);
+            }
+            start.skipped = uses.iter().map(Option::is_some).collect();
             let dropped = loaded.table.dropped.iter().copied().collect();
             let (begins, next_sequence) = (place.begins.sequence, loaded.table.next_sequence);
             replay = replay.behind(begins, next_sequence, loaded.groups, dropped);
@@ -217,7 +225,8 @@ impl Reading {
             generation: loaded.generation,
             lacks_counts: loaded.lacks_counts,
             chunks: loaded.chunks,
-            pages: loaded.pages,
+            sweep: loaded.sweep,
+            uses,
             replay,
             leaves: BTreeMap::new(),
             waiting: VecDeque::new(),
@@ -296,20 +305,25 @@ fn log_from(config: &CoreConfig, seeded: Seeded, tail: LogTail) -> LogWriter {
 fn assign_roles(
     segments: &mut Segments,
     tail: &mut LogTail,
-    recovery: &Recovery,
-    index: &BTreeSet<u32>,
+    (recovery, uses): (&Recovery, &[Option<SegmentUse>]),
+    is_index: impl Fn(u32) -> bool,
     held: &BTreeSet<u32>,
 ) {
     let headers = recovery.headers();
     let of_log: BTreeSet<u32> = tail.window.iter().map(|begins| begins.segment).collect();
     for segment in 0..segments.count() {
-        let header = headers.get(&segment);
-        let (epoch, sequence) = header.map_or((0, 0), |header| (header.epoch, header.first_sequence));
+        let read: Option<SegmentUse> = headers.get(&segment).map(|header| SegmentUse {
+            head: header.head,
+            epoch: header.epoch,
+            sequence: header.first_sequence,
+        });
+        let header: Option<SegmentUse> = read.or_else(|| *uses.get(segment as usize)?);
+        let (epoch, sequence) = header.map_or((0, 0), |header| (header.epoch, header.sequence));
         let is_alive = segments.live_in(segment) > 0 || held.contains(&segment);
         let head = header.map_or(HeadKind::Hot, |header| header.head);
         let role = if of_log.contains(&segment) {
             Role::Log
-        } else if index.contains(&segment) {
+        } else if is_index(segment) {
             Role::Index
         } else if tail.free.has(segment) && !is_alive {
             continue;

@@ -196,7 +196,11 @@ impl Replay {
     /// A leaf has come from the disk.
     pub(crate) fn page_read(&mut self, page: PageRead, result: Result<Bytes, DiskFault>) -> Arrival {
         match self.groups.get_mut(&page.group()) {
-            Some(found) => self.footprint.pager.arrived(&mut found.map, page, result),
+            Some(found) => {
+                let arrival: Arrival = self.footprint.pager.arrived(&mut found.map, page, result);
+                self.footprint.account(&mut found.map);
+                arrival
+            }
             None => Arrival::Done,
         }
     }

@@ -7,6 +7,7 @@
 )]
 
 mod checkpoint;
+mod directory;
 mod disk;
 mod peer;
 mod strategies;

@@ -240,7 +240,12 @@ pub(crate) fn anchor() -> impl Strategy<Value = Anchor> {
 }
 
 pub(crate) fn chunk() -> impl Strategy<Value = (ChunkInfo, Vec<u8>)> {
-    let kind = prop_oneof![Just(ChunkKind::Pages), Just(ChunkKind::Table), Just(ChunkKind::Moved)];
+    let kind = prop_oneof![
+        Just(ChunkKind::Pages),
+        Just(ChunkKind::Table),
+        Just(ChunkKind::Moved),
+        Just(ChunkKind::Directory)
+    ];
     let info = (disk(), kind, any::<[u64; 4]>(), any::<u32>()).prop_map(
         |(disk, kind, [block, epoch, generation, previous_block], previous_blocks)| ChunkInfo {
             disk,
@@ -395,7 +400,11 @@ fn counts() -> impl Strategy<Value = Counts> {
                 slots,
             }
         });
-    (vec(any::<u32>(), 0..6), vec(slot, 0..4)).prop_map(|(live_blocks, slots)| Counts { live_blocks, slots })
+    (vec(any::<u32>(), 0..6), vec(slot, 0..4)).prop_map(|(live_blocks, slots)| Counts {
+        live_blocks,
+        slots,
+        uses: Vec::new(),
+    })
 }
 
 pub(crate) fn table() -> impl Strategy<Value = Table> {
@@ -423,6 +432,7 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
             groups,
             dropped,
             leaves,
+            directory: None,
             free,
             next_sequence,
             vouches: next_sequence % 2 == 0,

@@ -6,7 +6,7 @@
 //! - No overwrite fails, and none waits for longer than [`volume::ANSWERED_WITHIN`] while its volume has a quorum.
 //! - No checkpoint lacks a segment, and no disk exceeds its capacity.
 //! - Every replica catches up under load, unless the ledger of its disk shows that the volume does not fit.
-//! - Every block reads back as it was last written, after a power failure of all nodes.
+//! - Every block reads back as it was last written, after a power failure of all nodes, and an export has the same.
 //!
 //! Damaged disks and networks are left to [`crate::run`].
 
@@ -59,6 +59,7 @@ pub fn run(seed: u64, is_printing: bool) -> Result<Counts, Violation> {
         for volume in &mut world.volumes {
             volume.verify(&mut world.cluster);
         }
+        (0..NODES).for_each(|node| _ = world.cluster.check_exports(node));
         let Cluster { space, now, .. } = world.cluster;
         let totals: [(&str, u64); 3] = [
             ("checkpoints", space.checkpoints),
@@ -91,7 +92,7 @@ impl World {
         };
         setup.limits.scrub.bytes_per_s = 0;
         setup.limits.log_kept_max = choose(&mut rng, &[100, 65_536]);
-        setup.limits.map_bytes_max = choose(&mut rng, &[0, 0, setup.disk_bytes / 1024]);
+        setup.limits.map_bytes_max = choose(&mut rng, &[0, setup.disk_bytes / 4096, setup.disk_bytes / 1024]);
         let mut cluster: Cluster = Cluster::new(setup);
         cluster.trace.is_printing = is_printing;
         cluster.await_recovery();

@@ -14,9 +14,11 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::anchor::{ANCHOR_BYTES, ANCHOR_OFFSETS, Anchor};
 use cairn_format::chunk;
 use cairn_format::counts::{Counts, SlotCount};
-use cairn_format::page::{LeafPage, PageSlots};
+use cairn_format::directory::DirectoryChunk;
+use cairn_format::listing::StoredLeaf;
+use cairn_format::page::{LEAF_SLOTS, LeafKey, LeafPage, PageSlots};
 use cairn_format::superblock::Geometry;
-use cairn_format::table::{LeafPlace, Table, TableSnapshot};
+use cairn_format::table::{Table, TableSnapshot};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
@@ -54,6 +56,11 @@ impl AddAssign for SpaceCounts {
 }
 
 impl Cluster {
+    /// The table of a node's last durable checkpoint, if it has one that can be read.
+    pub fn last_table(&self, number: usize) -> Option<Table> {
+        last_table(&self.nodes[number].disk)
+    }
+
     /// A node writes the first bytes of a segment.
     pub(super) fn check_begun(&mut self, number: usize, segment: u32) {
         let node = &self.nodes[number];
@@ -78,7 +85,10 @@ impl Cluster {
             && let Some(table) = last_table(disk).filter(|table| table.counts.is_some())
         {
             assert_eq!(
-                table.counts,
+                table.counts.clone().map(|counts| Counts {
+                    uses: Vec::new(),
+                    ..counts
+                }),
                 recount(disk, &self.nodes[number].config.geometry, &table),
                 "[checkpoint] node {number} stores other counts than its pages have"
             );
@@ -90,7 +100,12 @@ impl Cluster {
 fn recount(disk: &SimDisk, geometry: &Geometry, table: &Table) -> Option<Counts> {
     let mut live_blocks: Vec<u32> = vec![0; geometry.segment_count as usize];
     let mut slots: BTreeMap<(GroupId, u64, u64), u64> = BTreeMap::new();
-    for LeafPlace { key, page } in &table.leaves {
+    let read = |chunk: &DirectoryChunk| disk.read(chunk.block * BLOCK_BYTES, chunk.blocks * BLOCK_SIZE).ok();
+    let leaves: BTreeMap<LeafKey, StoredLeaf> = match &table.directory {
+        Some(directory) => directory.leaves(|_| true, read)?,
+        None => table.leaves.iter().map(|leaf| (leaf.key, leaf.page.into())).collect(),
+    };
+    for (key, StoredLeaf { page, patch, summary }) in &leaves {
         let snapshots: &[TableSnapshot] = &table.groups.iter().find(|group| group.group == key.group)?.snapshots;
         let bytes: Bytes = disk
             .read(
@@ -101,8 +116,17 @@ fn recount(disk: &SimDisk, geometry: &Geometry, table: &Table) -> Option<Counts>
         let found: LeafPage = LeafPage::decode(&bytes[page.at.into()..][..page.bytes.into()])
             .ok()
             .filter(|found| found.key == *key)?;
-        for run in found.runs() {
+        for block in patch.displaced(&found) {
+            live_blocks[geometry.segment_of(block * BLOCK_BYTES)? as usize] += 1;
+        }
+        let mut data_slots: usize = 0;
+        for run in patch.runs(&found) {
+            assert!(
+                run.birth <= summary.birth_max(),
+                "[checkpoint] {key:?} is younger than its summary says"
+            );
             if let PageSlots::Data { block, crcs } = run.slots {
+                data_slots += crcs.len();
                 let interval: u64 = snapshots
                     .iter()
                     .map(|snapshot| snapshot.at)
@@ -112,6 +136,10 @@ fn recount(disk: &SimDisk, geometry: &Geometry, table: &Table) -> Option<Counts>
                 live_blocks[geometry.segment_of(block * BLOCK_BYTES)? as usize] += u32::try_from(crcs.len()).ok()?;
             }
         }
+        assert!(
+            !summary.is_full() || data_slots == usize::from(LEAF_SLOTS),
+            "[checkpoint] {key:?} is not full"
+        );
     }
     let slots: Vec<SlotCount> = slots
         .into_iter()
@@ -122,7 +150,11 @@ fn recount(disk: &SimDisk, geometry: &Geometry, table: &Table) -> Option<Counts>
             slots,
         })
         .collect();
-    Some(Counts { live_blocks, slots })
+    Some(Counts {
+        live_blocks,
+        slots,
+        uses: Vec::new(),
+    })
 }
 
 /// The table of the last checkpoint that is durable; none if there is none, or if it cannot be read.

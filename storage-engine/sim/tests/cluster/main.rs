@@ -29,6 +29,7 @@ mod full_disk;
 mod grow;
 mod guards;
 mod hung;
+mod incremental;
 mod io;
 mod lease;
 mod ledger;

@@ -9,15 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
-use cairn_format::page::{LeafPage, PageSlots};
-use cairn_format::table::LeafPlace;
 
 use super::segments::Segments;
-use super::stretch::{self, Stretch};
+use super::stretch::{self, PagedLeaf, Stretch};
 use crate::disk::pager::Pager;
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::DiskFault;
-use crate::map::{BlockMap, DiskRun};
+use crate::map::BlockMap;
 
 /// Reads of pages under way at once.
 const READS_MAX: usize = 4;
@@ -39,11 +37,7 @@ impl DiscardedMaps {
     pub(crate) fn discard(&mut self, segments: &mut Segments, pager: &mut Pager, group: GroupId, map: &mut BlockMap) {
         let garbage = map.take_garbage().into_iter();
         garbage.chain(map.data()).for_each(|run| segments.gone(run));
-        let leaves = map.evicted_pages().map(|(leaf, page)| LeafPlace {
-            key: leaf.page_key(group),
-            page,
-        });
-        let stretches = stretch::plan(leaves.collect());
+        let stretches = stretch::plan(PagedLeaf::all_of(group, map).collect());
         for leaf in stretches.iter().flat_map(|stretch| &stretch.leaves) {
             *self.pages.entry(segments.segment_of(leaf.page.block)).or_default() += 1;
         }
@@ -98,7 +92,7 @@ impl Shared {
         let mut lost: usize = 0;
         for leaf in leaves {
             match stretch.page(&leaf, &bytes) {
-                Ok(page) => data_of(&page).for_each(|run| self.segments.gone(run)),
+                Ok(page) => leaf.counted(&page).for_each(|run| self.segments.gone(run)),
                 Err(_) if tried + 1 < READ_TRIES => {
                     stretch.leaves.push(leaf);
                     continue;
@@ -117,12 +111,4 @@ impl Shared {
         // One with counts spares the next start the recount. If pages are lost, one without makes it recount.
         self.wants_checkpoint |= self.discarded.is_empty();
     }
-}
-
-/// All data that a page names.
-pub(crate) fn data_of(page: &LeafPage) -> impl Iterator<Item = DiskRun> {
-    page.runs().filter_map(|run| match run.slots {
-        PageSlots::Data { block, crcs } => Some(DiskRun::new(block, crcs.len() as u64)),
-        PageSlots::Zero(_) | PageSlots::Trimmed(_) => None,
-    })
 }

@@ -150,9 +150,14 @@ impl Shared {
         self.ledger.waiters.first_blocks() > self.log.free_blocks().saturating_sub(self.ledger.margin_blocks)
     }
 
+    /// The blocks that something refers to. The segments count displaced ones too (`map::patch`).
+    pub(crate) const fn live_blocks(&self) -> u64 {
+        self.segments.live_blocks() - self.pager.index().displaced_blocks as u64
+    }
+
     /// What counts against the disk's capacity.
     const fn held_blocks(&self) -> u64 {
-        self.segments.live_blocks() + self.ledger.transfer_blocks + self.charged_blocks()
+        self.live_blocks() + self.ledger.transfer_blocks + self.charged_blocks()
     }
 
     /// The maps' part of that.

@@ -10,4 +10,5 @@ pub(crate) mod segments;
 pub(crate) mod status;
 pub(crate) mod stretch;
 pub(crate) mod waiters;
+mod window;
 pub(crate) mod writers;

@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairn_api::units::BLOCK_BYTES;
+use cairn_format::counts::SegmentUse;
+use cairn_format::segment::HeadKind;
 use cairn_format::superblock::Geometry;
 
 use crate::event::IoId;
@@ -96,6 +98,24 @@ impl Segments {
 
     pub(crate) fn live_by_segment(&self) -> Vec<u32> {
         self.segments.iter().map(|known| known.live_blocks).collect()
+    }
+
+    /// What a start would learn from the headers of the segments that are neither free nor in the log.
+    pub(crate) fn uses(&self) -> Vec<Option<SegmentUse>> {
+        let of = |known: &Segment| {
+            let head: HeadKind = match known.role {
+                Role::Data => HeadKind::Hot,
+                Role::Cold => HeadKind::Cold,
+                Role::Index => HeadKind::Index,
+                Role::Free | Role::Log | Role::Dead(_) => return None,
+            };
+            Some(SegmentUse {
+                head,
+                epoch: known.epoch,
+                sequence: known.filled,
+            })
+        };
+        self.segments.iter().map(of).collect()
     }
 
     /// Live blocks on the whole disk.

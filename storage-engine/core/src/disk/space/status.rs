@@ -40,7 +40,7 @@ impl Shared {
             segment_bytes: geometry.segment_size,
             segments: geometry.segment_count,
             reserve: u32::try_from(self.ledger.reserve()).unwrap_or(u32::MAX),
-            live_blocks: self.segments.live_blocks(),
+            live_blocks: self.live_blocks(),
             charged_blocks: self.charged_blocks(),
             transfer_blocks: self.ledger.transfer_blocks,
             capacity_blocks: capacity_blocks(geometry),

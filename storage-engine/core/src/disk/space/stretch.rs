@@ -4,22 +4,54 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::error::FormatError;
-use cairn_format::page::LeafPage;
-use cairn_format::table::LeafPlace;
+use cairn_format::page::{LeafKey, LeafPage, PageSlots};
+use cairn_format::patch::Patch;
+use cairn_format::table::PagePlace;
+
+use crate::map::{BlockMap, DiskRun};
 
 /// Pages that lie so close together are read with one read.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 /// The longest read of pages.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
+/// An evicted leaf, apart from its map.
+#[derive(Clone, Debug)]
+pub(crate) struct PagedLeaf {
+    pub(crate) key: LeafKey,
+    pub(crate) page: PagePlace,
+    pub(crate) patch: Patch,
+}
+
+impl PagedLeaf {
+    /// All of a group's map.
+    pub(crate) fn all_of(group: GroupId, map: &BlockMap) -> impl Iterator<Item = Self> {
+        map.evicted_leaves().map(move |(leaf, stored)| Self {
+            key: leaf.page_key(group),
+            page: stored.page,
+            patch: stored.patch.clone(),
+        })
+    }
+
+    /// All blocks that count as live because of it, the displaced ones too. `page` is its page.
+    pub(crate) fn counted<'a>(&'a self, page: &'a LeafPage) -> impl Iterator<Item = DiskRun> {
+        let named = self.patch.runs(page).into_iter().filter_map(|run| match run.slots {
+            PageSlots::Data { block, crcs } => Some(DiskRun::new(block, crcs.len() as u64)),
+            PageSlots::Zero(_) | PageSlots::Trimmed(_) => None,
+        });
+        named.chain(self.patch.displaced(page).map(|block| DiskRun::new(block, 1)))
+    }
+}
+
 /// Leaves whose pages are read at once.
 #[derive(Debug)]
 pub(crate) struct Stretch {
     pub(crate) offset: u64,
     pub(crate) length: u32,
-    pub(crate) leaves: Vec<LeafPlace>,
+    pub(crate) leaves: Vec<PagedLeaf>,
 }
 
 /// Why a page is not what it should be.
@@ -31,19 +63,19 @@ pub(crate) enum Flaw {
 }
 
 /// The bytes of the disk that a page takes, up to the end of its last block.
-pub(crate) fn bytes_of(leaf: &LeafPlace) -> Range<u64> {
-    let start = leaf.page.block * BLOCK_BYTES;
-    let end = start + u64::from(leaf.page.at) + u64::from(leaf.page.bytes);
+pub(crate) fn bytes_of(page: &PagePlace) -> Range<u64> {
+    let start = page.block * BLOCK_BYTES;
+    let end = start + u64::from(page.at) + u64::from(page.bytes);
     start..end.next_multiple_of(BLOCK_BYTES)
 }
 
 /// The reads for these pages.
 #[allow(clippy::cast_possible_truncation, reason = "bounded by READ_BYTES_MAX")]
-pub(crate) fn plan(mut leaves: Vec<LeafPlace>) -> VecDeque<Stretch> {
+pub(crate) fn plan(mut leaves: Vec<PagedLeaf>) -> VecDeque<Stretch> {
     leaves.sort_unstable_by_key(|leaf| (leaf.page.block, leaf.page.at));
     let mut stretches: VecDeque<Stretch> = VecDeque::new();
     for leaf in leaves {
-        let Range { start, end } = bytes_of(&leaf);
+        let Range { start, end } = bytes_of(&leaf.page);
         match stretches.back_mut() {
             Some(last)
                 if start <= last.offset + u64::from(last.length) + GAP_BYTES_MAX
@@ -65,7 +97,7 @@ pub(crate) fn plan(mut leaves: Vec<LeafPlace>) -> VecDeque<Stretch> {
 impl Stretch {
     /// The page of one of the leaves, out of what was read.
     #[allow(clippy::cast_possible_truncation, reason = "places within a read of 1 MiB")]
-    pub(crate) fn page(&self, leaf: &LeafPlace, bytes: &Bytes) -> Result<LeafPage, Flaw> {
+    pub(crate) fn page(&self, leaf: &PagedLeaf, bytes: &Bytes) -> Result<LeafPage, Flaw> {
         let offset = leaf.page.block * BLOCK_BYTES + u64::from(leaf.page.at);
         let start = (offset - self.offset) as usize;
         let piece = bytes

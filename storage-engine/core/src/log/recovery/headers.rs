@@ -13,7 +13,7 @@ use crate::log::FreeSegments;
 /// Bytes to read of each segment.
 pub(super) const READ_BYTES: u32 = BLOCK_SIZE;
 /// Headers read at once: enough for any disk's queue, little enough for its memory.
-const IN_FLIGHT_MAX: u32 = 32;
+const IN_FLIGHT_MAX: usize = 32;
 
 /// A segment whose header cannot be read.
 pub(super) struct UnreadableHeader {
@@ -35,8 +35,10 @@ pub(super) struct Headers {
     count: u32,
     /// Those that were free at the last checkpoint; `None` where there was none, and all were.
     free: Option<BTreeSet<u32>>,
-    asked: u32,
-    answered: u32,
+    /// The segments whose headers are read, and how many of them were asked for and have come.
+    wanted: Vec<u32>,
+    asked: usize,
+    answered: usize,
     valid: BTreeMap<u32, SegmentHeader>,
     /// The first that cannot be read.
     unreadable: Option<UnreadableHeader>,
@@ -47,10 +49,13 @@ pub(super) struct Headers {
 }
 
 impl Headers {
-    pub(super) const fn new(count: u32, free: Option<BTreeSet<u32>>) -> Self {
+    pub(super) fn new(count: u32, free: Option<BTreeSet<u32>>, skipped: &[bool]) -> Self {
         Self {
             count,
             free,
+            wanted: (0..count)
+                .filter(|segment| skipped.get(*segment as usize) != Some(&true))
+                .collect(),
             asked: 0,
             answered: 0,
             valid: BTreeMap::new(),
@@ -61,16 +66,16 @@ impl Headers {
     }
 
     /// The next segment whose header to read now.
-    pub(super) const fn next_wanted(&mut self) -> Option<u32> {
-        if self.asked == self.count || self.asked - self.answered == IN_FLIGHT_MAX {
+    pub(super) fn next_wanted(&mut self) -> Option<u32> {
+        if self.asked == self.wanted.len() || self.asked - self.answered == IN_FLIGHT_MAX {
             return None;
         }
         self.asked += 1;
-        Some(self.asked - 1)
+        Some(self.wanted[self.asked - 1])
     }
 
     pub(super) const fn is_complete(&self) -> bool {
-        self.answered == self.count
+        self.answered == self.wanted.len()
     }
 
     /// Takes what was read of a segment's header. What is no header of this disk's segment is no error: it may be of

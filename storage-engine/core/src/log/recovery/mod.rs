@@ -9,7 +9,8 @@
 //! for is missing, the disk has lost it.
 //!
 //! # The scan
-//! All segment headers are read first. Frames are then read in sequence order. Each is expected where its predecessor ends, or in the
+//! The segment headers are read first: all, or those that the checkpoint does not rule out ([`LogStart::skipped`]).
+//! Frames are then read in sequence order. Each is expected where its predecessor ends, or in the
 //! segment whose header continues the log at that sequence and chain value. Payload is skipped if a later frame vouches for it, and is
 //! verified in the last frames, for which none does. The scan ends at the first frame `n` that is missing or invalid.
 //!
@@ -75,6 +76,7 @@ use self::evidence::Evidence;
 use self::headers::Headers;
 pub(crate) use self::retries::{EndedRead, RetriedReads};
 use self::tail::TailCheck;
+pub(crate) use self::walk::LONG_FRAME_BYTES;
 use self::walk::Walk;
 use super::{LogTail, Placed};
 use crate::event::{DiskFault, GroupSpec, IoId, ReadRange};
@@ -178,6 +180,8 @@ pub struct LogStart {
     pub free: Option<BTreeSet<u32>>,
     /// That checkpoint vouches for all frames up to this sequence; 0 for none.
     pub durable_upto: u64,
+    /// Segments that the log cannot be in, so that their headers are not read, by number. It may be shorter than the disk.
+    pub skipped: Vec<bool>,
 }
 
 /// Takes the records in the order in which they were pushed.
@@ -312,7 +316,7 @@ struct Context<'a> {
 impl Recovery {
     /// Recovery of the log of `disk`.
     pub fn new(disk: DiskId, geometry: Geometry, start: LogStart) -> Self {
-        let headers = Headers::new(geometry.segment_count, start.free.clone());
+        let headers = Headers::new(geometry.segment_count, start.free.clone(), &start.skipped);
         Self {
             disk,
             geometry,

@@ -15,7 +15,7 @@ use crate::event::ReadRange;
 use crate::log::OpenSegment;
 
 /// Frames at least so long are not worth reading through: only their headers are.
-const LONG_FRAME_BYTES: u64 = 256 << 10;
+pub(crate) const LONG_FRAME_BYTES: u64 = 256 << 10;
 
 /// What is wrong at the place where the log ends.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,6 @@
 //! The block counts that a checkpoint stores, so that a start need not read its pages.
 //!
-//! They must be exactly the sums over the pages of T. Too low a count would free a segment with live blocks, and too high a one would
+//! They must be exactly the sums over the leaves of T, with their displaced blocks. Too low a count would free a segment with live blocks, and too high a one would
 //! never be corrected. So a checkpoint has none while a discarded map's blocks are still counted, and the next start then recounts.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::group::Group;
 /// A volume's slot counts can grow with the square of its snapshots. More than this would make the turn of T too long.
 const SLOT_COUNTS_MAX: usize = 1 << 16;
 
-pub(super) fn at_present(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Option<Counts> {
+pub(super) fn at_present(shared: &Shared, groups: &BTreeMap<GroupId, Group>, with_uses: bool) -> Option<Counts> {
     let all = groups
         .iter()
         .flat_map(|(number, group)| group.map().slot_counts(*number));
@@ -23,12 +23,16 @@ pub(super) fn at_present(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> 
         return None;
     }
     let mut live_blocks: Vec<u32> = shared.segments.live_by_segment();
-    let mut in_maps: u64 = shared.segments.live_blocks();
+    let mut in_maps: u64 = shared.live_blocks();
     for run in groups.values().flat_map(Group::counted_payloads) {
         let live: &mut u32 = &mut live_blocks[shared.segments.segment_of(run.block) as usize];
         *live = live.checked_sub(run.count.try_into().ok()?)?;
         in_maps -= run.count;
     }
     // The maps and the segments count independently, and no segment ever counts too few.
-    (slots.iter().map(|count| count.slots).sum::<u64>() == in_maps).then_some(Counts { live_blocks, slots })
+    (slots.iter().map(|count| count.slots).sum::<u64>() == in_maps).then(|| Counts {
+        live_blocks,
+        slots,
+        uses: if with_uses { shared.segments.uses() } else { Vec::new() },
+    })
 }

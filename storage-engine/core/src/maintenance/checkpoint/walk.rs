@@ -1,8 +1,11 @@
 //! Walks over the maps of a checkpoint in bounded steps.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use cairn_api::ids::GroupId;
+use cairn_format::listing::StoredLeaf;
+use cairn_format::page::LeafKey;
 use cairn_format::table::TableGroup;
 
 use crate::disk::space::retired::RetiredMaps;
@@ -45,6 +48,42 @@ impl Cursor {
         group: 0,
         leaf: LeafId::FIRST,
     };
+
+    /// At this key, or the first after it.
+    pub(super) fn at(groups: &[TableGroup], key: LeafKey) -> Self {
+        match groups.binary_search_by_key(&key.group, |own| own.group) {
+            Ok(group) => Self {
+                group,
+                leaf: LeafId::of_page(key),
+            },
+            Err(group) => Self { group, ..Self::START },
+        }
+    }
+
+    /// `None` at the end.
+    pub(super) fn key(&self, groups: &[TableGroup]) -> Option<LeafKey> {
+        Some(self.leaf.page_key(groups.get(self.group)?.group))
+    }
+
+    /// Visits the leaves of T that are on the disk, up to `until`. Each takes one of `budget`. Returns whether that was enough.
+    pub(super) fn visit(
+        &mut self,
+        (groups, mut maps): (&[TableGroup], FrozenMaps<'_>),
+        until: Option<LeafKey>,
+        budget: &mut usize,
+        mut visit: impl FnMut(&BlockMap, LeafKey, &StoredLeaf),
+    ) -> bool {
+        let before: usize = groups.partition_point(|own| until.is_none_or(|until| own.group <= until.group));
+        self.advance(&groups[..before], |group, from| {
+            let end: Option<LeafId> = until.filter(|until| until.group == group).map(LeafId::of_page);
+            let until: (Bound<LeafId>, Bound<LeafId>) =
+                (Bound::Unbounded, end.map_or(Bound::Unbounded, Bound::Excluded));
+            let map: &BlockMap = maps.get(group);
+            map.visit_frozen((from, until), budget, |leaf, stored| {
+                visit(map, leaf.page_key(group), stored)
+            })
+        })
+    }
 
     /// Calls `step` for one map after the other, until it returns a leaf to continue at. Returns whether all maps are done.
     pub(super) fn advance(

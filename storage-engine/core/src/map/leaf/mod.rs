@@ -6,6 +6,7 @@ mod pieces;
 
 use std::ops::Range;
 
+use cairn_format::listing::Summary;
 use cairn_format::page::page_bytes;
 
 use self::dense::Dense;
@@ -178,6 +179,10 @@ impl Leaf {
             Slots::Extents(leaf) => leaf.birth_max(),
             Slots::Dense(leaf) => leaf.birth_max(),
         }
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        Summary::new(self.birth_max(), self.data_slots() == SLOTS)
     }
 
     /// An upper bound on the length of its page.

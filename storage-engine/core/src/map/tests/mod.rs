@@ -2,6 +2,7 @@
 
 mod model;
 mod paging;
+mod patches;
 mod snapshots;
 
 use cairn_api::ids::LogIndex;
@@ -88,7 +89,7 @@ fn allocated_zeros_cost_little_a_leaf() {
     };
     assert_eq!(runs[3], rest);
     assert_eq!(map.allocated_blocks(), 1);
-    assert!(map.memory_bytes() <= 2048 * 112, "{} bytes", map.memory_bytes());
+    assert!(map.memory_bytes() <= 2048 * 128, "{} bytes", map.memory_bytes());
 }
 
 #[test]

@@ -104,6 +104,8 @@ pub(super) struct Pair {
     /// Up to where the base was filled, and whether there is one still.
     filled: u64,
     pub(super) pages: Pages,
+    /// The blocks that the map was given, and has not reported as garbage.
+    pub(super) live: BTreeSet<u64>,
 }
 
 fn place(at: u64) -> usize {
@@ -128,6 +130,7 @@ impl Pair {
             next_block: 7,
             filled: if has_base { WINDOW } else { BASE_BLOCKS },
             pages: Pages::default(),
+            live: BTreeSet::new(),
         }
     }
 
@@ -187,7 +190,8 @@ impl Pair {
             .map(|i| u32::try_from(first.0 + i).unwrap().wrapping_mul(0x9E37_79B1))
             .collect();
         self.next_block += blocks + 1;
-        self.prepare(Touching::Head, WINDOW + at, blocks);
+        self.prepare(Touching::Write, WINDOW + at, blocks);
+        self.live.extend(first.0..first.0 + blocks);
         self.map.write(Lba(WINDOW + at), first, &crcs, index);
         self.twin.write(Lba(WINDOW + at), first.advance(1 << 40), &crcs, index);
         for (i, crc) in (0..).zip(crcs) {
@@ -229,6 +233,7 @@ impl Pair {
         self.evict();
         self.prepare(Touching::All, self.filled + skip, blocks);
         assert_eq!(self.map.fill_from_base(from, skip, first, &crcs), is_due);
+        self.live.extend((first.0..first.0 + blocks).filter(|_| is_due));
         let far = first.advance(1 << 40);
         assert_eq!(self.twin.fill_from_base(from, skip, far, &crcs), is_due);
         let start = self.filled + skip;
@@ -283,6 +288,7 @@ impl Pair {
             assert!(!missing.is_empty());
             self.load(missing);
         }
+        assert!(self.live.remove(&old.0) && self.live.insert(new.0));
         let again = self.map.relocate(Lba(*lba), old, new);
         assert_ne!(again, Ok(true), "no slot names {old:?} any more");
         let past = self.past.iter_mut().flat_map(|past| past.cells.iter_mut());
@@ -313,6 +319,12 @@ impl Pair {
         named
     }
 
+    pub(super) fn count_garbage(&mut self) {
+        for block in self.map.take_garbage().into_iter().flat_map(DiskRun::blocks) {
+            assert!(self.live.remove(&block), "block {block} is freed twice");
+        }
+    }
+
     pub(super) fn merge_all(&mut self) {
         self.load_all();
         while self.map.merge_step(700) {}
@@ -328,6 +340,11 @@ impl Pair {
         assert_eq!(slots, expected.collect::<Vec<_>>());
         self.load_all();
         self.check_here();
+        self.count_garbage();
+        assert!(
+            self.live.iter().eq(self.named().keys()),
+            "blocks are leaked, or freed too early"
+        );
         if is_any_evicted {
             self.evict();
         }

@@ -1,25 +1,28 @@
 //! Checkpoints of the model's map, and leaves that are evicted while it goes on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_format::counts::SlotCount;
+use cairn_format::listing::{StoredLeaf, Summary};
 use cairn_format::page::LeafPage;
 use cairn_format::table::{PagePlace, TableSnapshot};
 
 use super::model::Pair;
 use super::*;
+use crate::disk::space::stretch::PagedLeaf;
 
 /// A checkpoint under way, and what the map was when it was begun.
 struct Under {
     leaves: usize,
     to_move: Vec<LeafId>,
-    in_flight: Option<(LeafId, PagePlace)>,
-    listed: Vec<(LeafId, PagePlace)>,
+    in_flight: Option<(LeafId, StoredLeaf)>,
+    listed: Vec<(LeafId, StoredLeaf)>,
     /// The leaf to list next.
     next: Option<LeafId>,
     counts: Vec<SlotCount>,
+    live: BTreeSet<u64>,
     digest: u32,
     size_blocks: u64,
     base: BaseState,
@@ -31,6 +34,8 @@ struct Under {
 #[derive(Default)]
 pub(super) struct Pages {
     written: BTreeMap<u64, LeafPage>,
+    /// As incremental checkpoints alone leave it.
+    directory: BTreeMap<LeafId, StoredLeaf>,
     under: Option<Under>,
 }
 
@@ -85,13 +90,15 @@ impl Pair {
         if self.pages.under.is_some() {
             return;
         }
-        let digest = self.look(BlockMap::digest);
-        self.map.freeze();
+        let digest = self.twin.digest();
+        self.count_garbage();
+        self.map.freeze(1);
         let dirty: Vec<LeafId> = self.map.pending().collect();
         let mut clean: Vec<(LeafId, PagePlace)> = Vec::new();
-        self.map.visit_frozen(LeafId::FIRST, &mut { usize::MAX }, |leaf, page| {
-            clean.push((leaf, page))
-        });
+        self.map
+            .visit_frozen((LeafId::FIRST, ..), &mut { usize::MAX }, |leaf, stored| {
+                clean.push((leaf, stored.page));
+            });
         self.check_index_size(dirty.len() + clean.len(), &dirty);
         self.pages.under = Some(Under {
             leaves: dirty.len() + clean.len(),
@@ -104,6 +111,7 @@ impl Pair {
             listed: Vec::new(),
             next: Some(LeafId::FIRST),
             counts: self.map.slot_counts(GROUP).collect(),
+            live: self.live.clone(),
             digest,
             size_blocks: self.map.size_blocks(),
             base: BaseState {
@@ -124,15 +132,14 @@ impl Pair {
             assert!(page.len() <= leaf.page_bytes_max(), "{id:?}");
             dirty_bytes += leaf.page_bytes_max();
         }
-        let clean_bytes: usize = self.map.pages().map(|page| usize::from(page.bytes)).sum();
-        assert_eq!(
-            self.map.weigh().now.index,
-            crate::map::IndexSize {
-                leaves,
-                clean_bytes,
-                dirty_bytes
-            }
-        );
+        let mut size: IndexSize = IndexSize {
+            leaves,
+            dirty_bytes,
+            ..IndexSize::default()
+        };
+        self.map
+            .visit_frozen((LeafId::FIRST, ..), &mut { usize::MAX }, |_, stored| size.add(stored));
+        assert_eq!(self.map.weigh().now.index, size);
     }
 
     /// Takes the smallest step of the checkpoint in progress. Returns whether there was one left.
@@ -148,10 +155,9 @@ impl Pair {
         } else if let Some(leaf) = pending {
             under.in_flight = Some((leaf, self.write_page(leaf)));
         } else if let Some(from) = under.next {
-            under.next = self
-                .map
-                .visit_frozen(from, &mut 1, |leaf, page| under.listed.push((leaf, page)));
-            self.map.thaw_before(under.next);
+            under.next = self.map.visit_frozen((from, ..), &mut 1, |leaf, stored| {
+                under.listed.push((leaf, stored.clone()))
+            });
         }
         self.pages.under = Some(under);
         true
@@ -160,7 +166,22 @@ impl Pair {
     /// Completes the checkpoint. What is read back of it is the map as it was when it began.
     pub(super) fn write_pages(&mut self) {
         while self.step_checkpoint() {}
-        let Some(under) = self.pages.under.take() else { return };
+        let Some(mut under) = self.pages.under.take() else {
+            return;
+        };
+        self.map
+            .visit_restated(LeafId::FIRST, &mut { usize::MAX }, |leaf, stored| {
+                self.pages.directory.remove(&leaf);
+                self.pages.directory.extend(stored.map(|stored| (leaf, stored.clone())));
+            });
+        self.map.thaw();
+        // A summary may be made more exact without being listed.
+        let content = |(leaf, stored): (&LeafId, &StoredLeaf)| (*leaf, stored.page, stored.patch.clone());
+        let whole = under.listed.iter().map(|(leaf, stored)| content((leaf, stored)));
+        assert!(
+            self.pages.directory.iter().map(content).eq(whole),
+            "a change is not restated"
+        );
         assert_eq!(under.listed.len(), under.leaves);
         assert_eq!(
             self.map.leaves_bytes(),
@@ -168,12 +189,18 @@ impl Pair {
         );
         assert!(under.listed.is_sorted_by(|(first, _), (second, _)| first < second));
         let mut restored = BlockMap::restored(under.size_blocks, under.base, &under.snapshots, under.snapshot_last);
-        for (leaf, place) in under.listed {
-            let page = &self.pages.written[&place.block];
-            assert_eq!(page.key, leaf.page_key(GROUP));
-            restored.put_page(page, place).unwrap();
+        let mut counted: Vec<DiskRun> = self.map.take_released();
+        for (leaf, stored) in under.listed {
+            let page = &self.pages.written[&stored.page.block];
+            assert_eq!(restored.put_evicted(leaf.page_key(GROUP), stored.clone()), Ok(true));
+            restored.count_runs(page.key, &stored.patch.runs(page)).unwrap();
+            counted.extend(PagedLeaf::all_of(GROUP, &restored).next().unwrap().counted(page));
             assert!(restored.load(page));
         }
+        for block in counted.into_iter().flat_map(DiskRun::blocks) {
+            assert!(under.live.remove(&block), "block {block} was not counted");
+        }
+        assert_eq!(under.live, BTreeSet::new());
         assert_eq!(restored.slot_counts(GROUP).collect::<Vec<_>>(), under.counts);
         assert_eq!(
             restored.digest(),
@@ -182,25 +209,26 @@ impl Pair {
         );
     }
 
-    fn write_page(&mut self, leaf: LeafId) -> PagePlace {
+    fn write_page(&mut self, leaf: LeafId) -> StoredLeaf {
         let key = leaf.page_key(GROUP);
         self.load(vec![leaf]);
         let mut buffer = BytesMut::new();
-        let crc = self.map.encode_page(key, &mut buffer);
+        let (crc, summary): (u32, Summary) = self.map.encode_page(key, &mut buffer);
         self.map.page_encoded(leaf);
         let block = self.pages.written.keys().next_back().map_or(1, |last| last + 1);
         self.pages.written.insert(block, LeafPage::decode(&buffer).unwrap());
-        PagePlace {
+        let page: PagePlace = PagePlace {
             block,
             at: 0,
             bytes: u16::try_from(buffer.len()).unwrap(),
             crc,
-        }
+        };
+        StoredLeaf { summary, ..page.into() }
     }
 }
 
 /// So many blocks from the start are written, and their leaves have pages.
-fn checkpointed(blocks: u64) -> Pair {
+pub(super) fn checkpointed(blocks: u64) -> Pair {
     let mut pair = Pair::new(false);
     pair.apply(&model::Step::Write {
         at: 0,
@@ -239,8 +267,8 @@ fn what_is_away_is_not_read_by_accident() {
     pair.map.slot(Lba(model::range().start));
 }
 
-#[test]
-fn a_difference_of_snapshots_reads_only_the_leaves_that_changed() {
+/// Of a hundred leaves, two change between the snapshots 1 and 2.
+fn two_changes() -> BlockMap {
     let mut map: BlockMap = BlockMap::new(100 * LEAF_SLOTS);
     for number in 0..100 {
         map.write(
@@ -254,8 +282,14 @@ fn a_difference_of_snapshots_reads_only_the_leaves_that_changed() {
     map.write(Lba(7 * LEAF_SLOTS + 1), DiskBlock(2000), &[2], LogIndex(201));
     map.zero(Lba(50 * LEAF_SLOTS), 1, false, LogIndex(202));
     map.create_snapshot(SnapshotId(2), LogIndex(203));
+    map
+}
+
+#[test]
+fn a_difference_of_snapshots_reads_only_the_leaves_that_changed() {
     let mut pair: Pair = Pair::new(false);
-    pair.map = map;
+    (pair.map, pair.twin) = (two_changes(), two_changes());
+    pair.live = pair.map.data().flat_map(DiskRun::blocks).collect();
     pair.mark(0);
     pair.write_pages();
     pair.evict();

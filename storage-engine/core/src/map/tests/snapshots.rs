@@ -15,8 +15,10 @@ proptest! {
     fn the_map_equals_a_vec_of_slots_for_each_time(
         steps in prop::collection::vec(step(), 1..90),
         has_base in any::<bool>(),
+        patch_slots_max in prop::sample::select(&[0, 3, 16]),
     ) {
         let mut pair = Pair::new(has_base);
+        pair.map.allow_patches(patch_slots_max);
         for (i, step) in steps.iter().enumerate() {
             pair.apply(step);
             if i % 8 == 0 {

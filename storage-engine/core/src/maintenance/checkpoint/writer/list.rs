@@ -1,0 +1,212 @@
+//! The stages of a checkpoint that say where its leaves are: the directory, and the table.
+
+use bytes::BytesMut;
+use cairn_format::checksum::crc32c;
+use cairn_format::chunk::{ChunkKind, chunk_blocks};
+use cairn_format::counts::Counts;
+use cairn_format::directory::DirectoryChunk;
+use cairn_format::table::{LEAF_BYTES, LeafPlace};
+
+use super::{Groups, Index, Writer};
+use crate::disk::Shared;
+use crate::disk::space::head::ChunkPlace;
+use crate::disk::space::segments::Role;
+use crate::maintenance::checkpoint::funds::BODY_BYTES_MAX;
+use crate::maintenance::checkpoint::sweep::Listing;
+use crate::maintenance::checkpoint::walk::FrozenMaps;
+use crate::map::LeafId;
+use crate::mutation::mutated;
+
+/// Segments whose records are encoded in one step: more than a chunk has of them.
+const STEP_SEGMENTS: usize = 1 << 16;
+
+impl Writer {
+    pub(super) fn list_restated(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
+        if !matches!(self.plan.listing, Listing::Slice(..)) {
+            return true;
+        }
+        if self.write_entries(shared, index) {
+            return false;
+        }
+        let mut budget: usize = shared.pager.step_leaves();
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let is_done: bool = self.cursor.advance(&self.table.groups, |group, from| {
+            maps.get(group).visit_restated(from, &mut budget, |leaf, stored| {
+                if let Some(stored) = stored {
+                    index
+                        .sweep
+                        .note_listed(shared.segments.segment_of(stored.page.block), self.plan.generation);
+                }
+                if stored.is_some() || !mutated!(shared.seeded, RemovalNotListed) {
+                    self.entries.push(leaf.page_key(group), stored);
+                }
+            })
+        });
+        is_done || self.pause(shared)
+    }
+
+    /// Without a directory, this only learns which segments the table will refer to.
+    pub(super) fn list_slice(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
+        if self.write_entries(shared, index) {
+            return false;
+        }
+        let (mut budget, listing): (usize, Listing) = (shared.pager.step_leaves(), self.plan.listing);
+        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let is_done: bool = self.cursor.visit(
+            (&self.table.groups, maps),
+            self.until,
+            &mut budget,
+            |map, key, stored| {
+                index
+                    .sweep
+                    .note_listed(shared.segments.segment_of(stored.page.block), self.plan.generation);
+                match listing {
+                    Listing::InTable => {}
+                    Listing::Slice(..) if map.is_restated(LeafId::of_page(key)) => {}
+                    Listing::Slice(..) | Listing::Whole => self.entries.push(key, Some(stored)),
+                }
+            },
+        );
+        if !is_done {
+            return self.pause(shared);
+        }
+        self.entries.close();
+        if self.write_entries(shared, index) {
+            return false;
+        }
+        self.begin_table(shared, groups, index);
+        true
+    }
+
+    /// Writes the next chunk of the directory. Returns whether one is complete, even if there is no place for it yet.
+    fn write_entries(&mut self, shared: &mut Shared, index: &mut Index) -> bool {
+        let Some(bytes) = self.entries.next_bytes() else {
+            return false;
+        };
+        if let Some(place) = index.place(shared, bytes)
+            && let Some((body, last)) = self.entries.pop()
+        {
+            let (generation, block): (u64, u64) = (self.plan.generation, place.block);
+            index.sweep.note_listed(shared.segments.segment_of(block), generation);
+            index.sweep.append(self.plan.listing, last, |until| DirectoryChunk {
+                generation,
+                block,
+                blocks: chunk_blocks(bytes),
+                crc: crc32c(&body),
+                until,
+            });
+            self.write_chunk(shared, index, place, ChunkKind::Directory, &body);
+        }
+        true
+    }
+
+    /// All else is durable. The table goes on in the head's segment, and in free ones.
+    fn begin_table(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) {
+        index.sweep.end(self.plan.generation);
+        let is_unused = |segment: &u32| {
+            !index.sweep.uses(*segment)
+                && shared.segments.live_in(*segment) == 0
+                && index.head.segment() != Some(*segment)
+                && !shared.discarded.has_pages_in(*segment)
+        };
+        self.unused
+            .extend(shared.segments.of_role(|role| role == Role::Index).filter(is_unused));
+        for segment in &self.unused {
+            self.is_free[*segment as usize] = true;
+        }
+        self.table.free = ranges(&self.is_free);
+        self.table.directory.clone_from(&index.sweep.directory);
+        let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        for run in self
+            .table
+            .groups
+            .iter()
+            .flat_map(|own| maps.get(own.group).take_released())
+        {
+            if let Some(counts) = &mut self.table.counts {
+                counts.live_blocks[shared.segments.segment_of(run.block) as usize] -= 1;
+            }
+        }
+        self.table.encode_head(self.unlisted, &mut self.unwritten);
+        let counts_bytes: usize = self.table.counts.as_ref().map_or(0, Counts::encoded_bytes);
+        if self.table.directory.is_some() {
+            self.unlisted = self.table.counts.as_ref().map_or(0, |counts| counts.uses.len());
+            index.funds.table_begun(self.unwritten.len(), counts_bytes);
+        } else {
+            index.funds.table_begun(
+                self.unwritten.len() - counts_bytes,
+                counts_bytes + self.unlisted * LEAF_BYTES,
+            );
+        }
+    }
+
+    /// Encodes further leaves of a table without a directory. Returns whether all are.
+    ///
+    /// # Panics
+    /// If they are not as many as at T: such a table must not be anchored.
+    fn encode_leaves(&mut self, shared: &mut Shared, groups: &mut Groups) -> bool {
+        let (mut budget, before): (usize, usize) = (shared.pager.step_leaves(), self.unwritten.len());
+        let maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+        let is_done: bool = self
+            .cursor
+            .visit((&self.table.groups, maps), None, &mut budget, |_, key, stored| {
+                assert!(stored.patch.slots().is_empty(), "only a directory has patches");
+                LeafPlace { key, page: stored.page }.encode_into(&mut self.unwritten);
+            });
+        let listed: usize = (self.unwritten.len() - before) / LEAF_BYTES;
+        assert!(
+            listed == self.unlisted || (listed < self.unlisted && !is_done),
+            "a checkpoint lists {listed} of its last {} leaves",
+            self.unlisted
+        );
+        self.unlisted -= listed;
+        is_done
+    }
+
+    /// Encodes further segments of a table with a directory. Returns whether all are.
+    fn encode_segments(&mut self) -> bool {
+        if let Some(counts) = &self.table.counts {
+            let (first, count): (usize, usize) = (counts.uses.len() - self.unlisted, self.unlisted.min(STEP_SEGMENTS));
+            counts.encode_segments(first..first + count, &mut self.unwritten);
+            self.unlisted -= count;
+        }
+        self.unlisted == 0
+    }
+
+    pub(super) fn write_table(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {
+        let is_listed: bool = self.unwritten.len() < BODY_BYTES_MAX
+            && match self.plan.listing {
+                Listing::InTable => self.encode_leaves(shared, groups),
+                Listing::Whole | Listing::Slice(..) => self.encode_segments(),
+            };
+        let bytes: usize = self.unwritten.len().min(BODY_BYTES_MAX);
+        if bytes < BODY_BYTES_MAX && !is_listed {
+            return self.pause(shared);
+        }
+        if bytes == 0 {
+            let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
+            self.table.groups.iter().for_each(|own| maps.get(own.group).thaw());
+        } else if let Some(place) = index.place(shared, bytes) {
+            let (body, block): (BytesMut, u64) = (self.unwritten.split_to(bytes), place.block);
+            self.write_chunk(shared, index, place, ChunkKind::Table, &body);
+            self.last = ChunkPlace {
+                block,
+                blocks: chunk_blocks(bytes),
+            };
+            self.chunks += 1;
+        }
+        bytes == 0
+    }
+}
+
+/// The free segments as ranges: the first, and how many.
+fn ranges(is_free: &[bool]) -> Vec<(u32, u32)> {
+    let mut ranges: Vec<(u32, u32)> = Vec::new();
+    for (segment, _) in (0..).zip(is_free).filter(|(_, is_free)| **is_free) {
+        match ranges.last_mut() {
+            Some((first, count)) if *first + *count == segment => *count += 1,
+            _ => ranges.push((segment, 1)),
+        }
+    }
+    ranges
+}

@@ -1,0 +1,147 @@
+//! The directory of a table of version 3: where each leaf is stored, as a log that successive checkpoints append to.
+//!
+//! A checkpoint appends chunks of [entries](crate::listing) for the leaves that have changed, and for the next slice of a *sweep* over
+//! all keys. A chunk is dropped from the front of the log once the sweep has repeated all that it says. So the log has an entry for
+//! every leaf. Of several, the newest counts, and none counts that is older than its group's map.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use cairn_api::ids::GroupId;
+
+use crate::checksum::crc32c;
+use crate::chunk;
+use crate::error::FormatError;
+use crate::listing::{self, Entry, StoredLeaf};
+use crate::page::LeafKey;
+use crate::table::{put_count, take_list};
+use crate::wire::Reader;
+
+/// Bytes of an encoded [`DirectoryChunk`].
+pub const DIRECTORY_CHUNK_BYTES: usize = 56;
+
+/// A point of the sweep. Later ones are greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SweepPosition {
+    /// How often it has started again at [`LeafKey::FIRST`].
+    pub round: u64,
+    /// The key that it lists next.
+    pub key: LeafKey,
+}
+
+/// One chunk of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DirectoryChunk {
+    /// Of the checkpoint that wrote it.
+    pub generation: u64,
+    /// The disk's block that it starts at.
+    pub block: u64,
+    /// Its length.
+    pub blocks: u32,
+    /// CRC32C of its body.
+    pub crc: u32,
+    /// It is needed until the sweep is here.
+    pub until: SweepPosition,
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Directory {
+    /// For each group, the generation of the first checkpoint that had its present map.
+    pub since: BTreeMap<GroupId, u64>,
+    /// Where the sweep continues.
+    pub next: SweepPosition,
+    /// Oldest first.
+    pub chunks: Vec<DirectoryChunk>,
+}
+
+impl SweepPosition {
+    fn encode_into(&self, buffer: &mut BytesMut) {
+        for field in [self.round, self.key.group.0, self.key.owner, self.key.leaf] {
+            buffer.put_u64_le(field);
+        }
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        Ok(Self {
+            round: reader.u64("round of the sweep")?,
+            key: LeafKey::take(reader)?,
+        })
+    }
+}
+
+impl Directory {
+    /// The entries of one of its chunks that are of present maps. `bytes` is what the disk has at its place.
+    pub fn entries(&self, own: &DirectoryChunk, bytes: &Bytes) -> Result<Vec<Entry>, FormatError> {
+        let body: Bytes = chunk::decode(bytes)?.1;
+        let computed: u32 = crc32c(&body);
+        if computed != own.crc {
+            return Err(FormatError::Checksum {
+                structure: "directory",
+                part: "a chunk that the table names",
+                found: own.crc,
+                computed,
+            });
+        }
+        let mut entries: Vec<Entry> = listing::decode(&body)?;
+        entries.retain(|(key, _)| self.since.get(&key.group).is_some_and(|since| *since <= own.generation));
+        Ok(entries)
+    }
+
+    /// The leaves of the wanted groups. `None` if a chunk cannot be read, or is corrupt.
+    pub fn leaves(
+        &self,
+        is_wanted: impl Fn(GroupId) -> bool,
+        mut read: impl FnMut(&DirectoryChunk) -> Option<Bytes>,
+    ) -> Option<BTreeMap<LeafKey, StoredLeaf>> {
+        let mut leaves: BTreeMap<LeafKey, StoredLeaf> = BTreeMap::new();
+        for own in &self.chunks {
+            for (key, stored) in self.entries(own, &read(own)?).ok()? {
+                match stored.filter(|_| is_wanted(key.group)) {
+                    Some(stored) => leaves.insert(key, stored),
+                    None => leaves.remove(&key),
+                };
+            }
+        }
+        Some(leaves)
+    }
+
+    pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {
+        put_count(buffer, self.since.len());
+        for (group, generation) in &self.since {
+            buffer.put_u64_le(group.0);
+            buffer.put_u64_le(*generation);
+        }
+        self.next.encode_into(buffer);
+        put_count(buffer, self.chunks.len());
+        for own in &self.chunks {
+            buffer.put_u64_le(own.generation);
+            buffer.put_u64_le(own.block);
+            buffer.put_u32_le(own.blocks);
+            buffer.put_u32_le(own.crc);
+            own.until.encode_into(buffer);
+        }
+    }
+
+    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        let since: Vec<(GroupId, u64)> = take_list(reader, "count of maps", 16, |reader| {
+            Ok((GroupId(reader.u64("group")?), reader.u64("generation of a map")?))
+        })?;
+        if let Some(pair) = since.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+            return Err(reader.out_of_range("group", pair[1].0.0, "in ascending order"));
+        }
+        Ok(Self {
+            since: since.into_iter().collect(),
+            next: SweepPosition::take(reader)?,
+            chunks: take_list(reader, "count of directory chunks", DIRECTORY_CHUNK_BYTES, |reader| {
+                Ok(DirectoryChunk {
+                    generation: reader.u64("generation of a chunk")?,
+                    block: reader.u64("block of a chunk")?,
+                    blocks: reader.u32("length of a chunk")?,
+                    crc: reader.u32("checksum of a chunk")?,
+                    until: SweepPosition::take(reader)?,
+                })
+            })?,
+        })
+    }
+}

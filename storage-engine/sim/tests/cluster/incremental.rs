@@ -1,0 +1,265 @@
+//! Large maps: what a write costs with patches and incremental checkpoints, and that a start finds all of it again.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::ids::GroupId;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
+use cairn_format::anchor::ANCHOR_OFFSETS;
+use cairn_format::directory::Directory;
+use cairn_history::rng::Rng;
+use cairn_sim::cluster::{Cluster, Setup, read_bytes};
+use cairn_sim::disk::Lie;
+
+const VOLUME: GroupId = GroupId(2);
+const LEAF: u64 = 512;
+const PATTERNS: u8 = 251;
+/// A fraction of every map here.
+const LITTLE: u64 = 32 << 10;
+
+/// One disk with one volume, and the pattern that each of its blocks must hold: 0 for none.
+struct Disk {
+    cluster: Cluster,
+    spec: GroupSpec,
+    device: DeviceId,
+    model: Vec<u8>,
+    patterns: Vec<Bytes>,
+    rng: Rng,
+}
+
+impl Disk {
+    /// The volume is written in full.
+    fn new(seed: u64, leaves: u64, map_bytes_max: u64) -> Self {
+        let mut setup: Setup = Setup {
+            nodes: 1,
+            disk_bytes: (leaves * 6) << 20,
+            segment_bytes: 4 << 20,
+            ..Setup::new(seed)
+        };
+        (setup.limits.map_bytes_max, setup.limits.scrub.bytes_per_s) = (map_bytes_max, 0);
+        let mut cluster: Cluster = Cluster::new(setup);
+        let spec: GroupSpec = cluster.spec(VOLUME, leaves * LEAF, 1);
+        cluster.create(&spec);
+        let mut disk: Self = Self {
+            device: cluster.open(0, &spec),
+            model: vec![0; spec.size_blocks as usize],
+            patterns: (0..=PATTERNS).map(|pattern| vec![pattern; 1 << 20].into()).collect(),
+            rng: Rng::new(seed),
+            cluster,
+            spec,
+        };
+        (0..leaves * 2).for_each(|half| disk.write(half * LEAF / 2..(half + 1) * LEAF / 2));
+        disk
+    }
+
+    fn change(&mut self, blocks: Range<u64>, pattern: u8, op: BlockOp) {
+        assert_eq!(self.cluster.call(0, self.device, op), Ok(BlockReply::Done));
+        self.model[blocks.start as usize..blocks.end as usize].fill(pattern);
+    }
+
+    fn write(&mut self, blocks: Range<u64>) {
+        let pattern: u8 = 1 + self.rng.below(PATTERNS.into()) as u8;
+        let data: Bytes =
+            self.patterns[usize::from(pattern)].slice(..((blocks.end - blocks.start) * BLOCK_BYTES) as usize);
+        let offset: u64 = blocks.start * BLOCK_BYTES;
+        self.change(blocks, pattern, BlockOp::Write { offset, data });
+    }
+
+    fn trim(&mut self, blocks: Range<u64>) {
+        let (offset, length): (u64, u64) = (blocks.start * BLOCK_BYTES, (blocks.end - blocks.start) * BLOCK_BYTES);
+        self.change(blocks, 0, BlockOp::Trim { offset, length });
+    }
+
+    fn overwrite(&mut self, writes: u64) {
+        for _ in 0..writes {
+            let lba: u64 = self.rng.below(self.spec.size_blocks);
+            self.write(lba..lba + 1);
+        }
+    }
+
+    fn checkpoint(&mut self) {
+        assert_eq!(self.cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
+        self.cluster.run(Duration::from_millis(200));
+    }
+
+    fn directory(&self) -> Option<Directory> {
+        self.cluster.last_table(0).unwrap().directory
+    }
+
+    /// After a power failure. Returns the reads of the start.
+    fn restart(&mut self) -> u64 {
+        self.cluster.crash(0);
+        let before: u64 = self.cluster.nodes[0].disk.reads;
+        self.cluster.start(0);
+        self.cluster.await_recovery();
+        let reads: u64 = self.cluster.nodes[0].disk.reads - before;
+        self.device = self.cluster.open(0, &self.spec);
+        assert_eq!(self.cluster.call(0, self.device, BlockOp::Flush), Ok(BlockReply::Done));
+        reads
+    }
+
+    /// The count of live blocks is exact even before anything is read.
+    fn verify(&mut self) {
+        self.cluster.run(Duration::from_secs(3));
+        let written: usize = self.model.iter().filter(|pattern| **pattern != 0).count();
+        assert_eq!(self.cluster.space_of(0).live_blocks, written as u64);
+        for (number, expected) in (0..).zip(self.model.chunks(256)) {
+            let read: BlockOp = BlockOp::Read {
+                offset: number << 20,
+                length: 1 << 20,
+            };
+            let found: Bytes = read_bytes(self.cluster.call(0, self.device, read));
+            let found = found.chunks(BLOCK_SIZE as usize).map(|block| block[0]);
+            assert!(found.eq(expected.iter().copied()), "MiB {number}");
+        }
+        assert_eq!(self.cluster.space_of(0).live_blocks, written as u64);
+    }
+}
+
+/// Without patches, each would read a page and write one.
+#[test]
+fn most_random_overwrites_neither_read_nor_write_a_page() {
+    const WRITES: u64 = 3000;
+    let mut disk: Disk = Disk::new(1, 128, 2 * LITTLE);
+    disk.overwrite(WRITES);
+    let read_before: u64 = disk.cluster.space_of(0).map_pages_read;
+    let mut pages: BTreeSet<(u64, u16)> = BTreeSet::new();
+    for _ in 0..WRITES / 10 {
+        disk.overwrite(10);
+        let map = disk.cluster.nodes[0].core.as_ref().unwrap().map(VOLUME).unwrap();
+        pages.extend(map.pages().map(|page| (page.block, page.at)));
+    }
+    let read: u64 = disk.cluster.space_of(0).map_pages_read - read_before;
+    assert!(
+        read < WRITES / 3 && (pages.len() as u64) < WRITES / 4,
+        "{read} read, {} written",
+        pages.len()
+    );
+    disk.restart();
+    disk.verify();
+    assert_eq!(disk.cluster.check_exports(0), 1);
+}
+
+#[test]
+fn the_directory_stays_short_and_its_segments_are_freed() {
+    let mut disk: Disk = Disk::new(2, 64, LITTLE);
+    let (mut generations_max, mut index_max): (usize, u32) = (0, 0);
+    for _ in 0..1500 {
+        disk.overwrite(2);
+        disk.checkpoint();
+        let generations: BTreeSet<u64> = disk
+            .directory()
+            .unwrap()
+            .chunks
+            .iter()
+            .map(|chunk| chunk.generation)
+            .collect();
+        generations_max = generations_max.max(generations.len());
+        index_max = index_max.max(disk.cluster.space_of(0).index);
+    }
+    // A slice has 7 of 64 leaves, or 4 if both writes are to one leaf.
+    assert!(
+        (9..=13).contains(&generations_max) && index_max <= 2,
+        "{generations_max}, {index_max}"
+    );
+    disk.restart();
+    disk.verify();
+}
+
+#[test]
+fn a_start_in_any_part_of_a_round_finds_every_change_and_no_removed_leaf() {
+    let mut disk: Disk = Disk::new(3, 32, LITTLE);
+    for round in 0..40 {
+        let first: u64 = disk.rng.below(32) * LEAF;
+        match round % 4 {
+            0 => disk.trim(first..first + LEAF),
+            1 => disk.write(first..first + 3),
+            2 => disk.trim(first + 7..first + 8),
+            _ => disk.overwrite(3),
+        }
+        disk.checkpoint();
+        disk.overwrite(round % 3);
+        disk.restart();
+        if round % 8 == 0 {
+            disk.verify();
+        }
+    }
+    disk.verify();
+}
+
+/// The table of version 1 is what earlier releases have stored.
+#[test]
+fn a_crash_at_any_write_of_the_first_directory_loses_nothing() {
+    for writes in 0.. {
+        let mut disk: Disk = Disk::new(writes, 16, 0);
+        disk.overwrite(300);
+        disk.checkpoint();
+        assert_eq!(disk.directory(), None);
+        disk.cluster.nodes[0].config.limits.map_bytes_max = LITTLE;
+        disk.restart();
+        disk.overwrite(5);
+        let done: u64 = disk.cluster.space.checkpoints;
+        disk.cluster.start_command(0, Command::Checkpoint);
+        for _ in 0..writes {
+            let before: u64 = disk.cluster.nodes[0].disk.bytes_written;
+            disk.cluster.run_until(Duration::from_secs(1), |cluster| {
+                cluster.nodes[0].disk.bytes_written > before
+            });
+        }
+        let is_done: bool = disk.cluster.space.checkpoints > done;
+        disk.restart();
+        disk.verify();
+        if is_done {
+            return assert!(writes >= 4 && disk.directory().is_some(), "{writes}");
+        }
+    }
+}
+
+#[test]
+fn a_start_reads_few_headers_and_survives_the_lost_write_of_an_anchor() {
+    let mut disk: Disk = Disk::new(4, 64, LITTLE);
+    disk.checkpoint();
+    let before: u64 = disk.restart();
+    let filled: u64 = disk.cluster.space_of(0).data.into();
+    disk.cluster.nodes[0].disk.flip(ANCHOR_OFFSETS[0] + 20);
+    assert!(
+        filled > 20 && disk.restart() > before + filled,
+        "with one anchor, all are read"
+    );
+
+    // A start from the checkpoint before would not look for the log in the segments that this one frees.
+    disk.trim(0..63 * LEAF);
+    disk.cluster.start_command(0, Command::Checkpoint);
+    let is_anchoring = |cluster: &Cluster| {
+        ANCHOR_OFFSETS
+            .iter()
+            .any(|offset| cluster.nodes[0].disk.is_writing(*offset))
+    };
+    assert!(disk.cluster.run_until(Duration::from_secs(1), is_anchoring));
+    let old: u64 = disk.cluster.last_table(0).unwrap().next_sequence;
+    disk.cluster.nodes[0].disk.lie_next = Some(Lie::Phantom);
+    disk.cluster.run(Duration::from_millis(200));
+    assert!(disk.cluster.last_table(0).unwrap().next_sequence > old);
+    disk.overwrite(10);
+    disk.restart();
+    disk.verify();
+}
+
+#[test]
+fn a_volume_that_is_dropped_with_patches_frees_every_block() {
+    let mut disk: Disk = Disk::new(5, 32, LITTLE);
+    disk.checkpoint();
+    disk.overwrite(100);
+    disk.checkpoint();
+    disk.cluster.close(0, disk.device);
+    assert_eq!(
+        disk.cluster.command(0, Command::DropGroup(VOLUME)),
+        Ok(CommandReply::Done)
+    );
+    disk.cluster.run(Duration::from_secs(2));
+    assert_eq!((disk.cluster.space_of(0).live_blocks, disk.directory()), (0, None));
+}
