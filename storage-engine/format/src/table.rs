@@ -28,6 +28,8 @@ pub const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
 /// a flag they would refuse.
 const VOUCHES: (u32, u32) = (u32::MAX, 0);
+/// Precedes the [freed](Table::freed) ranges, which stand after the free ones. Earlier releases take them for free ones, which they are.
+const FREED: (u32, u32) = (u32::MAX - 2, 0);
 /// Frames that were under way at most when a table was begun that does not vouch.
 const EARLIER_WINDOW_FRAMES: u64 = 2;
 
@@ -44,6 +46,8 @@ pub struct Table {
     pub directory: Option<Directory>,
     /// The segments that may be taken, as ranges: the first, and how many.
     pub free: Vec<(u32, u32)>,
+    /// Those among them that could not be taken yet while the checkpoint was written. Earlier releases do not say.
+    pub freed: Vec<(u32, u32)>,
     /// The sequence of the first frame that was composed later: moves that older ones record are contained.
     pub next_sequence: u64,
     /// All older frames were durable before the anchor was written. Earlier releases did not wait for them.
@@ -205,12 +209,14 @@ impl Table {
         }
         let as_ranges: Option<&Counts> = self.counts.as_ref().filter(|_| self.directory.is_none());
         let counts_bytes: usize = as_ranges.map_or(0, Counts::encoded_bytes);
+        let marker: &[(u32, u32)] = if self.freed.is_empty() { &[] } else { &[FREED] };
+        let free: Vec<(u32, u32)> = [&self.free, marker, &self.freed].concat();
         put_count(
             buffer,
-            self.free.len() + counts_bytes / RANGE_BYTES + usize::from(self.vouches),
+            free.len() + counts_bytes / RANGE_BYTES + usize::from(self.vouches),
         );
         let range = |(first, count): (u32, u32)| u64::from(first) | u64::from(count) << 32;
-        self.free.iter().for_each(|free| buffer.put_u64_le(range(*free)));
+        free.iter().for_each(|free| buffer.put_u64_le(range(*free)));
         as_ranges.iter().for_each(|counts| counts.encode_into(buffer));
         if self.vouches {
             buffer.put_u64_le(range(VOUCHES));
@@ -273,9 +279,16 @@ impl Table {
             Some(_) => (None, Counts::take_from(&mut free)),
             None => (Some(Directory::take(reader)?), Counts::take(reader)?),
         };
+        let marker: Option<usize> = free
+            .iter()
+            .position(|range| *range == FREED)
+            .filter(|place| place + 1 < free.len());
         Ok(Self {
             groups,
             dropped,
+            freed: marker
+                .map(|place| free.drain(place..).skip(1).collect())
+                .unwrap_or_default(),
             leaves: Vec::new(),
             directory,
             counts,

@@ -203,11 +203,15 @@ impl Reading {
         let mut replay = Replay::new(seeded, footprint);
         let mut uses: Vec<Option<SegmentUse>> = loaded.uses;
         if let Some(place) = loaded.place {
-            let ranges = loaded.table.free.iter();
-            let free = ranges.flat_map(|(first, count)| *first..first.saturating_add(*count));
+            let segments = |ranges: &[(u32, u32)]| -> BTreeSet<u32> {
+                ranges
+                    .iter()
+                    .flat_map(|(first, count)| *first..first.saturating_add(*count).min(geometry.segment_count))
+                    .collect()
+            };
             start.begins = Some(place.begins);
             start.durable_upto = loaded.table.durable_upto();
-            start.free = Some(free.filter(|segment| *segment < geometry.segment_count).collect());
+            (start.free, start.freed) = (Some(segments(&loaded.table.free)), segments(&loaded.table.freed));
             for segment in start.free.iter().flatten() {
                 uses.get_mut(*segment as usize).map(Option::take);
             }

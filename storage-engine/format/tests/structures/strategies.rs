@@ -432,6 +432,7 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
             groups,
             dropped,
             leaves,
+            freed: free.iter().copied().skip(3).collect(),
             directory: None,
             free,
             next_sequence,

@@ -154,13 +154,22 @@ impl Evidence {
             }
             if self.is_last_if_empty && !self.has_found {
                 // The log never came here. If the segment was used for something else, the writer may have passed it over before the last
-                // checkpoint freed it, and gone on in one whose header is lost.
+                // checkpoint freed it, and gone on in one whose header is lost. If it was freed by that checkpoint, the writer may also have
+                // gone on in the first that was free before, whose header's write was lost.
                 let has_header = |segment: &u32| context.headers.all().contains_key(segment);
                 let was_used: bool = self
                     .stretch
                     .as_ref()
                     .is_some_and(|stretch| has_header(&stretch.segment));
-                self.candidates.retain(|segment| was_used && !has_header(segment));
+                let is_freed = |segment: &u32| context.freed.contains(segment);
+                let was_freed: bool = self.stretch.as_ref().is_some_and(|stretch| is_freed(&stretch.segment));
+                let instead: Option<u32> = self
+                    .candidates
+                    .iter()
+                    .copied()
+                    .find(|segment| was_freed && !is_freed(segment));
+                self.candidates
+                    .retain(|segment| (was_used && !has_header(segment)) || Some(*segment) == instead);
             }
             if !self.begin_candidate(context) {
                 return self.conclude(context, sink);

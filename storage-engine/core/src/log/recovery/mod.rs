@@ -178,6 +178,8 @@ pub struct LogStart {
     pub begins: Option<LogBeginning>,
     /// The segments that were free at that checkpoint; `None` for all.
     pub free: Option<BTreeSet<u32>>,
+    /// Those among them that were not free yet while it was written.
+    pub freed: BTreeSet<u32>,
     /// That checkpoint vouches for all frames up to this sequence; 0 for none.
     pub durable_upto: u64,
     /// Segments that the log cannot be in, so that their headers are not read, by number. It may be shorter than the disk.
@@ -310,6 +312,8 @@ struct Context<'a> {
     headers: &'a Headers,
     /// [`LogStart::durable_upto`].
     durable_upto: u64,
+    /// [`LogStart::freed`].
+    freed: &'a BTreeSet<u32>,
     seeded: Seeded,
 }
 
@@ -451,6 +455,7 @@ impl Recovery {
                 geometry: &self.geometry,
                 headers: &self.headers,
                 durable_upto: self.start.durable_upto,
+                freed: &self.start.freed,
                 seeded: self.seeded,
             };
             let step = match self.phase.take()? {

@@ -126,9 +126,18 @@ pub(super) fn recover_by_rows(disk: &TestDisk, geometry: &Geometry) -> (LogOutco
 /// The same on a disk that answers so.
 pub(super) fn recover_with(
     geometry: &Geometry,
+    answer: impl FnMut(&LogRead) -> Result<Bytes, DiskFault>,
+) -> (LogOutcome, Vec<RecoveredRecord>, Rows) {
+    recover_from(LogStart::default(), geometry, answer)
+}
+
+/// The same after a checkpoint.
+pub(super) fn recover_from(
+    start: LogStart,
+    geometry: &Geometry,
     mut answer: impl FnMut(&LogRead) -> Result<Bytes, DiskFault>,
 ) -> (LogOutcome, Vec<RecoveredRecord>, Rows) {
-    let mut recovery = Recovery::new(DISK, *geometry, LogStart::default());
+    let mut recovery = Recovery::new(DISK, *geometry, start);
     let mut sink = Collected::default();
     let mut next_io = 0;
     let mut io_ids = || {

@@ -6,9 +6,9 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::frame::{self, FrameInfo};
 use cairn_format::segment::{HeadKind, SegmentHeader};
 
-use super::{DISK, Rig, recover_by_rows, recover_with, tail_of};
+use super::{DISK, Rig, recover_by_rows, recover_from, recover_with, tail_of};
 use crate::event::DiskFault;
-use crate::log::recovery::{LogOutcome, Row, Rows};
+use crate::log::recovery::{LogOutcome, LogStart, Row, Rows};
 use crate::log::{LogTail, LogWriter};
 
 /// A log whose `count` entries of one block are each in a durable frame of its own; gives the frames' offsets.
@@ -224,15 +224,10 @@ fn a_lost_header_of_the_last_segment_is_noticed_by_its_frames() {
     assert_eq!(rig.rows(), rows(&[Row::LostSegmentHeader]));
 }
 
-#[test]
-fn a_lost_header_is_noticed_behind_a_segment_that_was_freed_later() {
-    let mut rig = Rig::new(8);
-    let mut tail = LogTail::empty(DISK, &rig.geometry);
-    tail.free.remove(1);
-    rig.writer = LogWriter::with_settings(DISK, rig.geometry, tail, rig.settings);
+fn cold_header(segment: u32) -> Bytes {
     let cold = SegmentHeader {
         disk: DISK,
-        segment: 1,
+        segment,
         head: HeadKind::Cold,
         epoch: 1,
         incarnation: 1,
@@ -240,11 +235,40 @@ fn a_lost_header_is_noticed_behind_a_segment_that_was_freed_later() {
         chain_before: 0,
         durable_upto: 0,
     };
-    rig.disk.write(rig.geometry.segment_offset(1), &cold.encode(), |_| true);
+    cold.encode()
+}
+
+/// A log that has gone from segment 0 to segment 2, because segment 1 was in use then.
+fn past_a_used_segment() -> Rig {
+    let mut rig = Rig::new(8);
+    let mut tail = LogTail::empty(DISK, &rig.geometry);
+    tail.free.remove(1);
+    rig.writer = LogWriter::with_settings(DISK, rig.geometry, tail, rig.settings);
+    rig.disk
+        .write(rig.geometry.segment_offset(1), &cold_header(1), |_| true);
     for blocks in [256, 256, 1] {
         rig.push_entry(blocks);
         rig.settle();
     }
+    rig
+}
+
+#[test]
+fn a_header_that_was_never_written_is_noticed_behind_a_segment_that_was_freed_later() {
+    let mut rig: Rig = past_a_used_segment();
+    rig.disk
+        .write(rig.geometry.segment_offset(2), &cold_header(2), |_| true);
+    let start: LogStart = LogStart {
+        freed: [1].into(),
+        ..LogStart::default()
+    };
+    let (outcome, ..) = recover_from(start, &rig.geometry, |read| rig.disk.read(read.offset, read.length));
+    assert_eq!(lost(&outcome).0, 2);
+}
+
+#[test]
+fn a_lost_header_is_noticed_behind_a_segment_that_was_freed_later() {
+    let mut rig: Rig = past_a_used_segment();
     rig.disk.flip(rig.geometry.segment_offset(2) + 50, 1);
     assert_eq!(lost(&rig.recover().0).0, 2);
     assert_eq!(rig.rows(), rows(&[Row::LostSegmentHeader]));

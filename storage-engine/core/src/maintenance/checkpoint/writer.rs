@@ -99,6 +99,8 @@ pub(super) struct Writer {
     pub(super) next: Timestamp,
     /// For each segment, whether it was free at T.
     is_free: Vec<bool>,
+    /// Those among them that the log could not take yet.
+    dead: BTreeSet<u32>,
     /// The leaves that the survey may still add to the slice, and then the key before which that ends.
     slice_left: usize,
     until: Option<LeafKey>,
@@ -138,6 +140,7 @@ impl Writer {
             bytes: 0,
             next: shared.now,
             is_free,
+            dead: shared.segments.dead().collect(),
             until: None,
             sparse: BTreeSet::new(),
             entries: Encoder::new(BODY_BYTES_MAX),

@@ -199,10 +199,10 @@ impl Writer {
     }
 }
 
-/// The free segments as ranges: the first, and how many.
-fn ranges(is_free: &[bool]) -> Vec<(u32, u32)> {
+/// Ascending segments as ranges: the first, and how many.
+fn ranges(segments: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
-    for (segment, _) in (0..).zip(is_free).filter(|(_, is_free)| **is_free) {
+    for segment in segments {
         match ranges.last_mut() {
             Some((first, count)) if *first + *count == segment => *count += 1,
             _ => ranges.push((segment, 1)),
