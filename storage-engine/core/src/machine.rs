@@ -910,6 +910,7 @@ impl Running {
         let own = [
             self.scrub.next_deadline(),
             self.checkpoints.next_deadline(),
+            self.shared.discarded.next_deadline(),
             self.merger.next_deadline(),
             self.flattener.next_deadline(),
             self.collector.next_deadline(),

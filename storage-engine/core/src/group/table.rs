@@ -187,7 +187,7 @@ impl Group {
         for run in self.counted_payloads() {
             shared.segments.gone(run);
         }
-        shared.discard_map(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));
+        shared.discard_map_in_steps(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));
     }
 }
 

@@ -313,9 +313,10 @@ impl Checkpoints {
                 present.cut_log(group.begins_behind.index.get());
             }
         }
+        shared.discarded.take_over(retired);
         // A map that was discarded after the table was made still has its old pages read. The next checkpoint frees their segments.
         for segment in &under.unused {
-            if !shared.discarded.has_pages_in(*segment) {
+            if !shared.discarded.has_pages_in(&shared.segments, *segment) {
                 shared.retire_segment(*segment);
             }
         }

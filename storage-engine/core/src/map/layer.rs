@@ -10,7 +10,7 @@ use cairn_format::page::LeafKey;
 
 use super::absent::Absent;
 use super::leaf::{Leaf, Piece};
-use super::leaves::Leaves;
+use super::leaves::{Dismantled, Leaves};
 use super::paging::Marks;
 use super::runs::Span;
 use super::space::Counts;
@@ -183,6 +183,19 @@ impl Deltas {
         let leaf = leaves.take(LeafId::delta(at, number), marks)?;
         self.holders.remove(&(number, at));
         Some((number, leaf))
+    }
+
+    /// As [`Leaves::dismantle`].
+    pub(super) fn dismantle(&mut self) -> Option<Dismantled> {
+        self.holders.pop_first();
+        while let Some(mut layer) = self.layers.first_entry() {
+            let owner: Owner = Owner::Delta(*layer.key());
+            if let Some(leaf) = layer.get_mut().leaves.dismantle(owner) {
+                return Some(leaf);
+            }
+            layer.remove();
+        }
+        None
     }
 
     /// Bytes of memory that it takes to know where all leaves are.

@@ -106,6 +106,12 @@ pub(crate) enum Eviction {
     Not,
 }
 
+/// A leaf that was taken out of a discarded map.
+pub(crate) enum Dismantled {
+    Here(Box<Leaf>),
+    Evicted(LeafId, StoredLeaf),
+}
+
 #[derive(Default)]
 pub(super) struct Leaves {
     kept: BTreeMap<u64, Kept>,
@@ -280,6 +286,12 @@ impl Leaves {
         marks.frozen.dirty.remove(&id);
         marks.frozen.changed.insert(id);
         Some(*leaf)
+    }
+
+    /// Takes out the first, without accounting for it.
+    pub(super) fn dismantle(&mut self, owner: Owner) -> Option<Dismantled> {
+        let (number, Kept { leaf, stored, .. }) = self.kept.pop_first()?;
+        Some(leaf.map_or(Dismantled::Evicted(LeafId { owner, number }, stored), Dismantled::Here))
     }
 
     /// One that a checkpoint has, and that need not be here. Returns `false`, and changes nothing, if there is one already.

@@ -65,7 +65,7 @@ pub use self::changed::{Change, ChangeKind, ChangedRows};
 pub(crate) use self::index_size::IndexSize;
 pub use self::layer::{LeafId, Owner};
 pub use self::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
-pub(crate) use self::leaves::{DIRECTORY_BYTES, Eviction};
+pub(crate) use self::leaves::{DIRECTORY_BYTES, Dismantled, Eviction};
 pub(crate) use self::paging::{Touching, Weight, WeightChange};
 pub use self::patch::patch_slots_max;
 pub use self::space::{HeadSpace, SnapshotSpace};

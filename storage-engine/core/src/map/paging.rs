@@ -19,7 +19,7 @@ use super::chain::MARK;
 use super::frozen::Frozen;
 use super::layer::{Layer, LeafId, Owner};
 use super::leaf::{Content, LEAF_SLOTS, Leaf};
-use super::leaves::Eviction;
+use super::leaves::{Dismantled, Eviction};
 use super::volume::{BaseState, leaves_of, slots_of};
 use super::{BlockMap, DiskBlock, DiskRun, IndexSize};
 use crate::mutation::mutated;
@@ -388,11 +388,15 @@ impl BlockMap {
 
     /// All data that the leaves in memory name.
     pub fn data(&self) -> impl Iterator<Item = DiskRun> {
-        let pieces = self.leaves().flat_map(|(_, leaf)| leaf.filled());
-        pieces.filter_map(|piece| match piece.content {
-            Content::Data { block, crcs } => Some(DiskRun::new(block.0, crcs.len() as u64)),
-            Content::Zero | Content::Trimmed | Content::Hole => None,
-        })
+        self.leaves().flat_map(|(_, leaf)| leaf.data())
+    }
+
+    /// Takes any leaf out of a discarded map, which is good for nothing else afterwards.
+    pub(crate) fn dismantle(&mut self) -> Option<Dismantled> {
+        self.head
+            .leaves
+            .dismantle(Owner::Head)
+            .or_else(|| self.deltas.dismantle())
     }
 }
 

@@ -254,8 +254,9 @@ fn a_volume_that_is_dropped_with_patches_frees_every_block() {
     let mut disk: Disk = Disk::new(5, 32, LITTLE);
     disk.checkpoint();
     disk.overwrite(100);
-    disk.checkpoint();
     disk.cluster.close(0, disk.device);
+    // This one keeps the map until it ends.
+    disk.cluster.start_command(0, Command::Checkpoint);
     assert_eq!(
         disk.cluster.command(0, Command::DropGroup(VOLUME)),
         Ok(CommandReply::Done)

@@ -4,27 +4,41 @@
 //! at once. Evicted leaves must be read first, in disk order. Until then their blocks count as live, so segments may be freed late, but
 //! never early. The pages stay readable meanwhile, because no checkpoint frees their segments (`maintenance::checkpoint`). Such a
 //! checkpoint stores no block counts, so a start from it recounts live blocks, and has no discarded maps.
+//!
+//! Even the leaves in memory can be too many for one turn. So the large map of a dropped replica is queued, and taken apart in steps
+//! once no checkpoint needs it. It is not known meanwhile which index segments it uses, so none is freed.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
+use cairn_format::listing::StoredLeaf;
 
-use super::segments::Segments;
+use super::retired::RetiredMaps;
+use super::segments::{Role, Segments};
 use super::stretch::{self, PagedLeaf, Stretch};
 use crate::disk::pager::Pager;
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::DiskFault;
-use crate::map::BlockMap;
+use crate::map::{BlockMap, Dismantled, Weight};
+use crate::time::Timestamp;
 
 /// Reads of pages under way at once.
 const READS_MAX: usize = 4;
 /// A read that fails, or gives something else, is tried so many times. After that the blocks stay counted until the next start.
 const READ_TRIES: u32 = 8;
+/// Freeing the blocks of a leaf in memory takes as long as visiting so many that are evicted.
+const RESIDENT_COST: usize = 32;
+const STEP_PAUSE: Duration = Duration::from_micros(500);
 
 /// Pages of which it is still to be learned what they name.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct DiscardedMaps {
+    /// Maps that are being taken apart, and the groups of those that the checkpoint in progress still has.
+    queued: VecDeque<(GroupId, BlockMap)>,
+    awaited: Vec<GroupId>,
+    next: Timestamp,
     stretches: VecDeque<(Stretch, u32)>,
     reading: BTreeMap<u64, (Stretch, u32)>,
     serial: u64,
@@ -37,22 +51,43 @@ impl DiscardedMaps {
     pub(crate) fn discard(&mut self, segments: &mut Segments, pager: &mut Pager, group: GroupId, map: &mut BlockMap) {
         let garbage = map.take_garbage().into_iter();
         garbage.chain(map.data()).for_each(|run| segments.gone(run));
-        let stretches = stretch::plan(PagedLeaf::all_of(group, map).collect());
+        self.plan(segments, PagedLeaf::all_of(group, map).collect());
+        pager.forget(group, map);
+    }
+
+    fn plan(&mut self, segments: &Segments, leaves: Vec<PagedLeaf>) {
+        let stretches: VecDeque<Stretch> = stretch::plan(leaves);
         for leaf in stretches.iter().flat_map(|stretch| &stretch.leaves) {
             *self.pages.entry(segments.segment_of(leaf.page.block)).or_default() += 1;
         }
         self.stretches.extend(stretches.into_iter().map(|stretch| (stretch, 0)));
-        pager.forget(group, map);
     }
 
     /// Whether all that is counted as alive is.
     pub(crate) fn is_empty(&self) -> bool {
-        self.stretches.is_empty() && self.reading.is_empty()
+        self.stretches.is_empty() && self.reading.is_empty() && !self.has_maps()
     }
 
-    /// Whether pages that are still to be read are in a segment.
-    pub(crate) fn has_pages_in(&self, segment: u32) -> bool {
-        self.pages.contains_key(&segment)
+    fn has_maps(&self) -> bool {
+        !self.queued.is_empty() || !self.awaited.is_empty()
+    }
+
+    /// Whether pages that are still to be read may be in a segment.
+    pub(crate) fn has_pages_in(&self, segments: &Segments, segment: u32) -> bool {
+        self.pages.contains_key(&segment) || (self.has_maps() && segments.role(segment) == Role::Index)
+    }
+
+    /// The checkpoint that kept these maps has ended.
+    pub(crate) fn take_over(&mut self, mut retired: RetiredMaps) {
+        let maps = self
+            .awaited
+            .drain(..)
+            .filter_map(|group| Some((group, retired.take(group)?)));
+        self.queued.extend(maps);
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        (!self.queued.is_empty()).then_some(self.next)
     }
 
     /// A page will not be read any more.
@@ -70,8 +105,57 @@ impl Shared {
         self.retired.add(group, map);
     }
 
+    /// As [`Self::discard_map`], but in steps if the map is large.
+    pub(crate) fn discard_map_in_steps(&mut self, group: GroupId, mut map: BlockMap) {
+        self.pager.weigh(&mut map);
+        let Weight { index, evicted, .. } = map.weigh().now;
+        if evicted + (index.leaves - evicted) * RESIDENT_COST <= self.pager.step_leaves() {
+            return self.discard_map(group, map);
+        }
+        map.take_garbage().into_iter().for_each(|run| self.segments.gone(run));
+        self.pager.forget(group, &mut map);
+        match self.retired.add(group, map) {
+            Some(map) => self.discarded.queued.push_back((group, map)),
+            None => self.discarded.awaited.push(group),
+        }
+    }
+
+    /// Takes the next leaves out of the first queued map.
+    fn dismantle(&mut self) {
+        let Some((group, map)) = self.discarded.queued.front_mut() else {
+            return;
+        };
+        let (mut cost, mut evicted): (usize, Vec<PagedLeaf>) = (0, Vec::new());
+        while cost < self.pager.step_leaves() {
+            match map.dismantle() {
+                Some(Dismantled::Here(leaf)) => {
+                    leaf.data().for_each(|run| self.segments.gone(run));
+                    cost += RESIDENT_COST;
+                }
+                Some(Dismantled::Evicted(leaf, StoredLeaf { page, patch, .. })) => {
+                    evicted.push(PagedLeaf {
+                        key: leaf.page_key(*group),
+                        page,
+                        patch,
+                    });
+                    cost += 1;
+                }
+                None => {
+                    self.discarded.queued.pop_front();
+                    break;
+                }
+            }
+        }
+        self.discarded.plan(&self.segments, evicted);
+        self.discarded.next = self.now.after(STEP_PAUSE);
+        self.wants_checkpoint |= self.discarded.is_empty();
+    }
+
     /// Reads what is next.
     pub(crate) fn read_discarded(&mut self) {
+        if self.discarded.stretches.is_empty() && self.now >= self.discarded.next {
+            self.dismantle();
+        }
         while self.discarded.reading.len() < READS_MAX
             && let Some((stretch, tried)) = self.discarded.stretches.pop_front()
         {

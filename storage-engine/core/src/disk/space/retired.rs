@@ -19,11 +19,16 @@ impl RetiredMaps {
         self.is_keeping = true;
     }
 
-    /// Keeps a group's first discarded map. A later one was created after the checkpoint began.
-    pub(crate) fn add(&mut self, group: GroupId, map: BlockMap) {
-        if self.is_keeping {
-            self.maps.entry(group).or_insert(map);
+    /// Keeps a group's first discarded map. A later one was created after the checkpoint began, and is returned.
+    pub(crate) fn add(&mut self, group: GroupId, map: BlockMap) -> Option<BlockMap> {
+        if !self.is_keeping || self.has(group) {
+            return Some(map);
         }
+        self.maps.insert(group, map)
+    }
+
+    pub(crate) fn take(&mut self, group: GroupId) -> Option<BlockMap> {
+        self.maps.remove(&group)
     }
 
     /// Whether the group's present replica, if it has one, has another map than the checkpoint.

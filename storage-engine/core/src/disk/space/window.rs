@@ -18,7 +18,8 @@ impl Shared {
     /// Unless it is set, a thirty-second of the disk.
     pub(crate) fn window_segments_max(&self) -> usize {
         let set: Option<u32> = self.config.limits.space.window_segments_max;
-        set.unwrap_or((self.config.geometry.segment_count / 32).clamp(SEGMENTS_MIN, SEGMENTS_MAX)).max(2) as usize
+        set.unwrap_or((self.config.geometry.segment_count / 32).clamp(SEGMENTS_MIN, SEGMENTS_MAX))
+            .max(2) as usize
     }
 
     pub(crate) fn window_segments_usual(&self) -> usize {
@@ -36,7 +37,9 @@ fn affordable(geometry: &Geometry, frame_bytes: u64) -> u32 {
         LONG_FRAME_BYTES.. => frame_bytes * (START_BYTES / FRAME_HEADER_BYTES_MAX as u64),
         _ => START_BYTES,
     };
-    u32::try_from(log_bytes / geometry.segment_size).unwrap_or(u32::MAX).max(SEGMENTS_MIN)
+    u32::try_from(log_bytes / geometry.segment_size)
+        .unwrap_or(u32::MAX)
+        .max(SEGMENTS_MIN)
 }
 
 #[cfg(test)]
@@ -46,6 +49,9 @@ mod tests {
     #[test]
     fn a_log_of_long_frames_may_be_longer() {
         let geometry: Geometry = Geometry::for_device(30 << 40, 64 << 20).unwrap();
-        assert_eq!([8 << 10, 64 << 10, 256 << 10, 1 << 20].map(|bytes| affordable(&geometry, bytes)), [12, 12, 48, 192]);
+        assert_eq!(
+            [8 << 10, 64 << 10, 256 << 10, 1 << 20].map(|bytes| affordable(&geometry, bytes)),
+            [12, 12, 48, 192]
+        );
     }
 }

@@ -13,7 +13,7 @@ use self::dense::Dense;
 use self::extents::{Extent, Extents};
 pub use self::pieces::{Content, Piece};
 use self::pieces::{Pieces, content_code};
-use super::DiskBlock;
+use super::{DiskBlock, DiskRun};
 
 /// Slots of a leaf: 2 MiB of the volume.
 pub(super) const SLOTS: usize = 512;
@@ -161,6 +161,14 @@ impl Leaf {
     /// The pieces of the whole leaf that are not holes.
     pub fn filled(&self) -> impl Iterator<Item = Piece<'_>> {
         self.pieces(0..SLOTS).filter(|piece| !piece.is_hole())
+    }
+
+    /// All data that it names.
+    pub(crate) fn data(&self) -> impl Iterator<Item = DiskRun> {
+        self.filled().filter_map(|piece| match piece.content {
+            Content::Data { block, crcs } => Some(DiskRun::new(block.0, crcs.len() as u64)),
+            Content::Zero | Content::Trimmed | Content::Hole => None,
+        })
     }
 
     /// One slot.

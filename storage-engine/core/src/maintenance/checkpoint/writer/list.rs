@@ -107,14 +107,19 @@ impl Writer {
             !index.sweep.uses(*segment)
                 && shared.segments.live_in(*segment) == 0
                 && index.head.segment() != Some(*segment)
-                && !shared.discarded.has_pages_in(*segment)
+                && !shared.discarded.has_pages_in(&shared.segments, *segment)
         };
         self.unused
             .extend(shared.segments.of_role(|role| role == Role::Index).filter(is_unused));
         for segment in &self.unused {
             self.is_free[*segment as usize] = true;
         }
-        self.table.free = ranges(&self.is_free);
+        self.table.free = ranges(
+            (0..)
+                .zip(&self.is_free)
+                .filter_map(|(segment, is_free)| is_free.then_some(segment)),
+        );
+        self.table.freed = ranges(self.unused.union(&self.dead).copied());
         self.table.directory.clone_from(&index.sweep.directory);
         let mut maps: FrozenMaps<'_> = FrozenMaps::new(groups, &mut shared.retired);
         for run in self
