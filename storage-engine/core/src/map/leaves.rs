@@ -306,6 +306,14 @@ impl Leaves {
         true
     }
 
+    pub(super) fn remove_evicted(&mut self, number: u64, marks: &mut Marks) {
+        if let Some(kept) = self.kept.remove(&number) {
+            marks.evicted -= 1;
+            marks.index.leaves -= 1;
+            marks.index.remove(&kept.stored);
+        }
+    }
+
     /// The page of one that was evicted has this leaf; says whether it is to be queued.
     pub(super) fn load(&mut self, id: LeafId, mut leaf: Leaf, marks: &mut Marks) -> bool {
         let Some(kept) = self.kept.get_mut(&id.number).filter(|kept| kept.leaf.is_none()) else {

@@ -204,6 +204,13 @@ impl BlockMap {
         }
     }
 
+    /// Undoes [`Self::put_evicted`], in a map that is about to be discarded.
+    pub(crate) fn remove_evicted(&mut self, leaf: LeafId) {
+        if let (Some(layer), marks) = self.layer_and_marks(leaf.owner) {
+            layer.leaves.remove_evicted(leaf.number, marks);
+        }
+    }
+
     /// The directory has had this map since the checkpoint `generation`.
     pub(crate) const fn set_since(&mut self, generation: u64) {
         self.marks.frozen.since = Some(generation);

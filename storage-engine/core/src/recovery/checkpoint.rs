@@ -42,7 +42,7 @@ use crate::event::{DiskFault, IoId, ReadRange};
 use crate::group::Recovered;
 use crate::log::recovery::{EndedRead, LogRead, RetriedReads, Row, Rows};
 use crate::maintenance::checkpoint::Sweep;
-use crate::map::{BlockMap, DiskRun};
+use crate::map::{BlockMap, DiskRun, LeafId};
 
 /// Reads of pages under way at once.
 const READS_MAX: usize = 16;
@@ -513,6 +513,7 @@ impl Loading {
                 .iter()
                 .all(|leaf| self.loaded.lost.contains_key(&leaf.key.group))
             {
+                stretch.leaves.iter().for_each(|leaf| self.loaded.leave_out(leaf.key));
                 continue;
             }
             let range = ReadRange {
@@ -550,6 +551,7 @@ impl Loading {
                 Err(words) => return Err(self.unreadable(offset, words)),
             };
             self.loaded.lost.entry(leaf.key.group).or_insert(what);
+            self.loaded.leave_out(leaf.key);
         }
         Ok(())
     }
@@ -586,6 +588,14 @@ impl Loaded {
         map.take_garbage().into_iter().for_each(|run| self.segments.gone(run));
         self.pager.weigh(map);
         Ok(())
+    }
+
+    /// A leaf of a lost replica is not counted. It must leave the map, or discarding that would free its blocks.
+    fn leave_out(&mut self, key: LeafKey) {
+        if let Some(found) = self.groups.get_mut(&key.group) {
+            found.map.remove_evicted(LeafId::of_page(key));
+            self.pager.weigh(&mut found.map);
+        }
     }
 
     /// Takes the table's counts in place of the pages'.

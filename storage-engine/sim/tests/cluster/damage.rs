@@ -106,6 +106,33 @@ fn with_lost_page(replicas: usize, is_unreadable: bool) -> (Cluster, GroupSpec, 
     (cluster, harmed, other)
 }
 
+/// The start never counts the blocks of that page, so they must not be freed: they share a segment with the other volume's.
+#[test]
+fn a_page_that_can_be_read_again_after_the_start_frees_nothing() {
+    let (mut cluster, _, other) = two_volumes(3);
+    checkpoint(&mut cluster);
+    write(&mut cluster, 0, &other);
+    checkpoint(&mut cluster);
+    let page = cluster.nodes[0]
+        .core
+        .as_ref()
+        .unwrap()
+        .map(HARMED)
+        .unwrap()
+        .pages()
+        .next()
+        .unwrap();
+    cluster.nodes[0].disk.spoil(page.block * BLOCK_BYTES);
+    cluster.crash(0);
+    cluster.start(0);
+    let is_lost = |cluster: &Cluster| cluster.nodes[0].core.as_ref().unwrap().lost_replica().is_some();
+    assert!(cluster.run_until(Duration::from_secs(1), is_lost));
+    cluster.nodes[0].disk.clear_unreadable();
+    cluster.run(Duration::from_secs(6));
+    assert_eq!(cluster.space_of(0).live_blocks, 8);
+    check(&mut cluster, 0, &other);
+}
+
 #[test]
 fn a_page_that_is_lost_at_a_start_costs_its_replica_only() {
     for is_unreadable in [false, true] {
