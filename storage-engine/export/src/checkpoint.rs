@@ -7,6 +7,7 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::anchor::{ANCHOR_OFFSETS, Anchor};
 use cairn_format::chunk::{self, CHUNK_BLOCKS_MAX, ChunkInfo, ChunkKind};
+use cairn_format::directory::DirectoryChunk;
 use cairn_format::listing::StoredLeaf;
 use cairn_format::page::LeafKey;
 use cairn_format::table::{LEAF_BYTES, LeafPlace, Table};
@@ -19,7 +20,7 @@ type ChunkPlace = (u64, u32);
 /// A leaf of a map, and where it is stored.
 pub(crate) type Leaf = (LeafKey, StoredLeaf);
 
-/// A checkpoint whose table is intact, with its directory; the default is the state of a disk that was just formatted.
+/// A checkpoint whose table is intact; the default is the state of a disk that was just formatted.
 #[derive(Default)]
 pub(crate) struct Checkpoint {
     pub(crate) generation: u64,
@@ -106,36 +107,31 @@ impl Checkpoint {
             };
             head.extend_from_slice(&body);
             if let Some((table, leaves)) = intact(Table::decode_head(&Bytes::copy_from_slice(&head)))? {
-                let found: Self = Self {
+                return Ok((leaves.end == table_bytes).then_some(Self {
                     generation,
                     table,
                     chunks,
                     leaves_at: leaves.start,
-                };
-                let has_directory = || found.table.directory.is_none() || found.listed(source, None).is_some();
-                return Ok((leaves.end == table_bytes && has_directory()).then_some(found));
+                }));
             }
         }
         Ok(None)
     }
 
-    /// The leaves of a group's map, by their numbers; `None` if the table cannot be read any more.
-    pub(crate) fn pages_of(&self, source: Source<'_>, group: GroupId) -> Option<Vec<Leaf>> {
-        let mut pages: Vec<Leaf> = match self.table.directory {
-            Some(_) => self.listed(source, Some(group))?,
-            None => self.in_table(source, group)?,
+    /// The leaves of a group's map, by their numbers, and whether the directory is intact; `None` if the table cannot be read any more.
+    pub(crate) fn pages_of(&self, source: Source<'_>, group: GroupId) -> Option<(Vec<Leaf>, bool)> {
+        let (mut pages, is_intact): (Vec<Leaf>, bool) = match &self.table.directory {
+            Some(directory) => {
+                let read =
+                    |chunk: &DirectoryChunk| source.read(chunk.block, chunk.blocks.min(CHUNK_BLOCKS_MAX) as usize);
+                let (leaves, is_intact): (BTreeMap<LeafKey, StoredLeaf>, bool) =
+                    directory.leaves(|own| own == group, read);
+                (leaves.into_iter().collect(), is_intact)
+            }
+            None => (self.in_table(source, group)?, true),
         };
         pages.sort_unstable_by_key(|(key, _)| key.leaf);
-        Some(pages)
-    }
-
-    /// Reads the whole directory, and keeps the leaves of one group, if any.
-    fn listed(&self, source: Source<'_>, group: Option<GroupId>) -> Option<Vec<Leaf>> {
-        let leaves: BTreeMap<LeafKey, StoredLeaf> = self.table.directory.as_ref()?.leaves(
-            |own| Some(own) == group,
-            |chunk| source.read(chunk.block, chunk.blocks.min(CHUNK_BLOCKS_MAX) as usize),
-        )?;
-        Some(leaves.into_iter().collect())
+        Some((pages, is_intact))
     }
 
     fn in_table(&self, source: Source<'_>, group: GroupId) -> Option<Vec<Leaf>> {

@@ -169,7 +169,11 @@ const fn lie_together(one: Slot, next: Slot) -> bool {
 
 fn doubts_of(
     Layer {
-        replica, history, at, ..
+        replica,
+        history,
+        at,
+        is_directory_damaged,
+        ..
     }: &Layer<'_>,
 ) -> Vec<String> {
     let mut doubts: Vec<String> = Vec::new();
@@ -200,6 +204,12 @@ fn doubts_of(
     if replica.is_state_in_doubt {
         doubts.push(
             "the log is damaged where this replica was rebuilt: some blocks may wrongly read as zeros".to_owned(),
+        );
+    }
+    if *is_directory_damaged {
+        doubts.push(
+            "the directory of the block maps is damaged: some blocks may have older content, or wrongly read as zeros"
+                .to_owned(),
         );
     }
     let members = &history.end.members;

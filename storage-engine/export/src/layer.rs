@@ -87,6 +87,7 @@ pub(crate) struct Layer<'a> {
     /// The index of the snapshot, or [`NOW`].
     pub(crate) at: u64,
     pub(crate) size_blocks: u64,
+    pub(crate) is_directory_damaged: bool,
     /// By leaf; `None` if the table cannot be read.
     pages: Option<Vec<Leaf>>,
     /// Places in the history's changes: by leaf, and those that cover many.
@@ -128,9 +129,9 @@ impl<'a> Layer<'a> {
                 leaves.for_each(|leaf| listed.entry(leaf).or_default().push(place));
             }
         }
-        let pages: Option<Vec<Leaf>> = match replica.has_pages {
-            true => region.checkpoint.pages_of(region.source, replica.group),
-            false => Some(Vec::new()),
+        let (pages, is_intact): (Option<Vec<Leaf>>, Option<bool>) = match replica.has_pages {
+            true => region.checkpoint.pages_of(region.source, replica.group).unzip(),
+            false => (Some(Vec::new()), None),
         };
         Self {
             region,
@@ -138,6 +139,7 @@ impl<'a> Layer<'a> {
             history,
             at,
             size_blocks,
+            is_directory_damaged: is_intact == Some(false),
             pages,
             listed,
             wide,

@@ -88,22 +88,24 @@ impl Directory {
         Ok(entries)
     }
 
-    /// The leaves of the wanted groups. `None` if a chunk cannot be read, or is corrupt.
+    /// The leaves of the wanted groups, and whether every chunk was intact. If not, any of them may be out of date or missing.
     pub fn leaves(
         &self,
         is_wanted: impl Fn(GroupId) -> bool,
         mut read: impl FnMut(&DirectoryChunk) -> Option<Bytes>,
-    ) -> Option<BTreeMap<LeafKey, StoredLeaf>> {
-        let mut leaves: BTreeMap<LeafKey, StoredLeaf> = BTreeMap::new();
+    ) -> (BTreeMap<LeafKey, StoredLeaf>, bool) {
+        let (mut leaves, mut is_intact): (BTreeMap<LeafKey, StoredLeaf>, bool) = (BTreeMap::new(), true);
         for own in &self.chunks {
-            for (key, stored) in self.entries(own, &read(own)?).ok()? {
+            let entries: Option<Vec<Entry>> = read(own).and_then(|bytes| self.entries(own, &bytes).ok());
+            is_intact &= entries.is_some();
+            for (key, stored) in entries.into_iter().flatten() {
                 match stored.filter(|_| is_wanted(key.group)) {
                     Some(stored) => leaves.insert(key, stored),
                     None => leaves.remove(&key),
                 };
             }
         }
-        Some(leaves)
+        (leaves, is_intact)
     }
 
     pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {

@@ -35,6 +35,7 @@ use crate::disk::space::retired::RetiredMaps;
 use crate::disk::space::segments::Segments;
 use crate::event::{CommandError, CommandId, CommandReply, Effect, IoId, Report, Stage};
 use crate::log::{FrameRead, LogWriter};
+use crate::maintenance::scrub::CheckpointChunks;
 use crate::memory::{Heap, Memory};
 use crate::mutation::Seeded;
 use crate::pace::Pace;
@@ -260,6 +261,7 @@ pub(crate) struct Shared {
     /// The first frame of the last segment of the log in which a header is damaged: the log is to be cut past that segment.
     pub(crate) damaged_frame: Option<u64>,
     pub(crate) retired: RetiredMaps,
+    pub(crate) checkpointed: CheckpointChunks,
     /// The cold segment that is being filled.
     pub(crate) cold_segment: Option<u32>,
     /// What is worth being put in order.
@@ -324,6 +326,7 @@ impl Shared {
             wants_checkpoint: false,
             damaged_frame: None,
             retired: RetiredMaps::default(),
+            checkpointed: CheckpointChunks::default(),
             cold_segment: None,
             disorder: Disorder::default(),
             links: Links::default(),

@@ -211,6 +211,10 @@ impl Pager {
         self.weight.changed -= last.changed;
         self.weight.index.replace(last.index, IndexSize::default());
         self.reading.retain(|key| key.group != group);
+        // Tidying so many away would take a look into the maps for each of the others.
+        if last.index.leaves - last.evicted >= QUEUE_MIN {
+            self.queue.retain(|key| key.group != group);
+        }
     }
 
     /// Nobody waits for what is being read any more, and will take it: whoever needs those leaves asks anew.

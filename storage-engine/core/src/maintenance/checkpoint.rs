@@ -233,6 +233,7 @@ impl Checkpoints {
         let listing: Listing = index.sweep.plan(shared, |entries| {
             index.funds.afford(shared, &index.head, (entries * LEAF_BYTES) as u64)
         });
+        shared.checkpointed.is_damaged = false;
         let plan: Plan = Plan {
             generation,
             begins,
@@ -295,6 +296,9 @@ impl Checkpoints {
     /// The checkpoint is durable: what only the one before named may go.
     fn install(&mut self, shared: &mut Shared, replicas: &mut Replicas<'_>, under: &Writer) {
         self.generation = under.plan.generation;
+        shared
+            .checkpointed
+            .set(self.generation, &under.chunks, under.table.directory.as_ref());
         self.next_for_index = shared.now.after(INDEX_PAUSE);
         let cut = shared.log.begin_at(under.plan.begins);
         let sequence = shared.log.next_sequence();
@@ -313,13 +317,13 @@ impl Checkpoints {
                 present.cut_log(group.begins_behind.index.get());
             }
         }
-        shared.discarded.take_over(retired);
         // A map that was discarded after the table was made still has its old pages read. The next checkpoint frees their segments.
         for segment in &under.unused {
-            if !shared.discarded.has_pages_in(&shared.segments, *segment) {
+            if !shared.discarded.has_pages_in(*segment) {
                 shared.retire_segment(*segment);
             }
         }
+        shared.discarded.take_over(&shared.segments, retired);
         let report = CheckpointReport {
             generation: self.generation,
             pages: under.pages,

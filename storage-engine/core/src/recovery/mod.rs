@@ -23,6 +23,7 @@ use crate::group::{Group, Recovered};
 use crate::log::recovery::{LogOutcome, LogRead, LogStart, LogSummary, Recovery, Rows};
 use crate::log::{LogSettings, LogTail, LogWriter, SegmentEpoch};
 use crate::maintenance::merge::Merger;
+use crate::maintenance::scrub::CheckpointChunks;
 use crate::mutation::Seeded;
 
 use crate::disk::space::anchors::Anchors;
@@ -159,6 +160,8 @@ impl Recovering {
         let is_index = |segment: u32| of_table.contains(&segment) || reading.sweep.uses(segment);
         assign_roles(segments, &mut tail, (&recovery, &reading.uses), is_index, &lost.held());
         let last = chunks.first().copied();
+        let mut checkpointed: CheckpointChunks = CheckpointChunks::default();
+        checkpointed.set(reading.generation, &chunks, reading.sweep.directory.as_ref());
         let mut checkpoints = Checkpoints::new(reading.generation, reading.sweep, reading.lacks_counts);
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
@@ -166,7 +169,8 @@ impl Recovering {
             checkpoints.go_on_in(segment, segments.epoch(segment), block + u64::from(blocks));
         }
         let log = log_from(config, seeded, tail);
-        let shared = Shared::new(config.clone(), seeded, log, footprint, now, self.io);
+        let mut shared = Shared::new(config.clone(), seeded, log, footprint, now, self.io);
+        shared.checkpointed = checkpointed;
         let summary = RecoverySummary {
             frames: found.frames,
             entries: found.entries,

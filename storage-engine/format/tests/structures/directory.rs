@@ -214,12 +214,14 @@ fn the_newest_entry_of_the_present_map_counts() {
         };
         Some(chunk::encode(&info, &bodies[block as usize]))
     };
-    let leaves: BTreeMap<LeafKey, StoredLeaf> = directory.leaves(|_| true, |own| read(own.block)).unwrap();
+    let (leaves, is_intact): (BTreeMap<LeafKey, StoredLeaf>, bool) = directory.leaves(|_| true, |own| read(own.block));
+    assert!(is_intact);
     let pages: Vec<(LeafKey, u64)> = leaves.iter().map(|(key, stored)| (*key, stored.page.block)).collect();
     assert_eq!(pages, [(key(2, 1), 6), (key(2, 2), 3), (key(3, 1), 7)]);
+    let (leaves, is_intact): (BTreeMap<LeafKey, StoredLeaf>, bool) = directory.leaves(|_| true, |_| read(0));
     assert_eq!(
-        directory.leaves(|_| true, |_| read(0)),
-        None,
+        (leaves.len(), is_intact),
+        (3, false),
         "an intact chunk of another checkpoint"
     );
 }

@@ -102,7 +102,11 @@ fn recount(disk: &SimDisk, geometry: &Geometry, table: &Table) -> Option<Counts>
     let mut slots: BTreeMap<(GroupId, u64, u64), u64> = BTreeMap::new();
     let read = |chunk: &DirectoryChunk| disk.read(chunk.block * BLOCK_BYTES, chunk.blocks * BLOCK_SIZE).ok();
     let leaves: BTreeMap<LeafKey, StoredLeaf> = match &table.directory {
-        Some(directory) => directory.leaves(|_| true, read)?,
+        Some(directory) => {
+            Some(directory.leaves(|_| true, read))
+                .filter(|(_, is_intact)| *is_intact)?
+                .0
+        }
         None => table.leaves.iter().map(|leaf| (leaf.key, leaf.page.into())).collect(),
     };
     for (key, StoredLeaf { page, patch, summary }) in &leaves {

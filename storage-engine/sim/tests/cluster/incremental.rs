@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, ScrubRequest};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::directory::Directory;
 use cairn_history::rng::Rng;
@@ -245,6 +245,26 @@ fn a_start_reads_few_headers_and_survives_the_lost_write_of_an_anchor() {
     disk.cluster.run(Duration::from_millis(200));
     assert!(disk.cluster.last_table(0).unwrap().next_sequence > old);
     disk.overwrite(10);
+    disk.restart();
+    disk.verify();
+}
+
+#[test]
+fn a_corrupt_chunk_of_the_directory_is_reported_by_an_export_and_replaced_by_a_scrub() {
+    let mut disk: Disk = Disk::new(6, 64, LITTLE);
+    disk.checkpoint();
+    disk.overwrite(2);
+    disk.checkpoint();
+    let oldest: u64 = disk.directory().unwrap().chunks[0].block;
+    disk.cluster.nodes[0].disk.flip(oldest * BLOCK_BYTES + 100);
+    let doubts = |disk: &Disk| disk.cluster.region(0).image(VOLUME, None).unwrap().doubts();
+    assert!(doubts(&disk)[0].contains("the directory of the block maps is damaged"));
+    let scrub: Command = Command::Scrub(ScrubRequest::Begin {
+        bytes_per_s: Some(1 << 30),
+    });
+    assert_eq!(disk.cluster.command(0, scrub), Ok(CommandReply::Done));
+    disk.cluster.run(Duration::from_secs(2));
+    assert_eq!(doubts(&disk), [""; 0]);
     disk.restart();
     disk.verify();
 }

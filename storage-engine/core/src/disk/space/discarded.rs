@@ -6,9 +6,9 @@
 //! checkpoint stores no block counts, so a start from it recounts live blocks, and has no discarded maps.
 //!
 //! Even the leaves in memory can be too many for one turn. So the large map of a dropped replica is queued, and taken apart in steps
-//! once no checkpoint needs it. It is not known meanwhile which index segments it uses, so none is freed.
+//! once no checkpoint needs it. Meanwhile no index segment is freed that is older than that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,8 @@ pub(crate) struct DiscardedMaps {
     queued: VecDeque<(GroupId, BlockMap)>,
     awaited: Vec<GroupId>,
     next: Timestamp,
+    /// The index segments that there were when a map was queued.
+    pinned: BTreeSet<u32>,
     stretches: VecDeque<(Stretch, u32)>,
     reading: BTreeMap<u64, (Stretch, u32)>,
     serial: u64,
@@ -65,25 +67,26 @@ impl DiscardedMaps {
 
     /// Whether all that is counted as alive is.
     pub(crate) fn is_empty(&self) -> bool {
-        self.stretches.is_empty() && self.reading.is_empty() && !self.has_maps()
-    }
-
-    fn has_maps(&self) -> bool {
-        !self.queued.is_empty() || !self.awaited.is_empty()
+        self.stretches.is_empty() && self.reading.is_empty() && self.queued.is_empty() && self.awaited.is_empty()
     }
 
     /// Whether pages that are still to be read may be in a segment.
-    pub(crate) fn has_pages_in(&self, segments: &Segments, segment: u32) -> bool {
-        self.pages.contains_key(&segment) || (self.has_maps() && segments.role(segment) == Role::Index)
+    pub(crate) fn has_pages_in(&self, segment: u32) -> bool {
+        self.pages.contains_key(&segment) || self.pinned.contains(&segment)
+    }
+
+    fn queue(&mut self, segments: &Segments, group: GroupId, map: BlockMap) {
+        self.pinned.extend(segments.of_role(|role| role == Role::Index));
+        self.queued.push_back((group, map));
     }
 
     /// The checkpoint that kept these maps has ended.
-    pub(crate) fn take_over(&mut self, mut retired: RetiredMaps) {
-        let maps = self
-            .awaited
-            .drain(..)
-            .filter_map(|group| Some((group, retired.take(group)?)));
-        self.queued.extend(maps);
+    pub(crate) fn take_over(&mut self, segments: &Segments, mut retired: RetiredMaps) {
+        for group in std::mem::take(&mut self.awaited) {
+            if let Some(map) = retired.take(group) {
+                self.queue(segments, group, map);
+            }
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
@@ -115,7 +118,7 @@ impl Shared {
         map.take_garbage().into_iter().for_each(|run| self.segments.gone(run));
         self.pager.forget(group, &mut map);
         match self.retired.add(group, map) {
-            Some(map) => self.discarded.queued.push_back((group, map)),
+            Some(map) => self.discarded.queue(&self.segments, group, map),
             None => self.discarded.awaited.push(group),
         }
     }
@@ -147,6 +150,9 @@ impl Shared {
             }
         }
         self.discarded.plan(&self.segments, evicted);
+        if self.discarded.queued.is_empty() {
+            self.discarded.pinned.clear();
+        }
         self.discarded.next = self.now.after(STEP_PAUSE);
         self.wants_checkpoint |= self.discarded.is_empty();
     }

@@ -7,7 +7,7 @@ use super::segments::{Role, Segments};
 use crate::log::{LogWriter, SegmentEpoch};
 
 /// A chunk on the disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ChunkPlace {
     /// The disk's block that it starts at.
     pub(crate) block: u64,

@@ -1,7 +1,8 @@
 //! Incremental checkpoints: the directory as a log, and the sweep that keeps it short (`cairn_format::directory`).
 //!
 //! A checkpoint of large maps lists the restated leaves (`map::frozen`), and the next *slice* of all leaves. The slice is three times as
-//! long as the list of changes, so the log is at most a third longer than a list of all leaves. A *round* is the sweep over all keys.
+//! long as the list of changes, so the log is about a third longer than a list of all leaves, and more after a burst of changes.
+//! A *round* is the sweep over all keys.
 //!
 //! # Every leaf has an entry that is up to date
 //! Each change of a stored form is listed by the next checkpoint, so a leaf's newest entry is right. A chunk is dropped only when the
@@ -88,7 +89,7 @@ impl Sweep {
             + index.leaves / ROUND_CHECKPOINTS_MAX
             + 1;
         let segments_max: u64 = 1 + index.bytes() * SPARSE_PART / shared.config.geometry.segment_size;
-        match &self.directory {
+        match self.directory.as_ref().filter(|_| !shared.checkpointed.is_damaged) {
             Some(directory)
                 if leaves < index.leaves
                     && self.segments.len() as u64 <= segments_max

@@ -110,9 +110,8 @@ pub(super) struct Writer {
     unlisted: usize,
     /// What is encoded of the table and not written.
     unwritten: BytesMut,
-    /// The last chunk of the table so far, and their number.
-    last: ChunkPlace,
-    chunks: u32,
+    /// The chunks of the table so far.
+    pub(super) chunks: Vec<ChunkPlace>,
     stage: Stage,
     cursor: Cursor,
     /// The write in flight, and the pages in it.
@@ -146,8 +145,7 @@ impl Writer {
             entries: Encoder::new(BODY_BYTES_MAX),
             unlisted: shared.pager.index().leaves,
             unwritten: BytesMut::new(),
-            last: ChunkPlace { block: 0, blocks: 0 },
-            chunks: 0,
+            chunks: Vec::new(),
             stage: Stage::Survey,
             cursor: Cursor::START,
             io: None,
@@ -216,6 +214,14 @@ impl Writer {
         false
     }
 
+    /// The last chunk of the table, or block 0 for none.
+    fn last(&self) -> ChunkPlace {
+        self.chunks
+            .last()
+            .copied()
+            .unwrap_or(ChunkPlace { block: 0, blocks: 0 })
+    }
+
     fn write_chunk(
         &mut self,
         shared: &mut Shared,
@@ -230,8 +236,8 @@ impl Writer {
             epoch: place.epoch,
             kind,
             generation: self.plan.generation,
-            previous_block: self.last.block,
-            previous_blocks: self.last.blocks,
+            previous_block: self.last().block,
+            previous_blocks: self.last().blocks,
         };
         let chunk: Bytes = chunk::encode(&info, body);
         index.funds.spend(body.len());
@@ -245,9 +251,9 @@ impl Writer {
             return;
         }
         let table: TablePlace = TablePlace {
-            block: self.last.block,
-            blocks: self.last.blocks,
-            chunks: self.chunks,
+            block: self.last().block,
+            blocks: self.last().blocks,
+            chunks: u32::try_from(self.chunks.len()).unwrap_or(u32::MAX),
         };
         let anchor: Anchor = Anchor {
             disk: shared.config.disk,

@@ -8,7 +8,7 @@
 //! # What a pass covers
 //! It visits groups by id, and in each the volume's blocks by address, then those of each snapshot. It starts at a random position and
 //! wraps around, so an engine that restarts more often than a pass takes still covers everything eventually. Blocks written during a
-//! pass may or may not be included. The [`headers`] of the log are read first.
+//! pass may or may not be included. The [`headers`] of the log and the [`chunks`] of the checkpoint are read first.
 //! Overwritten payload is not scrubbed: it is read only to catch up a follower, and fetched from a peer if it is corrupt.
 //!
 //! # Why it is safe
@@ -20,6 +20,7 @@
 //! as at least [`READ_BYTES_MIN`] against the rate. Up to [`STRETCHES_MAX`] reads start together, because a wake-up for each would cost
 //! a client a fifth of its writes on a machine with two CPUs. A pass pauses while one of its blocks is being repaired.
 
+mod chunks;
 mod headers;
 mod stretch;
 
@@ -39,6 +40,8 @@ use crate::event::{DamageCounts, DiskFault, ReadRange, Report, ScrubReport, Scru
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
+pub(crate) use chunks::CheckpointChunks;
+use chunks::ChunkScrub;
 use headers::HeaderScrub;
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
 
@@ -79,6 +82,7 @@ enum ScrubStep {
     Ready,
     /// Headers of the log are being read.
     ReadingLog,
+    ReadingCheckpoint,
     Reading(Batch),
     /// A block of the first stretch is being repaired.
     Repairing(Batch),
@@ -88,6 +92,7 @@ struct Pass {
     began: Timestamp,
     bytes_per_s: u64,
     headers: HeaderScrub,
+    chunks: ChunkScrub,
     origin: ScrubPlace,
     at: ScrubPlace,
     has_wrapped: bool,
@@ -208,6 +213,7 @@ impl Scrub {
             began: now,
             bytes_per_s,
             headers: HeaderScrub::new(shared),
+            chunks: ChunkScrub::new(shared),
             origin,
             at: origin,
             has_wrapped: false,
@@ -236,9 +242,12 @@ impl Scrub {
         } else {
             pass.next
         };
-        if let Some(ReadRange { offset, length }) = pass.headers.next(shared) {
+        let of_log = pass.headers.next(shared).map(|range| (range, ScrubStep::ReadingLog));
+        if let Some((ReadRange { offset, length }, step)) =
+            of_log.or_else(|| Some((pass.chunks.next(shared)?, ScrubStep::ReadingCheckpoint)))
+        {
             self.serial += 1;
-            pass.step = ScrubStep::ReadingLog;
+            pass.step = step;
             pass.next = since.after(Duration::from_secs_f64(
                 f64::from(length) / pass.bytes_per_s.max(1) as f64,
             ));
@@ -302,6 +311,10 @@ impl Scrub {
         if matches!(pass.step, ScrubStep::ReadingLog) && serial == self.serial {
             pass.step = ScrubStep::Ready;
             return pass.headers.read(shared, &result);
+        }
+        if matches!(pass.step, ScrubStep::ReadingCheckpoint) && serial == self.serial {
+            pass.step = ScrubStep::Ready;
+            return pass.chunks.read(shared, &result);
         }
         let ScrubStep::Reading(batch) = &mut pass.step else {
             return;

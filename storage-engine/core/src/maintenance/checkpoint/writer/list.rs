@@ -107,7 +107,7 @@ impl Writer {
             !index.sweep.uses(*segment)
                 && shared.segments.live_in(*segment) == 0
                 && index.head.segment() != Some(*segment)
-                && !shared.discarded.has_pages_in(&shared.segments, *segment)
+                && !shared.discarded.has_pages_in(*segment)
         };
         self.unused
             .extend(shared.segments.of_role(|role| role == Role::Index).filter(is_unused));
@@ -194,11 +194,10 @@ impl Writer {
         } else if let Some(place) = index.place(shared, bytes) {
             let (body, block): (BytesMut, u64) = (self.unwritten.split_to(bytes), place.block);
             self.write_chunk(shared, index, place, ChunkKind::Table, &body);
-            self.last = ChunkPlace {
+            self.chunks.push(ChunkPlace {
                 block,
                 blocks: chunk_blocks(bytes),
-            };
-            self.chunks += 1;
+            });
         }
         bytes == 0
     }

@@ -1,0 +1,76 @@
+//! Scrubs the table and the directory of the last checkpoint. The next start must read all of them, and refuses the disk otherwise.
+//!
+//! A running core has all that they say. So damage costs only a checkpoint that lists all leaves, and refers to no older chunk.
+
+use bytes::Bytes;
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_format::chunk;
+use cairn_format::directory::{Directory, DirectoryChunk};
+
+use crate::disk::Shared;
+use crate::disk::space::head::ChunkPlace;
+use crate::event::{DiskFault, ReadRange};
+
+/// What a start would read of the last durable checkpoint.
+#[derive(Default)]
+pub(crate) struct CheckpointChunks {
+    /// Each with the generation of the checkpoint that wrote it, in ascending order.
+    chunks: Vec<(u64, ChunkPlace)>,
+    /// One is damaged, and no checkpoint has begun since.
+    pub(crate) is_damaged: bool,
+}
+
+/// See the module.
+pub(super) struct ChunkScrub {
+    /// The chunks that there were when the pass began, and that are not read yet. The last is next.
+    unread: Vec<(u64, ChunkPlace)>,
+}
+
+impl ChunkScrub {
+    pub(super) fn new(shared: &Shared) -> Self {
+        Self {
+            unread: shared.checkpointed.chunks.clone(),
+        }
+    }
+
+    /// What to read next; `None` when all was read. Chunks that are not needed any more are passed over.
+    pub(super) fn next(&mut self, shared: &Shared) -> Option<ReadRange> {
+        let is_gone = |own: &mut (u64, ChunkPlace)| shared.checkpointed.chunks.binary_search(own).is_err();
+        while self.unread.pop_if(is_gone).is_some() {}
+        let (_, ChunkPlace { block, blocks }) = *self.unread.last()?;
+        Some(ReadRange {
+            offset: block * BLOCK_BYTES,
+            length: blocks * BLOCK_SIZE,
+        })
+    }
+
+    pub(super) fn read(&mut self, shared: &mut Shared, result: &Result<Bytes, DiskFault>) {
+        let Some((generation, ChunkPlace { block, .. })) = self.unread.pop() else {
+            return;
+        };
+        let found = result.as_ref().ok().and_then(|bytes| chunk::decode(bytes).ok());
+        if found
+            .is_none_or(|(info, _)| (info.disk, info.block, info.generation) != (shared.config.disk, block, generation))
+        {
+            tracing::warn!(disk = %shared.config.disk, offset = block * BLOCK_BYTES, "the last checkpoint is corrupt: writing a new one");
+            (shared.checkpointed.is_damaged, shared.wants_checkpoint) = (true, true);
+        }
+    }
+}
+
+impl CheckpointChunks {
+    /// A checkpoint is durable, or was loaded.
+    pub(crate) fn set(&mut self, generation: u64, table: &[ChunkPlace], directory: Option<&Directory>) {
+        let listed = directory.iter().flat_map(|directory| &directory.chunks);
+        let listed = listed.map(
+            |&DirectoryChunk {
+                 generation,
+                 block,
+                 blocks,
+                 ..
+             }| (generation, ChunkPlace { block, blocks }),
+        );
+        self.chunks = listed.chain(table.iter().map(|place| (generation, *place))).collect();
+        self.chunks.sort_unstable();
+    }
+}
