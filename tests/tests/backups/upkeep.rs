@@ -132,6 +132,18 @@ fn a_removed_target_keeps_its_key_and_an_empty_place_is_reported() -> Result<()>
         fs::remove_file(cluster.dir().join("key"))?;
         json(cluster, "target remove nas")?;
         ensure!(add("again dir nas")?.contains("add a recovery key"));
-        json(cluster, "verify again/data").map(drop)
+        json(cluster, "verify again/data")?;
+
+        // The repository moves to a store that fails the test.
+        let [nas, moved, probes]: [PathBuf; 3] = ["nas", "moved", "moved/.probes"].map(|name| cluster.dir().join(name));
+        fs::rename(nas, moved)?;
+        fs::create_dir_all(&probes).and_then(|()| fs::remove_dir_all(&probes))?;
+        File::create(probes)?;
+        let said: String = add("moved dir moved")?;
+        ensure!(
+            said.contains("add a recovery key") && said.contains("read-only"),
+            "{said}"
+        );
+        Ok(())
     })
 }

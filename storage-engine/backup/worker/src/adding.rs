@@ -78,21 +78,19 @@ impl Target {
             Ok(added) => added,
             Err(error @ Error::Unavailable(_)) => return Err(error),
             Err(error) => {
-                let mut here = former.into_iter().map(|target| Self {
-                    location: location.clone(),
-                    ..target
-                });
-                let warning: String = format!(
+                let store: Arc<dyn Store> = location.open(runtime, patience)?;
+                let Some(repository) = former
+                    .into_iter()
+                    .find_map(|target| Repository::open(Arc::clone(&store), target.key).ok())
+                else {
+                    return Err(error);
+                };
+                // The repository may have been copied to a store that was never tested.
+                let mut added: Added = Self::admit(location.clone(), &*store, &repository, &probe(&*store), false)?;
+                added.warnings.push(format!(
                     "an earlier target's key was used, so add a recovery key with `cairn backup target add-key`: {error}"
-                );
-                let target: Self = here
-                    .find(|target| target.open(runtime, patience).is_ok())
-                    .ok_or(error)?;
-                return Ok(Added {
-                    target,
-                    is_new: false,
-                    warnings: vec![warning],
-                });
+                ));
+                return Ok(added);
             }
         };
         let is_here = |target: &Self| target.location.to_string() == location.to_string();
@@ -134,7 +132,18 @@ impl Target {
             };
             (repository, probe(&*store))
         };
-        let warning: Option<String> = match &probed {
+        Self::admit(location, &*store, &repository, &probed, is_new)
+    }
+
+    /// Makes a target of an open repository, which is read-only unless its store has passed the test.
+    fn admit(
+        location: Location,
+        store: &dyn Store,
+        repository: &Repository,
+        probed: &Result<()>,
+        is_new: bool,
+    ) -> Result<Added> {
+        let warning: Option<String> = match probed {
             Ok(()) => {
                 repository.keep_header()?;
                 let reason: &str =
