@@ -146,6 +146,7 @@ fn no_claim_is_left_out_unasked_or_unnamed() -> Result<()> {
         };
         // The group was scaled down.
         refused(claims(""), 4, &["--without b", "--name monday"])?;
+        refused(claims(" --without b --without uploads"), 3, &["volume 'uploads'"])?;
         says(" --without b", ["db-0: a@tuesday", "uploads: c@weekly"])?;
         says(" --name monday", ["db-1: b@monday", "PVC uploads is not restored"])?;
 

@@ -64,10 +64,9 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         name: args.name.clone(),
         ..args.choice.filter()
     };
-    let claims: Vec<Found> = one_for_each(
-        newest(&repository, namespace, &filter, &args.without).map_err(told)?,
-        &args.volumes,
-    )?;
+    let found: Vec<Found> = newest(&repository, namespace, &filter, &args.without).map_err(told)?;
+    check_without(&repository, &args.without, &found)?;
+    let claims: Vec<Found> = one_for_each(found, &args.volumes)?;
     // A corrupt manifest is named first: it also makes a group's instants differ.
     claims.iter().try_for_each(check_newest)?;
     claims.iter().try_for_each(|found| check_instant(found, &claims))?;
@@ -114,6 +113,25 @@ pub(super) fn restore(job: &Job<'_>, args: &RestoreArgs) -> Result<(), CliError>
         items.extend([volume, claim]);
     }
     job.output.show(&ObjectListView::new(items))
+}
+
+/// Refuses a name that is no volume's, such as that of a PVC, which would be restored after all.
+fn check_without(repository: &Repository, without: &[String], found: &[Found]) -> Result<(), CliError> {
+    if without.is_empty() {
+        return Ok(());
+    }
+    let all: Matches = repository.matches(None, &Filter::default()).map_err(told)?;
+    let ids = all.candidates.iter().map(|one| &one.id).chain(all.missing.keys());
+    let members = found.iter().flat_map(|found| &found.together);
+    let known: BTreeSet<&String> = ids.map(|id| &id.volume).chain(members).collect();
+    match without.iter().find(|volume| !known.contains(volume)) {
+        None => Ok(()),
+        Some(unknown) => Err(CliError::new(
+            Kind::NotFound,
+            format!("no backup names a volume '{unknown}', so nothing is restored"),
+            "--without takes the name of a volume, as `cairn backup list` shows it, and not that of a PVC",
+        )),
+    }
 }
 
 /// Names the namespace's PVCs that have backups, but none with the chosen name. They may belong to another schedule.
