@@ -12,6 +12,7 @@ mod locks;
 mod overlap;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;
+mod records;
 mod refusals;
 mod sharing;
 mod stored;

@@ -104,7 +104,11 @@ impl Cluster {
 
     /// The volume of that name.
     pub fn volume(&self, name: &str) -> Result<api::Volume> {
-        self.call(&format!("cannot use volume '{name}'"), async |client| {
+        self.persist(|| self.volume_once(name))
+    }
+
+    pub(crate) fn volume_once(&self, name: &str) -> Result<api::Volume> {
+        self.call_once(&format!("cannot use volume '{name}'"), async |client| {
             client.get_volume(api::GetVolumeRequest { name: name.to_owned() }).await
         })
     }

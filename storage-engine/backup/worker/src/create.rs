@@ -70,7 +70,7 @@ impl Cluster {
     /// See the module.
     pub fn back_up(&self, repository: &Repository, order: &Order, progress: Progress<'_>) -> Result<Vec<Made>> {
         let (snapshots, is_resumed): (Vec<api::Snapshot>, bool) = self.prepare(repository, order)?;
-        let track = |snapshots: &[api::Snapshot], stage: Stage| {
+        let track = |snapshots: &[api::Snapshot], stage: Stage<'_>| {
             snapshots
                 .iter()
                 .for_each(|snapshot| self.track(repository, snapshot, stage));
@@ -107,7 +107,7 @@ impl Cluster {
             .iter()
             .find(|snapshot| snapshot.name == name_for(repository, name));
         if let Some(own) = own {
-            self.record_backup(own, name);
+            self.track(repository, own, Stage::Committed(name));
         }
         let warning: Option<String> = own
             .and_then(|own| self.prune(repository, own).err())
@@ -258,8 +258,7 @@ impl Cluster {
                 Err(error) => return Err(error),
             }
         };
-        self.track(repository, snapshot, Stage::Committed);
-        self.record_backup(snapshot, &order.name);
+        self.track(repository, snapshot, Stage::Committed(&order.name));
         made.warnings.extend(memory_warning(&made.manifest));
         let ended = look(IDLE_MAX).and_then(|look| repository.give_up_idle(&snapshot.volume, look));
         made.warnings.extend(

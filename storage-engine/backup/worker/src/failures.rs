@@ -2,7 +2,7 @@
 //!
 //! The repository cannot tell a backup that has failed from one that runs, least of all when it is full. So a worker that fails names its
 //! snapshot in a label of the volume. The backup can be resumed from it until the next one ends, which deletes it. Groups have a label of
-//! their own, since one that is half done cannot begin again.
+//! their own, since one that is half done cannot begin again. A commit also removes every such label whose snapshot is gone.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use cairn_api::control as api;
 use cairn_backup_core::{Repository, Result};
 
 use crate::cluster::Cluster;
+use crate::latest::{self, Labels};
 
 /// What the keys of these labels begin with.
 pub(crate) const LABELS: &str = "cairn.storage/failed-";
@@ -21,48 +22,59 @@ pub fn has_failed_backup(labels: &BTreeMap<String, String>) -> bool {
 
 /// What has become of a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum Stage<'a> {
     Begun,
     Failed,
-    Committed,
+    /// With the backup's name.
+    Committed(&'a str),
 }
 
 impl Cluster {
-    /// Does not wait for engines that are away: a snapshot that it misses is left to pruning.
-    pub(crate) fn track(&self, repository: &Repository, snapshot: &api::Snapshot, stage: Stage) {
+    /// Updates the labels of failures and of the last backup. It does not wait for engines that are offline: a snapshot that it misses is
+    /// left to pruning.
+    pub(crate) fn track(&self, repository: &Repository, snapshot: &api::Snapshot, stage: Stage<'_>) {
         if let Err(error) = self.relabel(repository, snapshot, stage) {
-            tracing::debug!(%error, "the snapshot of a failed backup may stay");
+            tracing::debug!(%error, "the snapshot of a failed backup may stay, and the dashboard may show an earlier state");
         }
     }
 
-    fn relabel(&self, repository: &Repository, snapshot: &api::Snapshot, stage: Stage) -> Result<()> {
+    fn relabel(&self, repository: &Repository, snapshot: &api::Snapshot, stage: Stage<'_>) -> Result<()> {
         if stage == Stage::Failed {
             // Its name may be that of another worker's snapshot by now.
             self.confirm(snapshot)?;
         }
-        let kind: &str = if snapshot.together_id == 0 { "backup" } else { "group" };
-        let label: String = format!("{LABELS}{kind}-{:.8}", repository.key().id().to_string());
-        let (name, doing): (&String, String) = (&snapshot.volume, format!("cannot label volume '{}'", snapshot.volume));
-        let mut volume: api::Volume = self.call_once(&doing, async |client| {
-            client.get_volume(api::GetVolumeRequest { name: name.clone() }).await
-        })?;
-        let failed: String = volume.labels.remove(&label).unwrap_or_default();
-        if crate::is_for_backup(&failed) && failed != snapshot.name {
-            if stage == Stage::Begun {
-                return Ok(());
-            }
-            self.delete_snapshot(name, &failed)?;
-        }
-        let value: &str = if stage == Stage::Failed { &snapshot.name } else { "" };
-        if value == failed {
+        let volume: api::Volume = self.volume_once(&snapshot.volume)?;
+        if volume.volume_id != snapshot.volume_id {
             return Ok(());
         }
-        let request = api::UpdateVolumeRequest {
-            name: name.clone(),
-            labels: [(label, value.to_owned())].into(),
-            strict_spread: None,
-        };
-        self.call_once(&doing, async |client| client.update_volume(request.clone()).await)
-            .map(drop)
+        let kind: &str = if snapshot.together_id == 0 { "backup" } else { "group" };
+        let own: String = format!("{LABELS}{kind}-{:.8}", repository.key().id().to_string());
+        let labels: Labels = volume.labels.into_iter().collect();
+        let mut changes: Labels = Labels::new();
+        for (label, failed) in labels.iter().filter(|(label, _)| label.starts_with(LABELS)) {
+            let is_over: bool = match stage {
+                _ if *failed == snapshot.name => true,
+                Stage::Begun => false,
+                Stage::Failed => *label == own,
+                // A success does not make up for the failure of a later backup.
+                Stage::Committed(_) => self
+                    .look_up(&volume.name, failed)?
+                    .iter()
+                    .filter(|failed| failed.state() != api::SnapshotState::Deleting)
+                    .all(|failed| *label == own && failed.index < snapshot.index),
+            };
+            if is_over {
+                if *label == own && *failed != snapshot.name && crate::is_for_backup(failed) {
+                    self.delete_snapshot(&volume.name, failed)?;
+                }
+                changes.insert(label.clone(), String::new());
+            }
+        }
+        match stage {
+            Stage::Begun => {}
+            Stage::Failed => changes.extend([(own, snapshot.name.clone())]),
+            Stage::Committed(backup) => changes.extend(latest::record(&labels, snapshot, backup)),
+        }
+        self.change_labels(&volume.name, changes)
     }
 }

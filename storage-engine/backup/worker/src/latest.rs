@@ -1,18 +1,21 @@
 //! Records each volume's last backup in a label, for viewers that have no credentials for the repository, such as the dashboard.
 //!
 //! The label is advisory: no backup, restore or retention reads it, and a backup succeeds without it. It is removed with the backup or
-//! its target. It includes the volume's id, so a label that was copied to another volume is ignored.
+//! its target, and when a failure's label needs its slot. It includes the volume's id, so a copy on another volume is ignored.
 
 use std::collections::BTreeMap;
 
 use cairn_api::control as api;
-use cairn_backup_core::Result;
+use cairn_backup_core::{Error, Result};
 
 use crate::cluster::{Cluster, if_found};
 use crate::failures;
 
 /// Its value is `VOLUME_ID INDEX CREATED_UNIX_S SNAPSHOT NAME`.
 pub(crate) const LABEL: &str = "cairn.storage/last-backup";
+
+/// A volume's labels, or changes of them, in which an empty value removes one.
+pub(crate) type Labels = BTreeMap<String, String>;
 
 /// The newest backup that was committed for a volume, to any target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,58 +44,59 @@ impl<'a> LastBackup<'a> {
     }
 }
 
+/// The label that records a committed backup, unless a later one has overtaken it.
+pub(crate) fn record(labels: &Labels, snapshot: &api::Snapshot, backup: &str) -> Option<(String, String)> {
+    let api::Snapshot {
+        volume_id,
+        index,
+        created_unix_s,
+        name,
+        ..
+    } = snapshot;
+    let value: String = format!("{volume_id} {index} {created_unix_s} {name} {backup}");
+    LastBackup::of(*volume_id, labels)
+        .is_none_or(|last| last.index < *index)
+        .then(|| (LABEL.to_owned(), value))
+}
+
 impl Cluster {
-    /// Records a committed backup, unless a later one has overtaken it.
-    pub(crate) fn record_backup(&self, snapshot: &api::Snapshot, backup: &str) {
-        let api::Snapshot {
-            volume_id,
-            index,
-            created_unix_s,
-            name,
-            ..
-        } = snapshot;
-        self.change_labels(&snapshot.volume, |id, labels| {
-            let is_newest: bool = id == *volume_id && LastBackup::of(id, labels).is_none_or(|last| last.index < *index);
-            let value: String = format!("{volume_id} {index} {created_unix_s} {name} {backup}");
-            Vec::from_iter(is_newest.then(|| (LABEL.to_owned(), value)))
+    /// Removes the labels that tell of the success or failure of backups whose snapshots' names begin with `prefix`.
+    pub(crate) fn erase_records(&self, volume: &api::Volume, prefix: &str) {
+        let mut labels: Labels = volume.labels.clone().into_iter().collect();
+        let is_last: bool =
+            LastBackup::of(volume.volume_id, &labels).is_some_and(|last| last.snapshot.starts_with(prefix));
+        labels.retain(|key, value| {
+            (key == LABEL && is_last) || (key.starts_with(failures::LABELS) && value.starts_with(prefix))
         });
+        labels.values_mut().for_each(String::clear);
+        if let Err(error) = if_found(self.change_labels(&volume.name, labels)) {
+            tracing::warn!(%error, "the dashboard may show a wrong last backup");
+        }
     }
 
-    /// Removes the labels that tell of the success or failure of this snapshot's backup.
-    pub(crate) fn erase_records(&self, volume: &str, snapshot: &str) {
-        self.change_labels(volume, |id, labels| {
-            let is_last: bool = LastBackup::of(id, labels).is_some_and(|last| last.snapshot == snapshot);
-            labels
-                .iter()
-                .filter(|(key, value)| {
-                    (*key == LABEL && is_last) || (key.starts_with(failures::LABELS) && *value == snapshot)
-                })
-                .map(|(key, _)| (key.clone(), String::new()))
-                .collect()
-        });
-    }
-
-    /// Sets the labels that `changes` derives from a volume's id and labels. It does not wait for engines that are offline.
-    fn change_labels(&self, name: &str, changes: impl Fn(u64, &BTreeMap<String, String>) -> Vec<(String, String)>) {
-        let doing: String = format!("cannot label volume '{name}'");
-        let change = || -> Result<()> {
-            let volume: api::Volume = self.call_once(&doing, async |client| {
-                client.get_volume(api::GetVolumeRequest { name: name.to_owned() }).await
-            })?;
-            let request = api::UpdateVolumeRequest {
+    /// Makes all changes at once, without waiting for engines that are offline. If the volume would have too many labels, it does
+    /// without that of the last backup.
+    pub(crate) fn change_labels(&self, name: &str, mut changes: Labels) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let update = |changes: &Labels| -> Result<()> {
+            let request: api::UpdateVolumeRequest = api::UpdateVolumeRequest {
                 name: name.to_owned(),
-                labels: changes(volume.volume_id, &volume.labels.into_iter().collect())
-                    .into_iter()
-                    .collect(),
+                labels: changes.clone().into_iter().collect(),
                 strict_spread: None,
             };
-            if !request.labels.is_empty() {
-                self.call_once(&doing, async |client| client.update_volume(request.clone()).await)?;
-            }
-            Ok(())
+            self.call_once(&format!("cannot label volume '{name}'"), async |client| {
+                client.update_volume(request.clone()).await
+            })
+            .map(drop)
         };
-        if let Err(error) = if_found(change()) {
-            tracing::warn!(%error, "the dashboard may show a wrong last backup");
+        match update(&changes) {
+            Err(Error::Invalid(_)) => {
+                changes.insert(LABEL.to_owned(), String::new());
+                update(&changes)
+            }
+            result => result,
         }
     }
 }

@@ -16,6 +16,8 @@ use crate::target::{IDLE_MAX, Target, look};
 
 /// A backup that has begun or stored a pack within so long counts as running, and keeps its snapshot.
 const STALL_MAX: Duration = Duration::from_secs(3600);
+/// How many volumes are listed at a time, which bounds the size of a reply.
+const PAGE_VOLUMES: u32 = 500;
 
 fn prefix(key: &RepositoryKey) -> String {
     format!("backup-{:.8}-", key.id().to_string())
@@ -48,26 +50,31 @@ impl Cluster {
         )
     }
 
-    /// Fails with [`Error::Conflict`] if a snapshot was deleted, whether or not another has its name now. Asks once.
-    pub(crate) fn confirm(&self, snapshot: &api::Snapshot) -> Result<()> {
+    /// The snapshots that have this name now. Asks once.
+    pub(crate) fn look_up(&self, volume: &str, name: &str) -> Result<Vec<api::Snapshot>> {
         let request = api::ListSnapshotsRequest {
-            volume: snapshot.volume.clone(),
-            name: snapshot.name.clone(),
+            volume: volume.to_owned(),
+            name: name.to_owned(),
             without_space: true,
         };
-        let path: String = format!("{}@{}", snapshot.volume, snapshot.name);
         let listed: Option<api::ListSnapshotsReply> = if_found(
-            self.call_once(&format!("cannot look up snapshot {path}"), async |client| {
+            self.call_once(&format!("cannot look up snapshot {volume}@{name}"), async |client| {
                 client.list_snapshots(request.clone()).await
             }),
         )?;
+        Ok(listed.unwrap_or_default().snapshots)
+    }
+
+    /// Fails with [`Error::Conflict`] if a snapshot was deleted, whether or not another has its name now. Asks once.
+    pub(crate) fn confirm(&self, snapshot: &api::Snapshot) -> Result<()> {
         let is_same =
             |now: &api::Snapshot| (now.volume_id, now.snapshot_id) == (snapshot.volume_id, snapshot.snapshot_id);
-        if listed.is_some_and(|listed| listed.snapshots.iter().any(is_same)) {
+        if self.look_up(&snapshot.volume, &snapshot.name)?.iter().any(is_same) {
             return Ok(());
         }
         Err(Error::Conflict(format!(
-            "snapshot {path} was deleted while it was backed up, so nothing was saved: start the backup again"
+            "snapshot {}@{} was deleted while it was backed up, so nothing was saved: start the backup again",
+            snapshot.volume, snapshot.name
         )))
     }
 
@@ -131,22 +138,38 @@ impl Cluster {
 
     /// Deletes the snapshot of a backup that is gone, if it is still there.
     pub fn forget(&self, repository: &Repository, volume: &str, backup: &str) -> Result<()> {
-        self.forget_snapshot(volume, &name_for(repository, backup))
-    }
-
-    fn forget_snapshot(&self, volume: &str, name: &str) -> Result<()> {
-        self.delete_snapshot(volume, name)?;
-        self.erase_records(volume, name);
+        let name: String = name_for(repository, backup);
+        self.delete_snapshot(volume, &name)?;
+        match if_found(self.volume_once(volume)) {
+            Ok(found) => found.iter().for_each(|volume| self.erase_records(volume, &name)),
+            Err(error) => tracing::warn!(%error, "the dashboard may show a wrong last backup"),
+        }
         Ok(())
     }
 
-    /// Deletes those that all volumes keep for a target, and says how many there were. It does not need the store.
+    /// Deletes those that all volumes keep for a target, with its labels, and says how many there were. It does not need the store.
     pub fn forget_target(&self, target: &Target) -> Result<usize> {
         let mut all: Vec<api::Snapshot> = self.snapshots_under(&target.key, "")?;
         all.retain(|snapshot| is_for_backup(&snapshot.name));
         all.iter()
-            .try_for_each(|snapshot| self.forget_snapshot(&snapshot.volume, &snapshot.name))?;
-        Ok(all.len())
+            .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))?;
+        // A label may name a snapshot that was deleted earlier.
+        let mut request: api::ListVolumesRequest = api::ListVolumesRequest {
+            entries_max: PAGE_VOLUMES,
+            ..Default::default()
+        };
+        loop {
+            let page: api::ListVolumesReply = self.call("cannot list volumes", async |client| {
+                client.list_volumes(request.clone()).await
+            })?;
+            for volume in &page.volumes {
+                self.erase_records(volume, &prefix(&target.key));
+            }
+            match page.volumes.last().filter(|_| page.more) {
+                Some(last) => request.after.clone_from(&last.name),
+                None => return Ok(all.len()),
+            }
+        }
     }
 
     /// Deletes those before `newest` that no backup is at work on, or may build on.
