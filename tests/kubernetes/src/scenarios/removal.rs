@@ -26,8 +26,9 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         for words in ["helm uninstall", "delete namespace", "delete crd"] {
             run(cluster, &page.command(words)?)?;
         }
-        // As after a failover: kubectl refuses to remove a taint that is not there.
-        typed(cluster, "taint nodes --all --overwrite cairn.storage/fenced:NoSchedule")?;
+        // As after a failover: one node has the taint, and the others have not.
+        let fence: String = format!("taint node {} --overwrite cairn.storage/fenced:NoSchedule", nodes[0]);
+        typed(cluster, &fence)?;
         page.replace("NODE", &nodes.join(" "))?;
         // On these nodes the directory is a mount point, which can only be emptied.
         page.replace("/var/lib/cairn", "/var/lib/cairn/*")?;
