@@ -140,7 +140,9 @@ impl AgedDisk {
         for body in table.encode().chunks(BODY_BYTES) {
             place.table = self.write_chunk((ChunkKind::Table, anchor.generation), body, place.table, &mut written);
         }
-        self.write(anchor.offset(), &[anchor.encode()]);
+        for offset in ANCHOR_OFFSETS {
+            self.write(offset, &[anchor.encode()]);
+        }
     }
 
     fn write_directory(&mut self, layout: &Layout, generation: u64, written: &mut u64) -> Directory {

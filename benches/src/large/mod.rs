@@ -78,11 +78,6 @@ pub fn measure(geometry: Geometry, map_bytes_max: u64, writes_min: u64, file: &P
     limits.space.free_segments_low = Some(0);
     let (solo, start): (Solo<AgedDisk>, Recovery) = Solo::on(disk, limits, DiskModel::FLASH);
     let mut client: Client = Client::new(solo);
-    assert_eq!(
-        client.solo.space().live_blocks,
-        client.solo.disk().blocks(),
-        "every block is counted once"
-    );
     let peak_bytes: u64 = getrusage(UsageWho::RUSAGE_SELF)
         .expect("the process's usage")
         .max_rss()
@@ -113,6 +108,7 @@ struct Client {
 
 impl Client {
     fn new(mut solo: Solo<AgedDisk>) -> Self {
+        assert_eq!(solo.space().live_blocks, solo.disk().blocks(), "every block is counted once");
         let device: DeviceId = solo.open(VOLUME, solo.disk().blocks());
         Self {
             rng: Rng::new(solo.now()),
