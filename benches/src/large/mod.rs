@@ -108,7 +108,11 @@ struct Client {
 
 impl Client {
     fn new(mut solo: Solo<AgedDisk>) -> Self {
-        assert_eq!(solo.space().live_blocks, solo.disk().blocks(), "every block is counted once");
+        assert_eq!(
+            solo.space().live_blocks,
+            solo.disk().blocks(),
+            "every block is counted once"
+        );
         let device: DeviceId = solo.open(VOLUME, solo.disk().blocks());
         Self {
             rng: Rng::new(solo.now()),

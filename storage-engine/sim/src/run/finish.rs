@@ -116,7 +116,12 @@ impl ScenarioRun<'_> {
     /// Every volume must serve a write and a read through a node that has healed. All are asked at once: in turn, the waits of one
     /// would be taken from the time of the next.
     fn serve(&mut self, healed: &[usize]) {
-        let end: u64 = self.cluster.now + u64::try_from(SERVES_WITHIN.as_nanos()).unwrap();
+        let began: u64 = self.cluster.now;
+        let received: Vec<u64> = self.cluster.nodes.iter().map(|node| node.caught_up_bytes).collect();
+        let end = |run: &Self| {
+            let paced = healed.iter().map(|node| run.paced_ns(*node, received[*node]));
+            began + u64::try_from(SERVES_WITHIN.as_nanos()).unwrap() + paced.max().unwrap_or(0)
+        };
         let mut waiting: BTreeMap<usize, usize> = (0..self.users.len())
             .map(|volume| (volume, healed[self.rng.pick(healed.len())]))
             .collect();
@@ -137,8 +142,8 @@ impl ScenarioRun<'_> {
                 .iter()
                 .all(|client| client.under_way() == 0)
         };
-        while !waiting.is_empty() && self.cluster.now < end {
-            let left: Duration = Duration::from_nanos(end - self.cluster.now);
+        while !waiting.is_empty() && self.cluster.now < end(self) {
+            let left: Duration = Duration::from_nanos(end(self) - self.cluster.now);
             self.run_until(left, |run| waiting.keys().any(|volume| is_answered(run, *volume)));
             waiting.retain(|volume, node| !is_answered(self, *volume) || self.probe_again(*volume, *node));
         }
@@ -158,6 +163,19 @@ impl ScenarioRun<'_> {
             );
             self.is_short_of_room = true;
         }
+    }
+
+    /// The time that the scenario's rate limit imposes on the states which a node has received beyond `before` bytes. A full disk may
+    /// need a second attempt, without its own state. More than the disk's size does not count.
+    fn paced_ns(&self, node: usize, before: u64) -> u64 {
+        let node: &Node = &self.cluster.nodes[node];
+        let bytes: u64 = node
+            .caught_up_bytes
+            .saturating_sub(before)
+            .min(self.cluster.setup.disk_bytes);
+        (bytes * SECOND)
+            .checked_div(node.config.limits.catch_up_rate)
+            .unwrap_or(0)
     }
 
     /// Opens the volume, and writes and reads a little.
