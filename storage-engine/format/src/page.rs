@@ -278,8 +278,14 @@ impl LeafPage {
                 return Err(reader.out_of_range("slots", end as u64, "at most 512"));
             }
             if head.kind == KIND_DATA {
-                for _ in 0..head.count {
-                    page.crcs.push(reader.u32("block checksum")?);
+                let crcs: &[[u8; 4]] = reader
+                    .take("block checksum", 4 * usize::from(head.count))?
+                    .as_chunks()
+                    .0;
+                match crcs {
+                    // Most runs of a page that was written at random.
+                    [crc] => page.crcs.push(u32::from_le_bytes(*crc)),
+                    _ => page.crcs.extend(crcs.iter().copied().map(u32::from_le_bytes)),
                 }
             }
             page.heads.push(head);
@@ -302,11 +308,11 @@ impl Head {
 }
 
 #[allow(clippy::cast_possible_truncation, reason = "masked to their bits")]
+#[inline]
 fn take_head(reader: &mut Reader<'_>) -> Result<Head, FormatError> {
-    let head = reader.u32("run")?;
+    let bits: u128 = u128::from_le_bytes(reader.array("run")?);
+    let (head, block, birth): (u32, u64, u64) = (bits as u32, (bits >> 32) as u64 % U48_END, (bits >> 80) as u64);
     let (first, count, kind) = ((head & 0x3ff) as u16, (head >> 10 & 0x3ff) as u16, head >> 20);
-    let block = reader.u48("block")?;
-    let birth = reader.u48("birth")?;
     if count == 0 {
         return Err(reader.out_of_range("slot count", 0, "at least 1"));
     }

@@ -49,6 +49,8 @@ const STEP_LEAVES_MAX: usize = 8192;
 const STEP_LEAVES_MIN: usize = 2;
 /// Leaves that have changed may always take so much: two of the largest.
 const CHANGED_BYTES_MIN: usize = 16 << 10;
+/// Eight times the leaves that are read at once.
+const AMPLE_BYTES: usize = 16 << 20;
 /// Maps are large beyond this, or beyond half of the limit. It is about 13 GiB of volumes that were written at random.
 const LARGE_BYTES: usize = 64 << 20;
 /// The memory of a patched slot, with its part of an allocation.
@@ -250,6 +252,12 @@ impl Pager {
     /// The groups that have waited since the last turn.
     pub(crate) fn take_waiting(&mut self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.waiting)
+    }
+
+    /// Whether all these leaves are on their way, and memory is so ample that what was asked for with them will stay for a while.
+    pub(crate) fn is_amply_reading(&self, group: GroupId, missing: &Missing) -> bool {
+        self.leaves_bytes_max() >= AMPLE_BYTES
+            && missing.iter().all(|leaf| self.reading.contains(&leaf.page_key(group)))
     }
 
     /// What to read now for what is missing; the rest is asked for again.

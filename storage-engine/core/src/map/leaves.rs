@@ -264,7 +264,7 @@ impl Leaves {
     ) {
         if let Some(kept) = self.kept.get_mut(&id.number) {
             marks.patch(id, &mut kept.stored, |stored, marks| {
-                patch::record_blind(stored, first, data, birth, marks)
+                patch::record_blind(stored, first, data, birth, marks);
             });
         }
     }

@@ -80,7 +80,7 @@ impl Cursor {
                 (Bound::Unbounded, end.map_or(Bound::Unbounded, Bound::Excluded));
             let map: &BlockMap = maps.get(group);
             map.visit_frozen((from, until), budget, |leaf, stored| {
-                visit(map, leaf.page_key(group), stored)
+                visit(map, leaf.page_key(group), stored);
             })
         })
     }

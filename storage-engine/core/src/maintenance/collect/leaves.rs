@@ -24,6 +24,10 @@ pub(super) fn load_for(shared: &mut Shared, groups: &Groups, runs: impl Iterator
         let Some(group) = groups.get(&run.group) else { continue };
         let range = run.lba..run.lba.saturating_add(run.count);
         let missing = group.map().evicted_for(Touching::All, range);
+        // This is called in each turn while the first waits. To go through the others each time would cost their number squared.
+        if !is_any_evicted && !missing.is_empty() && shared.pager.is_amply_reading(run.group, &missing) {
+            return true;
+        }
         is_any_evicted |= !missing.is_empty();
         shared.load(run.group, group.map(), missing);
     }

@@ -29,10 +29,16 @@ impl PackedSlot {
     }
 }
 
+/// Exactly 8 KiB: the allocator would round anything more up to 10.
 #[derive(Clone)]
-pub(super) struct Dense {
+struct Arrays {
     places: [PackedSlot; SLOTS],
     crcs: [u32; SLOTS],
+}
+
+#[derive(Clone)]
+pub(super) struct Dense {
+    arrays: Box<Arrays>,
     data_slots: usize,
     /// Slots that are no holes.
     filled_slots: usize,
@@ -40,13 +46,17 @@ pub(super) struct Dense {
     birth_max: u64,
 }
 
-const _: () = assert!(size_of::<Dense>() <= 16 * SLOTS + 24);
+const _: () = assert!(Dense::HEAP_BYTES == 16 * SLOTS);
 
 impl Dense {
-    pub(super) const fn new() -> Self {
+    pub(super) const HEAP_BYTES: usize = size_of::<Arrays>();
+
+    pub(super) fn new() -> Self {
         Self {
-            places: [PackedSlot::new(HOLE, 0); SLOTS],
-            crcs: [0; SLOTS],
+            arrays: Box::new(Arrays {
+                places: [PackedSlot::new(HOLE, 0); SLOTS],
+                crcs: [0; SLOTS],
+            }),
             data_slots: 0,
             filled_slots: 0,
             birth_max: 0,
@@ -82,20 +92,20 @@ impl Dense {
         self.birth_max = self.birth_max.max(birth);
         if let [crc] = crcs {
             // Most rows of a dense leaf.
-            (self.crcs[range.start], self.places[range.start]) = (*crc, PackedSlot::new(first, birth));
+            (self.arrays.crcs[range.start], self.arrays.places[range.start]) = (*crc, PackedSlot::new(first, birth));
         } else if first < ZERO {
-            self.crcs[range.clone()].copy_from_slice(crcs);
-            for (place, block) in self.places[range].iter_mut().zip(first..) {
+            self.arrays.crcs[range.clone()].copy_from_slice(crcs);
+            for (place, block) in self.arrays.places[range].iter_mut().zip(first..) {
                 *place = PackedSlot::new(block, birth);
             }
         } else {
-            self.crcs[range.clone()].fill(0);
-            self.places[range].fill(PackedSlot::new(first, birth));
+            self.arrays.crcs[range.clone()].fill(0);
+            self.arrays.places[range].fill(PackedSlot::new(first, birth));
         }
     }
 
     pub(super) fn fill(&mut self, range: Range<usize>, content: Content<'_>, birth: u64) {
-        for place in &self.places[range.clone()] {
+        for place in &self.arrays.places[range.clone()] {
             self.data_slots -= usize::from(place.block() < ZERO);
             self.filled_slots -= usize::from(place.block() != HOLE);
         }
@@ -106,16 +116,16 @@ impl Dense {
         self.data_slots += content.crcs().len();
     }
 
-    pub(super) const fn block(&self, slot: usize) -> u64 {
-        self.places[slot].block()
+    pub(super) fn block(&self, slot: usize) -> u64 {
+        self.arrays.places[slot].block()
     }
 
-    pub(super) const fn birth(&self, slot: usize) -> u64 {
-        self.places[slot].birth()
+    pub(super) fn birth(&self, slot: usize) -> u64 {
+        self.arrays.places[slot].birth()
     }
 
     pub(super) fn crcs(&self, range: Range<usize>) -> &[u32] {
-        &self.crcs[range]
+        &self.arrays.crcs[range]
     }
 
     /// The end of the row of like slots of one birth that begins at `slot`, not beyond `end`.
@@ -124,7 +134,7 @@ impl Dense {
         let mut next = slot + 1;
         while next < end {
             let step = if first < ZERO { (next - slot) as u64 } else { 0 };
-            if self.places[next] != PackedSlot::new(first + step, birth) {
+            if self.arrays.places[next] != PackedSlot::new(first + step, birth) {
                 break;
             }
             next += 1;

@@ -45,7 +45,7 @@ const HOLE: u64 = DiskBlock::MAX.0 + 3;
 #[derive(Clone)]
 enum Slots {
     Extents(Extents),
-    Dense(Box<Dense>),
+    Dense(Dense),
 }
 
 /// 2 MiB of a volume, or of what a snapshot of it keeps.
@@ -82,7 +82,7 @@ impl Leaf {
         let slots = if count > EXTENTS_MAX {
             let mut dense = Dense::new();
             rows.for_each(|(extent, content)| dense.put(&extent, content.crcs()));
-            Slots::Dense(Box::new(dense))
+            Slots::Dense(dense)
         } else {
             let mut extents = Extents::with_room(count);
             rows.for_each(|(extent, content)| extents.push(extent, content.crcs()));
@@ -131,7 +131,7 @@ impl Leaf {
             Slots::Extents(leaf) => {
                 leaf.fill(range, content, birth);
                 if leaf.count() > EXTENTS_MAX {
-                    self.slots = Slots::Dense(Box::new(leaf.to_dense()));
+                    self.slots = Slots::Dense(leaf.to_dense());
                 }
             }
             Slots::Dense(leaf) => {
@@ -206,7 +206,7 @@ impl Leaf {
         size_of::<Self>()
             + match &self.slots {
                 Slots::Extents(leaf) => leaf.heap_bytes(),
-                Slots::Dense(_) => size_of::<Dense>(),
+                Slots::Dense(_) => Dense::HEAP_BYTES,
             }
     }
 }
