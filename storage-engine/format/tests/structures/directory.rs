@@ -162,7 +162,7 @@ proptest! {
         prop_assert_eq!(&bytes[..2], [3, 0]);
         prop_assert_eq!(Table::decode_head(&bytes), Ok((table.clone(), bytes.len()..bytes.len())));
         prop_assert!(Table::decode(&bytes.slice(..place % bytes.len())).is_err());
-        prop_assert_ne!(Table::decode(&flipped(&bytes, place, mask).into()), Ok(table));
+        prop_assert_ne!(Table::decode(&flipped(&bytes, place, mask)), Ok(table));
     }
 }
 

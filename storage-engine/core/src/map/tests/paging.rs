@@ -156,7 +156,7 @@ impl Pair {
             under.in_flight = Some((leaf, self.write_page(leaf)));
         } else if let Some(from) = under.next {
             under.next = self.map.visit_frozen((from, ..), &mut 1, |leaf, stored| {
-                under.listed.push((leaf, stored.clone()))
+                under.listed.push((leaf, stored.clone()));
             });
         }
         self.pages.under = Some(under);
