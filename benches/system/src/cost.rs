@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -15,6 +15,8 @@ use cairn_support::{product, root, table, target_dir};
 use cairn_tests::Tool;
 use clap::Args;
 use serde::{Deserialize, Serialize};
+
+use crate::callgrind;
 
 const BUDGET: &str = "benches/budget.json";
 /// Percent above the budget that pass.
@@ -99,36 +101,12 @@ impl Cost {
     }
 }
 
-/// Callgrind, which counts only where further options say, and writes its profiles to a folder.
-pub(crate) fn callgrind(profiles: &Path) -> Tool {
-    Tool::new("valgrind")
-        .args([
-            "--tool=callgrind",
-            "--collect-atstart=no",
-            "--compress-strings=no",
-            "--compress-pos=no",
-        ])
-        .arg(format!("--callgrind-out-file={}/callgrind", profiles.display()))
-        // The allocator would give memory back by the clock.
-        .env("MIMALLOC_PURGE_DELAY", "-1")
-        // String instructions would count once for each byte.
-        .env(
-            "GLIBC_TUNABLES",
-            "glibc.cpu.x86_rep_stosb_threshold=1073741824:glibc.cpu.x86_rep_movsb_threshold=1073741824",
-        )
-}
-
-/// All that one profile has counted.
-pub(crate) fn instructions(profile: &str) -> u64 {
-    Cost::parse(profile, 1).total
-}
-
 fn measure() -> Result<Budget> {
     apt::ensure(&[GCC, VALGRIND])?;
     let program: PathBuf = product::build_cost()?;
     let profiles: PathBuf = target_dir().join("cost");
     fs::create_dir_all(&profiles)?;
-    let ran = callgrind(&profiles)
+    let ran = callgrind::command(&profiles)
         .args([
             "--toggle-collect=cairn_cost::measured",
             "--dump-after=cairn_cost::measured",

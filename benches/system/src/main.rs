@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "the output of these commands is their purpose")]
 
 mod bench;
+mod callgrind;
 mod cost;
 
 use std::process::ExitCode;

@@ -169,7 +169,7 @@ const KUBERNETES_TESTS_ROWS: Rows = &[
 ];
 
 const SYSTEM_BENCHES: &str = "benches/system/src";
-const SYSTEM_BENCHES_ROWS: Rows = &[&["bench", "cost"], &["main"]];
+const SYSTEM_BENCHES_ROWS: Rows = &[&["callgrind"], &["bench", "cost"], &["main"]];
 
 const XTASK: &str = "xtask/src";
 const XTASK_ROWS: Rows = &[

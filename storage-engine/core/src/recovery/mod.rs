@@ -18,12 +18,12 @@ use self::lost::LostReplicas;
 use self::replay::Replay;
 use crate::config::CoreConfig;
 use crate::disk::pager::{Arrival, PageRead};
+use crate::disk::space::checkpointed::CheckpointChunks;
 use crate::event::{DiskFault, Event, GroupStatus, IoId, ReadRange, RecoverySummary};
 use crate::group::{Group, Recovered};
 use crate::log::recovery::{LogOutcome, LogRead, LogStart, LogSummary, Recovery, Rows};
 use crate::log::{LogSettings, LogTail, LogWriter, SegmentEpoch};
 use crate::maintenance::merge::Merger;
-use crate::maintenance::scrub::CheckpointChunks;
 use crate::mutation::Seeded;
 
 use crate::disk::space::anchors::Anchors;

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::core::{measure, number};
 use super::{Report, Stage};
-use crate::cost;
+use crate::callgrind;
 
 const TERABYTES: [u64; 3] = [1, 8, 30];
 const MAP_BYTES: u64 = 4 << 30;
@@ -59,7 +59,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
 fn longest_turn(stage: &Stage, arguments: &[&str]) -> Result<u64> {
     let profiles: PathBuf = stage.dir.join("turns");
     fs::create_dir_all(&profiles)?;
-    cost::callgrind(&profiles)
+    callgrind::command(&profiles)
         .args([
             "--instr-atstart=no",
             "--toggle-collect=*Solo<*>::turn",
@@ -72,7 +72,7 @@ fn longest_turn(stage: &Stage, arguments: &[&str]) -> Result<u64> {
         .ok()?;
     let mut longest: u64 = 0;
     for file in fs::read_dir(&profiles)? {
-        longest = longest.max(cost::instructions(&fs::read_to_string(file?.path())?));
+        longest = longest.max(callgrind::total(&fs::read_to_string(file?.path())?).unwrap_or(0));
     }
     fs::remove_dir_all(&profiles)?;
     Some(longest)

@@ -2,6 +2,7 @@
 //! states its own invariants.
 
 pub(crate) mod anchors;
+pub(crate) mod checkpointed;
 pub(crate) mod discarded;
 pub(crate) mod head;
 pub(crate) mod ledger;

@@ -5,20 +5,10 @@
 use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::chunk;
-use cairn_format::directory::{Directory, DirectoryChunk};
 
 use crate::disk::Shared;
 use crate::disk::space::head::ChunkPlace;
 use crate::event::{DiskFault, ReadRange};
-
-/// What a start would read of the last durable checkpoint.
-#[derive(Default)]
-pub(crate) struct CheckpointChunks {
-    /// Each with the generation of the checkpoint that wrote it, in ascending order.
-    chunks: Vec<(u64, ChunkPlace)>,
-    /// One is damaged, and no checkpoint has begun since.
-    pub(crate) is_damaged: bool,
-}
 
 /// See the module.
 pub(super) struct ChunkScrub {
@@ -55,22 +45,5 @@ impl ChunkScrub {
             tracing::warn!(disk = %shared.config.disk, offset = block * BLOCK_BYTES, "the last checkpoint is corrupt: writing a new one");
             (shared.checkpointed.is_damaged, shared.wants_checkpoint) = (true, true);
         }
-    }
-}
-
-impl CheckpointChunks {
-    /// A checkpoint is durable, or was loaded.
-    pub(crate) fn set(&mut self, generation: u64, table: &[ChunkPlace], directory: Option<&Directory>) {
-        let listed = directory.iter().flat_map(|directory| &directory.chunks);
-        let listed = listed.map(
-            |&DirectoryChunk {
-                 generation,
-                 block,
-                 blocks,
-                 ..
-             }| (generation, ChunkPlace { block, blocks }),
-        );
-        self.chunks = listed.chain(table.iter().map(|place| (generation, *place))).collect();
-        self.chunks.sort_unstable();
     }
 }

@@ -40,7 +40,6 @@ use crate::event::{DamageCounts, DiskFault, ReadRange, Report, ScrubReport, Scru
 use crate::group::Group;
 use crate::mutation::mutated;
 use crate::time::Timestamp;
-pub(crate) use chunks::CheckpointChunks;
 use chunks::ChunkScrub;
 use headers::HeaderScrub;
 use stretch::{MissingLeaves, ScrubPlace, ScrubStretch};
