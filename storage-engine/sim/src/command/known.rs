@@ -35,6 +35,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
         Mutation::MembersForgotten => 26,
         Mutation::ReceivedPayloadUnchecked => 28,
+        Mutation::AnchorLandsLate => 128,
         Mutation::EdgesBeforeAttachment => 233,
         // Most are caught by the first.
         _ => 1,
@@ -45,7 +46,6 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
 pub(crate) fn written_scenarios(mutation: Mutation) -> impl Iterator<Item = Scenario> {
     let text: &str = match mutation {
         Mutation::NeverRenewed => include_str!("../../tests/scenarios/away-while-rewritten.json"),
-        Mutation::AnchorLandsLate => include_str!("../../tests/scenarios/anchor-under-way.json"),
         Mutation::ScrubUnchecked => include_str!("../../tests/scenarios/rot-that-nobody-reads.json"),
         Mutation::TailPayloadUnchecked => include_str!("../../tests/scenarios/torn-payload.json"),
         Mutation::WritesOutliveClient => include_str!("../../tests/scenarios/client-leaves-its-writes.json"),
