@@ -37,8 +37,8 @@ use crate::map::{
     BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange, patch_slots_max,
 };
 
-/// Pages that are read at once: enough to keep any disk busy.
-const READS_MAX: usize = 256;
+/// Pages that are read at once: enough to keep a disk busy. All may arrive in one turn, and each takes 110,000 instructions to load.
+const READS_MAX: usize = 128;
 /// A page that cannot be read is tried so many times before its replica is given up: disks misread now and then, and kernels have
 /// tried for long before they report an error.
 const TRIES_MAX: u32 = 32;
