@@ -67,8 +67,8 @@ fn page(rows: &[Row], stolen_percent: f64, seconds: u32, rounds: u32) -> Result<
          before it have left; Cairn puts it in order while it is read, so that each round finds more of it in one piece.\n\n\
          ## Latency\n\nMedian and 99th percentile, in microseconds.\n\n{}\n\
          ## Processor time\n\nOf all servers together, in microseconds for each request.\n\n{}\n\
-         ## A replica stands still\n\n\
-         A process that keeps a replica is stopped under random writes of 4 KiB at depth 8, and the client goes on. The longest that it waited \
+         ## When a replica hangs\n\n\
+         A replica's process (in Cairn, a follower's) is stopped under random writes of 4 KiB at depth 8. The longest that the client waited \
          for a write:\n\n| system | ms |\n| --- | ---: |\n{stalls}\n\
          ## What is not comparable\n\n{NOT_COMPARABLE}",
         machine()?,
