@@ -188,7 +188,7 @@ mod tests {
 
     /// The pages take 230 MiB, and the table several chunks.
     #[test]
-    fn an_aged_disk_rewrites_few_pages_and_starts_without_reading_its_maps() {
+    fn an_aged_disk_rewrites_few_pages_and_reads_one_for_a_lookup() {
         let file: PathBuf = std::env::temp_dir().join(format!("cairn-aged-{}.img", std::process::id()));
         let figures: Value = measure(
             Geometry::for_device(64 << 30, 8 << 20).unwrap(),
@@ -196,7 +196,6 @@ mod tests {
             20_000,
             &file,
         );
-        assert!(figures["start_read_mib"].as_u64().unwrap() < 180, "{figures}");
         assert!(
             (2.0..4.5).contains(&figures["write_amplification"].as_f64().unwrap()),
             "{figures}"

@@ -89,7 +89,8 @@ fn allocated_zeros_cost_little_a_leaf() {
     };
     assert_eq!(runs[3], rest);
     assert_eq!(map.allocated_blocks(), 1);
-    assert!(map.memory_bytes() <= 2048 * 128, "{} bytes", map.memory_bytes());
+    // Each of the 2,048 leaves takes 128 bytes, and two of them have more rows.
+    assert!(map.memory_bytes() <= 2050 * 128, "{} bytes", map.memory_bytes());
 }
 
 #[test]

@@ -296,7 +296,7 @@ fn a_difference_of_snapshots_reads_only_the_leaves_that_changed() {
     let changes: ChangedRows = pair.look(|map| {
         map.snapshot(SnapshotId(2))
             .unwrap()
-            .changes_from(map.snapshot(SnapshotId(1)), Lba(0), 10, 10)
+            .changes_from(map.snapshot(SnapshotId(1)), Lba(0), 30, 10)
     });
     let changed: Vec<u64> = changes.rows.iter().map(|row| row.lba.0).collect();
     assert_eq!(
