@@ -562,23 +562,19 @@ impl Running {
             self.next_tick = self.shared.now.after(self.shared.config.timing.tick);
             self.shared.latency.tick(self.shared.now);
             self.stalls.tick(&mut self.shared, &self.gateways);
-            let mut is_any_renewed: bool = false;
             for (number, group) in &mut self.groups {
                 group.tick(&mut self.shared);
-                is_any_renewed |= group.is_renewed();
                 if !group.is_quiet() {
                     self.dirty.insert(*number);
                 }
-            }
-            if is_any_renewed {
-                self.begin_again();
             }
             self.continue_hand_over();
             self.tick_lost();
             self.shared.tick_repairs();
             let groups = &self.groups;
-            let is_staging = |group: GroupId| groups.get(&group).is_some_and(Group::is_staging);
-            self.shared.catch_up.retain(is_staging);
+            self.shared
+                .catch_up
+                .retain(|group| groups.get(&group).is_some_and(Group::is_receiving));
             self.shared.log.vouch();
             self.space.tick(&mut self.shared);
             self.shared.ledger.writers.tick(self.shared.now);
@@ -802,8 +798,7 @@ impl Running {
     /// Maintains the disk, then composes frames: group commit.
     fn settle(&mut self) {
         if self.opening.is_none() {
-            let is_staging = |group: GroupId| self.groups.get(&group).is_some_and(Group::is_staging);
-            self.shared.ledger.retain_transfers(is_staging);
+            self.merger.step(&mut self.shared, &mut self.groups);
             let mut replicas = Replicas {
                 groups: &mut self.groups,
                 dropped: &self.dropped,
@@ -813,7 +808,6 @@ impl Running {
             self.collector.step(&mut self.shared, &mut self.groups);
             self.shared.release_dead();
             self.scrub.step(&mut self.shared, &self.groups);
-            self.merger.step(&mut self.shared, &mut self.groups);
             self.shared.request_postponed(&self.groups, false);
             self.shared.read_discarded();
         }
@@ -852,7 +846,7 @@ impl Running {
             }
             for portion in &write.portions {
                 if let Some(group) = self.groups.get_mut(&portion.group) {
-                    group.portion_placed(&mut self.shared, portion.ticket, portion.payload_block);
+                    group.portion_placed(portion.ticket, portion.payload_block);
                 }
             }
             self.writing.insert(write.io, Writing { since: self.shared.now });

@@ -206,8 +206,8 @@ mutations! {
     StateForgetsTrims, "state-forgets-trims":
         "A replica that was given a state still shows what it had where the state has nothing.";
         caught by "comparing the replicas block for block, or the history: a read of what was trimmed".
-    StageForgetsCommit, "stage-forgets-commit":
-        "Recovery looks up what a replica kept of its own map before that map has applied what it had applied then.";
+    InstalledBeforeCheckpoint, "installed-before-checkpoint":
+        "A replica installs a received state before a durable checkpoint has all of it.";
         caught by "a core that refuses its disk, or comparing the replicas block for block".
     UnreadableTakenForEnd, "unreadable-taken-for-end":
         "Recovery takes what it cannot read for the end of the log, if nothing vouches for it, and carries on.";

@@ -203,7 +203,7 @@ fn doubts_of(
     }
     if replica.is_state_in_doubt {
         doubts.push(
-            "the log is damaged where this replica was rebuilt: some blocks may wrongly read as zeros".to_owned(),
+            "the record of this replica's rebuild is damaged: some blocks may have older content, or wrongly read as zeros".to_owned(),
         );
     }
     if *is_directory_damaged {

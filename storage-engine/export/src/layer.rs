@@ -203,11 +203,17 @@ impl<'a> Layer<'a> {
         slots
     }
 
+    /// What to read of the state. Pages with a transfer that was not installed have the replica's own state as a snapshot.
+    fn time_in_state(&self) -> u64 {
+        self.replica.staged.map_or(NOW, |staged| staged.have.get()).min(self.at)
+    }
+
     fn resolve(&self, owners: &Owners, lba: u64) -> Slot {
-        for (_, slots) in owners.range(self.at..) {
+        let at: u64 = self.time_in_state();
+        for (_, slots) in owners.range(at..) {
             match slots.as_ref().map(|slots| slots.get(&lba)) {
                 None => return Slot::Lost(Loss::Map),
-                Some(Some((birth, slot))) => return if *birth <= self.at { *slot } else { Slot::Hole },
+                Some(Some((birth, slot))) => return if *birth <= at { *slot } else { Slot::Hole },
                 Some(None) => {}
             }
         }
@@ -220,7 +226,8 @@ impl<'a> Layer<'a> {
         };
         let pages = pages[pages.partition_point(|page| page.0.leaf < leaf)..].iter();
         // A received state may keep blocks of any snapshot.
-        let is_needed = |page: &&Leaf| owner_of(page.0.owner) >= self.at || self.replica.installed.is_some();
+        let is_needed =
+            |page: &&Leaf| owner_of(page.0.owner) >= self.time_in_state() || self.replica.installed.is_some();
         let pages = pages.take_while(|page| page.0.leaf == leaf).filter(is_needed);
         pages.map(|page| (owner_of(page.0.owner), self.page(page))).collect()
     }
@@ -255,7 +262,9 @@ impl<'a> Layer<'a> {
         let mut known: BTreeMap<(u64, u64), Slot> = BTreeMap::new();
         let slots = before.values().flatten().flatten();
         known.extend(slots.map(|(lba, (birth, slot))| ((*lba, *birth), *slot)));
-        let mut owners: Owners = Owners::new();
+        // If it is not known what the state keeps, the best guess is all that was not sent.
+        let is_guess: bool = self.replica.is_state_in_doubt;
+        let mut owners: Owners = if is_guess { before.clone() } else { Owners::new() };
         let places = self.replica.portions.get(&leaf).into_iter().flatten();
         for place in places.take_while(|place| place.transfer <= transfer) {
             let Some((portion, mut block)) = self.portion(place) else {
@@ -279,9 +288,12 @@ impl<'a> Layer<'a> {
                             .unwrap_or_else(|| self.superseded(lba, birth)),
                     };
                     known.insert((lba, birth), slot);
-                    if place.transfer == transfer {
-                        let own: &mut Option<Slots> = owners.entry(owner_of(portion.owner.get())).or_default();
-                        own.get_or_insert_default().insert(lba, (birth, slot));
+                    if (place.transfer == transfer || is_guess)
+                        && let Some(own) = owners
+                            .entry(owner_of(portion.owner.get()))
+                            .or_insert(Some(Slots::new()))
+                    {
+                        own.insert(lba, (birth, slot));
                     }
                 }
                 block += u64::from(row.data_blocks());

@@ -87,11 +87,12 @@ impl<'a> Region<'a> {
         is_checkpoint_damaged: bool,
     ) -> Result<Self, NewerFormat> {
         let durable_upto: u64 = checkpoint.table.durable_upto();
-        let replicas = checkpoint
-            .table
-            .groups
-            .iter()
-            .map(|table| (table.group, Replica::of_table(table)));
+        let replicas = checkpoint.table.groups.iter().map(|table| {
+            (
+                table.group,
+                Replica::of_table(table, checkpoint.table.catching_up(table.group)),
+            )
+        });
         let mut region: Self = Self {
             source,
             replicas: replicas.collect(),
@@ -162,7 +163,7 @@ impl<'a> Region<'a> {
                 replica.append(index.get(), entry);
             }
             FrameRecord::HardState { commit, .. } => replica.commit = replica.commit.max(commit.get()),
-            FrameRecord::StageBegin { mark, .. } => replica.begin_transfer(mark.get()),
+            FrameRecord::StageBegin { mark, term, .. } => replica.begin_transfer(mark.get(), *term),
             FrameRecord::StageBlocks { portion, .. } => replica.portion(portion, frame.info.block, place),
             FrameRecord::StageDone { state, .. } => replica.install(state),
             FrameRecord::Moved { runs, .. } if sequence >= self.checkpoint.table.next_sequence => {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_api::ids::{Epoch, GroupId, ReplicaId, SnapshotId};
+use cairn_api::ids::{Epoch, GroupId, ReplicaId, SnapshotId, Term};
 use cairn_core::LOG_BASE;
 use cairn_core::map::LEAF_SLOTS;
 use cairn_core::membership::Membership;
@@ -16,6 +16,7 @@ use cairn_format::frame::MovedRun;
 use cairn_format::member::Member;
 use cairn_format::portion::Portion;
 use cairn_format::table::{KeptEntry, TableGroup};
+use cairn_format::transfer::{CHECKPOINTED, CatchingUp, PRIVATE_SNAPSHOT, Transfer};
 use cairn_format::volume_state::VolumeState;
 
 use crate::history::Snapshot;
@@ -76,9 +77,11 @@ pub struct Replica {
     /// By leaf, in the order of the log.
     pub(crate) portions: BTreeMap<u64, Vec<PortionPlace>>,
     transfers: u32,
-    /// The index of the state that is being received, and whether none of its records can be lost.
+    /// The index of the state that is being received, and whether the log has all of it.
     pub(crate) receiving: Option<(u64, bool)>,
-    /// The transfer that brought [`Self::state`].
+    /// The transfer of which the pages have a part, until it is installed.
+    pub(crate) staged: Option<Transfer>,
+    /// The transfer that brought [`Self::state`], unless the pages have that.
     pub(crate) installed: Option<u32>,
     /// Portions of that transfer may be lost.
     pub(crate) is_state_in_doubt: bool,
@@ -120,6 +123,7 @@ impl Replica {
             portions: BTreeMap::new(),
             transfers: 0,
             receiving: None,
+            staged: None,
             installed: None,
             is_state_in_doubt: false,
             floor: None,
@@ -129,13 +133,16 @@ impl Replica {
         }
     }
 
-    pub(crate) fn of_table(table: &TableGroup) -> Self {
+    pub(crate) fn of_table(table: &TableGroup, catching_up: Option<&CatchingUp>) -> Self {
         let last = if table.group == GroupId::META {
             table.begins_behind
         } else {
             table.applied
         };
-        let snapshots = table.snapshots.iter().filter(|snapshot| !snapshot.is_deleted);
+        let snapshots = table
+            .snapshots
+            .iter()
+            .filter(|snapshot| !snapshot.is_deleted && snapshot.id != PRIVATE_SNAPSHOT);
         let snapshots = snapshots.map(|own| Snapshot {
             id: own.id,
             at: own.at,
@@ -159,6 +166,9 @@ impl Replica {
                 },
             },
             has_pages: true,
+            receiving: catching_up.and_then(|own| Some((own.transfer?.staged.mark.get(), false))),
+            staged: catching_up.and_then(|own| own.transfer),
+            floor: catching_up.and_then(|own| Some(own.floor?.index.get())),
             created_in: Some(table.created_sequence),
             kept: table.kept.clone(),
             cut: table.cut.as_ref().map_or(LOG_BASE, |cut| cut.index.get()),
@@ -194,9 +204,9 @@ impl Replica {
         self.entries.insert(index, entry);
     }
 
-    pub(crate) fn begin_transfer(&mut self, mark: u64) {
+    pub(crate) fn begin_transfer(&mut self, mark: u64, term: Term) {
         self.transfers += 1;
-        self.receiving = Some((mark, true));
+        self.receiving = Some((mark, term != CHECKPOINTED));
     }
 
     pub(crate) fn portion(&mut self, portion: &Portion, frame_block: u64, record: usize) {
@@ -223,6 +233,7 @@ impl Replica {
         if state.index.get() <= self.state.index {
             return;
         }
+        let is_in_pages: bool = self.staged.take().and_then(|staged| staged.completed()) == Some(state.last());
         for (index, entry) in entries {
             if let Ok(EntryHeader::Fill { lba, skip, block_crcs }) = EntryHeader::decode(&entry.header)
                 && !block_crcs.is_empty()
@@ -231,7 +242,8 @@ impl Replica {
             }
             self.superseded.insert(index, entry);
         }
-        (self.installed, self.is_state_in_doubt) = (Some(self.transfers), !is_whole);
+        (self.installed, self.is_state_in_doubt) =
+            ((!is_in_pages).then_some(self.transfers), !is_in_pages && !is_whole);
         (self.kept, self.cut, self.commit) = (Vec::new(), state.index.get(), state.index.get());
         let snapshots = state.snapshots.iter();
         let snapshots = snapshots.map(|own| Snapshot {

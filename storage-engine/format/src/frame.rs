@@ -109,13 +109,13 @@ pub enum FrameRecord {
         /// The group.
         group: GroupId,
     },
-    /// A replica begins to receive a state, and forgets what it had received before.
+    /// A replica begins to receive a state.
     StageBegin {
         /// Its group.
         group: GroupId,
         /// The index of the mark whose state it is.
         mark: LogIndex,
-        /// The mark's term.
+        /// The mark's term, or [`crate::transfer::CHECKPOINTED`].
         term: Term,
         /// Entries up to here are committed, and applied to the map that the replica has.
         have: LogIndex,

@@ -24,5 +24,6 @@ mod sealed_block;
 pub mod segment;
 pub mod superblock;
 pub mod table;
+pub mod transfer;
 pub mod volume_state;
 mod wire;

@@ -13,6 +13,7 @@ use crate::entry::{EntryId, HEADER_BYTES_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBERS_MAX, Member};
 use crate::page::{LeafKey, U48_END};
+use crate::transfer::{CATCHING_UP_BYTES_MIN, CatchingUp};
 use crate::volume_state::VolumeState;
 use crate::wire::Reader;
 
@@ -23,6 +24,8 @@ const VERSION: u16 = 1;
 const VERSION_WITH_CUTS: u16 = 2;
 /// The leaves are in a directory. Only disks with large maps have it.
 const VERSION_WITH_DIRECTORY: u16 = 3;
+/// In any version: the list of replicas that are [catching up](crate::transfer) follows the flags.
+const FLAG_CATCHING_UP: u16 = 1;
 /// Bytes of an encoded [`LeafPlace`].
 pub const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
@@ -38,6 +41,8 @@ const EARLIER_WINDOW_FRAMES: u64 = 2;
 pub struct Table {
     /// The replicas on the disk, in the order of their groups.
     pub groups: Vec<TableGroup>,
+    /// Those among them that receive a state or wait for one, in the same order.
+    pub catching_up: Vec<CatchingUp>,
     /// The number under which each group was last dropped.
     pub dropped: Vec<(GroupId, ReplicaId)>,
     /// Where each leaf of each map is, unless there is a directory.
@@ -171,6 +176,12 @@ impl Table {
         self.next_sequence.saturating_sub(1 + under_way)
     }
 
+    /// What it says of a group's replica, if that is catching up.
+    pub fn catching_up(&self, group: GroupId) -> Option<&CatchingUp> {
+        let place: usize = self.catching_up.binary_search_by_key(&group, |own| own.group).ok()?;
+        self.catching_up.get(place)
+    }
+
     /// Encodes the table.
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(64 + LEAF_BYTES * self.leaves.len() + 512 * self.groups.len());
@@ -192,7 +203,13 @@ impl Table {
             None => VERSION,
         };
         buffer.put_u16_le(version);
-        buffer.put_u16_le(0); // flags
+        if self.catching_up.is_empty() {
+            buffer.put_u16_le(0);
+        } else {
+            buffer.put_u16_le(FLAG_CATCHING_UP);
+            put_count(buffer, self.catching_up.len());
+            self.catching_up.iter().for_each(|own| own.encode_into(buffer));
+        }
         buffer.put_u64_le(self.next_sequence);
         put_count(buffer, self.groups.len());
         for group in &self.groups {
@@ -256,7 +273,7 @@ impl Table {
         let earlier: Option<u16> = [VERSION, VERSION_WITH_CUTS].into_iter().find(is_found);
         let version: u16 = earlier.unwrap_or(VERSION_WITH_DIRECTORY);
         reader.version(version)?;
-        reader.no_flags()?;
+        let catching_up: Vec<CatchingUp> = take_catching_up(reader)?;
         let next_sequence = reader.u64("sequence")?;
         let groups = take_list(reader, "group count", 100, |reader| {
             let mut group: TableGroup = TableGroup::take(reader, bytes)?;
@@ -285,6 +302,7 @@ impl Table {
             .filter(|place| place + 1 < free.len());
         Ok(Self {
             groups,
+            catching_up,
             dropped,
             freed: marker
                 .map(|place| free.drain(place..).skip(1).collect())
@@ -296,6 +314,19 @@ impl Table {
             next_sequence,
             vouches,
         })
+    }
+}
+
+/// The flags, and the list that they announce.
+fn take_catching_up(reader: &mut Reader<'_>) -> Result<Vec<CatchingUp>, FormatError> {
+    const FIELD: &str = "count of replicas that catch up";
+    match reader.u16("flags")? {
+        0 => Ok(Vec::new()),
+        FLAG_CATCHING_UP => match take_list(reader, FIELD, CATCHING_UP_BYTES_MIN, CatchingUp::take)? {
+            list if list.is_empty() => Err(reader.out_of_range(FIELD, 0, "at least 1 with its flag")),
+            list => Ok(list),
+        },
+        found => Err(reader.unknown("flags", found.into(), "1 replicas catch up")),
     }
 }
 

@@ -144,6 +144,10 @@ impl Group {
             committed.chunks_exact_mut(2).for_each(<[Entry]>::reverse);
         }
         self.unapplied.extend(committed);
+        if self.map.transfer().is_some() && !self.unapplied.is_empty() {
+            self.abandon_transfer(shared);
+            return shared.pager.wait(self.spec.group);
+        }
         let before = self.applied;
         while self
             .unapplied

@@ -58,7 +58,7 @@ use crate::ring::Ring;
 use crate::time::Timestamp;
 
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
-pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, Staging, membership_of};
+pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, membership_of};
 pub(crate) use moving::Moving;
 pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
@@ -160,8 +160,6 @@ pub(crate) struct Group {
     mark: Option<catch_up::Mark>,
     /// The state that this replica receives, being behind the leader's log.
     receiver: Option<catch_up::Receiver>,
-    /// The sequence of the next frame when the first of the states was begun that were received since the last one was installed.
-    staging_since: Option<u64>,
     serving: catch_up::Serving,
     leading: catch_up::Leading,
     feeding: catch_up::Feeding,
@@ -239,8 +237,6 @@ pub(crate) struct Recovered {
     pub(crate) membership: Membership,
     pub(crate) log: GroupLog,
     pub(crate) map: BlockMap,
-    /// A state that was being received: dropped with the run that received it.
-    pub(crate) staging: Option<Staging>,
     /// The state for which it gave its own up, if it has not reached it.
     pub(crate) floor: Option<EntryId>,
     pub(crate) epoch: Epoch,
@@ -265,7 +261,6 @@ impl Recovered {
                 map.set_base(spec.base, 0);
                 map
             },
-            staging: None,
             floor: None,
             membership: Membership::of(&spec.members),
             spec,
@@ -333,7 +328,6 @@ impl Group {
             map: found.map,
             mark: None,
             receiver: None,
-            staging_since: None,
             serving: catch_up::Serving::default(),
             leading: catch_up::Leading::default(),
             feeding: catch_up::Feeding::default(),
@@ -467,7 +461,7 @@ impl Group {
     }
 
     /// Whether it has given its state up, and has not reached the one that it did so for.
-    pub(crate) const fn is_renewed(&self) -> bool {
+    const fn is_renewed(&self) -> bool {
         self.floor.is_some()
     }
 
@@ -632,7 +626,7 @@ impl Group {
             self.note_read_states(shared, Vec::new());
             self.finish_salvage(shared);
         }
-        self.take_placed(shared);
+        self.try_install(shared);
         self.serve_waiting(shared);
         self.feed_learners(shared);
         while self.node.has_ready() {
@@ -783,9 +777,8 @@ impl Group {
                 self.persisted(shared, persist);
             }
         }
-        self.portions_durable(shared, ticket);
+        self.portions_durable(ticket);
         self.uncommitted_durable(shared, ticket);
-        self.try_install();
     }
 
     /// An entry's frame was composed.
@@ -807,7 +800,7 @@ impl Group {
         if known.is_local && !self.known.is_local {
             self.lease.begin(self.term());
             self.leading.begin(shared.now);
-            self.receiver = None;
+            self.abandon_transfer(shared);
             self.holder_heard = shared.now;
             self.holder_at = None;
             self.measured_to = self.node.store().last();
@@ -930,7 +923,7 @@ impl Group {
             damage: shared.repairs.counts(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
             mark: self.mark_state().map(|state| state.index),
-            catch_up: self.receiver.as_ref().map(catch_up::Receiver::status),
+            catch_up: self.transfer_status(),
             lacking_blocks: self.lacking_blocks(),
             is_disk_busy: shared.throttle.are_volumes_used(shared.now),
             behind: self.staying_behind(shared.now),

@@ -47,7 +47,7 @@ impl Group {
     fn named_among(&self, lba: u64, first: u64, count: u64, found: &mut impl FnMut(Moving)) {
         for at in 0..count {
             let (lba, from) = (lba + at, first + at);
-            if lba >= self.map.size_blocks() {
+            if lba >= self.map.extent_blocks() {
                 return;
             }
             let named = self.map.slots_at(Lba(lba)).find_map(|slot| match slot {
@@ -163,16 +163,10 @@ impl Group {
             }
             return Ok(is_moved);
         }
-        if lba >= self.map.size_blocks() {
+        if lba >= self.map.extent_blocks() {
             return Ok(false);
         }
-        let is_moved: bool = self.map.relocate(Lba(lba), DiskBlock(old), DiskBlock(new))?;
-        if is_moved {
-            for receiver in self.receiver.iter_mut().chain(&mut self.restoring) {
-                receiver.staging.relocate(Lba(lba), DiskBlock(old), DiskBlock(new));
-            }
-        }
-        Ok(is_moved)
+        self.map.relocate(Lba(lba), DiskBlock(old), DiskBlock(new))
     }
 
     /// Where peers find the block, or the payload of the entry.

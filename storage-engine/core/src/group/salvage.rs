@@ -18,7 +18,7 @@
 //! - **Gateways.** The membership revision jumps in the same way, so no membership update from the old history replaces
 //!   the new members.
 
-use cairn_api::ids::ReplicaId;
+use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::{MemberChange, Salvage};
 use raft::eraftpb::{Message, MessageType};
@@ -26,7 +26,8 @@ use raft::eraftpb::{Message, MessageType};
 use super::Group;
 use super::members::raft_entry;
 use crate::disk::Shared;
-use crate::event::{CommandError, CommandId, CommandReply};
+use crate::disk::postponed::Postponed;
+use crate::event::{Command, CommandError, CommandId, CommandReply};
 use crate::mutation::mutated;
 
 /// Who sends the entry, as far as raft-rs knows: no replica has this id, so the answer goes nowhere.
@@ -40,6 +41,16 @@ impl Group {
         }
         if self.membership.generation() == salvage.generation {
             return shared.end_command(id, Ok(CommandReply::Done));
+        }
+        if self.map.transfer().is_some() {
+            // Rolled back first, so that a start never has to do all of that before it can apply the entry.
+            self.abandon_transfer(shared);
+            let (group, change): (GroupId, MemberChange) = (self.spec.group, MemberChange::Salvage(salvage));
+            return shared.postpone(
+                Postponed::Command(id, Command::ChangeMembers { group, change }),
+                group,
+                Vec::new(),
+            );
         }
         let log = &self.node.raft.raft_log;
         let last: u64 = if mutated!(shared.seeded, SalvageDropsTail) {
@@ -58,7 +69,6 @@ impl Group {
         (message.index, message.log_term, message.commit) = (last, last_term, last + 1);
         message.set_entries(vec![raft_entry(last + 1, term, &EntryHeader::Members { change }.encode())].into());
         tracing::warn!(group = %self.spec.group, last, generation = salvage.generation, "salvaging: this replica goes on alone");
-        self.receiver = None;
         self.salvaging = Some(id);
         self.step_raft(message);
         self.step_down();

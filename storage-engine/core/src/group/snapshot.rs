@@ -83,13 +83,20 @@ impl Group {
         self.propose(shared, origin, &header, bytes::Bytes::new());
     }
 
-    /// Whether a deleted snapshot is still to be merged away.
+    /// Whether a deleted snapshot is still to be merged away, or a transfer has a step to take.
     pub(crate) fn is_merging(&self) -> bool {
-        self.map.is_merging()
+        self.map.is_merging() || self.has_transfer_step()
     }
 
-    /// Merges a little of what was deleted; whether there is more. `None` if it has to wait for leaves.
+    /// Merges a little of what was received, or else of what was deleted; whether there is more. `None` if it has to wait for leaves.
     pub(crate) fn merge_step(&mut self, shared: &mut Shared, slots_max: u64) -> Option<bool> {
+        // With too many dirty leaves, a checkpoint comes first.
+        if shared.pager.holds_back() {
+            return Some(true);
+        }
+        if self.has_transfer_step() {
+            return self.transfer_step(shared, slots_max).then(|| self.is_merging());
+        }
         let missing = self.map.evicted_for_merge(slots_max);
         if !missing.is_empty() {
             shared.load(self.spec.group, &self.map, missing);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
 use cairn_format::entry::{BlockCrcs, EntryId};
 use cairn_format::table::{KeptEntry, TableGroup, TableHardState};
+use cairn_format::transfer::{CatchingUp, Transfer};
 use raft::eraftpb::HardState;
 
 use super::storage::{GroupLog, Location, LogEntry};
@@ -82,13 +83,21 @@ impl Group {
             .collect()
     }
 
-    /// The frame that must be read again to have every entry that is not applied; `None` if all of those are still to be
-    /// written. `holds_marks` asks for those behind a mark, too, which whoever is given the state at the mark will need.
-    pub(crate) fn oldest_frame_needed(&self, holds_marks: bool) -> Option<u64> {
-        let mark = self.mark_state().filter(|_| holds_marks);
-        let applied = mark.map_or(self.applied, |state| state.index.get().min(self.applied));
-        let behind = applied.max(self.node.store().truncated());
-        self.node.store().frame_behind(behind)
+    /// What a checkpoint stores of a replica that receives a state or waits for one.
+    pub(crate) fn catching_up(&self) -> Option<CatchingUp> {
+        let (floor, transfer): (Option<EntryId>, Option<Transfer>) = (self.floor, self.map.transfer().copied());
+        (floor.is_some() || transfer.is_some()).then_some(CatchingUp {
+            group: self.spec.group,
+            floor,
+            transfer,
+        })
+    }
+
+    /// The frame that must be read again to have every entry that is not applied; `None` if all of those are still to be written.
+    pub(crate) fn oldest_frame_needed(&self) -> Option<u64> {
+        self.node
+            .store()
+            .frame_behind(self.applied.max(self.node.store().truncated()))
     }
 
     /// The frame with the first entry that another replica lacks, if this one leads and the log is what that replica will get it from.
@@ -102,35 +111,10 @@ impl Group {
         store.frame_behind(matched.filter(|matched| *matched >= store.truncated()).min()?)
     }
 
-    /// Since which frame the replica has been receiving a state: recovery needs all of it.
-    pub(crate) fn staging_since(&self) -> Option<u64> {
-        let renewed = self.floor().map(|_| self.created_sequence);
-        renewed.or_else(|| self.staging_since.filter(|_| self.is_staging()))
-    }
-
-    /// Whether a state is being received.
-    pub(crate) fn is_staging(&self) -> bool {
-        self.receiver.is_some() || self.restoring.is_some()
-    }
-
-    /// The disk has no room for the rest of a state: what was received of it may go. The leader offers it again.
-    pub(crate) fn give_up_staging(&mut self) {
-        // A cut takes no room, and is installed as soon as its one record is durable.
-        if self.is_external() && self.receiver.as_ref().is_some_and(|receiver| !receiver.is_complete()) {
-            return;
-        }
-        if self.receiver.take().is_some() && !std::mem::replace(&mut self.is_crowded_out, true) {
-            tracing::warn!(group = %self.spec.group, "no room for the leader's state: it is received later");
-        }
-    }
-
     /// A checkpoint contains everything up to `index`, and the frames that held it may be used again.
     pub(crate) fn cut_log(&mut self, index: u64) {
         if self.is_external() {
             return;
-        }
-        if self.mark_state().is_some_and(|state| state.index.get() < index) {
-            self.drop_mark();
         }
         self.node.mut_store().truncate_front(index);
         for outbox in self.outboxes.values_mut() {
@@ -174,6 +158,9 @@ impl Group {
             }
         }
         shared.pager.weigh(&mut self.map);
+        if self.map.transfer().is_some() {
+            self.book_transfer(shared);
+        }
     }
 
     /// The payloads of kept entries that count as live blocks.
@@ -188,6 +175,7 @@ impl Group {
             shared.segments.gone(run);
         }
         shared.discard_map_in_steps(self.spec.group, std::mem::replace(&mut self.map, BlockMap::new(0)));
+        self.book_transfer(shared);
     }
 }
 
@@ -218,7 +206,7 @@ impl Recovered {
     }
 
     /// A replica as a checkpoint shows it, without the slots of its map.
-    pub(crate) fn from_table(table: &TableGroup) -> Self {
+    pub(crate) fn from_table(table: &TableGroup, catching_up: Option<&CatchingUp>) -> Self {
         let mut hard_state = HardState::default();
         hard_state.set_term(table.hard_state.term.get());
         hard_state.set_vote(table.hard_state.vote.get());
@@ -245,6 +233,12 @@ impl Recovered {
             };
             log.append(entry.index.get(), kept);
         }
+        let base: BaseState = BaseState {
+            base: table.base,
+            filled_blocks: table.filled_blocks,
+        };
+        let mut map: BlockMap = BlockMap::restored(table.size_blocks, base, &table.snapshots, table.snapshot_last);
+        map.restore_transfer(catching_up.and_then(|own| own.transfer));
         Self {
             spec: GroupSpec {
                 group: table.group,
@@ -260,15 +254,7 @@ impl Recovered {
                 replica_last: table.replica_last,
             },
             log,
-            map: BlockMap::restored(
-                table.size_blocks,
-                BaseState {
-                    base: table.base,
-                    filled_blocks: table.filled_blocks,
-                },
-                &table.snapshots,
-                table.snapshot_last,
-            ),
+            map,
             epoch: table.epoch,
             holder: table.holder,
             applied: table.applied.index.get(),
@@ -276,8 +262,7 @@ impl Recovered {
             checkpointed: table.applied.index.get(),
             begins: Some(table.begins_behind),
             created_sequence: table.created_sequence,
-            staging: None,
-            floor: None,
+            floor: catching_up.and_then(|own| own.floor),
         }
     }
 }

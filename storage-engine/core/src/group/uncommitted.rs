@@ -33,7 +33,6 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::BlockCrcs;
 use cairn_format::peer::RepairSource;
 
-use super::catch_up::HELD_SEGMENTS_MAX;
 use super::outbox::payload_blocks;
 use super::{Group, Location};
 use crate::disk::repair::Consumer;
@@ -47,6 +46,8 @@ use crate::time::Timestamp;
 const BATCH_BLOCKS_MAX: u64 = 1024;
 /// The log must have grown by so many times what is written anew.
 const GROWN_BY_MIN: u64 = 4;
+/// So many segments of the log may be held where space is short.
+const HELD_SEGMENTS_MAX: usize = 2;
 
 /// An entry that was read back, or is being.
 struct CopiedEntry {
@@ -117,12 +118,12 @@ impl Group {
     fn holds_log(&self, shared: &Shared) -> bool {
         let log = &shared.log;
         let is_waiting = self.node.raft.raft_log.committed == self.applied;
-        let Some(oldest) = self.oldest_frame_needed(false).filter(|_| is_waiting) else {
+        let Some(oldest) = self.oldest_frame_needed().filter(|_| is_waiting) else {
             return false;
         };
         let held = log.window_len().saturating_sub(1 + log.ordinal(oldest).unwrap_or(0));
         let held_max = if log.free_segments_count() > shared.ledger.low() {
-            shared.window_segments_max()
+            shared.window_segments_usual()
         } else {
             HELD_SEGMENTS_MAX
         };

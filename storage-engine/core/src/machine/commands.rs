@@ -328,17 +328,6 @@ impl Running {
         }
     }
 
-    /// Replicas that gave their state up and receive none do not hold the log.
-    pub(super) fn begin_again(&mut self) {
-        for (number, group) in &mut self.groups {
-            if let Some(created) = group.to_begin_again(&self.shared) {
-                group.created_sequence = u64::MAX;
-                self.created.insert(*number, self.shared.log.push(created));
-                group.remember(&mut self.shared);
-            }
-        }
-    }
-
     /// Takes a replica away from the disk, and all that was under way for it.
     pub(super) fn give_up(&mut self, number: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&number)?;

@@ -37,13 +37,13 @@
 //! moves to a new segment if need be, and a checkpoint cuts it past the damage as soon as no replica needs that part any more.
 //!
 //! # It is never aborted
-//! An aborted checkpoint would keep the segments that it has filled, and free none. So if a replica is dropped or installs a received
+//! An aborted checkpoint would keep the segments that it has filled, and free none. So if a replica is dropped or discards its
 //! state after T, the checkpoint keeps the old map ([`RetiredMaps`]) and writes its pages all the same. The record of that event
 //! follows T in the log, so recovery finds what it would find had the event come just after the checkpoint.
 //!
 //! # State transfers
-//! A state that is still being received is not part of a checkpoint. The log is retained from that transfer's first record, and
-//! recovery replays it.
+//! What a replica has received of a state is in its map, and only checkpoints store it: recovery does not replay it from the log. So a
+//! start could not fall back from such a checkpoint to the one before, and its anchor is written to both locations.
 
 mod counts;
 mod funds;
@@ -58,6 +58,7 @@ use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_format::anchor::LogBeginning;
 use cairn_format::segment::HeadKind;
 use cairn_format::table::{LEAF_BYTES, Table};
+use cairn_format::transfer::CatchingUp;
 
 use crate::disk::Shared;
 use crate::disk::space::head::Head;
@@ -234,17 +235,19 @@ impl Checkpoints {
             index.funds.afford(shared, &index.head, (entries * LEAF_BYTES) as u64)
         });
         shared.checkpointed.is_damaged = false;
+        let catching_up: Vec<CatchingUp> = replicas.groups.values().filter_map(Group::catching_up).collect();
         let plan: Plan = Plan {
             generation,
             begins,
             listing,
-            mirrors: listing != Listing::InTable || index.sweep.directory.is_some(),
+            mirrors: listing != Listing::InTable || index.sweep.directory.is_some() || !catching_up.is_empty(),
         };
         let log = &shared.log;
         let is_before = |offset: u64| log.ordinal(offset).is_none_or(|found| found < ordinal);
         let mut table = Table {
             next_sequence: log.next_sequence(),
             vouches: true,
+            catching_up,
             counts: counts::at_present(shared, replicas.groups, listing != Listing::InTable),
             dropped: replicas
                 .dropped
@@ -315,6 +318,9 @@ impl Checkpoints {
             if let Some(present) = replicas.groups.get_mut(&group.group) {
                 present.count_kept(shared, group.begins_behind.index.get());
                 present.cut_log(group.begins_behind.index.get());
+                if let Some(transfer) = under.table.catching_up(group.group).and_then(|own| own.transfer) {
+                    present.transfer_stored(shared, &transfer);
+                }
             }
         }
         // A map that was discarded after the table was made still has its old pages read. The next checkpoint frees their segments.
@@ -372,16 +378,25 @@ fn choose_beginning(shared: &Shared, groups: &BTreeMap<GroupId, Group>) -> Optio
     let past_damage: Option<usize> = shared.damaged_frame.map(|first| log.ordinal_of(first) + 1);
     let keeping = |kept: usize| log.window_len().saturating_sub(1 + kept).max(past_damage.unwrap_or(0));
     let ordinal = |offset: u64| log.ordinal(offset).unwrap_or(0);
-    let needed = groups
+    let needed = groups.values().filter_map(Group::oldest_frame_needed);
+    let marked = groups
         .values()
-        .filter_map(|group| group.oldest_frame_needed(!is_pressing && past_damage.is_none()));
+        .filter(|_| !is_pressing)
+        .filter_map(Group::frame_behind_mark)
+        .map(|(offset, times)| {
+            ordinal(offset).max(keeping(kept_if_lacked.saturating_mul(times).min(log.window_len())))
+        });
     let lacked = groups
         .values()
         .filter(|_| kept_if_lacked > kept)
         .filter_map(Group::oldest_frame_lacked)
         .map(|offset| ordinal(offset).max(keeping(kept_if_lacked)));
-    let oldest = needed.map(ordinal).chain(lacked).fold(keeping(kept), usize::min);
-    let staging = groups.values().filter_map(Group::staging_since);
+    let oldest = needed
+        .map(ordinal)
+        .chain(lacked)
+        .chain(marked)
+        .fold(keeping(kept), usize::min);
+    let staging = groups.values().filter_map(Group::first_unstaged_frame);
     let oldest = staging
         .map(|sequence| log.ordinal_of(sequence))
         .fold(oldest, usize::min);

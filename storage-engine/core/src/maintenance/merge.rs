@@ -1,7 +1,7 @@
 //! Merges the deltas of deleted snapshots in the background, in steps short enough not to delay client I/O.
 //!
 //! A step does not change the result of any read ([`crate::map`]), so it needs no log entry. Each replica merges independently, and
-//! starts again after a restart.
+//! starts again after a restart. A received state is merged into its map by the same steps (`group::catch_up`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

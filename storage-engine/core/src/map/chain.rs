@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::SnapshotId;
+use cairn_format::transfer::PRIVATE_SNAPSHOT;
 
-/// The id of a mark ([`super::state`]). There is one at a time, and no user can make it.
-pub(super) const MARK: SnapshotId = SnapshotId(u64::MAX);
+/// The id of a leader's mark ([`super::state`]), and of a receiver's private snapshots ([`super::transfer`]).
+pub(super) const MARK: SnapshotId = PRIVATE_SNAPSHOT;
 
 /// What stands for the time after the last snapshot where a snapshot's index is meant.
 pub(super) const NOW: u64 = u64::MAX;
@@ -43,6 +44,12 @@ impl Chain {
         self.spend(id);
     }
 
+    /// Adds one that cannot be found by its id.
+    pub(super) fn add_private(&mut self, at: u64, size_blocks: u64) {
+        self.add(at, MARK, size_blocks);
+        self.by_id.remove(&MARK);
+    }
+
     /// Whether the snapshot of this index is not deleted; `None` if there is none.
     pub(super) fn is_living(&self, at: u64) -> Option<bool> {
         self.links.get(&at).map(|link| !link.is_deleted)
@@ -51,12 +58,18 @@ impl Chain {
     /// Hides a snapshot; gives its index.
     pub(super) fn delete(&mut self, id: SnapshotId) -> Option<u64> {
         self.spend(id);
-        let at = self.by_id.remove(&id)?;
+        let at: u64 = *self.by_id.get(&id)?;
+        self.delete_at(at);
+        Some(at)
+    }
+
+    /// Hides the snapshot of this index.
+    pub(super) fn delete_at(&mut self, at: u64) {
         self.living.remove(&at);
         if let Some(link) = self.links.get_mut(&at) {
             link.is_deleted = true;
+            self.by_id.remove(&link.id);
         }
-        Some(at)
     }
 
     /// Takes a deleted snapshot, of whose delta nothing is left, out of the order.
@@ -128,7 +141,8 @@ impl Chain {
         self.links.iter().map(|(at, link)| (*at, *link))
     }
 
-    pub(super) fn living_count(&self) -> usize {
-        self.living.len()
+    /// How many [`Self::users`] gives.
+    pub(super) fn users_count(&self) -> usize {
+        self.by_id.len() - usize::from(self.by_id.contains_key(&MARK))
     }
 }

@@ -178,11 +178,14 @@ impl Deltas {
 
     /// Takes the first leaf out of a delta; its slots are counted by the caller.
     pub(super) fn pop_leaf(&mut self, at: u64, marks: &mut Marks) -> Option<(u64, Leaf)> {
-        let leaves = &mut self.layers.get_mut(&at)?.leaves;
-        let number = leaves.numbers(0..u64::MAX).next()?;
-        let leaf = leaves.take(LeafId::delta(at, number), marks)?;
+        let number: u64 = self.layers.get(&at)?.leaves.numbers(0..u64::MAX).next()?;
+        Some((number, self.take_leaf(at, number, marks)?))
+    }
+
+    /// The same for the leaf of a number.
+    pub(super) fn take_leaf(&mut self, at: u64, number: u64, marks: &mut Marks) -> Option<Leaf> {
         self.holders.remove(&(number, at));
-        Some((number, leaf))
+        self.layers.get_mut(&at)?.leaves.take(LeafId::delta(at, number), marks)
     }
 
     /// As [`Leaves::dismantle`].

@@ -169,8 +169,8 @@ impl BlockMap {
                 at,
                 id: link.id,
                 size_blocks: link.size_blocks,
-                // A mark is kept for as long as this core runs.
-                is_deleted: link.is_deleted || link.id == MARK,
+                // A leader's mark is kept for as long as this core runs.
+                is_deleted: link.is_deleted || (link.id == MARK && self.transfer.is_none()),
             })
             .collect()
     }
@@ -191,7 +191,7 @@ impl BlockMap {
     /// Takes a leaf of a checkpoint, which is evicted until [`Self::load`] has it. Its slots are not counted. Returns `false`, and
     /// changes nothing, if the map has that leaf already.
     pub(crate) fn put_evicted(&mut self, key: LeafKey, stored: StoredLeaf) -> Result<bool, String> {
-        let (LeafId { owner, number }, size): (LeafId, u64) = (LeafId::of_page(key), self.size_blocks());
+        let (LeafId { owner, number }, size): (LeafId, u64) = (LeafId::of_page(key), self.extent_blocks());
         if number >= size.div_ceil(LEAF_SLOTS) {
             return Err(format!("leaf {number} is not in a volume of {size} blocks"));
         }
@@ -428,9 +428,12 @@ fn row_of(run: PageRun<'_>) -> (Range<usize>, Content<'_>, u64) {
 impl super::chain::Chain {
     /// A snapshot as a checkpoint shows it.
     fn restore(&mut self, at: u64, id: SnapshotId, size_blocks: u64, is_deleted: bool) {
-        self.add(at, id, size_blocks);
+        match id {
+            MARK => self.add_private(at, size_blocks),
+            id => self.add(at, id, size_blocks),
+        }
         if is_deleted {
-            self.delete(id);
+            self.delete_at(at);
         }
     }
 }

@@ -86,7 +86,7 @@ impl BlockMap {
 
     /// Takes a snapshot of whose delta nothing is left out of the order. The interval that it ended becomes part of the next:
     /// for the head, and for every newer delta; the older ones have nothing that was born in it.
-    fn forget(&mut self, at: u64) {
+    pub(super) fn forget(&mut self, at: u64) {
         self.chain.remove(at);
         let into = self.chain.interval(at);
         self.head.counts.join(at, into);

@@ -12,7 +12,7 @@ use cairn_api::units::Lba;
 use cairn_format::counts::SlotCount;
 
 use super::BlockMap;
-use super::chain::{MARK, NOW};
+use super::chain::NOW;
 use super::layer::{LeafId, Owner};
 
 /// Slots with data by the interval of their birth.
@@ -148,7 +148,7 @@ impl BlockMap {
 
     /// How many snapshots of users there are that are not deleted.
     pub fn snapshot_count(&self) -> usize {
-        self.chain.living_count() - usize::from(self.chain.find(MARK).is_some())
+        self.chain.users_count()
     }
 
     /// All its counts, as a checkpoint stores them.

@@ -1,4 +1,4 @@
-//! The map's side of state transfer: reads the full state at a mark on the leader, and assembles it on the receiver.
+//! The map's side of state transfer: reads the full state at a mark on the leader. [`super::transfer`] is the receiver's side.
 //!
 //! To the map, a *mark* is an ordinary snapshot with a reserved id, which only this replica has. The state at a mark is the volume as
 //! the mark shows it, plus the deltas of the users' older snapshots. It is read leaf by leaf, **from the head and all deltas at once**.
@@ -42,6 +42,7 @@ impl BlockMap {
     /// Keeps the state at `at`, which is the last index in the map; `None` if that cannot be done now.
     pub(crate) fn mark(&mut self, at: LogIndex) -> Option<Marked> {
         match self.chain.is_living(at.get()) {
+            _ if self.transfer.is_some() => None,
             Some(true) => Some(Marked::Users),
             // An earlier mark of the same index is still being merged away.
             Some(false) => None,
@@ -110,6 +111,14 @@ impl BlockMap {
         self.allocated_blocks() + deltas.sum::<u64>()
     }
 
+    /// Those of them that are left once deleted snapshots are merged away.
+    pub(crate) fn lasting_blocks(&self) -> u64 {
+        let inherited = self.deltas.layers.iter().filter_map(|(at, layer)| {
+            Some(layer.counts.total() - layer.counts.born_after(self.chain.living_from(*at)?))
+        });
+        self.allocated_blocks() + inherited.sum::<u64>()
+    }
+
     /// The users' snapshots that are not deleted, oldest first.
     pub(crate) fn state_snapshots(&self) -> impl Iterator<Item = StateSnapshot> {
         self.chain.users().map(|(at, link)| StateSnapshot {
@@ -151,7 +160,7 @@ const fn of_all_owners(number: u64) -> RangeInclusive<(u64, Owner)> {
     (number, Owner::Head)..=(number, Owner::Delta(u64::MAX))
 }
 
-/// A state that is being put together, leaf by leaf.
+/// A state that recovery puts together from the log of an earlier release (`recovery::logged_transfer`).
 #[derive(Default)]
 pub(crate) struct StagedMap {
     leaves: BTreeMap<(u64, Owner), Leaf>,
@@ -170,18 +179,6 @@ impl StagedMap {
         leaf.fill(start..end, content, birth.get());
     }
 
-    /// What the volume has where nothing was put stays: a seeded fault.
-    pub(crate) fn fill_holes_from(&mut self, own: &BlockMap) {
-        for (number, leaf) in own.head.leaves.all_here() {
-            let before = self.leaves.insert((number, Owner::Head), leaf.clone());
-            for piece in before.iter().flat_map(Leaf::filled) {
-                if let Some(leaf) = self.leaves.get_mut(&(number, Owner::Head)) {
-                    leaf.fill(piece.range(), piece.content, piece.birth);
-                }
-            }
-        }
-    }
-
     /// As [`BlockMap::find`], among what was put.
     pub(crate) fn find(&self, lba: Lba, blocks: u64, birth: LogIndex) -> Option<Vec<LocatedBlock>> {
         find_in(lba, blocks, birth, |number| {
@@ -197,11 +194,6 @@ impl StagedMap {
                 relocate_in(leaf, slot, new);
             }
         }
-    }
-
-    /// Slots with data.
-    pub(crate) fn blocks(&self) -> u64 {
-        self.leaves.values().map(|leaf| leaf.data_slots() as u64).sum()
     }
 
     /// The map of a volume with these snapshots, the ids up to `spent` being spent; the reason if something was staged that it has no place for.

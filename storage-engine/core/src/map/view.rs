@@ -41,11 +41,11 @@ impl BlockMap {
         }
     }
 
-    /// The volume as it is.
-    pub const fn now(&self) -> View<'_> {
+    /// The volume as the applied entries have made it. What a transfer has staged is no part of that.
+    pub fn now(&self) -> View<'_> {
         View {
             map: self,
-            at: NOW,
+            at: self.transfer().map_or(NOW, |transfer| transfer.have.get()),
             size_blocks: self.size_blocks(),
         }
     }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use cairn_api::ids::LogIndex;
 use cairn_api::units::Lba;
 use cairn_format::base::Base;
+use cairn_format::transfer::Transfer;
 
 use super::absent::Absent;
 use super::chain::Chain;
@@ -36,6 +37,7 @@ pub struct BlockMap {
     pub(super) deltas: Deltas,
     pub(super) marks: Marks,
     pub(super) absent: Absent,
+    pub(super) transfer: Option<Box<Transfer>>,
 }
 
 impl BlockMap {
@@ -51,6 +53,7 @@ impl BlockMap {
             deltas: Deltas::default(),
             marks: Marks::default(),
             absent: Absent::default(),
+            transfer: None,
         }
     }
 

@@ -1,8 +1,8 @@
 //! Limits on incoming state transfers per disk: their combined rate, and how many run at once.
 //!
-//! A state's map stays in memory until it is complete. So besides the largest one, transfers are admitted only while their maps fit
-//! into the memory for maps. After a disk is replaced, its volumes are rebuilt in turn, and small ones do not wait for a large one. A
-//! replica that is not admitted is offered the state again.
+//! Besides the largest one, transfers are admitted only while their maps fit into the memory for maps. So after a disk is replaced, its
+//! volumes regain their redundancy in turn, instead of all at the end, and small ones do not wait for a large one. A replica that is not
+//! admitted is offered the state again.
 //!
 //! The rate is a configured maximum. Below it, [`throttle`] adapts to client latency, and also covers what the disk sends.
 

@@ -398,7 +398,10 @@ impl Loading {
         }
         let mut table = Table::decode(&bytes.freeze()).map_err(|error| self.not_decoded(offset, &error))?;
         for group in &table.groups {
-            self.loaded.groups.insert(group.group, Recovered::from_table(group));
+            self.loaded.groups.insert(
+                group.group,
+                Recovered::from_table(group, table.catching_up(group.group)),
+            );
         }
         for leaf in std::mem::take(&mut table.leaves) {
             let put: Result<(), String> =

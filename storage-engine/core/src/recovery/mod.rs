@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod directory;
+mod logged_transfer;
 mod lost;
 mod replay;
 

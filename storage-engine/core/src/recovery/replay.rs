@@ -16,16 +16,16 @@ use cairn_api::units::Lba;
 use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::frame::MovedRun;
 use cairn_format::member::MemberChange;
+use cairn_format::transfer::{CHECKPOINTED, Transfer};
 use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::HardState;
 
+use super::logged_transfer::Staging;
 use super::lost::LostReplicas;
 use crate::disk::MapFootprint;
 use crate::disk::pager::{Arrival, PageRead};
 use crate::event::{DiskFault, GroupSpec};
-use crate::group::{
-    ApplyOutcome, BASE, Location, LogEntry, Recovered, Staging, apply_header, evicted_for, membership_of,
-};
+use crate::group::{ApplyOutcome, BASE, Location, LogEntry, Recovered, apply_header, evicted_for, membership_of};
 use crate::log::recovery::{RecoveredRecord, RecoverySink};
 use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
 use crate::mutation::{Seeded, mutated};
@@ -34,6 +34,8 @@ use crate::mutation::{Seeded, mutated};
 const HEADERS_KEPT: usize = 4096;
 /// Leaves that are asked for at once.
 const AHEAD_MAX: usize = 256;
+/// Slots of a transfer that are rolled back before their garbage is accounted for.
+const ROLLBACK_SLOTS: u64 = 1 << 16;
 
 /// The groups found so far.
 ///
@@ -47,8 +49,8 @@ const AHEAD_MAX: usize = 256;
 /// - *Hard states* may be older than the checkpoint's: terms and commits only rise, and so does the vote of a term from nobody to somebody.
 /// - *Records of a group before its creation* are of another replica, which was dropped before the checkpoint: they mean nothing.
 ///   The checkpoint says by the sequence of its frame where the creation stands.
-/// - *States that were received* are received again, unless the checkpoint contains what came of them; then the Raft log begins anew
-///   at the place where the state was complete. The log from the beginning of one on that was not complete yet is all there.
+/// - *A transfer* continues from where the checkpoint has it. It is installed at its `StageDone` record, or rolled back before the next
+///   entry is applied. If the checkpoint contains the installation, only the Raft log restarts at that record.
 /// - *Leaves* of the checkpoint may be evicted (`crate::disk::pager`). Then what needs them waits, and all that stands behind it in the log.
 /// - *Moved blocks*: a slot that names the old place names the new one. See `space::collect` for why the order is of no matter. What
 ///   was moved before the checkpoint was begun is contained, and must not be done again: the old place may be in use again since, for
@@ -59,13 +61,14 @@ pub(crate) struct Replay {
     upcoming: BTreeMap<GroupId, Recovered>,
     /// Groups that the checkpoint knows to have been dropped: what the log still says of them means nothing.
     past: BTreeSet<GroupId>,
-    is_behind_checkpoint: bool,
     /// The first frame that was composed after the checkpoint was begun.
     next_sequence: u64,
     /// The number under which each group was last dropped.
     dropped: BTreeMap<GroupId, ReplicaId>,
     /// The last change of members in each group's log that is not known to be committed.
     changes: BTreeMap<GroupId, u64>,
+    /// The transfers that are replayed from the log.
+    stagings: BTreeMap<GroupId, Staging>,
     pub(super) lost: LostReplicas,
     /// The first record that made no sense.
     pub(crate) problem: Option<String>,
@@ -113,10 +116,10 @@ impl Replay {
             groups: BTreeMap::new(),
             upcoming: BTreeMap::new(),
             past: BTreeSet::new(),
-            is_behind_checkpoint: false,
             next_sequence: 0,
             dropped: BTreeMap::new(),
             changes: BTreeMap::new(),
+            stagings: BTreeMap::new(),
             lost: LostReplicas::default(),
             problem: None,
             steps: VecDeque::new(),
@@ -146,7 +149,6 @@ impl Replay {
             upcoming,
             past: dropped.keys().copied().collect(),
             dropped,
-            is_behind_checkpoint: true,
             next_sequence,
             ..self
         }
@@ -218,7 +220,7 @@ impl Replay {
             }
             RecoveredRecord::StageBlocks { group, portion, .. } => {
                 let found = self.groups.get(group)?;
-                let staging = found.staging.as_ref()?;
+                let staging = self.stagings.get(group)?;
                 (group, found.map.look(|own| staging.is_kept(own, portion)).err()?)
             }
             _ => return None,
@@ -286,6 +288,7 @@ impl Replay {
         if is_past {
             return;
         }
+        self.stagings.remove(&group);
         if let Some(floor) = floor
             && let Some(mut found) = self.groups.remove(&group)
         {
@@ -359,13 +362,14 @@ impl Replay {
         if self.is_of_the_past(group) {
             return;
         }
-        if !mutated!(self.seeded, StageForgetsCommit) {
-            self.committed(group, staging.have.get());
+        if !self.groups.contains_key(&group) {
+            return self.complain(format!("a state of group {group}, which was never created"));
         }
         // What is staged is compared with the map when portions come, and those come after what is committed is applied.
-        match self.groups.get_mut(&group) {
-            Some(found) => found.staging = Some(staging.following(found.staging.take())),
-            None => self.complain(format!("a state of group {group}, which was never created")),
+        self.committed(group, staging.have.get());
+        let before: Option<Staging> = self.stagings.remove(&group);
+        if staging.term != CHECKPOINTED {
+            self.stagings.insert(group, staging.following(before));
         }
     }
 
@@ -376,31 +380,33 @@ impl Replay {
         }
         // Whatever stood in the log behind it is gone, and so is what it would prove.
         self.changes.remove(&group);
-        if let Some(found) = self.groups.get_mut(&group)
-            && let Some(begins) = found.begins
-            && state.index.get() <= found.checkpointed
-        {
-            // The checkpoint contains it.
-            found.staging = None;
-            found.log.restore(begins);
-            return;
-        }
-        let staged = self
-            .groups
-            .get_mut(&group)
-            .and_then(|found| Some((found.staging.take()?, found)));
-        let Some((staging, found)) = staged else {
-            return self.complain(format!("the end of a state of group {group}, which receives none"));
+        let staging: Option<Staging> = self.stagings.remove(&group);
+        let Some(found) = self.groups.get_mut(&group) else {
+            return self.complain(format!("the end of a state of group {group}, which was never created"));
         };
-        match staging.finish(state, &found.map) {
-            Ok(mut map) => {
+        if let Some(begins) = found.begins.filter(|_| state.index.get() <= found.checkpointed) {
+            // The checkpoint contains it.
+            return found.log.restore(begins);
+        }
+        match staging.map(|staging| staging.finish(state)) {
+            Some(Ok(mut map)) => {
                 // What was kept is in both.
                 map.data().for_each(|run| self.footprint.segments.born(run));
                 self.footprint.pager.weigh(&mut map);
                 self.footprint
                     .discard(group, &mut std::mem::replace(&mut found.map, map));
             }
-            Err(problem) => return self.complain(format!("the state of group {group} at {}: {problem}", state.index)),
+            Some(Err(problem)) => {
+                return self.complain(format!("the state of group {group} at {}: {problem}", state.index));
+            }
+            None if found.map.transfer().and_then(Transfer::completed) == Some(state.last()) => {
+                found.map.install_transfer(state);
+            }
+            None => {
+                return self.complain(format!(
+                    "the end of a state of group {group}, which its checkpoint does not have"
+                ));
+            }
         }
         let (index, term) = (state.index.get(), state.term.get());
         found.membership = membership_of(state);
@@ -490,7 +496,7 @@ impl Replay {
                 if found.map.relocate(Lba(run.lba + at), old, new) == Ok(true) {
                     self.footprint.segments.gone(DiskRun::new(old.0, 1));
                     self.footprint.segments.born(DiskRun::new(new.0, 1));
-                    if let Some(staging) = &mut found.staging {
+                    if let Some(staging) = self.stagings.get_mut(&group) {
                         staging.relocate(Lba(run.lba + at), old, new);
                     }
                 }
@@ -521,6 +527,14 @@ fn apply_to(
     footprint: &mut MapFootprint,
     seeded: Seeded,
 ) -> Result<Missing, String> {
+    while found.applied < commit && found.map.transfer().is_some() {
+        found.map.begin_rollback();
+        let missing: Missing = found.map.roll_back(ROLLBACK_SLOTS);
+        footprint.account(&mut found.map);
+        if !missing.is_empty() {
+            return Ok(missing);
+        }
+    }
     while found.applied < commit {
         let index = found.applied + 1;
         let group = found.spec.group;
@@ -637,21 +651,16 @@ impl Replay {
                 mark,
                 term,
                 have,
-            } => self.stage_begun(group, Staging::new(mark, term, have, self.seeded)),
+            } => self.stage_begun(group, Staging::new(mark, term, have)),
             RecoveredRecord::StageBlocks {
                 group,
                 portion,
                 payload_block,
-            } => match self
-                .groups
-                .get_mut(&group)
-                .map(|found| (&mut found.staging, &found.map))
-            {
-                Some((Some(staging), map)) => staging.take(&portion, payload_block, map),
-                // It was begun before the beginning of the log, and given up before the checkpoint.
-                _ if self.is_behind_checkpoint => {}
-                _ => self.complain(format!("a portion of a state of group {group}, which receives none")),
-            },
+            } => {
+                if let Some((staging, found)) = self.stagings.get_mut(&group).zip(self.groups.get(&group)) {
+                    staging.take(&portion, payload_block, &found.map);
+                }
+            }
             RecoveredRecord::StageDone { group, state } => self.stage_done(group, &state),
             RecoveredRecord::GroupCreated {
                 spec,

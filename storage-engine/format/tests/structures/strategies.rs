@@ -23,6 +23,7 @@ use cairn_format::portion::{Portion, Row, RowContent};
 use cairn_format::segment::{HeadKind, SegmentHeader};
 use cairn_format::superblock::{Geometry, SEGMENT_SIZE_MIN, SEGMENTS_START_DEFAULT, Superblock};
 use cairn_format::table::{KeptEntry, LeafPlace, PagePlace, Table, TableGroup, TableHardState, TableSnapshot};
+use cairn_format::transfer::{CatchingUp, Prefix, Transfer};
 use cairn_format::volume_state::{StateSnapshot, VolumeState};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -407,6 +408,39 @@ fn counts() -> impl Strategy<Value = Counts> {
     })
 }
 
+fn catching_up() -> impl Strategy<Value = CatchingUp> {
+    let prefix = |[end, mark, filled_blocks]: [u64; 3]| Prefix {
+        end,
+        mark: LogIndex(mark),
+        filled_blocks,
+    };
+    let transfer =
+        any::<([[u64; 3]; 2], [u64; 6], Option<u64>)>().prop_map(move |([staged, earlier], rest, rollback)| {
+            let [have, term, staged_blocks, birth_max, extent_blocks, held_blocks]: [u64; 6] = rest;
+            Transfer {
+                have: LogIndex(have),
+                term: Term(term),
+                staged: prefix(staged),
+                earlier: prefix(earlier),
+                staged_blocks,
+                birth_max: LogIndex(birth_max),
+                extent_blocks,
+                held_blocks,
+                rollback,
+            }
+        });
+    (any::<(u64, Option<(u64, u64)>)>(), proptest::option::of(transfer)).prop_map(|((group, floor), transfer)| {
+        CatchingUp {
+            group: GroupId(group),
+            floor: floor.map(|(index, term)| EntryId {
+                index: LogIndex(index),
+                term: Term(term),
+            }),
+            transfer,
+        }
+    })
+}
+
 pub(crate) fn table() -> impl Strategy<Value = Table> {
     let leaf = (any::<(u64, u64, u16, u32)>(), 0..U48_END, 0..U48_END, 0_u16..4096).prop_map(
         |((group, leaf, bytes, crc), owner, block, at)| LeafPlace {
@@ -426,18 +460,22 @@ pub(crate) fn table() -> impl Strategy<Value = Table> {
         vec(any::<(u32, u32)>(), 0..6),
         any::<u64>(),
         proptest::option::of(counts()),
+        vec(catching_up(), 0..3),
     )
-        .prop_map(|(groups, dropped, leaves, free, next_sequence, counts)| Table {
-            counts,
-            groups,
-            dropped,
-            leaves,
-            freed: free.iter().copied().skip(3).collect(),
-            directory: None,
-            free,
-            next_sequence,
-            vouches: next_sequence % 2 == 0,
-        })
+        .prop_map(
+            |(groups, dropped, leaves, free, next_sequence, counts, catching_up)| Table {
+                catching_up,
+                counts,
+                groups,
+                dropped,
+                leaves,
+                freed: free.iter().copied().skip(3).collect(),
+                directory: None,
+                free,
+                next_sequence,
+                vouches: next_sequence % 2 == 0,
+            },
+        )
 }
 
 /// A portion with so many blocks of data at most, and those.

@@ -58,7 +58,7 @@ pub(crate) fn written_scenarios(mutation: Mutation) -> impl Iterator<Item = Scen
         Mutation::FreedBeforeDurable => include_str!("../../tests/scenarios/checkpoints-while-collecting.json"),
         Mutation::ReadsPassAcknowledged => include_str!("../../tests/scenarios/reads-at-slow-leader.json"),
         Mutation::EmptyAppendJoined => include_str!("../../tests/scenarios/link-breaks-while-paused.json"),
-        Mutation::StageForgetsCommit => include_str!("../../tests/scenarios/restart-after-state.json"),
+        Mutation::InstalledBeforeCheckpoint => include_str!("../../tests/scenarios/restart-after-state.json"),
         _ => "",
     };
     (1..=20).map_while(move |seed| {

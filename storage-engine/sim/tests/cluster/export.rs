@@ -105,9 +105,9 @@ fn the_loss_of_any_one_block_is_harmless_or_reported() {
     assert!(reported >= expected.len() + 20, "only {reported} losses were reported");
 }
 
-/// The state keeps blocks of the checkpoint and of the log behind it, and no checkpoint has it yet.
+/// The state keeps blocks of the checkpoint and of the log behind it.
 #[test]
-fn a_state_that_was_received_is_read_from_the_log() {
+fn a_state_that_was_received_is_read_with_its_snapshots() {
     let mut setup: Setup = Setup::new(11);
     (setup.limits.headers_kept_max, setup.limits.log_kept_max) = (64, 40);
     let mut cluster: Cluster = Cluster::new(setup);
@@ -153,5 +153,5 @@ fn a_state_that_was_received_is_read_from_the_log() {
     cluster.quiesce(&spec);
     cluster.run(Duration::from_secs(1));
     assert!(cluster.nodes[2].caught_up_bytes > 0, "it has caught up from the log");
-    assert_eq!((cluster.check_exports(2), cluster.space.checkpoints), (3, 1));
+    assert_eq!(cluster.check_exports(2), 3);
 }

@@ -10,10 +10,10 @@ use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
 
 /// Blocks of a MiB.
-const MIB: u64 = 256;
+pub(super) const MIB: u64 = 256;
 const SEED: u64 = 1;
-const SHARED: GroupId = GroupId(2);
-const LOCAL: GroupId = GroupId(3);
+pub(super) const SHARED: GroupId = GroupId(2);
+pub(super) const LOCAL: GroupId = GroupId(3);
 
 static DATA: [u8; 1 << 20] = [7; 1 << 20];
 
@@ -22,11 +22,11 @@ fn write(lba: u64, blocks: u64) -> BlockOp {
     BlockOp::Write { offset, data }
 }
 
-fn in_order(size: u64, blocks: u64) -> impl Iterator<Item = BlockOp> {
+pub(super) fn in_order(size: u64, blocks: u64) -> impl Iterator<Item = BlockOp> {
     (0..size / blocks).map(move |place| write(place * blocks, blocks))
 }
 
-fn at_random(seed: u64, size: u64, blocks: u64) -> impl Iterator<Item = BlockOp> {
+pub(super) fn at_random(seed: u64, size: u64, blocks: u64) -> impl Iterator<Item = BlockOp> {
     let mut rng = Rng::new(seed);
     std::iter::repeat_with(move || write(rng.below(size / blocks) * blocks, blocks))
 }
@@ -48,19 +48,19 @@ fn cluster(nodes: usize, disk_mib: u64, segment_mib: u64) -> (Cluster, u64) {
 
 /// A volume that is open on the node of its first member.
 #[derive(Clone, Copy)]
-struct Volume {
+pub(super) struct Volume {
     node: usize,
     device: DeviceId,
 }
 
 impl Volume {
-    fn create(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize]) -> Self {
+    pub(super) fn create(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize]) -> Self {
         let spec = cluster.spec_on(group, size, members);
         cluster.create(&spec);
         Self::open(cluster, group, size, members)
     }
 
-    fn open(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize]) -> Self {
+    pub(super) fn open(cluster: &mut Cluster, group: GroupId, size: u64, members: &[usize]) -> Self {
         let (spec, node) = (cluster.spec_on(group, size, members), members[0]);
         let device = cluster.open(node, &spec);
         Self { node, device }
@@ -68,7 +68,7 @@ impl Volume {
 
     /// So many requests at a time, all of which must succeed.
     #[track_caller]
-    fn serve(self, cluster: &mut Cluster, depth: usize, ops: impl Iterator<Item = BlockOp>) {
+    pub(super) fn serve(self, cluster: &mut Cluster, depth: usize, ops: impl Iterator<Item = BlockOp>) {
         let Self { node, device } = self;
         let mut ops = ops.peekable();
         while ops.peek().is_some() {

@@ -34,6 +34,8 @@ mod io;
 mod lease;
 mod ledger;
 mod limits;
+mod logged_transfer;
+mod long_transfer;
 mod members;
 mod order;
 mod pace;

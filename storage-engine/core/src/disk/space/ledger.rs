@@ -2,8 +2,8 @@
 //!
 //! # Capacity
 //! *Held* blocks are the live ones, the growth that state transfers have reserved, and the charge for the block maps beyond their
-//! allowance. Nothing that grows is admitted beyond the capacity. A disk that holds more is *in debt*: it admits no growth, and still
-//! serves reads, overwrites, trims and deletions.
+//! allowance, less the surplus that transfers can give back (`group::catch_up::space`). Nothing that grows is admitted beyond the
+//! capacity. A disk that holds more is *in debt*: it admits no growth, and still serves reads, overwrites, trims and deletions.
 //!
 //! # Free segments
 //! Each consumer leaves what those before it need:
@@ -35,6 +35,15 @@ pub(crate) const INDEX_CHARGE: u64 = 5;
 /// A replica that its quorum needs may exceed the capacity by this part, as a divisor: half of what that leaves for garbage.
 const OVERDRAFT_PART: u64 = 32;
 
+/// How what a state transfer is charged differs from what its map has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Booking {
+    /// Charged, and not received yet.
+    pub(crate) reserved_blocks: u64,
+    /// Live, and not charged.
+    pub(crate) surplus_blocks: u64,
+}
+
 /// The limits that follow from the disk's geometry, and the reservations against them.
 #[derive(Debug)]
 pub(crate) struct Ledger {
@@ -49,9 +58,9 @@ pub(crate) struct Ledger {
     checkpoint: usize,
     /// By how many segments the reserve has grown for checkpoints.
     extra: usize,
-    /// Blocks by which each replica grows when it installs the state that it is receiving.
-    transfers: BTreeMap<GroupId, u64>,
-    pub(super) transfer_blocks: u64,
+    /// Of each state transfer, and their sum.
+    transfers: BTreeMap<GroupId, Booking>,
+    pub(super) booked: Booking,
     pub(crate) writers: Writers,
     pub(crate) waiters: Waiters,
 }
@@ -70,7 +79,7 @@ impl Ledger {
             checkpoint: 0,
             extra: 0,
             transfers: BTreeMap::new(),
-            transfer_blocks: 0,
+            booked: Booking::default(),
             writers: Writers::default(),
             waiters: Waiters::default(),
         }
@@ -108,22 +117,22 @@ impl Ledger {
         (index_bytes.saturating_sub(self.allowance_bytes) * INDEX_CHARGE).div_ceil(BLOCK_BYTES)
     }
 
-    /// Reserves the growth of a state transfer, in place of the group's earlier one.
-    pub(crate) fn reserve_transfer(&mut self, group: GroupId, blocks: u64) {
-        self.transfer_blocks += blocks;
-        self.transfer_blocks -= self.transfers.insert(group, blocks).unwrap_or(0);
-    }
-
-    /// Releases the reservations of all other transfers.
-    pub(crate) fn retain_transfers(&mut self, is_running: impl Fn(GroupId) -> bool) {
-        if self.has_transfers() {
-            self.transfers.retain(|group, _| is_running(*group));
-            self.transfer_blocks = self.transfers.values().sum();
+    /// Replaces the booking of a group's state transfer.
+    pub(crate) fn book_transfer(&mut self, group: GroupId, booking: Booking) {
+        let before: Booking = self.transfers.remove(&group).unwrap_or_default();
+        if booking != Booking::default() {
+            self.transfers.insert(group, booking);
         }
+        self.booked.reserved_blocks = self.booked.reserved_blocks + booking.reserved_blocks - before.reserved_blocks;
+        self.booked.surplus_blocks = self.booked.surplus_blocks + booking.surplus_blocks - before.surplus_blocks;
     }
 
-    pub(crate) fn has_transfers(&self) -> bool {
-        !self.transfers.is_empty()
+    pub(crate) const fn has_surplus(&self) -> bool {
+        self.booked.surplus_blocks > 0
+    }
+
+    fn limit_blocks(&self, may_overdraw: bool) -> u64 {
+        self.capacity_blocks + u64::from(may_overdraw) * self.capacity_blocks / OVERDRAFT_PART
     }
 }
 
@@ -157,7 +166,8 @@ impl Shared {
 
     /// What counts against the disk's capacity.
     const fn held_blocks(&self) -> u64 {
-        self.live_blocks() + self.ledger.transfer_blocks + self.charged_blocks()
+        self.live_blocks() + self.charged_blocks() + self.ledger.booked.reserved_blocks
+            - self.ledger.booked.surplus_blocks
     }
 
     /// The maps' part of that.
@@ -172,9 +182,17 @@ impl Shared {
 
     /// By how many blocks the group's replica may grow to catch up.
     pub(crate) fn room_to_catch_up(&self, group: GroupId, may_overdraw: bool) -> u64 {
-        let reserved: u64 = self.ledger.transfers.get(&group).copied().unwrap_or(0);
-        let overdraft: u64 = u64::from(may_overdraw) * self.ledger.capacity_blocks / OVERDRAFT_PART;
-        (self.ledger.capacity_blocks + overdraft + reserved).saturating_sub(self.held_blocks())
+        let reserved: u64 = self
+            .ledger
+            .transfers
+            .get(&group)
+            .map_or(0, |booking| booking.reserved_blocks);
+        (self.ledger.limit_blocks(may_overdraw) + reserved).saturating_sub(self.held_blocks())
+    }
+
+    /// Whether what the disk stores, with the surplus of transfers, exceeds its capacity, or its overdraft too.
+    pub(crate) fn is_beyond_capacity(&self, may_overdraw: bool) -> bool {
+        self.live_blocks() + self.charged_blocks() > self.ledger.limit_blocks(may_overdraw)
     }
 
     /// What the disk can still take. The meta group may take half of the reserve: deleting a volume to make space needs it.

@@ -42,7 +42,7 @@ impl Shared {
             reserve: u32::try_from(self.ledger.reserve()).unwrap_or(u32::MAX),
             live_blocks: self.live_blocks(),
             charged_blocks: self.charged_blocks(),
-            transfer_blocks: self.ledger.transfer_blocks,
+            transfer_blocks: self.ledger.booked.reserved_blocks,
             capacity_blocks: capacity_blocks(geometry),
             free_blocks: self.log.free_blocks(),
             starved: u32::try_from(self.starved.len()).unwrap_or(u32::MAX),

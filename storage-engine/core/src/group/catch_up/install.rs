@@ -2,15 +2,20 @@
 
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_format::entry::EntryId;
+use cairn_format::peer::CatchUpOffer;
+use cairn_format::transfer::Transfer;
+use cairn_format::volume_state::VolumeState;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::super::Group;
 use super::super::follower_read::Completeness;
 use super::super::members::PendingRevision;
 use super::super::storage::snapshot_for;
-use super::staging::membership_of;
 use crate::disk::Shared;
 use crate::log::{Record, Ticket};
+use crate::map::BlockMap;
+use crate::membership::Membership;
+use crate::mutation::mutated;
 
 impl Group {
     /// Whether a state is being installed, or was and its record is not durable yet: until then raft-rs must not campaign.
@@ -18,38 +23,32 @@ impl Group {
         self.installing.is_some() || self.restoring.is_some()
     }
 
-    /// Shows raft-rs the offer, if everything that belongs to it is durable here.
-    pub(in crate::group) fn try_install(&mut self) {
-        let Some(receiver) = self.receiver.as_ref().filter(|receiver| receiver.is_complete()) else {
-            return;
-        };
-        // What was handed to the disk before belongs to the log that goes: raft-rs must not hear of it after the new one.
-        let is_quiet = self.persists.is_empty() && !self.is_installing() && !self.is_leader();
-        // A leader of a later term offers the state anew, and is then the one to be answered.
-        if !is_quiet || receiver.offer.term.get() < self.term() {
-            return;
-        }
-        let message = self.snapshot_message();
-        if let Some(message) = message {
-            self.step_raft(message);
-        }
-        let received = self.receiver.take();
-        if self.node.raft.snap().is_some() {
-            self.restoring = received;
-        } else {
-            tracing::debug!(group = %self.spec.group, "the state that was received is not needed any more");
+    /// A checkpoint that has this transfer of the replica is durable.
+    pub(crate) fn transfer_stored(&mut self, shared: &mut Shared, stored: &Transfer) {
+        if let Some(receiver) = &mut self.receiver {
+            receiver.is_stored = stored.completed().is_some() && self.map.transfer() == Some(stored);
+            shared.pager.wait(self.spec.group);
         }
     }
 
-    fn snapshot_message(&self) -> Option<Message> {
-        let offer = &self.receiver.as_ref()?.offer;
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgSnapshot);
-        message.from = offer.from.get();
-        message.to = offer.to.get();
-        message.term = offer.term.get();
-        message.set_snapshot(snapshot_for(&offer.state, offer.to));
-        Some(message)
+    /// Shows raft-rs the offer, if everything that belongs to it is durable here.
+    pub(in crate::group) fn try_install(&mut self, shared: &mut Shared) {
+        let Some(receiver) = &self.receiver else { return };
+        let is_hasty: bool = mutated!(shared.seeded, InstalledBeforeCheckpoint)
+            && self.map.transfer().and_then(Transfer::completed).is_some();
+        // What was handed to the disk before belongs to the log that goes: raft-rs must not hear of it after the new one.
+        let is_quiet = self.persists.is_empty() && self.is_map_at_rest() && !self.is_installing() && !self.is_leader();
+        // A leader of a later term offers the state anew, and is then the one to be answered.
+        if !(receiver.is_stored || is_hasty) || !is_quiet || receiver.offer.term.get() < self.term() {
+            return;
+        }
+        self.step_raft(snapshot_message(&receiver.offer));
+        if self.node.raft.snap().is_some() {
+            self.restoring = self.receiver.take();
+        } else {
+            tracing::debug!(group = %self.spec.group, "the state that was received is not needed any more");
+            self.abandon_transfer(shared);
+        }
     }
 
     /// raft-rs has taken the offer: the state is this replica's from here on. Gives the record that says so.
@@ -64,20 +63,26 @@ impl Group {
         let receiver = self.restoring.take().expect("a state was received");
         let state = receiver.offer.state;
         assert_eq!(state.index, LogIndex(index), "raft-rs restores what was received");
-        // Earlier releases replay those moves differently, so they should leave the log soon.
-        shared.wants_checkpoint |= receiver.staging.has_moves;
-        let map = receiver.staging.finish(&state, &self.map);
-        let mut map = map.expect("what was received is whole");
-        // What was kept is in both.
-        map.data().for_each(|run| shared.segments.born(run));
-        shared.pager.weigh(&mut map);
-        shared.discard_map(self.spec.group, std::mem::replace(&mut self.map, map));
+        let group: GroupId = self.spec.group;
+        if self.is_external() {
+            shared.log.push(Record::StageBegin {
+                group,
+                mark: state.index,
+                term: state.term,
+                have: LogIndex(self.applied),
+            });
+            // So that a checkpoint in progress does not count the entries of the log that goes.
+            shared.discard_map(group, std::mem::replace(&mut self.map, BlockMap::new(0)));
+        } else {
+            self.map.install_transfer(&state);
+            self.book_transfer(shared);
+            // Earlier releases cannot open the last one.
+            shared.wants_checkpoint = true;
+        }
         // All of it is contained in the state.
         self.unapplied.clear();
         self.reads.completeness = Completeness::after_installation();
         self.early_acks.applied(index);
-        self.staging_since = None;
-        shared.ledger.reserve_transfer(self.spec.group, 0);
         self.membership = membership_of(&state);
         self.members_changed = true;
         (self.epoch, self.holder) = (state.epoch, state.holder);
@@ -86,12 +91,10 @@ impl Group {
         self.node.mut_store().restore_to(&state);
         self.fetches.clear();
         self.installing = Some(number);
-        self.mark = None;
         self.is_crowded_out = false;
         self.lacks_nothing(shared);
         self.floor = None;
-        let group = self.spec.group;
-        tracing::info!(%group, index, blocks = self.map.blocks_in_all(), "caught up with a state of the leader's");
+        tracing::info!(%group, index, blocks = receiver.offer.blocks, "caught up with a state of the leader's");
         let ticket = shared.log.push(Record::StageDone { group, state });
         if self.membership.revision > self.durable_revision {
             self.pending_revision = Some(PendingRevision {
@@ -116,6 +119,25 @@ impl Group {
             tracing::debug!(%group, %error, "message not taken");
         }
     }
+}
+
+/// The members as a state has them.
+pub(crate) fn membership_of(state: &VolumeState) -> Membership {
+    Membership {
+        revision: state.revision,
+        voters: state.voters.clone(),
+        learners: state.learners.clone(),
+        replica_last: state.replica_last,
+    }
+}
+
+/// raft-rs's form of an offer.
+pub(super) fn snapshot_message(offer: &CatchUpOffer) -> Message {
+    let mut message: Message = Message::default();
+    message.set_msg_type(MessageType::MsgSnapshot);
+    (message.from, message.to, message.term) = (offer.from.get(), offer.to.get(), offer.term.get());
+    message.set_snapshot(snapshot_for(&offer.state, offer.to));
+    message
 }
 
 /// raft-rs's form of a state: who counts, and where the log goes on.

@@ -3,6 +3,12 @@
 //! A follower whose disk has no capacity for the next entry is offered a state too, because the volume may have shrunk since. For the
 //! same reason, offers to such a follower do not keep the mark: unless it pulls, the mark lapses, and the next one has the volume's new
 //! size.
+//!
+//! # Rounds
+//! A large transfer takes hours, and the disk's log cannot be kept for so long: all volumes share it, and a start reads it. So a mark
+//! outlives the entries after it. Its receiver then needs a second state, of which only the data written since the first is sent. This is
+//! the iterative pre-copy of live migration. Rounds get shorter, because a receiver is fed faster than the volume is written
+//! ([`super::feed`]), but each sends all metadata. So each round that the log did not outlast doubles what is kept for the next one.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +34,8 @@ pub(crate) struct Leading {
     matched: BTreeMap<ReplicaId, (u64, Timestamp)>,
     /// When the mark was last needed.
     needed: Timestamp,
+    /// Marks in a row that the log did not outlast.
+    outrun: u32,
 }
 
 impl Leading {
@@ -65,6 +73,20 @@ impl Group {
         let timeout = shared.config.timing.election_timeout();
         let is_recent = |heard: &Timestamp| shared.now.since(*heard) < timeout;
         self.mark.is_some() && self.leading.heard.values().any(is_recent)
+    }
+
+    /// The index of the mark, if the log has all entries after it.
+    pub(super) fn mark_in_log(&self) -> Option<u64> {
+        let index: Option<u64> = self.mark_state().map(|state| state.index.get());
+        index.filter(|index| *index >= self.node.store().truncated())
+    }
+
+    /// The frame with the first of those entries, and how many times longer the log may be for it than for a lagging follower.
+    pub(crate) fn frame_behind_mark(&self) -> Option<(u64, usize)> {
+        Some((
+            self.node.store().frame_behind(self.mark_in_log()?)?,
+            2_usize.saturating_pow(self.leading.outrun + 1),
+        ))
     }
 
     /// Time passes for a leader.
@@ -106,6 +128,7 @@ impl Group {
         }
         if now.since(self.leading.needed) >= timeout * MARK_PAUSE {
             self.drop_mark();
+            self.leading.outrun = 0;
         }
         self.skip_what_does_not_fit(now);
     }
@@ -141,6 +164,12 @@ impl Group {
             // Dropped since. The state that raft-rs takes it for ends with the next tick.
             return;
         };
+        if self.matched(to) >= index.get() && !self.is_external() {
+            // It has that state, and the log does not reach back to it. The next tick probes it again, for the next round.
+            self.leading.heard.remove(&to);
+            self.leading.outrun += 1;
+            return self.drop_mark();
+        }
         self.leading.heard.insert(to, shared.now);
         let offer = CatchUpOffer {
             group: self.spec.group,

@@ -52,7 +52,7 @@ impl Group {
             members: conf_state(membership),
         };
         self.node.mut_store().offer(Some(offered));
-        let blocks: u64 = self.map.blocks_in_all();
+        let blocks: u64 = self.map.lasting_blocks();
         self.mark = Some(Mark { state, blocks, marked });
     }
 

@@ -4,7 +4,7 @@
 //! state at exactly one log index, `s`, and continues with the log from there.
 //!
 //! # The steps
-//! - **Log compaction** ([`truncate`]). Each replica drops applied entries beyond a limit, but none after a mark.
+//! - **Log compaction** ([`truncate`]). Each replica drops applied entries beyond a limit. Those after a mark stay longer.
 //! - **The mark** ([`mark`]). The leader takes a private snapshot, the *mark*, at its last applied index `s`. With it, it keeps the
 //!   rest of the state at `s`: attachment, members, size and snapshots. Writes continue, and the slots that they replace move into the
 //!   mark's delta. There is one mark at a time. It is not a log entry: if the lagging follower is the only other live voter, the leader
@@ -13,9 +13,11 @@
 //!   is sent as an *offer*, which carries no blocks.
 //! - **The pull** ([`receive`], [`serve`]). The follower requests the state's slots from an address on, and names `have`, the index up
 //!   to which it has applied entries. It receives all slots, but data only for those born after `have`. It has the rest already.
-//! - **Staging** ([`staging`]). The follower writes each portion to its disk's log, as records with payload, and builds a separate map.
-//! - **Installation** ([`install`]). Only when everything is durable is the offer passed to raft-rs, which decides by its own rules
-//!   whether to restart its log at `s`. If it does, a `StageDone` record is written, and the staged map replaces the old one.
+//! - **Staging** ([`batch`], [`stage`]). The follower writes the data to its disk's log, and merges the slots into its own map. A
+//!   private snapshot keeps its own state meanwhile (`map::transfer`). Checkpoints store that map like any other, with the address that
+//!   the transfer has reached. So it is paged, needs no log, and goes on after a restart.
+//! - **Installation** ([`install`]). Only when a durable checkpoint has everything is the offer passed to raft-rs, which decides by its
+//!   own rules whether to restart its log at `s`. If it does, a `StageDone` record is written, and the private snapshot is deleted.
 //!
 //! # Why the state is correct
 //! *It contains exactly the slots at `s`.* The leader has applied `s`, so everything up to `s` is committed, and later writes do not
@@ -28,8 +30,7 @@
 //! have the same entries.
 //! - The same holds for a partly staged earlier state, for example after a change of leader. Below the address that it had reached, the
 //!   follower reports that it has everything born up to the earlier mark.
-//! - The follower may keep applying committed entries, and the argument holds while these are before `s`. If its own log reaches `s`,
-//!   it needs no state and drops what it has staged.
+//! - The follower applies no entry meanwhile. If a leader can feed it from the log after all, it rolls the transfer back first.
 //! - If a slot is missing nevertheless, the follower repeats the request with `have` 0, and gets the data.
 //! - Data that the follower keeps is not verified here. Reads and scrubbing detect corruption, as usual.
 //!
@@ -45,16 +46,15 @@
 //! the argument for other replicas.
 //!
 //! # Why no acknowledged write is lost, and no replica votes or leads on a partial state
-//! 1. *Until `StageDone`, the replica is unchanged.* It keeps its log, term, vote and map, and uses them to vote and to acknowledge.
-//!    Staging only adds data.
+//! 1. *Until `StageDone`, the replica is unchanged.* It keeps its log, term and vote, and uses them to vote and to acknowledge. Its
+//!    snapshots, an export and a salvage all show its own state.
 //! 2. *No quorum depends on what `StageDone` discards.* raft-rs restores only if its log lacks the entry `(s, term of s)`. Had the
 //!    replica acknowledged a committed entry at or after `s`, its log would match the committed log through `s`, and raft-rs would only
 //!    advance its commit index. Discarded entries after `s` were never committed, and no leader still relies on their acknowledgement:
 //!    a leader that has committed `s` has a different entry there.
-//! 3. *`StageDone` is atomic, because it is one record.* Frames are recovered in order, so a recovery that finds it also finds all
-//!    staged records, and takes `s` as committed and applied. A recovery that does not find it keeps the old state and drops the staged
-//!    data. `StageBegin` records what was committed when `have` was chosen: commit indices are not always durable, and kept slots must
-//!    be looked up in a map that has applied `have`.
+//! 3. *`StageDone` is atomic, because it is one record.* A recovery that finds it starts from a checkpoint with the complete transfer,
+//!    or from a later one, and takes `s` as committed and applied. A recovery that does not find it has the transfer as far as its
+//!    checkpoint does. Data that came later is garbage.
 //! 4. *`s` is acknowledged only after `StageDone` is durable,* because every message of a follower waits for the records of its
 //!    `Ready`. A quorum that is counted up to `s` therefore has `s` on disk.
 //! 5. *The replica does not campaign during installation.* While `StageDone` is being written, raft-rs has its log at `s` and a lower
@@ -77,22 +77,21 @@
 //! - *The follower fails or is unreachable:* after an election timeout without a request, the leader takes it out of raft-rs's snapshot
 //!   state and probes it, which leads to a new offer. A mark that stays unused for several timeouts is dropped.
 //! - *The follower's disk is full:* a transfer reserves its growth before it starts. If that exceeds the capacity, the replica reports
-//!   it, and lags until space is freed or it is moved to another disk. No request is sent without space for a reply. Staged data is
-//!   discarded when garbage collection finds no other space. If the disk cannot store both states, the replica discards its own
-//!   ([`renew`]).
+//!   it, and lags until space is freed or it is moved to another disk. No request is sent without space for a reply. If the disk
+//!   cannot store both states, the replica discards its own ([`space`], [`renew`]).
 //! - *The group is dropped:* the staged data is dropped with it. Recovery does the same at that record.
 //!
 //! # Limits
 //! A replica has one request in flight. A reply has at most 1 MiB of data, unless more than 256 snapshots have a block at one address.
-//! A disk receives at most `Limits::catch_up_rate` bytes per second, and requests pause while more than
-//! [`receive::UNPLACED_BLOCKS_MAX`] blocks wait to be written. A staged map stays in memory until it is complete, so the memory for
-//! maps limits the number of concurrent transfers (`crate::pace`). Both ends yield to client I/O ([`feed`]).
+//! A disk receives at most `Limits::catch_up_rate` bytes per second, and requests pause while more than 4 MiB wait to be staged.
+//! Large transfers take turns (`crate::pace`). Both ends yield to client I/O ([`feed`]).
 //!
 //! # Cost
-//! While a replica pulls, the mark pins overwritten blocks and the log after `s`. The metadata of all slots is transferred: 19 bytes
+//! While a replica pulls, the mark pins the blocks that are overwritten. The metadata of all slots is transferred: 19 bytes
 //! for each run of blocks written by one entry. A block that is lost on all replicas cannot be sent, and the follower lags until that
 //! block is overwritten or trimmed.
 
+mod batch;
 mod cut;
 mod feed;
 mod install;
@@ -101,17 +100,17 @@ mod mark;
 mod receive;
 mod renew;
 mod serve;
-mod staging;
+mod space;
+mod stage;
 mod truncate;
 
 pub(crate) use feed::Feeding;
+pub(crate) use install::membership_of;
 pub(in crate::group) use install::snapshot;
 pub(crate) use lead::Leading;
 pub(crate) use mark::Mark;
 pub(crate) use receive::{REPLY_ROOM_BLOCKS, Receiver};
-pub(in crate::group) use renew::HELD_SEGMENTS_MAX;
 pub(crate) use serve::Serving;
-pub(crate) use staging::{Staging, membership_of};
 
 #[cfg(doc)]
 use super::Group;

@@ -20,22 +20,18 @@
 //! every committed entry that it ever acknowledged is in the log of every possible leader.
 //!
 //! # On disk
-//! Renewal is one record: the one that creates a group, with the floor in place of the entry that precedes the log. The disk's log is
-//! retained from that record until a state is installed, so that every restart finds it. While no transfer runs, the record is
-//! rewritten from time to time so that the log before it can be freed: the disk's other volumes need that space.
+//! Renewal is one record: the one that creates a group, with the floor in place of the entry that precedes the log. Checkpoints store
+//! the floor until a state is installed.
 
 use cairn_api::ids::LogIndex;
 use cairn_format::entry::EntryId;
 use cairn_format::peer::{CatchUpOffer, RaftKind, RaftMessage};
+use raft::RaftLog;
 use raft::eraftpb::HardState;
 
 use super::super::{BASE, BASE_ENTRY, Group, GroupLog, Recovered};
 use crate::disk::Shared;
-use crate::log::Record;
 use crate::mutation::mutated;
-
-/// So many segments of the log may be held by a replica that receives nothing, where space is short.
-pub(in crate::group) const HELD_SEGMENTS_MAX: usize = 2;
 
 impl Recovered {
     /// The replica without anything but its number, its term and its vote. `floor` is the last entry of the state for which it gave its
@@ -57,7 +53,7 @@ impl Group {
     pub(super) fn is_to_renew(&self, shared: &Shared, offer: &CatchUpOffer) -> bool {
         let room: u64 = shared.room_to_catch_up(self.spec.group, self.may_overdraw);
         let own = self.map.space().stored();
-        let is_hopeless = self.floor.is_some() || (offer.blocks > room && own > 0);
+        let is_hopeless = offer.blocks > room && own > 0;
         let fits = offer.blocks <= room + own;
         self.is_crowded_out && is_hopeless && fits && !mutated!(shared.seeded, NeverRenewed)
     }
@@ -77,24 +73,6 @@ impl Group {
         found.renewed(floor)
     }
 
-    /// The last entry of the state that is still to be reached.
-    pub(crate) const fn floor(&self) -> Option<EntryId> {
-        self.floor
-    }
-
-    /// The record that the replica begins with, if it is to be written anew: it holds the log, and nothing has come since.
-    pub(crate) fn to_begin_again(&self, shared: &Shared) -> Option<Record> {
-        let EntryId { index, term } = self.floor.filter(|_| !self.is_staging())?;
-        let is_empty = self.node.store().last() == BASE;
-        let behind = shared.log.window_len() - shared.log.ordinal_of(self.created_sequence);
-        (is_empty && self.created_sequence != u64::MAX && behind > HELD_SEGMENTS_MAX).then(|| Record::GroupCreated {
-            spec: self.spec.clone(),
-            replica: self.replica,
-            index,
-            term,
-        })
-    }
-
     /// All up to here is applied.
     pub(in crate::group) fn note_floor(&mut self) {
         self.floor.take_if(|floor| floor.index.get() <= self.applied);
@@ -106,11 +84,14 @@ impl Group {
             .is_none_or(|floor| (wire.log_term, wire.index) >= (floor.term, floor.index))
     }
 
-    /// The leader tells a follower to commit what that follower once confirmed, and may not have heard that it began anew.
+    /// A heartbeat tells a follower to commit what it once confirmed. After a renewal it no longer has that. During a transfer it does
+    /// not need it, and applying it would roll the transfer back.
     pub(in crate::group) fn hold_commit_back(&self, wire: &mut RaftMessage) {
-        if self.floor.is_some() && wire.kind == RaftKind::Heartbeat {
-            let last = LogIndex(self.node.raft.raft_log.last_index());
-            wire.commit = wire.commit.min(last);
+        let log: &RaftLog<GroupLog> = &self.node.raft.raft_log;
+        if wire.kind == RaftKind::Heartbeat && self.transfer_target().is_some() {
+            wire.commit = wire.commit.min(LogIndex(log.committed));
+        } else if wire.kind == RaftKind::Heartbeat && self.floor.is_some() {
+            wire.commit = wire.commit.min(LogIndex(log.last_index()));
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each replica compacts independently, and keeps the last `Limits::log_kept_max` applied entries for followers that lag slightly. A
 //! follower that lags further gets a state transfer. Compaction stops at a mark, because the receiver of its state needs the entries
-//! after it.
+//! after it. Only a checkpoint cuts the log past a mark ([`super::lead`]).
 
 use super::super::Group;
 use crate::disk::Shared;
@@ -15,7 +15,7 @@ impl Group {
         if kept == 0 || self.is_external() || self.is_installing() {
             return;
         }
-        let held = self.mark_state().map_or(u64::MAX, |state| state.index.get());
+        let held = self.mark_in_log().unwrap_or(u64::MAX);
         let upto = self.applied.saturating_sub(kept).min(held);
         if upto > self.node.store().truncated() + kept / 8 {
             self.node.mut_store().truncate_front(upto);

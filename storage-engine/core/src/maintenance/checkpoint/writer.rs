@@ -81,7 +81,7 @@ pub(super) struct Plan {
     pub(super) generation: u64,
     pub(super) begins: LogBeginning,
     pub(super) listing: Listing,
-    /// Whether the last stage is needed: this checkpoint or the one before has a directory.
+    /// Whether the last stage is needed: this checkpoint or the one before has a directory, or this one has a state transfer.
     pub(super) mirrors: bool,
 }
 

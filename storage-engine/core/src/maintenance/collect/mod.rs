@@ -30,12 +30,8 @@
 //! steps, with blocks from many segments and shorter pauses. Blocks still in the log are not moved, as the argument above requires.
 //!
 //! # During a state transfer
-//! A replica that receives a state reuses the blocks that it already has. Such a block is live in the replica's own map until the state
-//! is installed, so collection finds it, and step 3 updates the staged map too. In replay, a portion after the moved record finds the
-//! new location in the own map, and one before it is updated by the record. Received blocks are in the log, and are not moved.
-//!
-//! If the disk runs out of free segments and no victim is left, the transfer is abandoned, which releases the log. The leader offers
-//! the state again.
+//! Received blocks are in the replica's map like any others. The log is not cut past one that is not in the map yet, so the argument
+//! above holds for them too. If segments run out and no victim is left, transfers give back what they hold beyond the capacity.
 //!
 //! # Pacing
 //! One write or a few reads are in flight at a time. Then collection pauses for a multiple of their duration: from eight times when it
@@ -64,7 +60,7 @@ use cairn_format::segment::HeadKind;
 use crate::disk::space::head::Head;
 use crate::disk::{CollectionRead, ReadPurpose, Shared};
 use crate::event::{CollectionReport, DiskFault, Effect, IoId, Report};
-use crate::group::{Group, Moving, REPLY_ROOM_BLOCKS};
+use crate::group::{Moving, REPLY_ROOM_BLOCKS};
 use crate::log::Record;
 use crate::map::DiskRun;
 use crate::time::Timestamp;
@@ -188,9 +184,9 @@ impl Collector {
         true
     }
 
-    /// Collection cannot go on. If segments have run out and no checkpoint would free any, only the log that transfers pin is left.
-    fn abandon_starved_transfers(&self, shared: &Shared, groups: &mut Groups) {
-        if !shared.ledger.has_transfers() {
+    /// Collection cannot go on. If segments have run out and no checkpoint would free any, only the surplus of transfers is left.
+    fn abandon_starved_transfers(&self, shared: &mut Shared, groups: &mut Groups) {
+        if !shared.ledger.has_surplus() {
             return;
         }
         let is_starved: bool = shared.log.free_segments_count() <= shared.ledger.reserve() + 1
@@ -203,7 +199,7 @@ impl Collector {
         if is_starved
             && shared.segments.without_life_count() + shared.segments.dead_count() == usize::from(is_head_empty)
         {
-            groups.values_mut().for_each(Group::give_up_staging);
+            groups.values_mut().for_each(|group| group.yield_space(shared, false));
         }
     }
 

@@ -67,7 +67,7 @@ impl ScrubStretch {
     }
 
     fn find_in(group: GroupId, map: &BlockMap, owner: Owner, from: Lba, blocks_max: usize) -> Option<Self> {
-        let left = map.size_blocks().checked_sub(from.0).filter(|left| *left > 0)?;
+        let left = map.extent_blocks().checked_sub(from.0).filter(|left| *left > 0)?;
         map.runs_of(owner, from, left).find_map(|run| match run {
             MapRun::Data { lba, block, crcs, .. } => Some(Self {
                 group,

@@ -26,7 +26,7 @@ pub enum Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    pub(super) const fn crcs(&self) -> &'a [u32] {
+    pub(in crate::map) const fn crcs(&self) -> &'a [u32] {
         match self {
             Self::Data { crcs, .. } => crcs,
             Self::Zero | Self::Trimmed | Self::Hole => &[],

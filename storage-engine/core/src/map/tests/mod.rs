@@ -4,6 +4,7 @@ mod model;
 mod paging;
 mod patches;
 mod snapshots;
+mod transfer;
 
 use cairn_api::ids::LogIndex;
 

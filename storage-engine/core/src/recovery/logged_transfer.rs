@@ -1,4 +1,7 @@
-//! The staged map of a state that is being received. The same code builds it at run time and during recovery.
+//! Replays a state transfer that is entirely in the log, between a `StageBegin` and a `StageDone` record.
+//!
+//! Earlier releases stored every transfer that way. Now only the meta group's is, which has no blocks. A volume's is stored by
+//! checkpoints (`group::catch_up`).
 
 use std::collections::VecDeque;
 
@@ -8,30 +11,25 @@ use cairn_format::portion::{Portion, Row, RowContent};
 use cairn_format::volume_state::VolumeState;
 
 use crate::map::{BaseState, BlockMap, Content, DiskBlock, LEAF_SLOTS, LocatedBlock, Owner, StagedMap};
-use crate::membership::Membership;
-use crate::mutation::{Seeded, mutated};
 
 /// So many states that were begun before are remembered: leaders change seldom, and each costs the memory of its slots.
 const EARLIER_MAX: usize = 4;
 
 /// What was staged of the state at a mark.
-pub(crate) struct Staging {
-    pub(crate) mark: LogIndex,
-    pub(crate) term: Term,
+pub(super) struct Staging {
+    pub(super) mark: LogIndex,
+    pub(super) term: Term,
     /// What the replica's own map had applied when it began.
-    pub(crate) have: LogIndex,
+    pub(super) have: LogIndex,
     map: StagedMap,
     /// What was staged of other states before, since the last one was installed: data that is there need not come twice.
     earlier: VecDeque<StagedMap>,
     /// Why it cannot be installed.
     flaw: Option<String>,
-    /// Garbage collection has moved blocks of the replica meanwhile.
-    pub(super) has_moves: bool,
-    seeded: Seeded,
 }
 
 impl Staging {
-    pub(crate) fn new(mark: LogIndex, term: Term, have: LogIndex, seeded: Seeded) -> Self {
+    pub(super) fn new(mark: LogIndex, term: Term, have: LogIndex) -> Self {
         Self {
             mark,
             term,
@@ -39,13 +37,11 @@ impl Staging {
             map: StagedMap::default(),
             earlier: VecDeque::new(),
             flaw: None,
-            has_moves: false,
-            seeded,
         }
     }
 
-    /// The same, after what was staged before: live and in recovery, so that both find the same.
-    pub(crate) fn following(mut self, before: Option<Self>) -> Self {
+    /// The same, after what was staged before.
+    pub(super) fn following(mut self, before: Option<Self>) -> Self {
         if let Some(before) = before {
             self.earlier = before.earlier;
             self.earlier.push_back(before.map);
@@ -69,19 +65,16 @@ impl Staging {
     }
 
     /// Whether what a portion says is kept is in `own`, the replica's map.
-    pub(crate) fn is_kept(&self, own: &BlockMap, portion: &Portion) -> bool {
+    pub(super) fn is_kept(&self, own: &BlockMap, portion: &Portion) -> bool {
         let kept = |row: &Row| row.content == RowContent::Kept;
-        let is_there = |row: &Row| {
-            let is_found = self.find(own, row).is_some();
-            is_found || mutated!(self.seeded, KeepsWhatItHasNot)
-        };
+        let is_there = |row: &Row| self.find(own, row).is_some();
         // All are looked for, so that whoever finds leaves evicted knows of all of them.
         let there = portion.rows.iter().filter(|row| kept(row)).map(is_there);
         there.filter(|is_there| !is_there).count() == 0
     }
 
     /// Takes a portion whose data lies on the disk from `payload_block` on.
-    pub(crate) fn take(&mut self, portion: &Portion, payload_block: u64, own: &BlockMap) {
+    pub(super) fn take(&mut self, portion: &Portion, payload_block: u64, own: &BlockMap) {
         let owner = match portion.owner {
             LogIndex(0) => Owner::Head,
             LogIndex(at) => Owner::Delta(at),
@@ -95,7 +88,6 @@ impl Staging {
                 }
                 RowContent::Kept => match self.find(own, row) {
                     Some(found) => self.keep(owner, &found, row.birth),
-                    None if mutated!(self.seeded, KeepsWhatItHasNot) => {}
                     None => {
                         let (lba, birth) = (row.lba, row.birth);
                         let flaw = || format!("what entry {birth} wrote to block {lba} is not here");
@@ -139,21 +131,14 @@ impl Staging {
     }
 
     /// Garbage collection has moved a block of the replica's own map, which may have been kept.
-    pub(crate) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) {
-        self.has_moves = true;
+    pub(super) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) {
         for map in self.earlier.iter_mut().chain([&mut self.map]) {
             map.relocate(lba, old, new);
         }
     }
 
-    /// Blocks with data so far.
-    pub(crate) fn blocks(&self) -> u64 {
-        self.map.blocks()
-    }
-
     /// The map of the state; the reason if it is not that of `state`, or has a flaw.
-    /// Nothing of `own` is in it that was not received or kept.
-    pub(crate) fn finish(mut self, state: &VolumeState, own: &BlockMap) -> Result<BlockMap, String> {
+    pub(super) fn finish(self, state: &VolumeState) -> Result<BlockMap, String> {
         if (self.mark, self.term) != (state.index, state.term) {
             return Err(format!(
                 "the state of entry {} was staged, not of {}",
@@ -163,28 +148,12 @@ impl Staging {
         if let Some(flaw) = self.flaw {
             return Err(flaw);
         }
-        if mutated!(self.seeded, StateForgetsTrims) {
-            self.map.fill_holes_from(own);
-        }
         let base = BaseState {
             base: state.base,
             filled_blocks: state.filled_blocks,
         };
-        let mut map = self
-            .map
-            .into_map(state.size_blocks, base, state.snapshot_last, &state.snapshots)?;
-        map.set_seeded(self.seeded);
-        Ok(map)
-    }
-}
-
-/// The members as a state has them.
-pub(crate) fn membership_of(state: &VolumeState) -> Membership {
-    Membership {
-        revision: state.revision,
-        voters: state.voters.clone(),
-        learners: state.learners.clone(),
-        replica_last: state.replica_last,
+        self.map
+            .into_map(state.size_blocks, base, state.snapshot_last, &state.snapshots)
     }
 }
 

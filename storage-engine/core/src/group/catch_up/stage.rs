@@ -1,0 +1,121 @@
+//! Merges the replies of a transfer into the replica's map, or rolls the transfer back, in bounded steps (`map::transfer`).
+
+use cairn_format::entry::EntryId;
+use cairn_format::transfer::Transfer;
+
+use super::super::Group;
+use super::batch::Batches;
+use crate::disk::Shared;
+use crate::log::Ticket;
+use crate::map::{DiskBlock, LEAF_SLOTS, Mismatch, Missing, StagedRow};
+
+impl Group {
+    /// Whether a state is being received, or a part of one is in the map.
+    pub(crate) fn is_staging(&self) -> bool {
+        self.receiver.is_some() || self.restoring.is_some() || self.map.transfer().is_some()
+    }
+
+    /// The last entry of the state that the map is on its way to.
+    pub(super) fn transfer_target(&self) -> Option<EntryId> {
+        self.map.transfer().and_then(Transfer::target)
+    }
+
+    pub(super) fn is_rolling_back(&self) -> bool {
+        self.map.transfer().is_some_and(|transfer| transfer.rollback.is_some())
+    }
+
+    /// The first frame that may have received data which is not in the map yet.
+    pub(crate) fn first_unstaged_frame(&self) -> Option<u64> {
+        self.receiver.as_ref()?.batches.first_frame()
+    }
+
+    /// A portion's frame was composed.
+    pub(crate) fn portion_placed(&mut self, ticket: Ticket, payload_block: u64) {
+        if let Some(receiver) = &mut self.receiver {
+            receiver.batches.placed(ticket, DiskBlock(payload_block));
+        }
+    }
+
+    /// Records up to `ticket` are durable.
+    pub(in crate::group) const fn portions_durable(&mut self, ticket: Ticket) {
+        if let Some(receiver) = &mut self.receiver {
+            receiver.batches.durable = ticket;
+        }
+    }
+
+    /// Stops receiving, and returns the map to the replica's own state, unless raft-rs has taken the received one already.
+    pub(in crate::group) fn abandon_transfer(&mut self, shared: &mut Shared) {
+        self.receiver = None;
+        if self.transfer_target().is_some() && self.restoring.is_none() {
+            tracing::info!(group = %self.spec.group, "rolling a state transfer back");
+            self.map.begin_rollback();
+            self.book_transfer(shared);
+        }
+    }
+
+    pub(in crate::group) fn has_transfer_step(&self) -> bool {
+        self.is_rolling_back()
+            || self
+                .receiver
+                .as_ref()
+                .is_some_and(|receiver| receiver.batches.ready().is_some())
+    }
+
+    /// Stages or rolls back about so many slots. Returns `false` if it waits for leaves and has not advanced.
+    pub(in crate::group) fn transfer_step(&mut self, shared: &mut Shared, slots_max: u64) -> bool {
+        let before: Option<Transfer> = self.map.transfer().copied();
+        let missing: Missing = if self.is_rolling_back() {
+            self.map.roll_back(slots_max)
+        } else {
+            self.stage_batches(shared, slots_max)
+        };
+        let has_advanced: bool = missing.is_empty() || self.map.transfer() != before.as_ref();
+        shared.load(self.spec.group, &self.map, missing);
+        self.account(shared);
+        // A complete state is installed once a checkpoint has it. After a rollback, one makes the disk readable by earlier releases.
+        shared.wants_checkpoint |= self
+            .map
+            .transfer()
+            .is_none_or(|transfer| transfer.completed().is_some());
+        shared.pager.wait(self.spec.group);
+        self.ask_next(shared);
+        has_advanced
+    }
+
+    /// Returns the leaves that it needs in order to go on.
+    fn stage_batches(&mut self, shared: &mut Shared, slots_max: u64) -> Missing {
+        let mut cost: u64 = 0;
+        while cost < slots_max
+            && let Some(from) = self.map.transfer().map(|transfer| transfer.staged.end)
+            && let Some(receiver) = &mut self.receiver
+            && let Some(batch) = receiver.batches.ready()
+        {
+            let received: Option<u64> = batch.rows.range(from / LEAF_SLOTS..).next().map(|(number, _)| *number);
+            let next: Option<u64> = received.into_iter().chain(self.map.next_leaf(from / LEAF_SLOTS)).min();
+            let Some(number) = next.filter(|number| from.max(number * LEAF_SLOTS) < batch.end) else {
+                self.map.skip_to(batch.end);
+                receiver.batches.pop();
+                continue;
+            };
+            let missing: Missing = self.map.evicted_ahead(number, |_| true);
+            if !missing.is_empty() {
+                return missing;
+            }
+            let rows: &[StagedRow] = batch.rows.get(&number).map_or(&[], Vec::as_slice);
+            match self
+                .map
+                .stage_leaf(number, batch.end, rows, |run| shared.segments.born(run))
+            {
+                Ok(slots) => cost += slots,
+                Err(Mismatch) if batch.is_in_full => {
+                    tracing::error!(group = %self.spec.group, leaf = number, "the leader's state does not descend from this replica's");
+                    self.abandon_transfer(shared);
+                }
+                Err(Mismatch) => {
+                    (receiver.batches, receiver.asked, receiver.in_full) = (Batches::default(), None, true);
+                }
+            }
+        }
+        Missing::new()
+    }
+}

@@ -1,0 +1,157 @@
+//! What a checkpoint stores of a replica that is catching up by state transfer.
+//!
+//! A table has these records only while such a replica exists, and says so in a flag. Releases that do not know the flag refuse the
+//! disk. They must, because they would take the partly received map for the replica's own.
+
+use bytes::{BufMut, BytesMut};
+use cairn_api::ids::{GroupId, LogIndex, SnapshotId, Term};
+
+use crate::entry::EntryId;
+use crate::error::FormatError;
+use crate::wire::Reader;
+
+/// The id of the snapshots that a replica keeps for a transfer. No user's snapshot has it.
+pub const PRIVATE_SNAPSHOT: SnapshotId = SnapshotId(u64::MAX);
+/// The address after all others.
+pub const END: u64 = u64::MAX;
+/// The term of a `StageBegin` record whose transfer is stored by checkpoints. The `StageBlocks` records after it only carry its data.
+pub const CHECKPOINTED: Term = Term(0);
+/// The shortest encoded [`CatchingUp`].
+pub(crate) const CATCHING_UP_BYTES_MIN: usize = 10;
+
+/// A replica that receives a state, or waits for one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CatchingUp {
+    /// Its group.
+    pub group: GroupId,
+    /// If it has discarded its own state: the last entry of the one that it did so for.
+    pub floor: Option<EntryId>,
+    /// If its map has a part of a state.
+    pub transfer: Option<Transfer>,
+}
+
+/// A state that is being merged into a replica's map, in address order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Transfer {
+    /// The replica's last applied entry. A snapshot at this index shows its own state.
+    pub have: LogIndex,
+    /// The term of the state's last entry.
+    pub term: Term,
+    /// The part of the map that has the state.
+    pub staged: Prefix,
+    /// The longest part that any state before it had reached.
+    pub earlier: Prefix,
+    /// Blocks with data in the staged part.
+    pub staged_blocks: u64,
+    /// No slot of the map was born later.
+    pub birth_max: LogIndex,
+    /// No slot of the map is at or beyond this address.
+    pub extent_blocks: u64,
+    /// The capacity that the replica is charged meanwhile, in blocks.
+    pub held_blocks: u64,
+    /// If the transfer is being rolled back: the number of the next leaf.
+    pub rollback: Option<u64>,
+}
+
+/// The beginning of a map, which has the state at one index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Prefix {
+    /// The first address after it, or [`END`].
+    pub end: u64,
+    /// The index of the state's last entry.
+    pub mark: LogIndex,
+    /// Up to which block that state was filled from a base.
+    pub filled_blocks: u64,
+}
+
+impl Transfer {
+    /// The last entry of the state, unless the transfer is being rolled back.
+    pub fn target(&self) -> Option<EntryId> {
+        self.rollback.is_none().then_some(EntryId {
+            index: self.staged.mark,
+            term: self.term,
+        })
+    }
+
+    /// The same, once all of the state is in the map.
+    pub fn completed(&self) -> Option<EntryId> {
+        self.target().filter(|_| self.staged.end == END)
+    }
+
+    fn encode_into(&self, buffer: &mut BytesMut) {
+        let prefixes: [[u64; 3]; 2] = [self.staged, self.earlier].map(|own| [own.end, own.mark.0, own.filled_blocks]);
+        let rest: [u64; 6] = [
+            self.have.0,
+            self.term.0,
+            self.staged_blocks,
+            self.birth_max.0,
+            self.extent_blocks,
+            self.held_blocks,
+        ];
+        for field in prefixes.as_flattened().iter().chain(&rest) {
+            buffer.put_u64_le(*field);
+        }
+        buffer.put_u8(u8::from(self.rollback.is_some()));
+        self.rollback.into_iter().for_each(|leaf| buffer.put_u64_le(leaf));
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        Ok(Self {
+            staged: Prefix::take(reader)?,
+            earlier: Prefix::take(reader)?,
+            have: LogIndex(reader.u64("applied index of a transfer")?),
+            term: Term(reader.u64("term of a transfer")?),
+            staged_blocks: reader.u64("staged blocks")?,
+            birth_max: LogIndex(reader.u64("latest birth")?),
+            extent_blocks: reader.u64("extent of the map")?,
+            held_blocks: reader.u64("held blocks")?,
+            rollback: take_optional(reader, "whether it is rolled back", |reader| {
+                reader.u64("leaf of the rollback")
+            })?,
+        })
+    }
+}
+
+impl Prefix {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        Ok(Self {
+            end: reader.u64("end of a staged part")?,
+            mark: LogIndex(reader.u64("index of a staged part")?),
+            filled_blocks: reader.u64("blocks filled")?,
+        })
+    }
+}
+
+impl CatchingUp {
+    pub(crate) fn encode_into(&self, buffer: &mut BytesMut) {
+        buffer.put_u64_le(self.group.0);
+        buffer.put_u8(u8::from(self.floor.is_some()));
+        if let Some(EntryId { index, term }) = self.floor {
+            buffer.put_u64_le(index.0);
+            buffer.put_u64_le(term.0);
+        }
+        buffer.put_u8(u8::from(self.transfer.is_some()));
+        self.transfer.iter().for_each(|transfer| transfer.encode_into(buffer));
+    }
+
+    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        Ok(Self {
+            group: GroupId(reader.u64("group")?),
+            floor: take_optional(reader, "whether there is a floor", |reader| {
+                Ok(EntryId {
+                    index: LogIndex(reader.u64("index of the floor")?),
+                    term: Term(reader.u64("term of the floor")?),
+                })
+            })?,
+            transfer: take_optional(reader, "whether there is a transfer", Transfer::take)?,
+        })
+    }
+}
+
+fn take_optional<T>(
+    reader: &mut Reader<'_>,
+    flag: &'static str,
+    take: impl FnOnce(&mut Reader<'_>) -> Result<T, FormatError>,
+) -> Result<Option<T>, FormatError> {
+    reader.bool(flag)?.then(|| take(reader)).transpose()
+}
