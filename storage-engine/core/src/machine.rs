@@ -806,7 +806,7 @@ impl Running {
             self.checkpoints
                 .step(&mut self.shared, &mut replicas, self.lost.is_empty());
             self.collector.step(&mut self.shared, &mut self.groups);
-            self.shared.release_dead();
+            self.shared.release_dead(|blocks| self.collector.forget_blocks(blocks));
             self.scrub.step(&mut self.shared, &self.groups);
             self.shared.request_postponed(&self.groups, false);
             self.shared.read_discarded();
@@ -911,6 +911,7 @@ impl Running {
             self.shared.catch_up.next_deadline(),
             self.shared.throttle.next_deadline(),
             self.shared.background_deadline(),
+            Some(self.shared.trims.resumes),
         ];
         let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
         gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)

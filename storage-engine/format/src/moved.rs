@@ -2,6 +2,9 @@
 //!
 //! It is a list of runs. The blocks themselves, as many as the runs name, directly follow the chunk, and are covered by the checksums
 //! in the block maps.
+//!
+//! On a disk with large maps, a run of zero bytes and a [`Stamp`] for each block follow the list. Earlier releases cannot decode such
+//! a body, and search the maps for the chunk's blocks instead.
 
 use bytes::{BufMut, BytesMut};
 use cairn_api::ids::GroupId;
@@ -24,6 +27,50 @@ pub struct MovedBlocks {
     pub lba: u64,
     /// Blocks, at least 1.
     pub blocks: u32,
+}
+
+/// What a block's slot has besides its place. With it, the block can be checked and moved again without reading its leaf.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stamp {
+    /// The Raft index of the entry that wrote the block; at most 48 bits.
+    pub birth: u64,
+    /// Its CRC32C.
+    pub crc: u32,
+}
+
+/// Encodes the runs, with a stamp for each of their blocks or with none.
+pub fn encode_stamped(runs: &[MovedBlocks], stamps: &[Stamp]) -> BytesMut {
+    let mut body: BytesMut = encode(runs);
+    if !stamps.is_empty() {
+        body.put_bytes(0, RUN_BYTES);
+    }
+    for stamp in stamps {
+        body.put_uint_le(stamp.birth, 6);
+        body.put_u32_le(stamp.crc);
+    }
+    body
+}
+
+/// Decodes the runs, and their stamps if they have any.
+pub fn decode_stamped(body: &[u8]) -> Result<(Vec<MovedBlocks>, Vec<Stamp>), FormatError> {
+    let Some(count @ 1..) = body.chunks(RUN_BYTES).position(|run| run == [0; RUN_BYTES]) else {
+        return Ok((decode(body)?, Vec::new()));
+    };
+    let runs: Vec<MovedBlocks> = decode(&body[..count * RUN_BYTES])?;
+    let mut reader: Reader<'_> = Reader::new(STRUCTURE, &body[(count + 1) * RUN_BYTES..]);
+    let take = |_| {
+        Ok(Stamp {
+            birth: reader.u48("birth")?,
+            crc: reader.u32("checksum")?,
+        })
+    };
+    let stamps: Vec<Stamp> = runs
+        .iter()
+        .flat_map(|run| 0..run.blocks)
+        .map(take)
+        .collect::<Result<_, FormatError>>()?;
+    reader.end()?;
+    Ok((runs, stamps))
 }
 
 /// Encodes the runs.

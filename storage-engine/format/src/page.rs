@@ -22,6 +22,8 @@ const RUN_HEAD_BYTES: usize = 16;
 const KIND_DATA: u8 = 1;
 const KIND_ZERO: u8 = 2;
 const KIND_TRIMMED: u8 = 3;
+/// The first word of a run of one block of data, without its slot.
+const ONE_BLOCK: u32 = 1 << 10 | (KIND_DATA as u32) << 20;
 
 /// The length of a page with so many runs, and so many slots with data among them.
 pub const fn page_bytes(runs: usize, data_slots: usize) -> usize {
@@ -112,6 +114,7 @@ pub enum PageSlots<'a> {
 
 impl PageSlots<'_> {
     /// Slots.
+    #[inline]
     pub const fn count(&self) -> usize {
         match self {
             Self::Data { crcs, .. } => crcs.len(),
@@ -246,6 +249,29 @@ impl LeafPage {
 
     /// Decodes exactly one page.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        let encoded: EncodedPage<'_> = EncodedPage::open(bytes)?;
+        let mut page: Self = Self::new(encoded.key);
+        page.heads.reserve(encoded.run_count);
+        page.crcs
+            .reserve((encoded.runs.len() - encoded.run_count * RUN_HEAD_BYTES) / 4);
+        encoded.visit(|run| page.push(run))?;
+        Ok(page)
+    }
+}
+
+/// A page as it was read, with the right checksum. Its runs can be used without a copy of it.
+#[derive(Clone, Copy, Debug)]
+pub struct EncodedPage<'a> {
+    /// Whose leaf it is.
+    pub key: LeafKey,
+    /// How many runs it has.
+    pub run_count: usize,
+    runs: &'a [u8],
+}
+
+impl<'a> EncodedPage<'a> {
+    /// Checks the checksum and the head of exactly one page.
+    pub fn open(bytes: &'a [u8]) -> Result<Self, FormatError> {
         let mut reader = Reader::new(STRUCTURE, bytes);
         let found = reader.u32("checksum")?;
         let computed = crc32c(&bytes[4..]);
@@ -257,41 +283,76 @@ impl LeafPage {
                 computed,
             });
         }
-        let count = usize::from(reader.u16("run count")?);
+        let run_count: usize = usize::from(reader.u16("run count")?);
         reader.no_flags()?;
         let key: LeafKey = LeafKey::take(&mut reader)?;
-        if count > reader.remaining() / RUN_HEAD_BYTES {
-            return Err(reader.out_of_range("run count", count as u64, "no more than fit"));
+        if run_count > reader.remaining() / RUN_HEAD_BYTES {
+            return Err(reader.out_of_range("run count", run_count as u64, "no more than fit"));
         }
-        let mut page = Self {
+        Ok(Self {
             key,
-            heads: Vec::with_capacity(count),
-            crcs: Vec::with_capacity((reader.remaining() - count * RUN_HEAD_BYTES) / 4),
-        };
-        for _ in 0..count {
-            let head = take_head(&mut reader)?;
-            if usize::from(head.first) < page.end() {
-                return Err(reader.out_of_range("first slot", u64::from(head.first), "behind the run before"));
+            run_count,
+            runs: &bytes[reader.position()..],
+        })
+    }
+
+    /// Checks the runs, and hands them over in order. After an error, those before it must be discarded.
+    #[inline]
+    pub fn visit(&self, mut visit: impl FnMut(PageRun<'_>)) -> Result<(), FormatError> {
+        let (mut rest, mut next): (&[u8], u16) = (self.runs, 0);
+        let mut crcs: [u32; LEAF_SLOTS as usize] = [0; LEAF_SLOTS as usize];
+        for _ in 0..self.run_count {
+            // Nearly every run of a page that was written at random is one block of data that follows the run before.
+            if let Some((head, behind)) = rest.split_first_chunk::<RUN_HEAD_BYTES>()
+                && let Some((crc, behind)) = behind.split_first_chunk::<4>()
+                && let (word, block, birth) = fields_of(*head)
+                && word == u32::from(next) + ONE_BLOCK
+                && next < LEAF_SLOTS
+            {
+                visit(PageRun {
+                    first: next,
+                    birth,
+                    slots: PageSlots::Data {
+                        block,
+                        crcs: &[u32::from_le_bytes(*crc)],
+                    },
+                });
+                (rest, next) = (behind, next + 1);
+                continue;
             }
-            let end = usize::from(head.first) + usize::from(head.count);
-            if end > usize::from(LEAF_SLOTS) {
-                return Err(reader.out_of_range("slots", end as u64, "at most 512"));
+            let mut reader: Reader<'_> = Reader::new(STRUCTURE, rest);
+            let Head {
+                first,
+                count,
+                kind,
+                block,
+                birth,
+            } = take_head(&mut reader)?;
+            if first < next {
+                return Err(reader.out_of_range("first slot", first.into(), "behind the run before"));
             }
-            if head.kind == KIND_DATA {
-                let crcs: &[[u8; 4]] = reader
-                    .take("block checksum", 4 * usize::from(head.count))?
-                    .as_chunks()
-                    .0;
-                match crcs {
-                    // Most runs of a page that was written at random.
-                    [crc] => page.crcs.push(u32::from_le_bytes(*crc)),
-                    _ => page.crcs.extend(crcs.iter().copied().map(u32::from_le_bytes)),
+            next = first + count;
+            if next > LEAF_SLOTS {
+                return Err(reader.out_of_range("slots", next.into(), "at most 512"));
+            }
+            let slots: PageSlots<'_> = match kind {
+                KIND_DATA => {
+                    let stored: &[[u8; 4]] = reader.take("block checksum", 4 * usize::from(count))?.as_chunks().0;
+                    crcs.iter_mut()
+                        .zip(stored)
+                        .for_each(|(crc, stored)| *crc = u32::from_le_bytes(*stored));
+                    PageSlots::Data {
+                        block,
+                        crcs: &crcs[..count.into()],
+                    }
                 }
-            }
-            page.heads.push(head);
+                KIND_ZERO => PageSlots::Zero(count),
+                _ => PageSlots::Trimmed(count),
+            };
+            visit(PageRun { first, birth, slots });
+            rest = &rest[reader.position()..];
         }
-        reader.end()?;
-        Ok(page)
+        Reader::new(STRUCTURE, rest).end()
     }
 }
 
@@ -307,11 +368,17 @@ impl Head {
     }
 }
 
+/// The first word, the block and the birth of a run.
 #[allow(clippy::cast_possible_truncation, reason = "masked to their bits")]
 #[inline]
+const fn fields_of(head: [u8; RUN_HEAD_BYTES]) -> (u32, u64, u64) {
+    let bits: u128 = u128::from_le_bytes(head);
+    (bits as u32, (bits >> 32) as u64 % U48_END, (bits >> 80) as u64)
+}
+
+#[inline]
 fn take_head(reader: &mut Reader<'_>) -> Result<Head, FormatError> {
-    let bits: u128 = u128::from_le_bytes(reader.array("run")?);
-    let (head, block, birth): (u32, u64, u64) = (bits as u32, (bits >> 32) as u64 % U48_END, (bits >> 80) as u64);
+    let (head, block, birth): (u32, u64, u64) = fields_of(reader.array("run")?);
     let (first, count, kind) = ((head & 0x3ff) as u16, (head >> 10 & 0x3ff) as u16, head >> 20);
     if count == 0 {
         return Err(reader.out_of_range("slot count", 0, "at least 1"));

@@ -40,6 +40,7 @@ use crate::memory::{Heap, Memory};
 use crate::mutation::Seeded;
 use crate::pace::Pace;
 use crate::pace::throttle::Throttle;
+use crate::pace::trims::TrimPace;
 use crate::ring::Ring;
 use crate::time::Timestamp;
 
@@ -293,6 +294,7 @@ pub(crate) struct Shared {
     pub(crate) repairs: Repairs,
     pub(crate) catch_up: Pace,
     pub(crate) throttle: Throttle,
+    pub(crate) trims: TrimPace,
     /// For payloads that are made here.
     pub(crate) memory: Arc<dyn Memory>,
     random: u64,
@@ -350,6 +352,7 @@ impl Shared {
             repairs: Repairs::new(now),
             catch_up: Pace::default(),
             throttle: Throttle::default(),
+            trims: TrimPace::default(),
             memory: Arc::new(Heap),
             random,
         }
@@ -360,8 +363,8 @@ impl Shared {
         self.segments.died(segment, self.io.last());
     }
 
-    /// Gives dead segments that nobody uses any more to the log.
-    pub(crate) fn release_dead(&mut self) {
+    /// Gives dead segments that nobody uses any more to the log, and tells `released` of their blocks.
+    pub(crate) fn release_dead(&mut self, mut released: impl FnMut(&Range<u64>)) {
         if self.segments.dead_count() == 0 {
             return;
         }
@@ -370,7 +373,9 @@ impl Shared {
         let (repairs, reading) = (&self.repairs, &self.reading);
         let is_used = |blocks: &_| repairs.is_about(blocks) || reading.is_about(blocks);
         for freed in self.segments.take_retired(oldest, is_used) {
-            self.repairs.forget_blocks(&self.segments.blocks_of(freed.segment));
+            let blocks: Range<u64> = self.segments.blocks_of(freed.segment);
+            self.repairs.forget_blocks(&blocks);
+            released(&blocks);
             self.log.release(freed);
         }
     }

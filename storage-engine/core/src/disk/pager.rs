@@ -28,16 +28,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_format::page::{LeafKey, LeafPage};
+use cairn_format::page::{EncodedPage, LeafKey, LeafPage};
 use cairn_format::table::PagePlace;
 
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DiskFault, ReadRange};
 use crate::map::{
-    BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, LeafId, Missing, Weight, WeightChange, patch_slots_max,
+    BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, Leaf, LeafId, Missing, Weight, WeightChange, patch_slots_max,
 };
 
-/// Pages that are read at once: enough to keep a disk busy. All may arrive in one turn, and each takes 110,000 instructions to load.
+/// Pages that are read at once: enough to keep a disk busy. All may arrive in one turn.
 const READS_MAX: usize = 128;
 /// A page that cannot be read is tried so many times before its replica is given up: disks misread now and then, and kernels have
 /// tried for long before they report an error.
@@ -94,13 +94,12 @@ impl PageRead {
         }
     }
 
-    /// The page, if it is whole and the one that was meant.
-    fn decode(&self, bytes: &Bytes) -> Option<LeafPage> {
+    /// The page's leaf, if the page is whole and the one that was meant.
+    fn decode(&self, bytes: &Bytes) -> Option<Leaf> {
         let start = usize::from(self.place.at);
         let bytes = bytes.get(start..start + usize::from(self.place.bytes))?;
         LeafPage::checksum_in(bytes).filter(|crc| *crc == self.place.crc)?;
-        let page = LeafPage::decode(bytes).ok()?;
-        (page.key == self.key).then_some(page)
+        Leaf::of_encoded(&EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)?)
     }
 }
 
@@ -119,6 +118,8 @@ pub(crate) enum Arrival {
 pub(crate) struct Pager {
     bytes_max: usize,
     weight: Weight,
+    /// What the bitmap of live blocks takes of the limit.
+    bitmap_bytes: usize,
     /// Leaves that have a page, those first that are considered next; and some that have gone.
     queue: VecDeque<LeafKey>,
     reading: BTreeSet<LeafKey>,
@@ -135,6 +136,7 @@ impl Pager {
         Self {
             bytes_max: limit.unwrap_or(usize::MAX),
             weight: Weight::default(),
+            bitmap_bytes: 0,
             queue: VecDeque::new(),
             reading: BTreeSet::new(),
             waiting: BTreeSet::new(),
@@ -157,12 +159,26 @@ impl Pager {
         self.weight.bytes >= self.leaves_bytes_max()
     }
 
-    /// What the directory leaves of the limit.
+    /// What the directory and the bitmap leave of the limit.
     fn leaves_bytes_max(&self) -> usize {
         let IndexSize {
             leaves, patch_slots, ..
         } = self.weight.index;
-        self.bytes_max - (leaves * DIRECTORY_BYTES + patch_slots * PATCH_SLOT_MEMORY).min(self.bytes_max / 2)
+        self.bytes_max
+            - (leaves * DIRECTORY_BYTES + patch_slots * PATCH_SLOT_MEMORY).min(self.bytes_max / 2)
+            - self.bitmap_bytes.min(self.bitmap_bytes_max())
+    }
+
+    const fn bitmap_bytes_max(&self) -> usize {
+        self.bytes_max / 8 * 3
+    }
+
+    /// Whether the maps exceed the limit, and a bitmap of live blocks (`space::live`) of this size fits in it. If so, that is set aside.
+    pub(crate) fn afford_bitmap(&mut self, bytes: usize) -> bool {
+        let is_paging: bool = self.weight.evicted > 0 && !self.would_hold(self.weight.index.clean_bytes);
+        let is_worth_it: bool = is_paging || (self.bitmap_bytes > 0 && self.is_large());
+        self.bitmap_bytes = bytes * usize::from(is_worth_it && bytes <= self.bitmap_bytes_max().max(CHANGED_BYTES_MIN));
+        self.bitmap_bytes > 0
     }
 
     pub(crate) fn is_large(&self) -> bool {
@@ -286,7 +302,7 @@ impl Pager {
                 let ReadRange { offset, length } = page.range();
                 page.decode(&read(offset, length))
             });
-            if page.is_some_and(|page| map.load(&page)) {
+            if page.is_some_and(|page| map.load_leaf(leaf, page)) {
                 self.queue(key);
             }
         }
@@ -314,7 +330,7 @@ impl Pager {
         self.pages_read += 1;
         if let Ok(Some(page)) = page
             && is_awaited
-            && map.load(&page)
+            && map.load_leaf(LeafId::of_page(read.key), page)
         {
             self.queue(read.key);
         }

@@ -11,6 +11,11 @@ use cairn_format::peer::BlockPiece;
 use super::ranges::Range;
 use crate::mutation::{Seeded, mutated};
 
+/// The blocks of one entry of a trim: 256 MiB, which take about 15 million instructions to free if they were written one by one.
+const TRIM_BLOCKS: u64 = 1 << 16;
+/// A trim of more than 256 GiB has longer entries instead of more. The kernel's are at most 4 GiB.
+const TRIM_PIECES_MAX: u64 = 1024;
+
 /// A block that a request covers in part, as it was before.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct EdgeBlock {
@@ -123,17 +128,23 @@ pub(crate) fn writes(
         .collect()
 }
 
-/// The zeroing of whole blocks.
+/// The zeroing of whole blocks. An entry is applied in one turn, with all its leaves in memory, so a long trim is split. Allocated zeros
+/// are not, because the ledger admits them one entry at a time.
 pub(crate) fn zeros(range: Range, allocate: bool) -> Vec<RequestPiece> {
-    let blocks = range.end - range.first;
-    if blocks == 0 {
-        return Vec::new();
-    }
-    vec![RequestPiece::Zero {
-        lba: Lba(range.first),
-        blocks,
-        allocate,
-    }]
+    let all: u64 = range.end - range.first;
+    let each: u64 = if allocate {
+        all.max(1)
+    } else {
+        all.div_ceil(TRIM_PIECES_MAX).max(TRIM_BLOCKS)
+    };
+    let firsts = (0..all.div_ceil(each)).map(|piece| range.first + piece * each);
+    firsts
+        .map(|first| RequestPiece::Zero {
+            lba: Lba(first),
+            blocks: each.min(range.end - first),
+            allocate,
+        })
+        .collect()
 }
 
 /// Writes of the partial blocks of a zeroed range: what they held, with the range's bytes zeroed.

@@ -174,7 +174,7 @@ impl Group {
         }
         self.early_acks.applied(applied);
         self.account(shared);
-        self.note_floor();
+        self.note_floor(shared);
         self.node.advance_apply_to(applied);
         self.continue_swap(shared);
         if !self.is_external() {
@@ -186,7 +186,8 @@ impl Group {
 
     /// Whether nothing keeps the entry from being applied; asks for what is evicted.
     fn may_apply(&self, shared: &mut Shared, entry: &Entry) -> bool {
-        if !self.map.is_any_evicted() && !shared.pager.holds_back() {
+        let do_trims_pause: bool = shared.now < shared.trims.resumes;
+        if !self.map.is_any_evicted() && !shared.pager.holds_back() && !do_trims_pause {
             return true;
         }
         let Ok(header) = EntryHeader::decode(header_of(entry)) else {
@@ -199,7 +200,8 @@ impl Group {
         let missing = evicted_for(&header, &self.map);
         let is_all_here = missing.is_empty();
         shared.load(self.spec.group, &self.map, missing);
-        is_all_here && !(changes_map && shared.pager.holds_back())
+        let is_paused: bool = do_trims_pause && matches!(header, EntryHeader::Zero { .. });
+        is_all_here && !is_paused && !(changes_map && shared.pager.holds_back())
     }
 
     /// Asks for the leaves that an entry will need, while it is on its way to the disk and to the other replicas.
@@ -289,6 +291,10 @@ impl Group {
         if outcome == ApplyOutcome::Done && header.payload_blocks() > 0 {
             let blocks = u64::from(header.payload_blocks());
             shared.segments.born(DiskRun::new(payload_block, blocks));
+        }
+        if matches!(header, EntryHeader::Zero { .. }) {
+            shared.trims.freed(shared.now, self.map.garbage_runs());
+            self.account(shared);
         }
         match outcome {
             ApplyOutcome::Attached(epoch) => {

@@ -59,7 +59,7 @@ use crate::time::Timestamp;
 
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
 pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, membership_of};
-pub(crate) use moving::Moving;
+pub(crate) use moving::{Moving, Named};
 pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
 pub use storage::BASE;

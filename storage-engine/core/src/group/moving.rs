@@ -5,11 +5,13 @@ use std::ops::Range;
 use cairn_api::ids::{GroupId, LogIndex, Term};
 use cairn_api::units::Lba;
 use cairn_format::entry::BlockCrcs;
+use cairn_format::moved::Stamp;
 use cairn_format::peer::RepairSource;
 
 use super::Group;
 use super::storage::LogEntry;
-use crate::map::{DiskBlock, LEAF_SLOTS, LeafId, MapRun, Missing, Slot};
+use crate::disk::space::live::LiveBlocks;
+use crate::map::{Content, DiskBlock, LEAF_SLOTS, LeafId, Missing, Piece};
 
 /// Leaves that a search looks at in one turn.
 const SEARCH_LEAVES: usize = 256;
@@ -22,47 +24,85 @@ pub(crate) struct Moving {
     /// The disk's block of the first.
     pub(crate) from: u64,
     pub(crate) crcs: Vec<u32>,
+    /// The index of the entry that wrote them.
+    birth: u64,
+}
+
+/// A block of a segment, as its frame or chunk describes it. Of the meta group, only the first block of an entry's payload matters.
+#[derive(Clone, Copy)]
+pub(crate) struct Named {
+    pub(crate) group: GroupId,
+    /// The volume's block, or the entry's index.
+    pub(crate) lba: u64,
+    pub(crate) block: u64,
+    pub(crate) stamp: Option<Stamp>,
+}
+
+/// What is known of a block without its leaves.
+enum Known {
+    Garbage,
+    /// It is live, and can be moved without them too.
+    Movable(Stamp),
 }
 
 impl Moving {
     pub(crate) fn blocks(&self) -> u64 {
         self.crcs.len() as u64
     }
+
+    pub(crate) fn stamps(&self) -> impl Iterator<Item = Stamp> {
+        self.crcs.iter().map(|&crc| Stamp { birth: self.birth, crc })
+    }
+
+    pub(crate) fn named(&self) -> Named {
+        Named {
+            group: self.group,
+            lba: self.lba,
+            block: self.from,
+            stamp: self.stamps().next(),
+        }
+    }
 }
 
 impl Group {
-    /// Which of the disk's blocks from `first` on, written for the blocks from `lba` on (for the meta group: as the payload of
-    /// the entry of that index), are alive; the leaves that must be here to know, if some are evicted.
-    pub(crate) fn live_among(&self, lba: u64, first: u64, count: u64) -> Result<Vec<Moving>, Missing> {
-        let mut found = Vec::new();
-        if self.is_external() {
-            self.kept_at(lba, first, &mut |moving| found.push(moving));
-            return Ok(found);
+    fn known(&self, named: &Named, live: Option<&LiveBlocks>) -> Option<Known> {
+        if !live?.is_counted(named.group, named.lba, named.block)? {
+            return Some(Known::Garbage);
         }
-        self.map
-            .look(|_| self.named_among(lba, first, count, &mut |moving| found.push(moving)))?;
-        Ok(found)
+        let is_movable = |stamp: &Stamp| {
+            self.map
+                .allows_blind_move(Lba(named.lba), DiskBlock(named.block), *stamp)
+        };
+        named.stamp.filter(is_movable).map(Known::Movable)
     }
 
-    fn named_among(&self, lba: u64, first: u64, count: u64, found: &mut impl FnMut(Moving)) {
-        for at in 0..count {
-            let (lba, from) = (lba + at, first + at);
-            if lba >= self.map.extent_blocks() {
-                return;
-            }
-            let named = self.map.slots_at(Lba(lba)).find_map(|slot| match slot {
-                Slot::Data { block, crc } if block.0 == from => Some(crc),
-                _ => None,
-            });
-            if let Some(crc) = named {
-                found(Moving {
-                    group: self.spec.group,
-                    lba,
-                    from,
-                    crcs: vec![crc],
-                });
-            }
+    /// Whether collection needs the leaves of a block's address.
+    pub(crate) fn needs_leaves_for(&self, named: &Named, live: Option<&LiveBlocks>) -> bool {
+        self.known(named, live).is_none()
+    }
+
+    /// The block, if it is live; the leaves that must be here to know, if some are evicted.
+    pub(crate) fn if_live(&self, named: &Named, live: Option<&mut LiveBlocks>) -> Result<Option<Moving>, Missing> {
+        let Named { group, lba, block, .. } = *named;
+        if self.is_external() {
+            return Ok(self.kept_at(lba, block));
         }
+        let stamp: Option<Stamp> = match self.known(named, live.as_deref()) {
+            Some(Known::Garbage) => None,
+            Some(Known::Movable(stamp)) => Some(stamp),
+            None => {
+                let found: Option<Stamp> = self.map.look(|map| map.stamp_of(Lba(lba), DiskBlock(block)))?;
+                live.into_iter().for_each(|live| live.survey(group, &self.map, lba));
+                found
+            }
+        };
+        Ok(stamp.map(|Stamp { birth, crc }| Moving {
+            group,
+            lba,
+            from: block,
+            crcs: vec![crc],
+            birth,
+        }))
     }
 
     /// The data of the volume as it is in a range of its blocks, in its order; the leaves that must be here to know, if some are evicted.
@@ -72,26 +112,26 @@ impl Group {
             return Ok(Vec::new());
         }
         self.map.look(|map| {
-            let runs = map.now().runs(Lba(range.start), range.end - range.start);
-            let mut found = Vec::new();
-            for run in runs {
-                if let MapRun::Data { lba, block, crcs, .. } = run {
-                    found.extend(self.moving(block.0, lba.0, &crcs));
-                }
-            }
-            found
+            map.now()
+                .pieces(range)
+                .flat_map(|(lba, piece)| self.moving(lba, piece))
+                .collect()
         })
     }
 
-    /// Blocks that follow each other in the volume and on the disk, each by itself.
-    fn moving(&self, from: u64, lba: u64, crcs: &[u32]) -> impl Iterator<Item = Moving> {
-        let group = self.spec.group;
-        let places = (from..).zip(lba..).zip(crcs);
-        places.map(move |((from, lba), crc)| Moving {
+    /// The blocks of a piece at an address, one by one.
+    fn moving(&self, lba: u64, piece: Piece<'_>) -> impl Iterator<Item = Moving> {
+        let (group, birth): (GroupId, u64) = (self.spec.group, piece.birth);
+        let (first, crcs): (u64, &[u32]) = match piece.content {
+            Content::Data { block, crcs } => (block.0, crcs),
+            Content::Zero | Content::Trimmed | Content::Hole => (0, &[]),
+        };
+        (first..).zip(lba..).zip(crcs).map(move |((from, lba), crc)| Moving {
             group,
             lba,
             from,
             crcs: vec![*crc],
+            birth,
         })
     }
 
@@ -100,12 +140,14 @@ impl Group {
         for index in self.node.store().truncated() + 1..=self.counted_to {
             let place = self.node.store().get(index).and_then(|entry| entry.location);
             if let Some(location) = place.filter(|location| range.contains(&location.payload_block)) {
-                self.kept_at(index, location.payload_block, found);
+                self.kept_at(index, location.payload_block)
+                    .into_iter()
+                    .for_each(&mut *found);
             }
         }
     }
 
-    /// The live blocks in a range of the disk that some leaves name, from one on; where to go on, or the leaves that must be here first.
+    /// The live blocks in the range of a segment that some leaves name, from one on; where to go on, or the leaves that must be here first.
     pub(crate) fn live_in(
         &self,
         range: &Range<u64>,
@@ -119,14 +161,10 @@ impl Group {
                 let missing = || self.map.evicted_from(leaf, SEARCH_LEAVES);
                 return if looked == 0 { Err(missing()) } else { Ok(next) };
             }
-            let lba = Lba(leaf.number * LEAF_SLOTS);
-            for run in self.map.runs_of(leaf.owner, lba, LEAF_SLOTS) {
-                let MapRun::Data { lba, block, crcs, .. } = run else {
-                    continue;
-                };
-                let moving = self.moving(block.0, lba.0, &crcs);
-                moving
-                    .filter(|moving| range.contains(&moving.from))
+            let is_inside =
+                |piece: &Piece<'_>| matches!(piece.content, Content::Data { block, .. } if range.contains(&block.0));
+            for piece in self.map.pieces_of(leaf).filter(is_inside) {
+                self.moving(leaf.number * LEAF_SLOTS + piece.start as u64, piece)
                     .for_each(&mut *found);
             }
             next = self.map.leaf_from(leaf.next());
@@ -134,27 +172,28 @@ impl Group {
         Ok(next)
     }
 
-    fn kept_at(&self, index: u64, first: u64, found: &mut impl FnMut(Moving)) {
-        let entry = self.node.store().get(index);
+    fn kept_at(&self, index: u64, first: u64) -> Option<Moving> {
         let is_there = |entry: &&LogEntry| entry.location.is_some_and(|location| location.payload_block == first);
-        let Some(entry) = entry.filter(is_there).filter(|_| index <= self.counted_to) else {
-            return;
-        };
-        if let Ok(crcs) = BlockCrcs::of_header(&entry.header)
-            && crcs.count() > 0
-        {
-            found(Moving {
-                group: self.spec.group,
-                lba: index,
-                from: first,
-                crcs: crcs.iter().collect(),
-            });
-        }
+        let entry: &LogEntry = self
+            .node
+            .store()
+            .get(index)
+            .filter(is_there)
+            .filter(|_| index <= self.counted_to)?;
+        let crcs: Vec<u32> = BlockCrcs::of_header(&entry.header).ok()?.iter().collect();
+        (!crcs.is_empty()).then_some(Moving {
+            group: self.spec.group,
+            lba: index,
+            from: first,
+            crcs,
+            birth: index,
+        })
     }
 
-    /// The block, or the entry's payload, was copied from `old` to `new`. Says whether anything named the old place; or the leaves that
+    /// The block, or the entry's payload, was copied to `new`. Says whether anything named the old place; or the leaves that
     /// must be here first.
-    pub(crate) fn relocate(&mut self, lba: u64, old: u64, new: u64) -> Result<bool, Missing> {
+    pub(crate) fn relocate(&mut self, named: &Named, new: u64, live: Option<&LiveBlocks>) -> Result<bool, Missing> {
+        let (lba, old): (u64, u64) = (named.lba, named.block);
         if self.is_external() {
             let is_moved = self.node.mut_store().relocate(lba, old, new);
             if is_moved {
@@ -163,10 +202,15 @@ impl Group {
             }
             return Ok(is_moved);
         }
-        if lba >= self.map.extent_blocks() {
-            return Ok(false);
+        match self.known(named, live) {
+            Some(Known::Garbage) => Ok(false),
+            Some(Known::Movable(stamp)) => {
+                Ok(self
+                    .map
+                    .relocate_blindly(Lba(lba), DiskBlock(old), DiskBlock(new), stamp))
+            }
+            None => self.map.relocate(Lba(lba), DiskBlock(old), DiskBlock(new)),
         }
-        self.map.relocate(Lba(lba), DiskBlock(old), DiskBlock(new))
     }
 
     /// Where peers find the block, or the payload of the entry.

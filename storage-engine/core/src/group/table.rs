@@ -171,6 +171,7 @@ impl Group {
     /// The replica is gone from this disk: what it named is garbage.
     pub(crate) fn discard(&mut self, shared: &mut Shared) {
         self.unstage(shared);
+        shared.wants_checkpoint |= self.catching_up().is_some();
         for run in self.counted_payloads() {
             shared.segments.gone(run);
         }

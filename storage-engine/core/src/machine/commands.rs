@@ -337,7 +337,7 @@ impl Running {
         self.shared.reading.forget(number);
         self.shared.repairs.forget(number);
         self.scrub.forget(number);
-        self.collector.forget(number);
+        self.collector.forget(&mut self.shared, number);
         for other in self.groups.values_mut() {
             other.base_gone(&mut self.shared, number);
         }

@@ -2,7 +2,7 @@
 //! the disk.
 //!
 //! A leaf is *clean* if its stored form, a page and a [patch](super::patch), gives its content. It may then be evicted, and is reloaded
-//! from those. Only a blind write changes an evicted leaf: any other change must load it first.
+//! from those. Only a blind write or move changes an evicted leaf: any other change must load it first.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use super::absent::Absent;
 use super::layer::{LeafId, Owner};
 use super::leaf::Leaf;
 use super::paging::Marks;
-use super::{DiskBlock, DiskRun, patch};
+use super::{DiskRun, patch};
 
 /// The memory of one directory entry, in a B-tree whose nodes are half full.
 pub(crate) const DIRECTORY_BYTES: usize = 2 * ENTRY_BYTES;
@@ -246,26 +246,23 @@ impl Leaves {
         result
     }
 
-    /// Whether a leaf is evicted, and these slots can be written all the same, in a volume without snapshots.
-    pub(super) fn allows_blind(&self, id: LeafId, slots: &Range<usize>, marks: &Marks) -> bool {
-        self.kept.get(&id.number).is_some_and(|kept| {
-            kept.leaf.is_none() && kept.may_patch(id, slots, marks) && patch::allows_blind(&kept.stored, slots)
-        })
+    /// The stored form of a leaf that is evicted, if its patch can take these slots.
+    pub(super) fn patchable(&self, id: LeafId, slots: &Range<usize>, marks: &Marks) -> Option<&StoredLeaf> {
+        self.kept
+            .get(&id.number)
+            .filter(|kept| kept.leaf.is_none() && kept.may_patch(id, slots, marks))?
+            .stored()
     }
 
-    /// Writes the slots from `first` on where [`Self::allows_blind`] holds.
-    pub(super) fn write_blind(
+    /// Changes the patch of a leaf that is [`Self::patchable`].
+    pub(super) fn patch_evicted(
         &mut self,
         id: LeafId,
-        first: usize,
-        data: (DiskBlock, &[u32]),
-        birth: u64,
         marks: &mut Marks,
+        change: impl FnOnce(&mut StoredLeaf, &mut Marks),
     ) {
         if let Some(kept) = self.kept.get_mut(&id.number) {
-            marks.patch(id, &mut kept.stored, |stored, marks| {
-                patch::record_blind(stored, first, data, birth, marks);
-            });
+            marks.patch(id, &mut kept.stored, change);
         }
     }
 

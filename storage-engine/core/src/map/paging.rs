@@ -234,8 +234,11 @@ impl BlockMap {
     /// A leaf that is evicted has come back: it is in this page. Says whether the pager is to queue it. Blocks may become
     /// garbage.
     pub fn load(&mut self, page: &LeafPage) -> bool {
-        let leaf = Leaf::of_rows(page.run_count(), page.runs().map(row_of));
-        let id: LeafId = LeafId::of_page(page.key);
+        self.load_leaf(LeafId::of_page(page.key), Leaf::of_page(page))
+    }
+
+    /// The same, with the page's leaf.
+    pub(crate) fn load_leaf(&mut self, id: LeafId, leaf: Leaf) -> bool {
         let (layer, marks) = self.layer_and_marks(id.owner);
         layer.is_some_and(|layer| layer.leaves.load(id, leaf, marks))
     }
@@ -388,6 +391,11 @@ impl BlockMap {
         })
     }
 
+    /// How many runs [`Self::take_garbage`] would give. The segments still count them.
+    pub(crate) const fn garbage_runs(&self) -> usize {
+        self.marks.garbage.len()
+    }
+
     /// What became garbage since this was last asked.
     pub fn take_garbage(&mut self) -> Vec<DiskRun> {
         std::mem::take(&mut self.marks.garbage)
@@ -409,20 +417,6 @@ impl BlockMap {
 
 fn no_snapshot(at: u64) -> String {
     format!("the volume has no snapshot of index {at}")
-}
-
-/// A run of a page as a leaf has it.
-fn row_of(run: PageRun<'_>) -> (Range<usize>, Content<'_>, u64) {
-    let start = usize::from(run.first);
-    let content = match run.slots {
-        PageSlots::Data { block, crcs } => Content::Data {
-            block: DiskBlock(block),
-            crcs,
-        },
-        PageSlots::Zero(_) => Content::Zero,
-        PageSlots::Trimmed(_) => Content::Trimmed,
-    };
-    (start..start + run.slots.count(), content, run.birth)
 }
 
 impl super::chain::Chain {

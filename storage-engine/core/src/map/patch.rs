@@ -11,7 +11,7 @@
 //! *displaced*: it counts as live in its segment until the leaf is next loaded, which *settles* the patch. A snapshot that is created
 //! meanwhile cannot see it, because it was replaced before.
 //!
-//! A segment is thus freed late, but never early. Garbage collection loads the leaves of all blocks of a victim, so it settles them.
+//! A segment is thus freed late, but never early. Garbage collection loads the leaves of the displaced blocks of a victim, so it settles them.
 //! It cannot see displaced blocks when it chooses a victim, so they are limited to 1% of a leaf.
 
 use std::ops::Range;

@@ -1,15 +1,98 @@
 //! Moving data on the disk: the one slot that names a block is changed, wherever it is.
+//!
+//! # Blind moves
+//! A block can be moved without reading its leaf, by a [patch](super::patch), if the caller knows that it is counted, and knows its birth
+//! and checksum. It must be the head's: no delta has a leaf there, or it is younger than all snapshots. And it must not be displaced: the
+//! patch has no other block for its slot.
 
 use cairn_api::units::Lba;
+use cairn_format::moved::Stamp;
+use cairn_format::patch::{PatchSlot, Patched};
 
 use super::absent::Missing;
+use super::chain::NOW;
 use super::layer::{LeafId, Owner};
 use super::leaf::{Content, Leaf};
 use super::volume::place;
-use super::{BlockMap, DiskBlock};
+use super::{BlockMap, DiskBlock, DiskRun};
 use crate::mutation::mutated;
 
 impl BlockMap {
+    /// What the slot has that names this block at an address, if there is one.
+    pub(crate) fn stamp_of(&self, lba: Lba, named: DiskBlock) -> Option<Stamp> {
+        let (number, slot): (u64, usize) = place(lba.0);
+        let mut pieces = self.leaves_at(number, 0).filter_map(|(_, leaf)| leaf.piece(slot));
+        pieces.find_map(|piece| match piece.content {
+            Content::Data { block, crcs } if block == named => Some(Stamp {
+                birth: piece.birth,
+                crc: crcs[0],
+            }),
+            _ => None,
+        })
+    }
+
+    /// Visits the data of the leaves of a number. Returns whether all of them are in memory.
+    pub(crate) fn visit_data(&self, number: u64, visit: impl FnMut(DiskRun)) -> bool {
+        self.look(|map| {
+            map.leaves_at(number, 0)
+                .flat_map(|(_, leaf)| leaf.data())
+                .for_each(visit);
+        })
+        .is_ok()
+    }
+
+    /// If a counted block can be moved blindly: whether its slot displaces another.
+    fn blind_move(&self, lba: Lba, old: DiskBlock, stamp: Stamp) -> Option<bool> {
+        let (number, slot): (u64, usize) = place(lba.0);
+        let is_in_head: bool =
+            self.chain.interval(stamp.birth) == NOW || self.deltas.holders(number, 0).next().is_none();
+        let stored = self
+            .head
+            .leaves
+            .patchable(LeafId::head(number), &(slot..slot + 1), &self.marks);
+        match stored
+            .filter(|_| (is_in_head || mutated!(self.seeded, MovedIntoHead)) && self.garbage_runs() == 0)?
+            .patch
+            .get(slot)
+        {
+            Some(patched) => (patched.content()
+                == Patched::Data {
+                    block: old.0,
+                    crc: stamp.crc,
+                })
+            .then(|| patched.displaces()),
+            None => Some(false),
+        }
+    }
+
+    /// Whether [`Self::relocate_blindly`] would move a block now.
+    pub(crate) fn allows_blind_move(&self, lba: Lba, old: DiskBlock, stamp: Stamp) -> bool {
+        self.blind_move(lba, old, stamp).is_some()
+    }
+
+    /// Moves a block that is counted because of this map, if its leaf is evicted and need not be read. Returns whether it did.
+    pub(crate) fn relocate_blindly(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock, stamp: Stamp) -> bool {
+        let Some(displaces) = self.blind_move(lba, old, stamp) else {
+            return false;
+        };
+        let (number, slot): (u64, usize) = place(lba.0);
+        let moved: PatchSlot = PatchSlot::new(
+            slot,
+            stamp.birth,
+            Patched::Data {
+                block: new.0,
+                crc: stamp.crc,
+            },
+            displaces,
+        );
+        self.head
+            .leaves
+            .patch_evicted(LeafId::head(number), &mut self.marks, |stored, _| {
+                stored.patch.set(moved);
+            });
+        true
+    }
+
     /// Notes that the data of a block, at `lba` of the volume or of one of its snapshots, is at `new` instead of `old`. Says
     /// whether any slot named `old`: if none did, the block was garbage already. Changes nothing if leaves are evicted that may name it.
     pub(crate) fn relocate(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock) -> Result<bool, Missing> {

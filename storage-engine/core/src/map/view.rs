@@ -133,6 +133,11 @@ impl<'a> View<'a> {
         }
     }
 
+    /// The same, as addresses and pieces.
+    pub(crate) fn pieces(self, range: Range<u64>) -> impl Iterator<Item = (u64, Piece<'a>)> {
+        self.spans(range).map(|span| (span.lba, span.piece))
+    }
+
     fn resolved(self, range: Range<u64>) -> impl Iterator<Item = Span<'a>> {
         let numbers = self.map.leaf_numbers(self.at, leaves_of(&range));
         numbers.flat_map(move |number| {

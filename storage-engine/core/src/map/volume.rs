@@ -14,7 +14,7 @@ use super::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
 use super::paging::Marks;
 use super::runs::Runs;
 use super::space::Counts;
-use super::{DiskBlock, MapRun, Slot};
+use super::{DiskBlock, MapRun, Slot, patch};
 use crate::mutation::{Seeded, mutated};
 
 /// What a volume shows where it has nothing of its own.
@@ -115,9 +115,9 @@ impl BlockMap {
             let (block, crcs): (DiskBlock, &[u32]) = (first.advance(done as u64), &crcs[done..end]);
             if self.allows_blind(leaf, &slots) {
                 let id: LeafId = LeafId::head(leaf);
-                self.head
-                    .leaves
-                    .write_blind(id, slots.start, (block, crcs), birth.get(), &mut self.marks);
+                self.head.leaves.patch_evicted(id, &mut self.marks, |stored, marks| {
+                    patch::record_blind(stored, slots.start, (block, crcs), birth.get(), marks);
+                });
             } else {
                 self.fill(leaf, slots, Content::Data { block, crcs }, birth.get());
             }
@@ -129,7 +129,11 @@ impl BlockMap {
     pub(super) fn allows_blind(&self, number: u64, slots: &Range<usize>) -> bool {
         self.is_any_evicted()
             && self.chain.is_empty()
-            && self.head.leaves.allows_blind(LeafId::head(number), slots, &self.marks)
+            && self
+                .head
+                .leaves
+                .patchable(LeafId::head(number), slots, &self.marks)
+                .is_some_and(|stored| patch::allows_blind(stored, slots))
     }
 
     /// Makes the blocks read as zeros: allocated ones, or holes. Without allocation it costs what it drops, not what it
@@ -284,6 +288,14 @@ impl BlockMap {
             range.clone(),
             layers.flat_map(move |layer| layer.spans(owner, range.clone(), &self.absent)),
         )
+    }
+
+    /// What one leaf has.
+    pub(crate) fn pieces_of(&self, LeafId { owner, number }: LeafId) -> impl Iterator<Item = Piece<'_>> {
+        let leaf: Option<&Leaf> = self
+            .layer(owner)
+            .and_then(|layer| layer.leaves.look(owner, number, &self.absent));
+        leaf.into_iter().flat_map(Leaf::filled)
     }
 
     pub(super) fn layer(&self, owner: Owner) -> Option<&Layer> {

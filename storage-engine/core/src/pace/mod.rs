@@ -9,6 +9,7 @@
 mod background;
 mod histogram;
 pub(crate) mod throttle;
+pub(crate) mod trims;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -40,7 +40,8 @@ struct Reading {
     recovery: Recovery,
     /// What the checkpoint was that the log begins at.
     generation: u64,
-    lacks_counts: bool,
+    /// It has no counts, or has transfers that the log may have ended.
+    is_to_replace: bool,
     chunks: Vec<ChunkPlace>,
     sweep: Sweep,
     /// What it says of the segments whose headers are not read.
@@ -163,7 +164,7 @@ impl Recovering {
         let last = chunks.first().copied();
         let mut checkpointed: CheckpointChunks = CheckpointChunks::default();
         checkpointed.set(reading.generation, &chunks, reading.sweep.directory.as_ref());
-        let mut checkpoints = Checkpoints::new(reading.generation, reading.sweep, reading.lacks_counts);
+        let mut checkpoints = Checkpoints::new(reading.generation, reading.sweep, reading.is_to_replace);
         if let Some(ChunkPlace { block, blocks }) = last
             && let Some(segment) = segment_of(block)
         {
@@ -232,7 +233,7 @@ impl Reading {
         Self {
             recovery: Recovery::new(config.disk, geometry, start).seeded(seeded),
             generation: loaded.generation,
-            lacks_counts: loaded.lacks_counts,
+            is_to_replace: loaded.lacks_counts || !loaded.table.catching_up.is_empty(),
             chunks: loaded.chunks,
             sweep: loaded.sweep,
             uses,

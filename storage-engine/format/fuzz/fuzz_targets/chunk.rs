@@ -10,8 +10,8 @@ const BLOCK: usize = 4096;
 
 fuzz_target!(|data: &[u8]| {
     let _ = chunk::decode(&Bytes::copy_from_slice(data));
-    if let Ok(runs) = moved::decode(data) {
-        assert_eq!(&moved::encode(&runs)[..], data);
+    if let Ok((runs, stamps)) = moved::decode_stamped(data) {
+        assert_eq!(&moved::encode_stamped(&runs, &stamps)[..], data);
     }
     let mut blocks = data.to_vec();
     blocks.resize(blocks.len().clamp(1, 4 * BLOCK).next_multiple_of(BLOCK), 0);

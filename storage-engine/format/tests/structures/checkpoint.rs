@@ -225,6 +225,15 @@ proptest! {
     }
 
     #[test]
+    fn stamps_of_moved_blocks_come_back_and_are_never_taken_for_names(runs in strategies::moved_blocks(), birth in 0_u64..1 << 48) {
+        prop_assert_eq!(moved::decode_stamped(&moved::encode(&runs)), Ok((runs.clone(), Vec::new())));
+        let stamps: Vec<moved::Stamp> = runs.iter().flat_map(|run| 0..run.blocks).map(|crc| moved::Stamp { birth, crc }).collect();
+        let bytes = moved::encode_stamped(&runs, &stamps);
+        prop_assert_eq!(moved::decode(&bytes).is_ok(), runs.is_empty());
+        prop_assert_eq!(moved::decode_stamped(&bytes), Ok((runs, stamps)));
+    }
+
+    #[test]
     fn names_of_moved_blocks_are_whole_runs(runs in strategies::moved_blocks(), cut in any::<usize>()) {
         let bytes = moved::encode(&runs);
         let cut = cut % (bytes.len() + 1);
@@ -269,7 +278,7 @@ proptest! {
         prop_assert!(LeafPage::decode(&bytes).is_err());
         // These have no checksum of their own; garbage must only not hurt.
         let _ = Table::decode(&bytes);
-        let _ = moved::decode(&bytes);
+        let _ = moved::decode_stamped(&bytes);
         if bytes.len() >= 4 {
             let _ = LeafPage::decode(&sealed_page(bytes.to_vec()));
         }

@@ -34,9 +34,13 @@ struct Disk {
 impl Disk {
     /// The volume is written in full.
     fn new(seed: u64, leaves: u64, map_bytes_max: u64) -> Self {
+        Self::sized(seed, leaves, map_bytes_max, leaves * 6)
+    }
+
+    fn sized(seed: u64, leaves: u64, map_bytes_max: u64, disk_mib: u64) -> Self {
         let mut setup: Setup = Setup {
             nodes: 1,
-            disk_bytes: (leaves * 6) << 20,
+            disk_bytes: disk_mib << 20,
             segment_bytes: 4 << 20,
             ..Setup::new(seed)
         };
@@ -142,6 +146,52 @@ fn most_random_overwrites_neither_read_nor_write_a_page() {
     disk.restart();
     disk.verify();
     assert_eq!(disk.cluster.check_exports(0), 1);
+}
+
+/// Without the bitmap, each block that it looks at would cost a page, and each that it moves another.
+#[test]
+fn collection_reads_a_page_for_few_of_the_blocks_that_it_looks_at() {
+    let mut disk: Disk = Disk::sized(7, 256, 4 * LITTLE, 760);
+    disk.overwrite(60_000);
+    let work = |disk: &mut Disk| [disk.cluster.space_of(0).map_pages_read, disk.cluster.space.moved];
+    let before: [u64; 2] = work(&mut disk);
+    disk.overwrite(20_000);
+    let after: [u64; 2] = work(&mut disk);
+    let [pages, moved]: [u64; 2] = [0, 1].map(|kind| after[kind] - before[kind]);
+    eprintln!("20,000 writes: {moved} blocks moved, {pages} pages read");
+    assert!(moved > 10_000 && pages < (20_000 + moved) / 4);
+    disk.restart();
+    disk.verify();
+    assert_eq!(disk.cluster.check_exports(0), 1);
+}
+
+#[test]
+fn a_long_trim_is_applied_over_several_turns() {
+    let mut disk: Disk = Disk::new(8, 256, 0);
+    disk.overwrite(40_000);
+    let all: u64 = disk.spec.size_blocks;
+    disk.cluster.submit(
+        0,
+        disk.device,
+        BlockOp::Trim {
+            offset: 0,
+            length: all * BLOCK_BYTES,
+        },
+    );
+    let mut seen: BTreeSet<u64> = BTreeSet::new();
+    disk.cluster.run_until(Duration::from_millis(30), |cluster| {
+        seen.insert(
+            cluster.nodes[0]
+                .core
+                .as_ref()
+                .unwrap()
+                .map(VOLUME)
+                .unwrap()
+                .allocated_blocks(),
+        );
+        false
+    });
+    assert_eq!(seen, BTreeSet::from([0, all / 2, all]));
 }
 
 #[test]

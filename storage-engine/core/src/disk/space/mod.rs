@@ -6,6 +6,7 @@ pub(crate) mod checkpointed;
 pub(crate) mod discarded;
 pub(crate) mod head;
 pub(crate) mod ledger;
+pub(crate) mod live;
 pub(crate) mod retired;
 pub(crate) mod segments;
 pub(crate) mod status;

@@ -15,6 +15,7 @@ use cairn_format::counts::SegmentUse;
 use cairn_format::segment::HeadKind;
 use cairn_format::superblock::Geometry;
 
+use super::live::LiveBlocks;
 use crate::event::IoId;
 use crate::log::SegmentEpoch;
 use crate::map::DiskRun;
@@ -60,6 +61,10 @@ pub(crate) struct Segments {
     /// How many are filled and hold nothing alive, and which are dead: asked for in every turn, on disks of any size.
     without_life: usize,
     dead: BTreeSet<u32>,
+    /// How many have the roles `Data`, `Cold` and `Index`.
+    filled: [u32; 3],
+    /// Which blocks are counted, as far as that is known.
+    pub(crate) live: Option<LiveBlocks>,
 }
 
 impl Segments {
@@ -77,6 +82,8 @@ impl Segments {
             live_blocks: 0,
             without_life: 0,
             dead: BTreeSet::new(),
+            filled: [0; 3],
+            live: None,
         }
     }
 
@@ -125,9 +132,23 @@ impl Segments {
 
     /// A segment is used for this from now on, under its epoch.
     pub(crate) fn use_for(&mut self, used: SegmentEpoch, role: Role, sequence: u64) {
+        self.set_role(used.segment, role);
         self.change(used.segment, |known| {
-            (known.role, known.epoch, known.filled) = (role, used.epoch, sequence);
+            (known.epoch, known.filled) = (used.epoch, sequence);
         });
+    }
+
+    fn set_role(&mut self, segment: u32, role: Role) {
+        let before: Role = self.role(segment);
+        for (count, counted) in self.filled.iter_mut().zip([Role::Data, Role::Cold, Role::Index]) {
+            *count = *count + u32::from(role == counted) - u32::from(before == counted);
+        }
+        self.change(segment, |known| known.role = role);
+    }
+
+    /// How many have the roles `Data`, `Cold` and `Index`.
+    pub(super) const fn filled_counts(&self) -> [u32; 3] {
+        self.filled
     }
 
     /// Changes a segment, and the counts with it.
@@ -185,7 +206,7 @@ impl Segments {
 
     /// Nothing durable names the segment any more.
     pub(crate) fn died(&mut self, segment: u32, last_begun: IoId) {
-        self.change(segment, |known| known.role = Role::Dead(last_begun));
+        self.set_role(segment, Role::Dead(last_begun));
         self.dead.insert(segment);
     }
 
@@ -202,7 +223,7 @@ impl Segments {
             .collect();
         let mut freed = Vec::new();
         for segment in buried {
-            self.change(segment, |known| known.role = Role::Free);
+            self.set_role(segment, Role::Free);
             self.dead.remove(&segment);
             let epoch = self.epoch(segment) + 1;
             freed.push(SegmentEpoch { segment, epoch });
@@ -232,6 +253,7 @@ impl Segments {
             known.live_blocks = u32::try_from(u64::from(known.live_blocks) + count).unwrap_or(u32::MAX);
         });
         self.live_blocks += count;
+        self.live.iter_mut().for_each(|live| live.set(run));
     }
 
     /// Blocks that lie together are garbage from now on.
@@ -251,6 +273,7 @@ impl Segments {
         );
         self.change(segment, |known| known.live_blocks = left.unwrap_or_default());
         self.live_blocks -= count;
+        self.live.iter_mut().for_each(|live| live.clear(run));
     }
 
     /// # Panics

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::segments::Role;
 use crate::capacity::capacity_blocks;
 use crate::disk::Shared;
 use crate::event::{Report, SpaceStatus};
@@ -36,7 +35,8 @@ impl Shared {
     /// What the disk's space is used for.
     pub(crate) fn space_status(&self) -> SpaceStatus {
         let geometry = &self.config.geometry;
-        let mut status = SpaceStatus {
+        let [data, cold, index]: [u32; 3] = self.segments.filled_counts();
+        SpaceStatus {
             segment_bytes: geometry.segment_size,
             segments: geometry.segment_count,
             reserve: u32::try_from(self.ledger.reserve()).unwrap_or(u32::MAX),
@@ -50,19 +50,10 @@ impl Shared {
             map_pages_read: self.pager.pages_read,
             free: u32::try_from(self.log.free_segments_count()).unwrap_or(u32::MAX),
             log: u32::try_from(self.log.window_len()).unwrap_or(u32::MAX),
-            ..SpaceStatus::default()
-        };
-        for segment in 0..self.segments.count() {
-            let count = match self.segments.role(segment) {
-                // The log knows these.
-                Role::Free | Role::Log => continue,
-                Role::Data => &mut status.data,
-                Role::Cold => &mut status.cold,
-                Role::Index => &mut status.index,
-                Role::Dead(_) => &mut status.dead,
-            };
-            *count += 1;
+            data,
+            cold,
+            index,
+            dead: u32::try_from(self.segments.dead_count()).unwrap_or(u32::MAX),
         }
-        status
     }
 }

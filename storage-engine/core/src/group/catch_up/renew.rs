@@ -74,8 +74,8 @@ impl Group {
     }
 
     /// All up to here is applied.
-    pub(in crate::group) fn note_floor(&mut self) {
-        self.floor.take_if(|floor| floor.index.get() <= self.applied);
+    pub(in crate::group) fn note_floor(&mut self, shared: &mut Shared) {
+        shared.wants_checkpoint |= self.floor.take_if(|floor| floor.index.get() <= self.applied).is_some();
     }
 
     /// Whether the sender of a request for a vote may have it as far as the floor is concerned.

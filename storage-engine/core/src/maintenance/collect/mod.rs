@@ -11,8 +11,11 @@
 //! The victim is read sequentially. Its frames, or its chunks if it is cold, list its blocks, and those that a map still refers to are
 //! live. If corrupt headers leave some of its live count unexplained, the maps are searched for the rest.
 //!
+//! Where the maps exceed their memory, most blocks need no leaf: a bitmap says which are live (`disk::space::live`), their frames and
+//! chunks have their checksums, and a move is a patch (`map::relocate`).
+//!
 //! # Moving a block
-//! 1. The block is read and verified against the checksum in the map. If that fails, it is repaired, and the segment is left for later.
+//! 1. The block is read and verified against its checksum. If that fails, it is repaired, and the segment is left for later.
 //! 2. It is written durably to the cold head.
 //! 3. If the map still has the old location, a *moved* record is appended to the log, and the map gets the new location.
 //!
@@ -47,6 +50,7 @@ mod order;
 mod victim;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,10 +58,11 @@ use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::chunk::{self, ChunkInfo, ChunkKind, chunk_blocks};
 use cairn_format::frame::MovedRun;
-use cairn_format::moved::{self, MOVED_BLOCKS_MAX, MovedBlocks};
+use cairn_format::moved::{self, MOVED_BLOCKS_MAX, MovedBlocks, Stamp};
 use cairn_format::segment::HeadKind;
 
 use crate::disk::space::head::Head;
+use crate::disk::space::live::LiveBlocks;
 use crate::disk::{CollectionRead, ReadPurpose, Shared};
 use crate::event::{CollectionReport, DiskFault, Effect, IoId, Report};
 use crate::group::{Moving, REPLY_ROOM_BLOCKS};
@@ -65,7 +70,7 @@ use crate::log::Record;
 use crate::map::DiskRun;
 use crate::time::Timestamp;
 use headroom::Headroom;
-use leaves::{Groups, VolumeRun, load_for};
+use leaves::{Groups, load_for};
 use victim::Victim;
 
 /// Blocks that the names of a full batch take.
@@ -94,9 +99,8 @@ enum CollectionStep {
     Writing {
         io: IoId,
         since: Timestamp,
-        /// The disk's block of the first.
-        to: u64,
-        blocks: Vec<Moving>,
+        /// Each with its new place.
+        blocks: VecDeque<(Moving, u64)>,
     },
     /// For leaves that name blocks whose copies are durable: each with its new place.
     Placing(VecDeque<(Moving, u64)>),
@@ -134,9 +138,21 @@ impl Collector {
     }
 
     /// A group is dropped from the disk: nothing of it is alive any more.
-    pub(crate) fn forget(&mut self, group: GroupId) {
+    pub(crate) fn forget(&mut self, shared: &mut Shared, group: GroupId) {
+        shared.segments.live.iter_mut().for_each(|live| live.forget(group));
         if let Some(victim) = &mut self.victim {
             victim.forget(group);
+        }
+    }
+
+    /// A segment is about to be reused. Its last blocks may have died while they were being moved, and what is written there next must
+    /// not be taken for them.
+    pub(crate) fn forget_blocks(&mut self, reused: &Range<u64>) {
+        if let CollectionStep::Writing { blocks, .. } | CollectionStep::Placing(blocks) = &mut self.step {
+            blocks.retain(|(moving, _)| !reused.contains(&moving.from));
+        }
+        if let Some(victim) = &mut self.victim {
+            victim.forget_blocks(reused);
         }
     }
 
@@ -240,6 +256,11 @@ impl Collector {
         if now < self.look_again {
             return;
         }
+        let disk_blocks: u64 = shared.config.geometry.end() / BLOCK_BYTES;
+        let kept: Option<LiveBlocks> = shared.segments.live.take();
+        if shared.pager.afford_bitmap(LiveBlocks::bytes_for(disk_blocks)) {
+            shared.segments.live = kept.or_else(|| Some(LiveBlocks::new(disk_blocks)));
+        }
         self.left_alone.retain(|_, until| *until > now);
         let segments = &shared.segments;
         let blocks: u64 = shared.config.geometry.segment_blocks();
@@ -292,7 +313,9 @@ impl Collector {
         let Some(victim) = &mut self.victim else { return };
         victim.batch.sort_by_key(|(moving, _)| (moving.group, moving.lba));
         let names = names_of(victim.batch.iter().map(|(moving, _)| moving));
-        let body = moved::encode(&names);
+        let stamped = victim.batch.iter().filter(|_| shared.pager.is_large());
+        let stamps: Vec<Stamp> = stamped.flat_map(|(moving, _)| moving.stamps()).collect();
+        let body = moved::encode_stamped(&names, &stamps);
         let header_blocks = chunk_blocks(body.len());
         #[allow(clippy::cast_possible_truncation, reason = "at most 256")]
         let blocks = header_blocks + victim.batch_blocks() as u32;
@@ -324,9 +347,12 @@ impl Collector {
             buffers.push(header);
         }
         buffers.push(chunk::encode(&info, &body));
-        let mut moving = Vec::with_capacity(victim.batch.len());
+        let mut moving: VecDeque<(Moving, u64)> = VecDeque::with_capacity(victim.batch.len());
+        let mut next: u64 = place.block + u64::from(header_blocks);
         for (block, data) in victim.batch.drain(..) {
-            moving.push(block);
+            let new: u64 = next;
+            next += block.blocks();
+            moving.push_back((block, new));
             buffers.push(data);
         }
         let io = shared.io.next();
@@ -334,7 +360,6 @@ impl Collector {
         self.step = CollectionStep::Writing {
             io,
             since: shared.now,
-            to: place.block + u64::from(header_blocks),
             blocks: moving,
         };
     }
@@ -344,19 +369,12 @@ impl Collector {
         if !matches!(self.step, CollectionStep::Writing { io: ours, .. } if ours == io) {
             return false;
         }
-        let CollectionStep::Writing { since, to, blocks, .. } =
-            std::mem::replace(&mut self.step, CollectionStep::Ready)
+        let CollectionStep::Writing { since, blocks, .. } = std::mem::replace(&mut self.step, CollectionStep::Ready)
         else {
             return false;
         };
         self.pause(shared, since);
-        let mut next = to;
-        let with_place = |moving: Moving| {
-            let new = next;
-            next += moving.blocks();
-            (moving, new)
-        };
-        self.step = CollectionStep::Placing(blocks.into_iter().map(with_place).collect());
+        self.step = CollectionStep::Placing(blocks);
         self.place(shared, groups);
         true
     }
@@ -371,7 +389,7 @@ impl Collector {
         while let Some((moving, new)) = blocks.front() {
             let (new, count) = (*new, moving.blocks());
             let is_moved = match groups.get_mut(&moving.group) {
-                Some(group) => group.relocate(moving.lba, moving.from, new),
+                Some(group) => group.relocate(&moving.named(), new, shared.segments.live.as_ref()),
                 None => Ok(false),
             };
             match is_moved {
@@ -386,12 +404,7 @@ impl Collector {
             }
             blocks.pop_front();
         }
-        let missing = blocks.iter().map(|(moving, _)| VolumeRun {
-            group: moving.group,
-            lba: moving.lba,
-            count: moving.blocks(),
-        });
-        let is_over = !load_for(shared, groups, missing);
+        let is_over = !load_for(shared, groups, blocks.iter().map(|(moving, _)| moving.named()));
         if is_over {
             self.step = CollectionStep::Ready;
         }

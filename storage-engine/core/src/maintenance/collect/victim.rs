@@ -9,18 +9,18 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::chunk::{self, ChunkKind};
 use cairn_format::entry::EntryHeader;
 use cairn_format::frame::{self, FrameRecord};
-use cairn_format::moved::{self, MOVED_BLOCKS_MAX};
+use cairn_format::moved::{self, MOVED_BLOCKS_MAX, Stamp};
 use cairn_format::peer::RepairSource;
 use cairn_format::portion::RowContent;
 
 use super::headroom::Headroom;
-use super::leaves::{Groups, VolumeRun, load_for};
+use super::leaves::{Groups, load_for};
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
 use crate::disk::space::segments::Role;
 use crate::disk::{Shared, blocks_match};
 use crate::event::DiskFault;
-use crate::group::Moving;
+use crate::group::{Moving, Named};
 use crate::map::{DiskRun, LeafId};
 
 /// Live blocks that lie so close together are read with one read: what lies between takes less time than another read.
@@ -28,14 +28,6 @@ const GAP_BLOCKS_MAX: u64 = 16;
 /// Reads that are begun together: live blocks may lie one by one, and to wait for each would take a hundred times as long as to read them in one
 /// piece. So many short reads keep a disk busy for about as long as one of a MiB.
 const READS_MAX: usize = 64;
-
-/// What a segment says that it holds: blocks that lie together, and where they were in a volume when they were written.
-struct Named {
-    group: GroupId,
-    lba: u64,
-    first: u64,
-    count: u64,
-}
 
 /// How far the maps were searched for what a segment does not say.
 enum Search {
@@ -109,6 +101,16 @@ impl Victim {
         self.named.retain(|named| named.group != group);
         self.wanted.retain(|moving| moving.group != group);
         self.batch.retain(|(moving, _)| moving.group != group);
+    }
+
+    /// Nothing in a segment is.
+    pub(super) fn forget_blocks(&mut self, reused: &Range<u64>) {
+        self.named.retain(|named| !reused.contains(&named.block));
+        self.wanted.retain(|moving| !reused.contains(&moving.from));
+        self.batch.retain(|(moving, _)| !reused.contains(&moving.from));
+        if self.end == reused.end {
+            (self.at, self.search) = (self.end, Search::Done);
+        }
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -242,9 +244,8 @@ impl Victim {
                 let mut first = payload + u64::from(*payload_offset);
                 for row in &portion.rows {
                     if let RowContent::Data(crcs) = &row.content {
-                        let count = crcs.len() as u64;
-                        self.names(*group, row.lba.0, first, count);
-                        first += count;
+                        self.names(*group, row.lba.0, first, stamps(row.birth.get(), crcs));
+                        first += crcs.len() as u64;
                     }
                 }
             }
@@ -257,13 +258,16 @@ impl Victim {
             } = record
                 && let Ok(header) = EntryHeader::decode(header)
             {
-                let lba = match &header {
-                    EntryHeader::Write { lba, .. } => lba.0,
-                    EntryHeader::Fill { lba, skip, .. } => lba.0 + skip,
-                    _ => index.get(),
-                };
                 let first = payload + u64::from(*payload_offset);
-                self.names(*group, lba, first, u64::from(header.payload_blocks()));
+                match &header {
+                    EntryHeader::Write { lba, block_crcs, .. } => {
+                        self.names(*group, lba.0, first, stamps(index.get(), block_crcs));
+                    }
+                    EntryHeader::Fill { lba, skip, block_crcs } => {
+                        self.names(*group, lba.0 + skip, first, stamps(0, block_crcs));
+                    }
+                    other => self.names(*group, index.get(), first, other.block_crcs().iter().map(|_| None)),
+                }
             }
         }
         ScannedItem::Next(payload + u64::from(frame.info.payload_blocks))
@@ -287,45 +291,41 @@ impl Victim {
             && info.block == at
             && info.kind == ChunkKind::Moved
             && self.is_epoch(shared, info.epoch);
-        let Some(runs) = moved::decode(&body).ok().filter(|_| is_ours) else {
+        let Some((runs, stamps)) = moved::decode_stamped(&body).ok().filter(|_| is_ours) else {
             return ScannedItem::Nothing;
         };
         let mut block = at + u64::from(header_blocks);
+        let mut stamps = stamps.into_iter();
         for run in runs {
-            self.names(run.group, run.lba, block, u64::from(run.blocks));
+            self.names(run.group, run.lba, block, (0..run.blocks).map(|_| stamps.next()));
             block += u64::from(run.blocks);
         }
         ScannedItem::Next(block)
     }
 
-    fn names(&mut self, group: GroupId, lba: u64, first: u64, count: u64) {
-        if count > 0 {
-            self.named.push_back(Named {
+    /// Blocks follow each other in the volume and on the disk, one for each of `stamps`.
+    fn names(&mut self, group: GroupId, lba: u64, first: u64, stamps: impl Iterator<Item = Option<Stamp>>) {
+        self.named
+            .extend(stamps.zip(lba..).zip(first..).map(|((stamp, lba), block)| Named {
                 group,
                 lba,
-                first,
-                count,
-            });
-        }
+                block,
+                stamp,
+            }));
     }
 
     /// Learns which of the blocks that were named are alive. Says whether it did: else it has to wait for leaves.
     pub(super) fn sift(&mut self, shared: &mut Shared, groups: &Groups) -> bool {
         while let Some(named) = self.named.front() {
             if let Some(group) = groups.get(&named.group) {
-                match group.live_among(named.lba, named.first, named.count) {
+                match group.if_live(named, shared.segments.live.as_mut()) {
                     Ok(live) => self.wanted.extend(live),
                     Err(_) => break,
                 }
             }
             self.named.pop_front();
         }
-        let missing = self.named.iter().map(|named| VolumeRun {
-            group: named.group,
-            lba: named.lba,
-            count: named.count,
-        });
-        !load_for(shared, groups, missing)
+        !load_for(shared, groups, self.named.iter().copied())
     }
 
     /// Takes live blocks out of what was read last, as many as it holds and the batch takes.
@@ -428,6 +428,10 @@ impl Victim {
         }
         true
     }
+}
+
+fn stamps(birth: u64, crcs: &[u32]) -> impl Iterator<Item = Option<Stamp>> {
+    crcs.iter().map(move |&crc| Some(Stamp { birth, crc }))
 }
 
 /// What stands at a place of a victim.

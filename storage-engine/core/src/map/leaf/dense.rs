@@ -2,9 +2,11 @@
 
 use std::ops::Range;
 
+use cairn_format::page::PageRun;
+
 use super::extents::{Extent, Extents};
 use super::pieces::{Content, content_code};
-use super::{HOLE, SLOTS, ZERO};
+use super::{HOLE, SLOTS, ZERO, code_of};
 
 /// Block address and birth, 48 bits each, in 12 bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,7 +89,16 @@ impl Dense {
         self.filled_slots += extent.range().len();
     }
 
-    #[inline]
+    /// The same for a run of a page.
+    #[inline(always)]
+    pub(super) fn put_run(&mut self, run: PageRun<'_>) {
+        let (code, crcs): (u64, &[u32]) = code_of(run.slots);
+        self.set(run.range(), code, run.birth, crcs);
+        self.data_slots += crcs.len();
+        self.filled_slots += run.slots.count();
+    }
+
+    #[inline(always)]
     fn set(&mut self, range: Range<usize>, first: u64, birth: u64, crcs: &[u32]) {
         self.birth_max = self.birth_max.max(birth);
         if let [crc] = crcs {

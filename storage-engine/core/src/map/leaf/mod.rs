@@ -7,7 +7,7 @@ mod pieces;
 use std::ops::Range;
 
 use cairn_format::listing::Summary;
-use cairn_format::page::page_bytes;
+use cairn_format::page::{EncodedPage, LeafPage, PageRun, PageSlots, page_bytes};
 
 use self::dense::Dense;
 use self::extents::{Extent, Extents};
@@ -76,19 +76,35 @@ impl Leaf {
         }
     }
 
-    /// A leaf of so many rows of slots, in order, of which none continues the one before.
-    pub(super) fn of_rows<'a>(count: usize, rows: impl Iterator<Item = (Range<usize>, Content<'a>, u64)>) -> Self {
-        let rows = rows.map(|(range, content, birth)| (Extent::new(range, content_code(&content), birth), content));
-        let slots = if count > EXTENTS_MAX {
-            let mut dense = Dense::new();
-            rows.for_each(|(extent, content)| dense.put(&extent, content.crcs()));
+    /// The leaf of a page, built in one pass over the bytes that were read. `None` if they are malformed.
+    pub(crate) fn of_encoded(page: &EncodedPage<'_>) -> Option<Self> {
+        let slots: Slots = if page.run_count > EXTENTS_MAX {
+            let mut dense: Dense = Dense::new();
+            page.visit(
+                #[inline(always)]
+                |run| dense.put_run(run),
+            )
+            .ok()?;
             Slots::Dense(dense)
         } else {
-            let mut extents = Extents::with_room(count);
-            rows.for_each(|(extent, content)| extents.push(extent, content.crcs()));
+            let mut extents: Extents = Extents::with_room(page.run_count);
+            page.visit(|run| push_run(&mut extents, run)).ok()?;
             Slots::Extents(extents)
         };
-        Self { slots }
+        Some(Self { slots })
+    }
+
+    /// The leaf of a page that is decoded already.
+    pub(super) fn of_page(page: &LeafPage) -> Self {
+        let mut extents: Extents = Extents::with_room(page.run_count());
+        page.runs().for_each(|run| push_run(&mut extents, run));
+        Self {
+            slots: if page.run_count() > EXTENTS_MAX {
+                Slots::Dense(extents.to_dense())
+            } else {
+                Slots::Extents(extents)
+            },
+        }
     }
 
     /// Slots that hold data.
@@ -209,4 +225,19 @@ impl Leaf {
                 Slots::Dense(_) => Dense::HEAP_BYTES,
             }
     }
+}
+
+/// The address of the first block or what stands in place of one, and the checksums.
+#[inline]
+const fn code_of(slots: PageSlots<'_>) -> (u64, &[u32]) {
+    match slots {
+        PageSlots::Data { block, crcs } => (block, crcs),
+        PageSlots::Zero(_) => (ZERO, &[]),
+        PageSlots::Trimmed(_) => (TRIMMED, &[]),
+    }
+}
+
+fn push_run(extents: &mut Extents, run: PageRun<'_>) {
+    let (code, crcs): (u64, &[u32]) = code_of(run.slots);
+    extents.push(Extent::new(run.range(), code, run.birth), crcs);
 }

@@ -17,8 +17,8 @@ use crate::maintenance::checkpoint::walk::FrozenMaps;
 use crate::map::LeafId;
 use crate::mutation::mutated;
 
-/// Segments whose records are encoded in one step: more than a chunk has of them.
-const STEP_SEGMENTS: usize = 1 << 16;
+/// Segments whose records are encoded in one step, which takes about 4 million instructions.
+const STEP_SEGMENTS: usize = 1 << 14;
 
 impl Writer {
     pub(super) fn list_restated(&mut self, shared: &mut Shared, groups: &mut Groups, index: &mut Index) -> bool {

@@ -1,0 +1,29 @@
+//! Paces the trims of a disk. Freeing blocks that were written one by one takes time for each, and a filesystem may discard terabytes at
+//! once. So after much was freed, further trims wait for about twice as long as that took, and other volumes are served meanwhile.
+
+use std::time::Duration;
+
+use crate::time::Timestamp;
+
+/// For each run of blocks that becomes garbage.
+const RUN_NANOS: u64 = 100;
+/// So much work is done without a pause.
+const BURST: Duration = Duration::from_millis(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct TrimPace {
+    /// When the work so far is paid for.
+    paid: Timestamp,
+    /// When the last pause ends.
+    pub(crate) resumes: Timestamp,
+}
+
+impl TrimPace {
+    /// A trim has freed so many runs of blocks.
+    pub(crate) fn freed(&mut self, now: Timestamp, runs: usize) {
+        self.paid = self.paid.max(now).after(Duration::from_nanos(runs as u64 * RUN_NANOS));
+        if self.paid.since(now) > BURST {
+            self.resumes = self.paid;
+        }
+    }
+}
