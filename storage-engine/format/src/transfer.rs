@@ -33,14 +33,14 @@ pub struct CatchingUp {
 /// A state that is being merged into a replica's map, in address order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Transfer {
-    /// The replica's last applied entry. A snapshot at this index shows its own state.
+    /// The replica's last applied entry. The map at this time is its own state.
     pub have: LogIndex,
     /// The term of the state's last entry.
     pub term: Term,
     /// The part of the map that has the state.
     pub staged: Prefix,
-    /// The longest part that any state before it had reached.
-    pub earlier: Prefix,
+    /// Parts that states before it had reached, the shortest and newest first. Some may be empty.
+    pub earlier: [Prefix; 3],
     /// Blocks with data in the staged part.
     pub staged_blocks: u64,
     /// No slot of the map was born later.
@@ -79,7 +79,10 @@ impl Transfer {
     }
 
     fn encode_into(&self, buffer: &mut BytesMut) {
-        let prefixes: [[u64; 3]; 2] = [self.staged, self.earlier].map(|own| [own.end, own.mark.0, own.filled_blocks]);
+        let prefixes = [self.staged]
+            .into_iter()
+            .chain(self.earlier)
+            .flat_map(|own| [own.end, own.mark.0, own.filled_blocks]);
         let rest: [u64; 6] = [
             self.have.0,
             self.term.0,
@@ -88,8 +91,8 @@ impl Transfer {
             self.extent_blocks,
             self.held_blocks,
         ];
-        for field in prefixes.as_flattened().iter().chain(&rest) {
-            buffer.put_u64_le(*field);
+        for field in prefixes.chain(rest) {
+            buffer.put_u64_le(field);
         }
         buffer.put_u8(u8::from(self.rollback.is_some()));
         self.rollback.into_iter().for_each(|leaf| buffer.put_u64_le(leaf));
@@ -98,7 +101,7 @@ impl Transfer {
     fn take(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
         Ok(Self {
             staged: Prefix::take(reader)?,
-            earlier: Prefix::take(reader)?,
+            earlier: [Prefix::take(reader)?, Prefix::take(reader)?, Prefix::take(reader)?],
             have: LogIndex(reader.u64("applied index of a transfer")?),
             term: Term(reader.u64("term of a transfer")?),
             staged_blocks: reader.u64("staged blocks")?,

@@ -21,7 +21,7 @@
 //! # Overwrites need no new capacity
 //! A write whose blocks all exist, and are pinned by no snapshot, frees as many blocks as it takes. It only needs free segments
 //! temporarily, which garbage collection provides. So a filesystem on a full disk can still write its journal and delete files.
-//! The mark of a state transfer pins the old blocks on the leader alone. It may use the overdraft, and is dropped beyond that.
+//! The mark of a state transfer pins the old blocks on the leader alone. They are surplus (`catch_up::space`).
 //!
 //! # How long a write waits
 //! A failed write can shut a filesystem down. So a write that needs new blocks waits for [`Limits::full_wait`] before it fails, in case
@@ -385,8 +385,6 @@ impl Group {
             taken(&mut self.admission.full, blocks);
         } else if self.map.look(|map| map.replaceable_blocks(lba, blocks))? < blocks {
             return Ok(Some(self.refuse_growth(shared, blocks)));
-        } else if shared.room_to_catch_up(self.spec.group, true) < blocks + shared.log.waiting_blocks() {
-            self.drop_mark();
         }
         if is_short || self.admission.waiting.is_any() {
             return Ok(self.refuse_for_segments(shared, blocks));
@@ -397,8 +395,6 @@ impl Group {
 
     /// The answer to a request that would grow the volume beyond a disk's capacity.
     pub(super) fn refuse_growth(&mut self, shared: &Shared, blocks: u64) -> GatewayResult {
-        // What is kept for a replica that is behind goes first.
-        self.drop_mark();
         // What followers have said may be older than what has made room.
         let timing = &shared.config.timing;
         let wait: Duration = shared

@@ -151,6 +151,8 @@ pub(crate) struct Group {
     reach: reach::Reach,
     /// The command whose salvage is on its way to the disk.
     salvaging: Option<CommandId>,
+    /// The one that waits for the rollback of a transfer.
+    salvage_waiting: Option<CommandId>,
     /// The latest term that is known to be on the disk.
     durable_term: u64,
     early_acks: early_ack::EarlyAcks,
@@ -169,7 +171,7 @@ pub(crate) struct Group {
     restoring: Option<catch_up::Receiver>,
     /// The ready in which a state was installed that is not durable yet.
     installing: Option<u64>,
-    /// What was received had to be given up for want of room, and nothing was installed since.
+    /// The disk had no space for a leader's state beside the replica's own.
     is_crowded_out: bool,
     /// The offer for which the replica is to give its own state up.
     renewal: Option<CatchUpOffer>,
@@ -322,6 +324,7 @@ impl Group {
             succession: leader_transfer::Succession::default(),
             reach: reach::Reach::default(),
             salvaging: None,
+            salvage_waiting: None,
             durable_term: 0,
             early_acks: early_ack::EarlyAcks::default(),
             node: raft_node(&raft_config(replica, found.applied, shared), found.log, &members)?,
@@ -832,6 +835,7 @@ impl Group {
         if let Some(id) = self.salvaging.take() {
             shared.end_command(id, Err(CommandError::Uncertain));
         }
+        self.unstage(shared);
         self.lacks_nothing(shared);
         self.abandon_reads(shared);
         self.forget_gathering(shared);

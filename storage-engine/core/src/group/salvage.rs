@@ -36,6 +36,7 @@ const NOBODY: ReplicaId = ReplicaId(u64::MAX);
 impl Group {
     /// Makes this replica the only member. Replies when that is durable and applied; done already is done.
     pub(super) fn salvage(&mut self, shared: &mut Shared, id: CommandId, mut salvage: Salvage) {
+        self.salvage_waiting.take_if(|waiting| *waiting == id);
         if let Some(reason) = self.refuse_salvage(&salvage) {
             return shared.end_command(id, Err(CommandError::Refused(reason)));
         }
@@ -45,6 +46,13 @@ impl Group {
         if self.map.transfer().is_some() {
             // Rolled back first, so that a start never has to do all of that before it can apply the entry.
             self.abandon_transfer(shared);
+            if *self.salvage_waiting.get_or_insert(id) != id {
+                let reason: String = format!(
+                    "replica {} is rolling an unfinished rebuild back: ask again",
+                    self.replica
+                );
+                return shared.end_command(id, Err(CommandError::Refused(reason)));
+            }
             let (group, change): (GroupId, MemberChange) = (self.spec.group, MemberChange::Salvage(salvage));
             return shared.postpone(
                 Postponed::Command(id, Command::ChangeMembers { group, change }),

@@ -158,7 +158,10 @@ impl Group {
             }
         }
         shared.pager.weigh(&mut self.map);
-        if self.map.transfer().is_some() {
+        if self.mark.is_some() {
+            self.yield_space(shared, true);
+        }
+        if self.map.transfer().is_some() || self.mark.is_some() || shared.ledger.has_surplus() {
             self.book_transfer(shared);
         }
     }
@@ -170,7 +173,6 @@ impl Group {
 
     /// The replica is gone from this disk: what it named is garbage.
     pub(crate) fn discard(&mut self, shared: &mut Shared) {
-        self.unstage(shared);
         shared.wants_checkpoint |= self.catching_up().is_some();
         for run in self.counted_payloads() {
             shared.segments.gone(run);

@@ -9,7 +9,7 @@ use cairn_format::peer::CatchUpOffer;
 use super::Running;
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
-use crate::disk::{Origin, Shared};
+use crate::disk::{Origin, ReadPurpose, Shared};
 use crate::event::{ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Handing, Report};
 use crate::gateway::Gateway;
 use crate::group::{BASE, Group, Recovered};
@@ -302,9 +302,15 @@ impl Running {
     pub(super) fn renew(&mut self, from: DiskId, offer: CatchUpOffer) {
         let number = offer.group;
         let floor = offer.state.last();
-        let Some(group) = self.give_up(number) else { return };
+        let keeps_map: bool = self.groups.get(&number).is_some_and(Group::is_staging);
+        let taken: Option<Group> = if keeps_map {
+            self.stop(number)
+        } else {
+            self.give_up(number)
+        };
+        let Some(group) = taken else { return };
         tracing::warn!(group = %number, index = %floor.index, "no room for the leader's state beside what is here: giving that up for it");
-        let found = group.into_renewed(floor);
+        let found = group.into_renewed(&offer.state);
         let (spec, replica) = (found.spec.clone(), found.replica);
         match Group::start(found, false, &self.shared) {
             Ok(mut group) => {
@@ -330,18 +336,27 @@ impl Running {
 
     /// Takes a replica away from the disk, and all that was under way for it.
     pub(super) fn give_up(&mut self, number: GroupId) -> Option<Group> {
+        let mut group: Group = self.stop(number)?;
+        self.shared.reads.retain(|purpose| purpose.group() != Some(number));
+        self.collector.forget(&mut self.shared, number);
+        group.discard(&mut self.shared);
+        Some(group)
+    }
+
+    /// The same, except for its map.
+    fn stop(&mut self, number: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&number)?;
         group.abandon(&mut self.shared);
         // What it was reading must not be taken for something that a successor under another number has asked for.
-        self.shared.reads.retain(|purpose| purpose.group() != Some(number));
+        self.shared
+            .reads
+            .retain(|purpose| purpose.group() != Some(number) || matches!(purpose, ReadPurpose::Page(_)));
         self.shared.reading.forget(number);
         self.shared.repairs.forget(number);
         self.scrub.forget(number);
-        self.collector.forget(&mut self.shared, number);
         for other in self.groups.values_mut() {
             other.base_gone(&mut self.shared, number);
         }
-        group.discard(&mut self.shared);
         self.created.remove(&number);
         Some(group)
     }

@@ -315,7 +315,10 @@ impl Checkpoints {
         }
         let retired: RetiredMaps = std::mem::take(&mut shared.retired);
         for group in under.table.groups.iter().filter(|group| !retired.has(group.group)) {
-            if let Some(present) = replicas.groups.get_mut(&group.group) {
+            // One that was renewed since has another Raft log.
+            if let Some(present) = replicas.groups.get_mut(&group.group)
+                && present.created_sequence == group.created_sequence
+            {
                 present.count_kept(shared, group.begins_behind.index.get());
                 present.cut_log(group.begins_behind.index.get());
                 if let Some(transfer) = under.table.catching_up(group.group).and_then(|own| own.transfer) {

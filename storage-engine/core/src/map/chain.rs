@@ -50,6 +50,12 @@ impl Chain {
         self.by_id.remove(&MARK);
     }
 
+    /// As if no user had ever made one.
+    pub(super) fn make_all_private(&mut self) {
+        self.links.values_mut().for_each(|link| link.id = MARK);
+        (self.by_id, self.id_last) = (BTreeMap::new(), SnapshotId(0));
+    }
+
     /// Whether the snapshot of this index is not deleted; `None` if there is none.
     pub(super) fn is_living(&self, at: u64) -> Option<bool> {
         self.links.get(&at).map(|link| !link.is_deleted)

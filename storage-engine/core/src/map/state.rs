@@ -55,6 +55,18 @@ impl BlockMap {
         self.chain.is_living(at.get()) == Some(true)
     }
 
+    /// The blocks that become garbage when a mark of its own is dropped.
+    pub(crate) fn mark_blocks(&self) -> u64 {
+        let Some((at, layer)) = self
+            .chain
+            .find(MARK)
+            .and_then(|(at, _)| self.deltas.layers.get_key_value(&at))
+        else {
+            return 0;
+        };
+        layer.counts.born_after(self.chain.older(*at).unwrap_or(0))
+    }
+
     /// Ends keeping it.
     pub(crate) fn unmark(&mut self, marked: Marked) {
         if marked == Marked::Own {

@@ -20,11 +20,15 @@
 //! # Rollback
 //! The replica needs its own state back if it is to apply an entry after all. A rollback frees what was born after `have`, and returns
 //! the other slots to the head. It visits only leaves that the transfer may have changed.
+//!
+//! # Without its own state
+//! If the disk has no space for both states, the replica's own becomes the empty volume. All slots then count as staged, and those
+//! that only its former snapshots show are freed. No snapshot is needed at `have`, because nothing was born by then.
 
 use std::ops::Range;
 
 use cairn_api::ids::LogIndex;
-use cairn_format::transfer::{Prefix, Transfer};
+use cairn_format::transfer::{END, Prefix, Transfer};
 use cairn_format::volume_state::{StateSnapshot, VolumeState};
 
 use super::volume::leaves_of;
@@ -67,12 +71,18 @@ impl BlockMap {
     /// Begins to stage a state for which [`Self::may_stage`] holds, in place of any other.
     pub(crate) fn begin_transfer(&mut self, have: LogIndex, state: &VolumeState, held_blocks: u64) {
         self.delete_others(have.get() + 1, &state.snapshots);
-        self.keep_privately(have.get(), self.size_blocks());
+        if self.transfer.is_none() {
+            self.keep_privately(have.get(), self.size_blocks());
+        }
         for snapshot in &state.snapshots {
             self.keep_privately(snapshot.at.get(), snapshot.size_blocks);
         }
         let before: Option<&Transfer> = self.transfer();
-        let prefixes = before.into_iter().flat_map(|before| [before.earlier, before.staged]);
+        let own: Prefix = Prefix {
+            end: END,
+            mark: have,
+            filled_blocks: self.filled_blocks(),
+        };
         self.restore_transfer(Some(Transfer {
             have,
             term: state.term,
@@ -81,13 +91,22 @@ impl BlockMap {
                 mark: state.index,
                 filled_blocks: state.filled_blocks,
             },
-            earlier: prefixes.max_by_key(|prefix| prefix.end).unwrap_or_default(),
+            earlier: before.map_or([own; 3], known_after),
             staged_blocks: 0,
             birth_max: before.map_or(have, |before| before.birth_max).max(state.index),
             extent_blocks: self.extent_blocks().max(state.size_blocks),
             held_blocks,
             rollback: None,
         }));
+    }
+
+    /// Goes on with the transfer of `state`, but with `empty` as the replica's own state, at the index `have`.
+    pub(crate) fn disown(&mut self, have: LogIndex, empty: &Self, state: &VolumeState) {
+        self.delete_others(0, &state.snapshots);
+        self.chain.make_all_private();
+        self.size_blocks = empty.size_blocks;
+        self.set_base(empty.base(), 0);
+        self.transfer.iter_mut().for_each(|transfer| transfer.have = have);
     }
 
     /// Makes sure that a snapshot of this index exists and is not deleted.
@@ -132,9 +151,8 @@ impl BlockMap {
             Some(state.last()),
             "what is installed was staged"
         );
-        if let Some(transfer) = self.transfer.take() {
-            self.forget_deleted(transfer.have.get() + 1);
-        }
+        self.transfer = None;
+        self.forget_deleted(state.index.get() + 1);
         self.delete_others(0, &state.snapshots);
         for snapshot in &state.snapshots {
             self.chain.add(snapshot.at.get(), snapshot.id, snapshot.size_blocks);
@@ -203,4 +221,11 @@ impl BlockMap {
         }
         missing
     }
+}
+
+/// What a later transfer need not be sent: the part that this one has staged, and the two longest that it has not overtaken.
+fn known_after(Transfer { staged, earlier, .. }: &Transfer) -> [Prefix; 3] {
+    let [shortest, middle, longest]: [Prefix; 3] = *earlier;
+    let middle: Prefix = if middle == longest { shortest } else { middle };
+    [*staged, middle, longest].map(|prefix| if prefix.end > staged.end { prefix } else { *staged })
 }

@@ -28,7 +28,7 @@ pub struct BaseState {
 
 /// Where the blocks of a volume are. See the module's documentation.
 pub struct BlockMap {
-    size_blocks: u64,
+    pub(super) size_blocks: u64,
     base: Option<Base>,
     filled_blocks: u64,
     pub(super) seeded: Seeded,

@@ -415,13 +415,13 @@ fn catching_up() -> impl Strategy<Value = CatchingUp> {
         filled_blocks,
     };
     let transfer =
-        any::<([[u64; 3]; 2], [u64; 6], Option<u64>)>().prop_map(move |([staged, earlier], rest, rollback)| {
+        any::<([[u64; 3]; 4], [u64; 6], Option<u64>)>().prop_map(move |([staged, earlier @ ..], rest, rollback)| {
             let [have, term, staged_blocks, birth_max, extent_blocks, held_blocks]: [u64; 6] = rest;
             Transfer {
                 have: LogIndex(have),
                 term: Term(term),
                 staged: prefix(staged),
-                earlier: prefix(earlier),
+                earlier: earlier.map(prefix),
                 staged_blocks,
                 birth_max: LogIndex(birth_max),
                 extent_blocks,

@@ -196,3 +196,29 @@ fn an_installation_is_replayed_and_exported() {
     scene.cluster.heal();
     assert_eq!(scene.finish(), 64);
 }
+
+/// The receiver's disk has space for the new state, and for a quarter of the old one.
+#[test]
+fn a_replica_that_discards_its_own_state_keeps_what_it_has_received() {
+    let mut scene: Scene = Scene::new(5);
+    let filled: u64 = scene.cluster.space_of(RECEIVER).capacity_blocks - SIZE - SIZE / 8;
+    Volume::create(&mut scene.cluster, LOCAL, filled, &[RECEIVER]).serve(&mut scene.cluster, 4, in_order(filled, 64));
+    scene.await_permille(950);
+    assert!(scene.cluster.status(RECEIVER, SHARED).is_discarded);
+    scene.restart(RECEIVER, Duration::ZERO);
+    assert!(scene.cluster.status(RECEIVER, SHARED).is_discarded);
+    let received_mib: u64 = scene.finish();
+    assert!((64..64 + 8).contains(&received_mib), "{received_mib}");
+}
+
+#[test]
+fn what_a_mark_keeps_does_not_stop_a_neighbour_from_growing() {
+    let mut scene: Scene = Scene::new(6);
+    scene.await_permille(10);
+    scene.volume.serve(&mut scene.cluster, 4, in_order(SIZE, 64));
+    let space: SpaceStatus = scene.cluster.space_of(0);
+    assert_eq!(space.live_blocks, 2 * SIZE);
+    let filled: u64 = space.capacity_blocks - SIZE - SIZE / 8;
+    Volume::create(&mut scene.cluster, LOCAL, filled, &[0]).serve(&mut scene.cluster, 4, in_order(filled, 64));
+    scene.finish();
+}

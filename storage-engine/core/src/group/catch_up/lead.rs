@@ -7,7 +7,7 @@
 //! # Rounds
 //! A large transfer takes hours, and the disk's log cannot be kept for so long: all volumes share it, and a start reads it. So a mark
 //! outlives the entries after it. Its receiver then needs a second state, of which only the data written since the first is sent. This is
-//! the iterative pre-copy of live migration. Rounds get shorter, because a receiver is fed faster than the volume is written
+//! the iterative pre-copy of live migration. Rounds get shorter as long as the receiver is fed faster than the volume is written
 //! ([`super::feed`]), but each sends all metadata. So each round that the log did not outlast doubles what is kept for the next one.
 
 use std::collections::BTreeMap;
@@ -75,24 +75,33 @@ impl Group {
         self.mark.is_some() && self.leading.heard.values().any(is_recent)
     }
 
-    /// The index of the mark, if the log has all entries after it.
-    pub(super) fn mark_in_log(&self) -> Option<u64> {
-        let index: Option<u64> = self.mark_state().map(|state| state.index.get());
-        index.filter(|index| *index >= self.node.store().truncated())
+    /// The entry after which the receivers of the mark need the log, as far as that still has what they need.
+    pub(super) fn held_for_mark(&self) -> Option<u64> {
+        let mark: u64 = self.mark_state()?.index.get();
+        let needed = self
+            .node
+            .raft
+            .prs()
+            .iter()
+            .map(|(_, progress)| progress.matched.max(mark));
+        needed.filter(|index| *index >= self.node.store().truncated()).min()
     }
 
-    /// The frame with the first of those entries, and how many times longer the log may be for it than for a lagging follower.
+    /// The frame with the next entry, and how many times longer the log may be for it than for a lagging follower.
     pub(crate) fn frame_behind_mark(&self) -> Option<(u64, usize)> {
         Some((
-            self.node.store().frame_behind(self.mark_in_log()?)?,
+            self.node.store().frame_behind(self.held_for_mark()?)?,
             2_usize.saturating_pow(self.leading.outrun + 1),
         ))
     }
 
     /// Time passes for a leader.
-    pub(in crate::group) fn tick_leading(&mut self, shared: &Shared) {
+    pub(in crate::group) fn tick_leading(&mut self, shared: &mut Shared) {
         if !self.is_leader() {
             return;
+        }
+        if self.mark.is_some() {
+            self.yield_space(shared, true);
         }
         let timeout = shared.config.timing.election_timeout();
         let now = shared.now;
@@ -167,8 +176,12 @@ impl Group {
         if self.matched(to) >= index.get() && !self.is_external() {
             // It has that state, and the log does not reach back to it. The next tick probes it again, for the next round.
             self.leading.heard.remove(&to);
-            self.leading.outrun += 1;
-            return self.drop_mark();
+            // Only a voter makes another receiver go through the addresses again.
+            if self.membership.is_voter(to) || !self.is_mark_used(shared) {
+                self.leading.outrun += 1;
+                self.drop_mark();
+            }
+            return;
         }
         self.leading.heard.insert(to, shared.now);
         let offer = CatchUpOffer {

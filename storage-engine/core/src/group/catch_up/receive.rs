@@ -40,7 +40,7 @@ pub(crate) struct Receiver {
     pub(super) offer: CatchUpOffer,
     source: DiskId,
     /// When the last offer or reply came.
-    heard: Timestamp,
+    pub(super) heard: Timestamp,
     /// The sender has it no more: the next offer will be of another one.
     is_gone: bool,
     /// Ask for all data next: something that the sender took for known is not here.
@@ -63,18 +63,14 @@ impl Receiver {
             .any(|learner| learner.replica == self.offer.to)
     }
 
-    /// The request for what comes next, unless all has come. The replica's own state is filled up to `filled_blocks`.
-    fn request(&self, transfer: &Transfer, filled_blocks: u64) -> Option<CatchUpRequest> {
+    /// The request for what comes next, unless all has come.
+    fn request(&self, transfer: &Transfer) -> Option<CatchUpRequest> {
         let at: u64 = self.batches.end().unwrap_or(transfer.staged.end);
-        let known: Prefix = match transfer.earlier {
-            _ if self.in_full => Prefix::default(),
-            earlier if at < earlier.end => earlier,
-            _ => Prefix {
-                end: END,
-                mark: transfer.have,
-                filled_blocks,
-            },
-        };
+        let known: Prefix = transfer
+            .earlier
+            .into_iter()
+            .find(|earlier| at < earlier.end && !self.in_full)
+            .unwrap_or_default();
         (at != END).then_some(CatchUpRequest {
             group: self.offer.group,
             mark: transfer.staged.mark,
@@ -131,6 +127,7 @@ impl Group {
             Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => return,
             _ => self.begin_receiving(shared, disk, offer),
         }
+        self.renewal = self.renewal_in_place(shared);
         self.ask_next(shared);
     }
 
@@ -169,6 +166,7 @@ impl Group {
         }
         tracing::info!(%group, mark = %state.index, %have, from = %offer.from, "the log is too far behind: receiving the leader's state");
         if !self.is_external() && self.transfer_target() != Some(state.last()) {
+            self.is_crowded_out &= self.map.transfer().is_some();
             self.map.begin_transfer(have, state, held_blocks);
             shared.log.push(Record::StageBegin {
                 group,
@@ -197,7 +195,9 @@ impl Group {
 
     /// Asks for what comes next, if it may be asked for now.
     pub(crate) fn ask_next(&mut self, shared: &mut Shared) {
-        self.yield_space(shared, true);
+        if self.yield_space(shared, true) {
+            return;
+        }
         let Some((receiver, transfer)) = self.receiver.as_mut().zip(self.map.transfer()) else {
             return;
         };
@@ -208,7 +208,7 @@ impl Group {
         {
             return;
         }
-        let Some(mut request) = receiver.request(transfer, self.map.filled_blocks()) else {
+        let Some(mut request) = receiver.request(transfer) else {
             return;
         };
         if !shared.catch_up.may_go_on(shared.now) {

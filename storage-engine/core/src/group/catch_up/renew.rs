@@ -1,7 +1,8 @@
 //! Renewal: a replica discards its own state to make space for an offered one.
 //!
 //! It happens when the disk cannot store both, typically because the volume was rewritten while the replica was offline. The replica
-//! restarts empty, under the same id, and receives the full state.
+//! restarts empty, under the same id. If a transfer is running, that goes on, and keeps the blocks that both states have
+//! (`map::transfer`). Otherwise the replica receives the full state.
 //!
 //! # Why no acknowledged write is lost
 //! The state is offered at an index `s` that the leader knows to be committed. This replica's log lacks the entry at `s`, or
@@ -21,11 +22,12 @@
 //!
 //! # On disk
 //! Renewal is one record: the one that creates a group, with the floor in place of the entry that precedes the log. Checkpoints store
-//! the floor until a state is installed.
+//! the floor until a state is installed. A start from an earlier checkpoint discards the whole map at that record.
 
 use cairn_api::ids::LogIndex;
 use cairn_format::entry::EntryId;
 use cairn_format::peer::{CatchUpOffer, RaftKind, RaftMessage};
+use cairn_format::volume_state::VolumeState;
 use raft::RaftLog;
 use raft::eraftpb::HardState;
 
@@ -64,13 +66,18 @@ impl Group {
     }
 
     /// What is left of the replica when it begins anew.
-    pub(crate) fn into_renewed(self, floor: EntryId) -> Recovered {
+    pub(crate) fn into_renewed(mut self, state: &VolumeState) -> Recovered {
         let mut found = Recovered::empty(self.spec.clone(), self.replica);
         let mut hard_state = HardState::default();
         hard_state.set_term(self.term());
         hard_state.set_vote(self.node.raft.vote);
         found.log.set_hard_state(hard_state);
-        found.renewed(floor)
+        let mut renewed: Recovered = found.renewed(state.last());
+        if self.map.transfer().is_some() {
+            self.map.disown(LogIndex(BASE), &renewed.map, state);
+            renewed.map = self.map;
+        }
+        renewed
     }
 
     /// All up to here is applied.

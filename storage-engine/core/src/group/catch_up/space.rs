@@ -2,8 +2,13 @@
 //!
 //! The replica is charged for the larger of its own state and the offered one, from the offer on. What the map does not have of that
 //! yet is *reserved*. What it has beyond that is *surplus*: blocks that only the replica's own state still needs. Surplus does not keep
-//! other volumes from growing, because it can be given back. If it takes the disk beyond its overdraft, the transfer is rolled back,
-//! and the replica discards its own state for the next offer ([`super::renew`]).
+//! other volumes from growing, because it can be given back. If it takes the disk beyond its overdraft, the transfer pauses, and
+//! the replica discards its own state at the next offer ([`super::renew`]). If none comes, the transfer is rolled back instead: the
+//! replica may be the last one.
+//!
+//! On the leader, the blocks that only the mark keeps are surplus too. They are given back by dropping the mark.
+
+use std::time::Duration;
 
 use cairn_format::peer::CatchUpOffer;
 use cairn_format::transfer::Transfer;
@@ -13,11 +18,18 @@ use super::super::free_space::Shortage;
 use super::REPLY_ROOM_BLOCKS;
 use crate::disk::Shared;
 use crate::disk::space::ledger::Booking;
+use crate::mutation::mutated;
+
+/// A leader repeats its offer after an election timeout without a request.
+const OFFER_PATIENCE: Duration = Duration::from_secs(5);
 
 impl Group {
     fn booking(&self) -> Booking {
         let Some(transfer) = self.map.transfer().filter(|transfer| transfer.rollback.is_none()) else {
-            return Booking::default();
+            return Booking {
+                reserved_blocks: 0,
+                surplus_blocks: self.map.mark_blocks(),
+            };
         };
         let stored: u64 = self.map.blocks_in_all();
         Booking {
@@ -44,20 +56,44 @@ impl Group {
         let needed: u64 = if self.is_external() { 1 } else { REPLY_ROOM_BLOCKS };
         if shared.room(self.is_external()).free_blocks < needed {
             // Within its capacity, a disk gets free segments by garbage collection.
-            self.is_crowded_out |= shared.is_beyond_capacity(false);
+            self.is_crowded_out |= shared.is_beyond_capacity(false) && !self.is_staging();
             return None;
         }
         Some(charged.min(self.map.lasting_blocks()).max(offer.blocks))
     }
 
-    /// Rolls the transfer back if it has a surplus on a disk that is beyond its capacity, or with `may_overdraw` beyond its overdraft.
-    /// A complete one gives the surplus back by being installed, unless no leader offers it.
-    pub(crate) fn yield_space(&mut self, shared: &mut Shared, may_overdraw: bool) {
-        let is_ending: bool = self.receiver.is_some() && self.map.transfer().and_then(Transfer::completed).is_some();
-        if shared.is_beyond_capacity(may_overdraw) && self.booking().surplus_blocks > 0 && !is_ending {
-            tracing::warn!(group = %self.spec.group, "the disk has no space for the leader's state beside the replica's own");
-            self.is_crowded_out = true;
+    /// Gives surplus back if the disk is beyond its capacity, or with `may_overdraw` beyond its overdraft. Returns whether the transfer
+    /// has to pause.
+    pub(crate) fn yield_space(&mut self, shared: &mut Shared, may_overdraw: bool) -> bool {
+        if !shared.is_beyond_capacity(may_overdraw) || self.booking().surplus_blocks == 0 {
+            return self.is_crowded_out;
+        }
+        self.drop_mark();
+        self.book_transfer(shared);
+        let is_led: bool = self
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| shared.now.since(receiver.heard) < OFFER_PATIENCE);
+        // Merging frees space, and so does an installation.
+        if self.map.is_merging() || (is_led && self.map.transfer().and_then(Transfer::completed).is_some()) {
+            return true;
+        }
+        self.is_crowded_out = true;
+        if !is_led || self.floor.is_some() || mutated!(shared.seeded, NeverRenewed) {
             self.abandon_transfer(shared);
         }
+        true
+    }
+
+    /// The offer that has just come, if the transfer has paused for it.
+    pub(super) fn renewal_in_place(&self, shared: &Shared) -> Option<CatchUpOffer> {
+        let is_due: bool = self.is_crowded_out && self.transfer_target().is_some();
+        Some(
+            self.receiver
+                .as_ref()
+                .filter(|receiver| is_due && receiver.heard == shared.now)?
+                .offer
+                .clone(),
+        )
     }
 }

@@ -15,7 +15,7 @@ impl Group {
         if kept == 0 || self.is_external() || self.is_installing() {
             return;
         }
-        let held = self.mark_in_log().unwrap_or(u64::MAX);
+        let held = self.held_for_mark().unwrap_or(u64::MAX);
         let upto = self.applied.saturating_sub(kept).min(held);
         if upto > self.node.store().truncated() + kept / 8 {
             self.node.mut_store().truncate_front(upto);

@@ -215,7 +215,9 @@ impl Collector {
         if is_starved
             && shared.segments.without_life_count() + shared.segments.dead_count() == usize::from(is_head_empty)
         {
-            groups.values_mut().for_each(|group| group.yield_space(shared, false));
+            groups
+                .values_mut()
+                .for_each(|group| _ = group.yield_space(shared, false));
         }
     }
 

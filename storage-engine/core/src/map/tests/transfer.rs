@@ -190,10 +190,10 @@ proptest! {
         entries in vec((0_u8..11, 0_u64..5000, 1_u64..300), ENTRIES),
         is_clone: bool,
         have in 0..ENTRIES / 2,
-        transfers in vec((1_usize..25, 0_usize..12, 0_usize..24, 0_u8..4), 1..6),
+        transfers in vec((1_usize..25, 0_usize..12, 0_usize..24, 0_u8..4, 0_u8..5), 1..6),
     ) {
         let mut replica: Replica = Replica::after(&entries[..have], is_clone);
-        for (distance, ahead, replies, fate) in transfers {
+        for (distance, ahead, replies, fate, space) in transfers {
             let (mark, own): (usize, u32) = (replica.applied + distance, replica.map.digest());
             let Some(marked) = entries.get(..mark) else { break };
             let mut leader: Replica = Replica::after(marked, is_clone);
@@ -202,6 +202,10 @@ proptest! {
             let is_complete: bool = leader.map.is_marked(state.index) && replica.receive(&leader.map, &state, replies);
             // Blocks that were filled early equal the base's, which the digest does not know.
             prop_assert!(replica.map.digest() == own || replica.map.base().is_some(), "its own state has changed");
+            if space == 0 && leader.map.is_marked(state.index) {
+                replica.applied = 0;
+                replica.map.disown(replica.index(), &Replica::after(&[], is_clone).map, &state);
+            }
             if fate == 0 {
                 replica.roll_back();
             } else if is_complete && fate > 1 {
