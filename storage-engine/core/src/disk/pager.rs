@@ -142,6 +142,11 @@ impl Pager {
         }
     }
 
+    /// Replaces one limit with another. A pager without a limit keeps no queue, so it could not evict what it has loaded.
+    pub(crate) fn set_bytes_max(&mut self, bytes_max: u64) {
+        self.bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+    }
+
     /// Bytes of all leaves in memory.
     pub(crate) const fn bytes(&self) -> usize {
         self.weight.bytes

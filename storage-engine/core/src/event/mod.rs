@@ -231,6 +231,8 @@ pub enum Command {
     /// Whether to leave leading to other disks wherever one can take over. The disk serves and votes as before, and leads where nobody else
     /// does. Replies at once, and holds until the core ends.
     AvoidLeading(bool),
+    /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
+    SetMapMemory(u64),
     /// The state of every local group.
     Inspect,
     /// Read all that the disk holds for damage.

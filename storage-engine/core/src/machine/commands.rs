@@ -108,11 +108,20 @@ impl Running {
             | Command::Checkpoint
             | Command::Space
             | Command::Scrub(_)
-            | Command::ScrubStatus => {
-                self.disk_command(id, &command);
-            }
+            | Command::ScrubStatus => self.disk_command(id, &command),
+            Command::SetMapMemory(bytes) => self.set_map_memory(id, bytes),
             Command::Digest(group) => self.digest(id, group),
         }
+    }
+
+    fn set_map_memory(&mut self, id: CommandId, bytes: u64) {
+        if bytes == 0 || self.shared.config.limits.map_bytes_max == 0 {
+            let reason: String = "a limit on block maps can be changed, but not added or removed".to_owned();
+            return self.shared.end_command(id, Err(CommandError::Refused(reason)));
+        }
+        self.shared.config.limits.map_bytes_max = bytes;
+        self.shared.pager.set_bytes_max(bytes);
+        self.shared.end_command(id, Ok(CommandReply::Done));
     }
 
     fn cut_log(&mut self, id: CommandId, group: GroupId, behind: LogIndex, complete: LogIndex) {
