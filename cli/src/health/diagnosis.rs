@@ -1,6 +1,7 @@
 //! Derives a cluster's problems, as [the problem catalogue](cairn_client::problems) defines them, from its state. It does no I/O.
 
 use cairn_api::control::{DiskActivity, EngineActivity};
+use cairn_api::units::ByteSize;
 use cairn_client::problems;
 
 use crate::health::look::ClusterState;
@@ -195,6 +196,13 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
             ),
         );
     }
+    if activity.map_shortfall_bytes > 0 {
+        let shortfall: ByteSize = ByteSize(activity.map_shortfall_bytes);
+        add(
+            "MapMemoryLow",
+            &format!("needs {shortfall} more memory for its block maps"),
+        );
+    }
     if let Some(ago) = activity.lost_s_ago.filter(|ago| *ago < LOST_WITHIN_S) {
         add(
             "BlocksLost",
@@ -341,6 +349,7 @@ mod tests {
             lost_s_ago: Some(1),
             growth_bytes_per_s: Some(1.0),
             replicas_without_room: 1,
+            map_shortfall_bytes: 1,
             ..Default::default()
         };
         let engine = EngineActivity {
@@ -354,7 +363,7 @@ mod tests {
         let all: Vec<ProblemView> = found("ok", disk, engine);
         assert_eq!(
             Vec::from_iter(all.iter().map(|problem| problem.id)).join(" "),
-            "NoRoomForReplica BlocksLost CertificateEnds KeysOutOfReach DiskFullSoon BlocksDamaged KeyTokenEnds WritesSlow CatalogueUnwritten"
+            "NoRoomForReplica BlocksLost CertificateEnds KeysOutOfReach DiskFullSoon MapMemoryLow BlocksDamaged KeyTokenEnds WritesSlow CatalogueUnwritten"
         );
         assert_eq!(all[1].command, "cairn disk scrub d1 --wait");
         assert!(all[2].command.contains(" engine/a "), "{}", all[2].command);

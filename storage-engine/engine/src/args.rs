@@ -62,6 +62,9 @@ pub struct Args {
     /// Overrides the key `metrics.listen`.
     #[arg(long, value_name = "ADDR")]
     pub metrics_listen: Option<String>,
+    /// Overrides the key `memory_budget`.
+    #[arg(long, env = "CAIRN_MEMORY_BUDGET", value_name = "SIZE")]
+    pub memory_budget: Option<String>,
     /// Overrides the key `log.format`.
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
@@ -82,6 +85,7 @@ impl Args {
             nbd_listen: self.nbd_listen.clone(),
             nbd_socket: self.nbd_socket.clone(),
             metrics_listen: self.metrics_listen.clone(),
+            memory_budget: self.memory_budget.clone(),
             log_format: self.log_format,
             log_level: self.log_level.clone(),
             is_enrolling: self.new_authority.is_some() || self.join.is_some(),

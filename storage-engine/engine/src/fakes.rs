@@ -385,6 +385,7 @@ impl DiskBackend for World {
         &self,
         config: &DiskConfig,
         label: &DiskLabel,
+        _map_bytes_max: u64,
         observer: DiskObserver,
     ) -> Result<Arc<dyn DiskThread>, DiskError> {
         let mut state = self.state();
@@ -415,6 +416,7 @@ impl DiskThread for FakeThread {
     fn adopt_peer(&self, _socket: OwnedFd, _from: DiskId, _tls: Option<Box<ServerConnection>>) {}
     fn adopt_stream(&self, _socket: OwnedFd, _session: Box<dyn FrontendSession>, _opening: Opening) {}
     fn close_streams_of(&self, _group: GroupId, _keeps_snapshots: bool) {}
+    fn set_map_memory(&self, _bytes: u64) {}
 
     fn command(&self, command: Command, callback: CommandCallback) {
         let result = self.world.state().command(self.disk, command);

@@ -5,7 +5,7 @@
 //!
 //! | modules | what they are |
 //! |---|---|
-//! | `clock`, `files`, `sockets`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
+//! | `clock`, `files`, `ram`, `sockets`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
 //! | [`relay`] | a separate process that serves the engine's clients while it restarts |
 //! | [`disks`] | a thread with a core for each disk |
 //! | [`meta`], [`identity`], [`devices`] | the catalogue's group and store; the engine's identity; device discovery |
@@ -40,6 +40,7 @@ pub mod logs;
 pub mod meta;
 pub mod metrics;
 pub mod peers;
+mod ram;
 pub mod reconcile;
 pub mod relay;
 mod sockets;

@@ -9,6 +9,7 @@ mod handover;
 mod huge_pages;
 mod info;
 mod libnbd;
+mod memory;
 mod paging;
 mod protocol;
 mod qemu;

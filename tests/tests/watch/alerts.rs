@@ -17,8 +17,14 @@ use cairn_tests::{Binaries, Cluster, ClusterOptions, keys, stalls, wait};
 use crate::scene::{PATIENCE, create_claimed, named_file, problems};
 use crate::vault::Vault;
 
-/// `cargo xtask kube test` makes these.
-const NOT_MADE: [&str; 4] = ["VolumesAtRisk", "GuardNotRunning", "NodesExpire", "SnapshotsOverdue"];
+/// The first takes more data than these disks hold: `nbd_clients` checks its metric. `cargo xtask kube test` makes the others.
+const NOT_MADE: [&str; 5] = [
+    "MapMemoryLow",
+    "VolumesAtRisk",
+    "GuardNotRunning",
+    "NodesExpire",
+    "SnapshotsOverdue",
+];
 /// Engines tell of these after minutes and after hours.
 const NOT_IN_STATUS: [&str; 2] = ["WritesSlow", "DiskFullSoon"];
 /// The engine whose disk is too small.

@@ -179,7 +179,7 @@ pub(super) const CHECKS: &[Check] = &[
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(986)).needs(&[Need::Clients]),
     suite(First, Part::BadInput, "bad input", "bad_input", 31),
-    suite(First, Part::Clients, "real NBD clients", "nbd_clients", 39),
+    suite(First, Part::Clients, "real NBD clients", "nbd_clients", 41),
     simulated(First, Part::Sim, "simulation, 40 seeds", Program(sim::PROGRAM, FIRST_SEEDS)),
 
     check(Rest, Part::Generated, "generated protocols", Command(commands::generated)).starts(&[PROTO]),

@@ -104,7 +104,7 @@ const OPERATOR_ROWS: Rows = &[
 const ENGINE: &str = "storage-engine/engine/src";
 const ENGINE_ROWS: Rows = &[
     &["file_worker"],
-    &["audit", "clock", "files", "metrics", "sockets", "sysfs"],
+    &["audit", "clock", "files", "metrics", "ram", "sockets", "sysfs"],
     &["keys"],
     &["config"],
     &["args", "disks", "limits", "logs", "relay"],

@@ -1806,6 +1806,9 @@ pub struct DiskActivity {
     /// of 90 days, the newest first: each hour of two days, then each day
     #[prost(message, repeated, tag = "7")]
     pub space: ::prost::alloc::vec::Vec<SpaceSample>,
+    /// by how much its block map cache is too small for its data
+    #[prost(uint64, tag = "8")]
+    pub map_shortfall_bytes: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -31,7 +31,6 @@ const DATA_LISTEN: &str = "127.0.0.1:7401";
 const MEMORY: &str = "64MiB";
 const SCRUB_RATE: &str = "8MiB";
 const FLATTEN_RATE: &str = "32MiB";
-const MAP_MEMORY: &str = "512MiB";
 /// With less, next to nothing would stay in memory; and more than any machine has.
 const MAP_MEMORY_MIN: u64 = 256 << 10;
 const MAP_MEMORY_MAX: u64 = 1 << 40;
@@ -107,6 +106,10 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
         },
         encryption: file.encryption.map(super::encryption::check).transpose()?,
         unprotected: unprotected(file.allow_insecure_network)?,
+        memory_budget: file
+            .memory_budget
+            .map(|text| size("memory_budget", &text))
+            .transpose()?,
         full_wait: full_wait(file.full_wait_s)?,
         planner: super::planner::settings(file.lost_after_s, file.balance_after_s)?,
         domain: super::planner::domain(file.zone, file.rack)?,
@@ -287,13 +290,7 @@ fn disk(file: FileDisk) -> Result<DiskConfig, ConfigError> {
     let scrub_rate = rate("disk.scrub_rate", text, zero)?;
     let text = file.flatten_rate.as_deref().unwrap_or(FLATTEN_RATE);
     let flatten_rate = rate("disk.flatten_rate", text, "for no limit")?;
-    let text = file.map_memory.as_deref().unwrap_or(MAP_MEMORY);
-    let map_memory = size("disk.map_memory", text)?;
-    if map_memory.0 != 0 && !(MAP_MEMORY_MIN..=MAP_MEMORY_MAX).contains(&map_memory.0) {
-        let (min, max) = (ByteSize(MAP_MEMORY_MIN), ByteSize(MAP_MEMORY_MAX));
-        let rule = format!("it must be {min} to {max}, or 0 for as much as the maps need");
-        return Err(invalid("disk.map_memory", text, rule));
-    }
+    let map_memory: Option<ByteSize> = file.map_memory.as_deref().map(map_memory).transpose()?;
     let thresholds = Thresholds {
         warning: file.warning_percent.unwrap_or(WARNING_PERCENT),
         alarm: file.alarm_percent.unwrap_or(ALARM_PERCENT),
@@ -315,6 +312,16 @@ fn disk(file: FileDisk) -> Result<DiskConfig, ConfigError> {
         map_memory,
         thresholds,
     })
+}
+
+fn map_memory(text: &str) -> Result<ByteSize, ConfigError> {
+    let memory: ByteSize = size("disk.map_memory", text)?;
+    if memory.0 != 0 && !(MAP_MEMORY_MIN..=MAP_MEMORY_MAX).contains(&memory.0) {
+        let (min, max): (ByteSize, ByteSize) = (ByteSize(MAP_MEMORY_MIN), ByteSize(MAP_MEMORY_MAX));
+        let rule: String = format!("it must be {min} to {max}, or 0 for as much as the maps need");
+        return Err(invalid("disk.map_memory", text, rule));
+    }
+    Ok(memory)
 }
 
 fn full_wait(seconds: Option<u64>) -> Result<Duration, ConfigError> {

@@ -46,6 +46,8 @@ pub struct FileConfig {
     /// Listeners that others may reach though nothing protects them: all, or those in a list.
     #[serde(default)]
     pub allow_insecure_network: Allowed,
+    /// The memory that the engine plans with; half of the machine's if absent.
+    pub memory_budget: Option<String>,
     /// Seconds that writes wait on a full disk before they are refused; 2 if absent.
     pub full_wait_s: Option<u64>,
     /// Seconds after which a missing disk is lost; 600 if absent, 0 for never.
@@ -194,7 +196,7 @@ pub struct FileDisk {
     pub scrub_rate: Option<String>,
     /// How fast clones copy what they still read from their sources, a second; `32MiB` if absent, `0` for as fast as they can.
     pub flatten_rate: Option<String>,
-    /// How much memory the maps of all volumes on it take; `512MiB` if absent, `0` for as much as they need.
+    /// How much memory the maps of all volumes on it take; a share of `memory_budget` if absent, `0` for as much as they need.
     pub map_memory: Option<String>,
     /// From which part of its capacity on it is said to be filling up, in percent; 80 if absent.
     pub warning_percent: Option<u8>,
@@ -297,6 +299,7 @@ impl FileConfig {
         put(&mut self.nbd.listen, &overrides.nbd_listen);
         put(&mut self.nbd.socket, &overrides.nbd_socket);
         put(&mut self.metrics.listen, &overrides.metrics_listen);
+        put(&mut self.memory_budget, &overrides.memory_budget);
         put(&mut self.log.level, &overrides.log_level);
         if let Some(format) = overrides.log_format {
             self.log.format = format;

@@ -65,6 +65,8 @@ pub struct Config {
     pub tls: Option<ClusterTls>,
     /// Listeners that others may reach though nothing protects them.
     pub unprotected: Vec<Listener>,
+    /// The memory that the engine plans with; none to follow the machine.
+    pub memory_budget: Option<ByteSize>,
     /// How long writes that need new blocks wait on a full disk before they are refused.
     pub full_wait: Duration,
     /// How patient it is with missing disks and with the balance, while it leads the meta group.
@@ -161,8 +163,8 @@ pub struct DiskConfig {
     pub scrub_rate: ByteSize,
     /// How fast clones that are led on it copy what they still read from their sources, a second; 0 for as fast as they can.
     pub flatten_rate: ByteSize,
-    /// How much memory the maps of all volumes on it take; 0 for as much as they need.
-    pub map_memory: ByteSize,
+    /// How much memory the maps of all volumes on it take; 0 for as much as they need, and none for a share of the engine's.
+    pub map_memory: Option<ByteSize>,
     /// When to tell that it is filling up.
     pub thresholds: Thresholds,
 }
@@ -206,6 +208,8 @@ pub struct Overrides {
     pub nbd_socket: Option<PathBuf>,
     /// `--metrics-listen`
     pub metrics_listen: Option<String>,
+    /// `--memory-budget`
+    pub memory_budget: Option<String>,
     /// `--log-format`
     pub log_format: Option<LogFormat>,
     /// `--log-level`

@@ -10,6 +10,7 @@ use tonic::{Request, Status};
 
 use crate::audit;
 use crate::clock::now_unix_s;
+use crate::disks::DiskStats;
 use crate::metrics::Harm;
 use crate::peers::gather;
 use crate::state::Engine;
@@ -36,18 +37,19 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &Request<api::GetActivity
 
 fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity {
     let now_s: u64 = now_unix_s();
-    let mut starved: BTreeMap<DiskId, u64> = BTreeMap::new();
+    let mut regions: BTreeMap<DiskId, Vec<DiskStats>> = BTreeMap::new();
     for (region, thread) in engine.disks.threads() {
-        *starved.entry(region.whole()).or_default() += thread.stats().starved;
+        regions.entry(region.whole()).or_default().push(thread.stats());
     }
     let (recent, space) = (engine.metrics.recent(), engine.metrics.space());
-    let disk = |(disk, replicas_without_room): (DiskId, u64)| {
+    let disk = |(disk, stats): (DiskId, Vec<DiskStats>)| {
         let harm: Harm = engine.metrics.disk(disk).harm();
         let ago = |at: Instant| at.elapsed().as_secs();
         api::DiskActivity {
             disk_id: disk.to_string(),
             write_seconds: recent.write_seconds(disk),
-            replicas_without_room,
+            replicas_without_room: stats.iter().map(|region| region.starved).sum(),
+            map_shortfall_bytes: stats.iter().map(DiskStats::map_shortfall_bytes).sum(),
             damaged_s_ago: harm.last_found.map(ago),
             lost_s_ago: harm.last_lost.map(ago),
             growth_bytes_per_s: space.growth(disk, now_s),
@@ -68,7 +70,7 @@ fn own(engine: &Engine, request: api::GetActivityRequest) -> api::EngineActivity
         } else {
             Vec::new()
         },
-        disks: starved.into_iter().map(disk).collect(),
+        disks: regions.into_iter().map(disk).collect(),
         certificate_ends_in_s: engine
             .credentials
             .as_ref()

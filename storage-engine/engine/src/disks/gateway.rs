@@ -6,10 +6,12 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use cairn_api::units::ByteSize;
 use cairn_format::superblock::DEVICE_BYTES_MIN;
 
 use super::{DiskError, DiskSet};
 use crate::config::usual_disk;
+use crate::ram::LEAST_BYTES;
 
 const FILE: &str = "gateway.disk";
 
@@ -42,6 +44,7 @@ pub fn open(data_dir: &Path, disks: &DiskSet) -> Result<(), DiskError> {
     }
     let mut config = usual_disk(path.clone(), String::new()).map_err(|error| refuse(&error))?;
     config.scrub_rate.0 = 0;
+    config.map_memory = Some(ByteSize(LEAST_BYTES));
     disks.add(&config).map_err(|error| refuse(&error))?;
     Ok(())
 }

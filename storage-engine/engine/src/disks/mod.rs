@@ -25,6 +25,7 @@ pub use set::{DiskSet, DiskState, DiskView};
 pub use space::Fullness;
 
 use crate::config::DiskConfig;
+use crate::ram;
 use crate::sysfs::Places;
 
 /// A disk that leaves an operation unanswered for so long is reported, gets no replicas, and counts as missing.
@@ -102,12 +103,24 @@ pub struct DiskStats {
     pub starved: u64,
     /// Bytes of memory of the maps' leaves.
     pub map_bytes: u64,
+    /// The size of the block map cache; 0 for no limit.
+    pub map_bytes_max: u64,
     /// Leaves that were read back since the start.
     pub map_pages_read: u64,
     /// How full the disk is.
     pub fullness: Fullness,
     /// Frontends' connections.
     pub streams: u64,
+}
+
+impl DiskStats {
+    /// By how much the block map cache is too small for the data on the disk.
+    pub const fn map_shortfall_bytes(&self) -> u64 {
+        match self.map_bytes_max {
+            0 => 0,
+            bytes => ram::needed_bytes(self.used_bytes).saturating_sub(bytes),
+        }
+    }
 }
 
 /// Opens disks.
@@ -134,11 +147,12 @@ pub trait DiskBackend: Send + Sync {
     fn grow(&self, _path: &Path, label: &DiskLabel) -> Result<DiskLabel, DiskError> {
         Ok(label.clone())
     }
-    /// Starts the disk's thread, which recovers and then serves.
+    /// Starts the disk's thread, which recovers and then serves. `map_bytes_max` is the size of its block map cache, or 0 for no limit.
     fn start(
         &self,
         config: &DiskConfig,
         label: &DiskLabel,
+        map_bytes_max: u64,
         observer: DiskObserver,
     ) -> Result<Arc<dyn DiskThread>, DiskError>;
 }
@@ -155,6 +169,8 @@ pub trait DiskThread: Send + Sync {
     fn close_streams_of(&self, group: GroupId, keeps_snapshots: bool);
     /// A control command; the callback is dropped uncalled if the thread ends first.
     fn command(&self, command: Command, callback: CommandCallback);
+    /// Asks it to resize its block map cache. [`Self::stats`] shows the new size once it has.
+    fn set_map_memory(&self, bytes: u64);
     /// What it counts.
     fn stats(&self) -> DiskStats;
     /// For how long its disk has left the oldest operation unanswered, or the thread has been blocked.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
+use cairn_api::units::ByteSize;
 use cairn_core::Core;
 use cairn_core::config::{CoreConfig, Limits, ScrubSettings, Timing};
 use cairn_core::event::{Command, Report};
@@ -120,6 +121,7 @@ impl DiskBackend for Reactors {
         &self,
         config: &DiskConfig,
         label: &DiskLabel,
+        map_bytes_max: u64,
         observer: DiskObserver,
     ) -> Result<Arc<dyn DiskThread>, DiskError> {
         let (number, mut held) = (label.disk.region_number(), self.held());
@@ -149,7 +151,7 @@ impl DiskBackend for Reactors {
                     ..ScrubSettings::default()
                 },
                 flatten_rate: config.flatten_rate.0,
-                map_bytes_max: config.map_memory.0,
+                map_bytes_max,
                 full_wait: self.full_wait,
                 asks_to_open: true,
                 ..Limits::default()
@@ -167,10 +169,12 @@ impl DiskBackend for Reactors {
             }),
         };
         let handle = Reactor::start_core(config, core).map_err(refuse)?;
+        tracing::info!(disk = %label.disk, map_memory = %ByteSize(map_bytes_max), "sized the block map cache");
         Ok(Arc::new(ReactorThread {
             disk: label.disk,
             handle,
             space,
+            map_bytes_max: Arc::new(AtomicU64::new(map_bytes_max)),
         }))
     }
 }
@@ -179,6 +183,8 @@ struct ReactorThread {
     disk: DiskId,
     handle: ReactorHandle,
     space: Arc<SpaceWatch>,
+    /// The size of the block map cache, as the core has confirmed it.
+    map_bytes_max: Arc<AtomicU64>,
 }
 
 impl ReactorThread {
@@ -221,6 +227,17 @@ impl DiskThread for ReactorThread {
         self.handle.command(command, callback);
     }
 
+    fn set_map_memory(&self, bytes: u64) {
+        let (disk, confirmed): (DiskId, Arc<AtomicU64>) = (self.disk, Arc::clone(&self.map_bytes_max));
+        tracing::info!(%disk, map_memory = %ByteSize(bytes), "resizing the block map cache");
+        let confirm: CommandCallback = Box::new(move |result| {
+            if result.is_ok() {
+                confirmed.store(bytes, Ordering::Relaxed);
+            }
+        });
+        self.command(Command::SetMapMemory(bytes), confirm);
+    }
+
     fn stats(&self) -> DiskStats {
         let counters: &Counters = self.handle.counters();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -243,6 +260,7 @@ impl DiskThread for ReactorThread {
             segments_free: u64::from(space.free),
             starved: u64::from(space.starved),
             map_bytes: space.map_bytes,
+            map_bytes_max: read(&self.map_bytes_max),
             map_pages_read: space.map_pages_read,
             fullness,
             streams: read(&counters.streams_open),

@@ -1,5 +1,6 @@
 //! The state of each configured disk, in the order of the configuration. Each region of a disk counts as one here; they are claimed and fail together.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 
 use super::{DiskBackend, DiskError, DiskLabel, DiskObserver, DiskThread};
 use crate::config::DiskConfig;
+use crate::ram::{self, Allowance, Region};
 
 /// How long a disk may take to show its superblock at a start. One that is spun down takes some seconds.
 const INSPECT_PATIENCE: Duration = Duration::from_secs(20);
@@ -335,15 +337,40 @@ impl DiskSet {
         Ok(())
     }
 
+    /// The size of the block map cache of each region that can hold volumes.
+    pub(crate) fn map_shares(&self, allowance: Allowance) -> BTreeMap<DiskId, u64> {
+        let (disks, regions): (Vec<DiskId>, Vec<Region>) = self
+            .slots()
+            .iter()
+            .filter(|slot| !slot.is_gateway() && !matches!(slot.state, DiskState::Failed(_)))
+            .filter_map(|slot| {
+                let label: &DiskLabel = slot.label.as_ref()?;
+                let region: Region = Region {
+                    size_bytes: label.size_bytes,
+                    buffer_bytes: slot.config.memory.0,
+                    fixed_bytes: slot.config.map_memory.map(|size| size.0),
+                };
+                Some((label.disk, region))
+            })
+            .unzip();
+        disks.into_iter().zip(ram::divide(allowance, &regions)).collect()
+    }
+
     /// Starts the thread of every disk that is claimed and has none.
-    pub fn start(&self, observer_of: impl Fn(DiskId) -> DiskObserver) {
+    pub(crate) fn start(&self, allowance: Option<Allowance>, observer_of: impl Fn(DiskId) -> DiskObserver) {
+        let shares: BTreeMap<DiskId, u64> = allowance.map(|known| self.map_shares(known)).unwrap_or_default();
         for view in self.views() {
             let (DiskState::Claimed, Some(label)) = (&view.state, &view.label) else {
                 continue;
             };
             // The state is set first: the thread may report its recovery before this call returns.
             self.set(label.disk, DiskState::Recovering, None);
-            let start = |()| self.backend.start(&view.config, label, observer_of(label.disk));
+            let share: u64 = shares.get(&label.disk).copied().unwrap_or(ram::BASE_BYTES);
+            let map_bytes_max: u64 = view.config.map_memory.map_or(share, |size| size.0);
+            let start = |()| {
+                self.backend
+                    .start(&view.config, label, map_bytes_max, observer_of(label.disk))
+            };
             match self.grow(&view.config, label).and_then(start) {
                 Ok(thread) => {
                     if let Some(slot) = self.slots().iter_mut().find(|slot| slot.id() == Some(label.disk)) {

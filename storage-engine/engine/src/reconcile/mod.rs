@@ -15,6 +15,7 @@ pub(crate) mod hold;
 pub mod init;
 pub mod join;
 mod leaderships;
+mod map_caches;
 mod members;
 pub mod openings;
 mod planner;

@@ -51,6 +51,7 @@ pub async fn run(engine: Arc<Engine>) {
         bring_in_line(&engine),
         watch::run::<members::MoveDriver>(Arc::clone(&engine)),
         sampling::run(&engine),
+        super::map_caches::run(&engine),
         failure_detector::run(&engine),
         watch::run::<planner::PlanDriver>(Arc::clone(&engine)),
         watch::run::<leaderships::Leaderships>(Arc::clone(&engine)),

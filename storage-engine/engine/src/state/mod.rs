@@ -28,6 +28,7 @@ use crate::identity::{self, Identity, IdentityError};
 use crate::keys::Keyring;
 use crate::meta::group::Meta;
 use crate::metrics::Metrics;
+use crate::ram::Allowance;
 use attempts::SnapshotAttempts;
 use channels::Channels;
 use clients::KnownClients;
@@ -312,11 +313,19 @@ impl Engine {
     pub fn start_disks(&self) -> Result<(), crate::disks::DiskError> {
         let Some(cluster) = self.cluster() else { return Ok(()) };
         let claimed = self.disks.claim(cluster, self.node());
-        self.disks.start(|disk| {
+        self.disks.start(self.allowance(), |disk| {
             let reporter = DiskReporter::new(disk, self.events.clone(), self.meta.queue(), Arc::clone(&self.metrics));
             Arc::new(move |report| reporter.take(report))
         });
         claimed
+    }
+
+    /// The memory that the engine may use now, if the kernel reports it.
+    pub(crate) fn allowance(&self) -> Option<Allowance> {
+        Allowance::read(
+            &self.disks.backend().places().proc,
+            self.config.memory_budget.map(|size| size.0),
+        )
     }
 
     /// This node as the catalogue should have it.

@@ -182,7 +182,7 @@ const DISK_COUNTERS: [(&str, &str, Read); 8] = [
 ];
 
 /// Gauges of each disk.
-const DISK_GAUGES: [(&str, &str, Read); 10] = [
+const DISK_GAUGES: [(&str, &str, Read); 12] = [
     ("cairn_disk_free_bytes", "Free capacity of the disk", |stats| {
         stats.free_bytes
     }),
@@ -208,6 +208,16 @@ const DISK_GAUGES: [(&str, &str, Read); 10] = [
         "cairn_map_memory_bytes",
         "Memory of the cached pages of block maps",
         |stats| stats.map_bytes,
+    ),
+    (
+        "cairn_map_memory_limit_bytes",
+        "Size of the block map cache; 0 for no limit",
+        |stats| stats.map_bytes_max,
+    ),
+    (
+        "cairn_map_memory_shortfall_bytes",
+        "By how much the block map cache is too small for the disk's data",
+        DiskStats::map_shortfall_bytes,
     ),
     (
         "cairn_disk_fullness",
