@@ -23,7 +23,8 @@ preflight:
 # The default StorageCluster. It is created once, keeps manual changes, and remains after `helm uninstall`.
 cluster:
   create: true
-  # Any field of its spec, such as `members: 1` for a single node (`kubectl explain storagecluster.spec`).
+  # Any field of its spec, such as `members: 1` for a single node, or `resources: {requests: {memory: 8Gi}}` for large
+  # disks (`kubectl explain storagecluster.spec`).
   spec: {}
 
 # StoragePools to create, each with a name and a spec. Without a pool, no disk is touched. This example claims every

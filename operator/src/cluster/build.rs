@@ -7,6 +7,7 @@ use super::dereference::ObservedCluster;
 use super::encryption;
 use super::formation::{self, Formation};
 use super::identity;
+use super::memory;
 use super::placement::{self, Placement};
 use super::replacement::{self, Replacement};
 use super::validate::Settings;
@@ -61,6 +62,12 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
     template["metadata"]["annotations"][TEMPLATE_ANNOTATION] = json!(hash);
     // Where engines run is no reason to replace one.
     template["spec"]["affinity"] = placement::affinity(settings);
+    // Nor is this variable: the request that it repeats is part of the hash.
+    memory::pass_request(&mut template);
+    let mut engines_meta: Value = meta(ENGINE);
+    if let Some(default) = &seen.default_memory {
+        engines_meta["annotations"] = json!({memory::ANNOTATION: default});
+    }
     let placement = placement::next(settings, seen);
     Ok(Built {
         placed: placement.finding(settings),
@@ -72,7 +79,7 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
             "selector": labels(),
             "ports": [{"name": "control", "port": CONTROL_PORT}, {"name": "metrics", "port": METRICS_PORT}],
         }}),
-        engines: json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": meta(ENGINE), "spec": {
+        engines: json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": engines_meta, "spec": {
             "selector": {"matchLabels": labels()},
             // Only the operator knows when an engine may stop without a volume losing its majority.
             "updateStrategy": {"type": "OnDelete"},
@@ -255,6 +262,7 @@ fn container(settings: &Settings) -> Result<Value, Error> {
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::apps::v1::DaemonSet;
     use k8s_openapi::api::core::v1::PodTemplateSpec;
 
     use super::*;
@@ -289,6 +297,22 @@ mod tests {
         let container = &pod.spec.unwrap().containers[0];
         assert_eq!(container.image.as_deref(), Some("cairn:1"));
         assert!(container.liveness_probe.is_none());
+    }
+
+    #[test]
+    fn the_daemon_set_keeps_its_default_request_and_passes_the_request_on() {
+        let seen: ObservedCluster = ObservedCluster {
+            default_memory: Some("512Mi".to_owned()),
+            ..ObservedCluster::default()
+        };
+        let engines: DaemonSet = serde_json::from_value(build(&Settings::default(), &seen).unwrap().engines).unwrap();
+        assert_eq!(
+            memory::default_request(Some(&engines.metadata), &[]),
+            seen.default_memory
+        );
+        let variable: &Value = &json!(engines)["spec"]["template"]["spec"]["containers"][0]["env"][3];
+        assert_eq!(variable["name"], "CAIRN_MEMORY_BUDGET");
+        assert_eq!(variable["valueFrom"]["resourceFieldRef"]["resource"], "requests.memory");
     }
 
     #[test]

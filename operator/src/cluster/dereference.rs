@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use cairn_api::control::{ClusterStatus, Health, NodeInfo, NodeState};
 use cairn_client::joining;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Event, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
 use super::build::ENGINE;
+use super::memory;
 use crate::context::{Context, Error};
 use crate::crds::{StorageCluster, StorageNode};
 use crate::engines::{self, EnginePod};
@@ -22,12 +24,15 @@ use crate::owners;
 const CLUSTER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What was there a moment ago.
+#[cfg_attr(test, derive(Default))]
 pub(super) struct ObservedCluster {
     pub(super) pods: Vec<EnginePod>,
     /// Whom the engines go with.
     pub(super) owners: Vec<OwnerReference>,
     /// Why Kubernetes makes no pod for an engine, as far as it said.
     pub(super) pods_refused: Option<String>,
+    /// The engines' memory request, unless the spec has one.
+    pub(super) default_memory: Option<String>,
     /// The nodes of Kubernetes.
     pub(super) nodes: Vec<Node>,
     /// What each engine that answers says, by its address.
@@ -87,7 +92,10 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
     } else {
         None
     };
+    let daemon_sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let existing: Option<DaemonSet> = daemon_sets.get_opt(ENGINE).await?;
     Ok(ObservedCluster {
+        default_memory: memory::default_request(existing.as_ref().map(|set| &set.metadata), &nodes),
         pods,
         pods_refused,
         nodes,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
 
+use super::memory;
 use crate::args::OperatorArgs;
 use crate::crds::{Encryption, StorageCluster};
 
@@ -25,7 +26,7 @@ pub(super) struct Settings {
     pub(super) tracing_endpoint: Option<String>,
 }
 
-pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs) -> Settings {
+pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_memory: Option<&str>) -> Settings {
     let spec = object.spec.clone();
     Settings {
         members: usize::try_from(spec.members).unwrap_or(1),
@@ -34,7 +35,7 @@ pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs) -> Settings
         image_pull_secrets: spec.image_pull_secrets,
         node_selector: spec.node_selector,
         tolerations: spec.tolerations,
-        resources: spec.resources.unwrap_or_default(),
+        resources: memory::with_default(spec.resources.unwrap_or_default(), default_memory),
         log_level: spec.log_level,
         namespace: args.namespace.clone(),
         encryption: spec.encryption,

@@ -59,7 +59,8 @@ pub(crate) struct StorageClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub(crate) replaceable_nodes: Option<Vec<BTreeMap<String, String>>>,
-    /// Resource requests and limits of each engine.
+    /// Resource requests and limits of each engine. Half of the memory request caches block maps. If no memory is set, a
+    /// new installation requests an eighth of the smallest node's, at most 2Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resources: Option<ResourceRequirements>,
     /// Log level of the engines: error, warn, info, debug or trace.

@@ -150,7 +150,7 @@ rules:
   # Some clusters let only who may delete an object say who owns it.
   - apiGroups: [apps]
     resources: [daemonsets]
-    verbs: [create, patch, delete]
+    verbs: [get, create, patch, delete]
   - apiGroups: [""]
     resources: [services]
     verbs: [create, patch, delete]
