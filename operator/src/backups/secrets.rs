@@ -132,7 +132,7 @@ impl Kept {
             Err(error) => Err(error),
         };
         if let Err(error) = dropped {
-            tracing::warn!(%error, "the snapshots for a deleted target stay");
+            tracing::warn!(%error, "cannot delete the snapshots of a target's former repository");
         }
     }
 
@@ -193,6 +193,10 @@ impl Kept {
                         &[Finding::new("Add", State::Bad, "TargetAddedWithWarning", warning)],
                     )
                     .await;
+                }
+                // The same repository at a new address keeps its snapshots, so that backups stay incremental.
+                if self.known(&file).is_some_and(|old| old.id() != added.target.id()) {
+                    self.drop_snapshots(pod, &file).await;
                 }
                 self.retire(&file).await?;
                 // It may have been written just now.
