@@ -8,7 +8,7 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_api::control as api;
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Filter, Hold, Manifest, Order, Repository, Targets, restore};
@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
 use tonic::{Code, Status};
 
+use super::cuts::Cuts;
 use super::jobs::Jobs;
 use super::size::signed;
 use crate::engine::Engines;
@@ -85,8 +86,7 @@ pub(super) struct Backups {
     targets: Targets,
     engines: cairn_client::Engines,
     jobs: Arc<Jobs>,
-    /// The snapshots of unfinished backups, by path.
-    cuts: Arc<Mutex<BTreeMap<String, api::Snapshot>>>,
+    cuts: Arc<Mutex<Cuts>>,
     restorer: SyncSender<()>,
 }
 
@@ -172,6 +172,8 @@ impl Backups {
         let path: BackupPath = format!("{target}/{volume}@{name}")
             .parse()
             .map_err(|error| status(&error))?;
+        // Also while the store is unreachable.
+        self.cuts.lock().await.renew(&path.to_string(), Instant::now());
         match self.ask(&path, made_before).await {
             Err(missing) if missing.code() == Code::NotFound => {}
             known => {
@@ -213,8 +215,8 @@ impl Backups {
 
     /// The snapshot of a backup's first call. If that is deleted meanwhile, the backup must fail rather than hold a later instant.
     async fn cut(&self, path: &BackupPath, volume: String, name: String) -> Result<api::Snapshot, Status> {
-        if let Some(first) = self.cuts.lock().await.get(&path.to_string()) {
-            return Ok(first.clone());
+        if let Some(first) = self.cuts.lock().await.renew(&path.to_string(), Instant::now()) {
+            return Ok(first);
         }
         let snapshot: api::Snapshot = self
             .ask(path, move |cluster, repository, _| {
@@ -225,9 +227,7 @@ impl Backups {
             .cuts
             .lock()
             .await
-            .entry(path.to_string())
-            .or_insert(snapshot)
-            .clone())
+            .insert(path.to_string(), snapshot, Instant::now()))
     }
 
     async fn forget_cut(&self, path: &BackupPath) {

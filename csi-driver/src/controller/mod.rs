@@ -9,6 +9,7 @@
 
 mod backups;
 mod content;
+mod cuts;
 mod group;
 mod jobs;
 mod metadata;

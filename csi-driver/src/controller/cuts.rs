@@ -1,0 +1,50 @@
+//! The snapshots of unfinished backups, which keep the sidecar's retries at the instant of its first call.
+//!
+//! No call tells the driver that a failed backup was abandoned. So an entry expires when its retries have stopped.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cairn_api::control::Snapshot;
+
+/// The sidecar retries every five minutes, unless the API server is down.
+const IDLE_MAX: Duration = Duration::from_secs(86_400);
+
+/// By the backup's path, each with the time of its last call.
+#[derive(Debug, Default)]
+pub(super) struct Cuts(BTreeMap<String, (Snapshot, Instant)>);
+
+impl Cuts {
+    /// The snapshot of an earlier call. Its entry is renewed.
+    pub(super) fn renew(&mut self, path: &str, now: Instant) -> Option<Snapshot> {
+        let (snapshot, used): &mut (Snapshot, Instant) = self.0.get_mut(path)?;
+        *used = now;
+        Some(snapshot.clone())
+    }
+
+    /// Returns `snapshot`, or that of a concurrent call that came first.
+    pub(super) fn insert(&mut self, path: String, snapshot: Snapshot, now: Instant) -> Snapshot {
+        self.0.retain(|_, (_, used)| now.duration_since(*used) < IDLE_MAX);
+        self.0.entry(path).or_insert((snapshot, now)).0.clone()
+    }
+
+    pub(super) fn remove(&mut self, path: &str) {
+        self.0.remove(path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_remembered_for_as_long_as_it_is_retried() {
+        let (mut cuts, start): (Cuts, Instant) = (Cuts::default(), Instant::now());
+        for path in ["abandoned", "retried"] {
+            cuts.insert(path.to_owned(), Snapshot::default(), start);
+        }
+        assert!(cuts.renew("retried", start + IDLE_MAX / 2).is_some());
+        cuts.insert("new".to_owned(), Snapshot::default(), start + IDLE_MAX);
+        assert_eq!(Vec::from_iter(cuts.0.keys()), ["new", "retried"]);
+    }
+}
