@@ -59,6 +59,9 @@ pub(crate) struct Options {
     /// Only the manual's commands: getting started, restores, upgrade and uninstall. `--short` has them, too.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only"])]
     manual_only: bool,
+    /// Only the steps that are timed for the performance page. Pass the `--image` of a release build.
+    #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only"])]
+    timings_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -77,6 +80,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(velero::NODES, |cluster, _, _| velero::prove(cluster))]
     } else if options.manual_only {
         vec![(3, prove_manual)]
+    } else if options.timings_only {
+        vec![(NODES, measure)]
     } else if options.pools_only {
         pools.into()
     } else if options.short || options.upkeep_only || options.backups_only {
@@ -207,14 +212,7 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
                 })?;
             }
         }
-        for round in 1..=options.rounds {
-            let title = format!("a node loses its power, {round} of {}", options.rounds);
-            let took = progress::during(&title, |_| {
-                requests::few_during(cluster, || faults::power_off(cluster, &recorders))
-            })?;
-            println!("    its pod served elsewhere after {took:.1} s");
-            report.failovers_s.push(took);
-        }
+        power_losses(cluster, &recorders, options.rounds, report)?;
         if !options.upkeep_only {
             mishaps(cluster, &recorders, report)?;
         }
@@ -224,6 +222,42 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
     result.and_then(|()| remove(cluster, options))
 }
 
+fn measure(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()> {
+    plugin::install_built(cluster)?;
+    report.install_s = progress::during("helm install, until the pool is ready", |_| {
+        installation::install(cluster, &[TRIMS, "dashboard.enabled=true"])
+    })?;
+    progress::during("claims and pods with new volumes", |_| claims::measure(cluster, report))?;
+    progress::during("a hundred claims at once", |_| claims::measure_many(cluster, report))?;
+    let recorders: Recorders = progress::during("four recorders", |_| Recorders::start(cluster))?;
+    let result: Result<()> = power_losses(cluster, &recorders, options.rounds, report)
+        .and_then(|()| replace_node(cluster, &recorders, report))
+        .and_then(|()| upkeep::prove(cluster, &recorders, options.replaced.into(), report));
+    recorders.count(&mut report.counts);
+    result
+}
+
+fn power_losses(cluster: &Cluster, recorders: &Recorders, rounds: usize, report: &mut Report) -> Result<()> {
+    for round in 1..=rounds {
+        let title: String = format!("a node loses its power, {round} of {rounds}");
+        let took: f64 = progress::during(&title, |_| {
+            requests::few_during(cluster, || faults::power_off(cluster, recorders))
+        })?;
+        println!("    its pod served elsewhere after {took:.1} s");
+        report.failovers_s.push(took);
+    }
+    Ok(())
+}
+
+fn replace_node(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result<()> {
+    let took: f64 = progress::during("a node removed, and a new one of its name", |_| {
+        nodes::replace(cluster, recorders)
+    })?;
+    println!("    all volumes were healthy again {took:.1} s after the node was deleted");
+    report.restored_s = took;
+    Ok(())
+}
+
 /// What happens without a warning, and a volume with one replica would not survive.
 fn mishaps(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result<()> {
     for number in 0..mistakes::COUNT {
@@ -231,11 +265,7 @@ fn mishaps(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Res
             mistakes::make(cluster, number, &|| recorders.await_all())
         })?;
     }
-    let took = progress::during("a node removed, and a new one of its name", |_| {
-        nodes::replace(cluster, recorders)
-    })?;
-    println!("    all volumes were whole again {took:.1} s after the node was deleted");
-    report.restored_s = took;
+    replace_node(cluster, recorders, report)?;
     progress::during("two months of an ordinary year", |_| {
         soak::live_shortly(cluster, recorders)
     })?;
