@@ -8,6 +8,7 @@ use cairn_api::{control, labels};
 use serde::Serialize;
 
 use super::key::EncryptionView;
+use super::replica_state::ReplicaState;
 use super::table::{Column, layout, properties};
 use super::{View, non_empty, or_nothing, printable, size};
 
@@ -102,12 +103,13 @@ impl OriginView {
         }
     }
 
-    /// How far it is on its own.
+    /// How far the clone is flattened, or the backup restored.
     pub(crate) fn progress(&self) -> String {
+        let done: &str = if self.backup { "restored" } else { "flattened" };
         match self.filled_bytes {
-            _ if self.whole => "whole".to_owned(),
-            Some(filled) => format!("{} % its own", percent(filled, self.size_bytes)),
-            None => "not whole".to_owned(),
+            _ if self.whole => format!("fully {done}"),
+            Some(filled) => format!("{} % {done}", percent(filled, self.size_bytes)),
+            None => format!("not fully {done}"),
         }
     }
 }
@@ -329,16 +331,28 @@ impl ReplicaView {
         }
     }
 
-    /// What it does.
-    pub(crate) fn state_words(&self) -> String {
-        match (self.created, self.answering) {
-            (_, true) => match (&self.role, self.catch_up) {
-                (Some(role), Some(CatchUpView { percent, .. })) => format!("{role}, catching up: {percent} %"),
-                (role, _) => or_nothing(role.as_deref()),
+    /// Its state as a replica of `volume`.
+    pub(crate) fn state(&self, volume: &VolumeView) -> ReplicaState {
+        match (self.role.as_deref(), self.lacking_bytes, self.catch_up) {
+            (None, ..) if !self.created => ReplicaState::Creating,
+            (None, ..) => ReplicaState::Offline,
+            (Some("damaged"), ..) => ReplicaState::Corrupt,
+            (Some("removed"), ..) => ReplicaState::Removed,
+            (_, Some(lacking_bytes), _) => ReplicaState::OutOfSpace { lacking_bytes },
+            (_, _, Some(CatchUpView { percent, bytes })) => ReplicaState::Rebuilding {
+                percent,
+                received_bytes: bytes,
             },
-            (true, false) => "not answering".to_owned(),
-            (false, false) => "not made yet".to_owned(),
+            _ if volume.joining.contains(self) => ReplicaState::CatchingUp,
+            _ => ReplicaState::Online,
         }
+    }
+
+    /// Its role in the Raft group. The API's field also carries two states.
+    pub(crate) fn raft_role(&self) -> Option<&str> {
+        self.role
+            .as_deref()
+            .filter(|role| !["damaged", "removed"].contains(role))
     }
 
     /// What keeps it behind, and what helps.
@@ -351,12 +365,13 @@ impl ReplicaView {
         ))
     }
 
-    fn row(&self) -> Vec<String> {
+    fn row(&self, volume: &VolumeView) -> Vec<String> {
         let number = |value: Option<u64>| or_nothing(value.map(|value| value.to_string()).as_deref());
         vec![
             self.replica_id.to_string(),
             self.node.clone(),
-            self.state_words(),
+            or_nothing(self.raft_role()),
+            self.state(volume).to_string(),
             number(self.term),
             number(self.applied),
             number(self.lag),
@@ -399,7 +414,7 @@ impl View for VolumeView {
             ),
         ];
         if let Some(claim) = &self.claim {
-            pairs.insert(1, ("Claim", claim.clone()));
+            pairs.insert(1, ("PVC", claim.clone()));
         }
         if let Some(origin) = &self.origin {
             pairs.push((
@@ -420,6 +435,7 @@ impl View for VolumeView {
             Column::Number("REPLICA"),
             Column::Words("NODE"),
             Column::Words("ROLE"),
+            Column::Words("STATE"),
             Column::Number("TERM"),
             Column::Number("APPLIED"),
             Column::Number("LAG"),
@@ -427,7 +443,7 @@ impl View for VolumeView {
             Column::Words("DISK"),
         ];
         let replicas = || self.replicas.iter().chain(&self.joining);
-        let rows = replicas().map(ReplicaView::row).collect();
+        let rows = replicas().map(|replica| replica.row(self)).collect();
         let problems: String = replicas().filter_map(ReplicaView::problem).collect();
         format!("{head}\n\n{}{problems}", layout(&columns, rows))
     }
@@ -485,7 +501,7 @@ impl View for VolumeListView {
         }
         // Behind the others, so that scripts find those where they were.
         if self.volumes.iter().any(|volume| volume.claim.is_some()) {
-            columns.push(Column::Words("CLAIM"));
+            columns.push(Column::Words("PVC"));
             for (row, volume) in rows.iter_mut().zip(&self.volumes) {
                 row.push(or_nothing(volume.claim.as_deref()));
             }

@@ -70,10 +70,14 @@ fn pages_of_ten_thousand_volumes_are_small() {
         all
     };
     let first: [&str; 4] = ["", "style.css", "live.js", "icon.svg"];
-    let pages: [(String, &str); 6] = [
+    let pages: [(String, &str); 7] = [
         (
             get(&first),
             r#"critical">3,333 degraded</span> <span class="badge good">6,667 healthy"#,
+        ),
+        (
+            get(&[""]),
+            r#""card critical"><p><span class="badge critical">warning</span> <b>3333 volumes"#,
         ),
         (get(&["backups"]), "1 to 50 of 10,000"),
         (get(&["volumes?sort=data&page=2"]), "51 to 100 of 10,000"),

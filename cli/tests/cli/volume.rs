@@ -27,10 +27,10 @@ Health:       healthy
 Leader:       1
 Attached to:  nobody
 
-REPLICA  NODE  ROLE      TERM  APPLIED  LAG  ALLOCATED  DISK
-     11  1     leader       3      100    0     12 MiB  disk-1
-     12  2     follower     3      100    0     12 MiB  disk-2
-     13  3     follower     3       90   10     12 MiB  disk-3
+REPLICA  NODE  ROLE      STATE   TERM  APPLIED  LAG  ALLOCATED  DISK
+     11  1     leader    online     3      100    0     12 MiB  disk-1
+     12  2     follower  online     3      100    0     12 MiB  disk-2
+     13  3     follower  online     3       90   10     12 MiB  disk-3
 "
     );
 }
@@ -57,11 +57,11 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     volume("create data --size 8GiB").ok();
     let text = volume("clone data@nightly copy").ok();
     assert!(text.contains("Size:         8 GiB\n"), "{text}");
-    assert!(text.contains("Clone of:     data@nightly, 25 % its own\n"), "{text}");
+    assert!(text.contains("Clone of:     data@nightly, 25 % flattened\n"), "{text}");
     volume("clone data@nightly copy").ok();
     let list = volume("list").ok();
     assert!(
-        list.contains("CLONE OF") && list.contains("data@nightly, 25 % its own"),
+        list.contains("CLONE OF") && list.contains("data@nightly, 25 % flattened"),
         "{list}"
     );
     let ran = volume("clone data@nightly copy --wait --timeout 700ms");

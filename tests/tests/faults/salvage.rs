@@ -26,7 +26,7 @@ fn follow_the_manual(cluster: &Cluster) -> Result<()> {
         let status: String = page.command("status")?;
         stalls::refused("1 volume is unavailable: data", || cairn(&status))?;
         let shown: String = page.run_rest(run)?;
-        ensure!(shown.matches("not answering").count() >= 2, "{shown}");
+        ensure!(shown.matches("offline").count() >= 2, "{shown}");
         Ok(())
     })?;
     DISASTER_RECOVERY

@@ -40,7 +40,7 @@ fn a_local_cluster_does_what_its_page_says() -> Result<()> {
     }
     run("nbdcopy nbd://127.0.0.1:7403/data2 /tmp/clone.img; cmp -n 16M /tmp/some.img /tmp/clone.img")?;
     let shown: String = LOCAL_CLUSTER.run("Kill an engine", run)?;
-    ensure!(shown.contains("not answering"), "{shown}");
+    ensure!(shown.contains("offline"), "{shown}");
     drop(cluster);
     Ok(fs::remove_dir_all(dir)?)
 }

@@ -134,8 +134,8 @@ fn frame(page: &Page, seen: Option<&Seen>, error: Option<&CliError>) -> Markup {
                         @for (path, name) in SECTIONS {
                             a href=(path) aria-current=[(name == page.section).then_some("page")] {
                                 (name)
-                                @if let Some(worst) = found.first().filter(|_| name == "Overview") {
-                                    " " span class={ "count " (worst.severity.word()) } { (problems) span .unseen { " to look at" } }
+                                @if let Some(tone) = parts::worst_tone(found).filter(|_| name == "Overview") {
+                                    " " span class={ "count " (tone) } { (problems) span .unseen { " to look at" } }
                                 }
                             }
                         }

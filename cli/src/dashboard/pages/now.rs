@@ -5,7 +5,8 @@ use cairn_api::units::ByteSize;
 use maud::{Markup, html};
 
 use super::parts::{
-    badge, fullness, health_tone, latency, link, mean_of, number, or_nothing, rate, severity, throughput, volume_link,
+    badge, fullness, health_tone, latency, link, mean_of, number, or_nothing, problem_tone, rate, severity, throughput,
+    volume_link, worst_tone,
 };
 use super::space::Room;
 use super::{Page, Scene, changes, load, replicas};
@@ -20,8 +21,8 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
     let problems: &[ProblemView] = &scene.look.problems;
     let (shown, more): (&[ProblemView], Markup) = scene.page_of(problems, PROBLEMS_MAX, "./", &[]);
     let body: Markup = html! {
-        @if let Some(worst) = problems.first() {
-            h1 class={ "verdict " (worst.severity.word()) } { (count(problems.len(), "problem")) }
+        @if let Some(tone) = worst_tone(problems) {
+            h1 class={ "verdict " (tone) } { (count(problems.len(), "problem")) }
             ul .problems { @for one in shown { (problem(scene, one)) } }
             (more)
         } @else {
@@ -48,8 +49,8 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
 
 fn problem(scene: &Scene<'_>, problem: &ProblemView) -> Markup {
     html! {
-        li class={ "card " (problem.severity.word()) } {
-            p { (severity(problem.severity)) " " b { (problem.sentence) } }
+        li class={ "card " (problem_tone(problem.id, problem.severity)) } {
+            p { (severity(problem.id, problem.severity)) " " b { (problem.sentence) } }
             (scene.command(&problem.command))
             a href=(link("problem", &[("id", problem.id)])) { "What to do about " (problem.id) }
         }

@@ -6,7 +6,7 @@ use cairn_client::problems::Severity;
 use maud::{Markup, html};
 
 use super::Scene;
-use crate::views::{DiskView, VolumeView};
+use crate::views::{DiskView, ProblemView, VolumeView};
 
 /// Where there is nothing to say.
 pub(super) const NOTHING: &str = "–";
@@ -78,8 +78,27 @@ pub(super) fn badge(tone: &str, word: &str) -> Markup {
     html! { span class={ "badge " (tone) } { (word) } }
 }
 
-pub(super) fn severity(severity: Severity) -> Markup {
-    badge(severity.word(), severity.word())
+/// Degraded volumes are red everywhere, although their alert is only a warning.
+pub(super) fn problem_tone(id: &str, severity: Severity) -> &'static str {
+    if id == "VolumesDegraded" {
+        health_tone("degraded")
+    } else {
+        severity.word()
+    }
+}
+
+/// The colour of the most urgent problem, if there is any.
+pub(super) fn worst_tone(problems: &[ProblemView]) -> Option<&'static str> {
+    let tones = || {
+        problems
+            .iter()
+            .map(|problem| problem_tone(problem.id, problem.severity))
+    };
+    tones().find(|tone| *tone == "critical").or_else(|| tones().next())
+}
+
+pub(super) fn severity(id: &str, severity: Severity) -> Markup {
+    badge(problem_tone(id, severity), severity.word())
 }
 
 pub(super) fn health_tone(health: &str) -> &'static str {

@@ -29,7 +29,7 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
         _ => ("nodes".to_owned(), "Show nodes and disks"),
     };
     let body: Markup = html! {
-        div .heading { h1 { (runbook.id) } (severity(runbook.severity)) }
+        div .heading { h1 { (runbook.id) } (severity(&runbook.id, runbook.severity)) }
         p .lead { (runbook.sentence) }
         section .card {
             h2 { "In this cluster" }

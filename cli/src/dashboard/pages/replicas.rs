@@ -5,27 +5,29 @@ use maud::{Markup, html};
 
 use super::Scene;
 use super::parts::{NOTHING, badge, bar, latency, link, number, or_nothing, volume_link};
-use crate::views::{ReplicaView, VolumeView};
+use crate::views::{ReplicaState, ReplicaView, VolumeView};
 
 /// Rows of the overview's list.
 const REBUILDS_MAX: usize = 10;
 
 fn state(volume: &VolumeView, replica: &ReplicaView) -> Markup {
-    match (replica.role.as_deref(), replica.lacking_bytes, replica.catch_up) {
-        (None, ..) if !replica.created => badge("notice", "creating"),
-        (None, ..) => badge("critical", "offline"),
-        (Some("damaged"), ..) => badge("critical", "corrupt"),
-        (Some("removed"), ..) => badge("notice", "removed"),
-        (_, Some(lacking), _) => {
-            html! { (badge("critical", "out of space")) small { "needs " (ByteSize(lacking)) " more" } }
+    let state: ReplicaState = replica.state(volume);
+    let name: String = state.to_string();
+    match state {
+        ReplicaState::Online => badge("good", &name),
+        ReplicaState::Creating | ReplicaState::Removed | ReplicaState::CatchingUp => badge("notice", &name),
+        ReplicaState::Offline | ReplicaState::Corrupt => badge("critical", &name),
+        ReplicaState::OutOfSpace { lacking_bytes } => {
+            html! { (badge("critical", &name)) small { "needs " (ByteSize(lacking_bytes)) " more" } }
         }
-        (_, _, Some(progress)) => html! {
-            "rebuilding, " (progress.percent) " %"
-            (bar(&[("first", progress.percent)], 100))
-            small { (ByteSize(progress.bytes)) " received" }
+        ReplicaState::Rebuilding {
+            percent,
+            received_bytes,
+        } => html! {
+            (name)
+            (bar(&[("first", percent)], 100))
+            small { (ByteSize(received_bytes)) " received" }
         },
-        _ if volume.joining.contains(replica) => badge("notice", "catching up"),
-        _ => badge("good", "online"),
     }
 }
 
@@ -45,7 +47,7 @@ pub(super) fn table(scene: &Scene<'_>, volume: &VolumeView) -> Markup {
                 @for replica in volume.replicas.iter().chain(&volume.joining) {
                     tr {
                         th scope="row" { (node_link(replica)) }
-                        td { (replica.role.as_deref().unwrap_or(NOTHING)) }
+                        td { (replica.raft_role().unwrap_or(NOTHING)) }
                         td .gauge { (state(volume, replica)) }
                         td .number .wide { (or_nothing(scene.disk_latency(&replica.disk_id).map(latency))) }
                     }
