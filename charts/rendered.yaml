@@ -235,7 +235,7 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, list, create, delete]
-  # Claims that may grow by themselves are enlarged.
+  # For the automatic expansion of PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [list, watch, patch]
@@ -275,7 +275,7 @@ rules:
     verbs: [create, patch]
 ---
 # Source: cairn/templates/operator/account.yaml
-# Who may change things in a namespace may have snapshots made there, too.
+# Users who may edit a namespace may also schedule snapshots there.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -389,7 +389,7 @@ rules:
     verbs: [get, list, watch, create, update, patch, delete]
 ---
 # Source: cairn/templates/operator/account.yaml
-# The leases by which kubelets say that they live.
+# The kubelets' heartbeat leases.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -418,7 +418,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 rules:
-  # The objects that own the engines together: who deletes one of them ends no engine.
+  # The engines' joint owners: deleting one of them stops no engine.
   - apiGroups: [apps]
     resources: [deployments]
     resourceNames: [cairn-operator]
@@ -431,14 +431,14 @@ rules:
     resources: [serviceaccounts]
     resourceNames: [cairn-operator]
     verbs: [get]
-  # Some clusters let only who may delete an object say who owns it.
+  # Some clusters require the right to delete an object in order to set its owners.
   - apiGroups: [apps]
     resources: [daemonsets]
     verbs: [get, create, patch, delete]
   - apiGroups: [""]
     resources: [services]
     verbs: [create, patch, delete]
-  # The authority of engines' certificates, and what it has issued. By name they cannot be restricted when they are made.
+  # The engines' CA, and the certificates that it has issued. RBAC cannot restrict `create` by name.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -844,7 +844,7 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        # Other wishes are made by a new start.
+        # Restarts the operator when the default objects change.
         cairn.storage/wishes: "c79aa848bc32a93e"
     spec:
       serviceAccountName: cairn-operator
@@ -917,7 +917,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 spec:
-  # Who uses a volume is known to the engines, which fence the one before: no VolumeAttachment can be stuck.
+  # The engines track attachments, and fence the previous node: no VolumeAttachment can be stuck.
   attachRequired: false
   podInfoOnMount: true
   fsGroupPolicy: File

@@ -222,7 +222,7 @@ fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<Stri
     match reason {
         "" | "ContainerCreating" | "PodInitializing" if age < CREATION_TIME_MAX => None,
         "" | "ContainerCreating" | "PodInitializing" => Some(format!(
-            "its container is not there yet: the node still pulls the image {}, or waits for a volume. `kubectl describe pod {pod}` in its namespace says more",
+            "its container has not started: the node still pulls the image {}, or waits for a volume. `kubectl describe pod {pod}` in its namespace says more",
             container.image
         )),
         "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => Some(format!(

@@ -1,4 +1,4 @@
-//! Running somebody else's program with a time limit, and saying clearly what it did when it fails.
+//! Runs an external program with a timeout, and reports its output if it fails.
 
 use std::ffi::OsStr;
 use std::io::Read;

@@ -1,4 +1,4 @@
-//! A filesystem that is soon full.
+//! A tiny filesystem, for tests that fill one.
 
 use std::fs::{self, File};
 use std::io::Write as _;

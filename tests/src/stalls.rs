@@ -1,6 +1,6 @@
 //! `cairn` commands on a machine on which any engine may stand still for seconds.
 //!
-//! An engine that misses a probe for 1 s is silent, and a disk that takes 3 s is unresponsive. A command that needs either is then
+//! An engine that misses a probe for 1 s is unreachable, and a disk that takes 3 s is unresponsive. A command that needs either is then
 //! rightly refused, which says nothing about what a test is after. Only such a refusal is repeated: any other answer is final.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `cargo xtask crdgen`: the definitions of the custom resources, written from the types of the operator.
+//! `cargo xtask crdgen`: generates the CRDs from the operator's types.
 
 use std::path::Path;
 

@@ -13,7 +13,7 @@ data:
     engines = ["cairn-engines.{{ .Release.Namespace }}.svc:7400"]
     identity = "/etc/cairn-tls"
 ---
-# It listens on its pod's loopback, and has no Service: the only way in is `kubectl port-forward`, for which Kubernetes asks who it is.
+# It listens on its pod's loopback, and has no Service: the only way in is `kubectl port-forward`, which Kubernetes authorises.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

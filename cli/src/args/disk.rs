@@ -115,7 +115,7 @@ pub enum DiskCommand {
     /// This is a last resort. It reads one replica, which may lack the volume's last acknowledged writes, and writes nothing to the
     /// disk. The disk's engine must be stopped. The result is a raw, sparse image.
     ///
-    /// If the disk is damaged, everything that can be read is exported, the rest is listed, and the exit code is 1.
+    /// If the disk is corrupt, everything that can be read is exported, the rest is listed, and the exit code is 1.
     ///
     /// Names and the keys of encrypted volumes come from the catalogue. It is read from the disk itself if that has a member of the
     /// meta group, and from the data directory of the disk's engine if that can be found. A number can be given instead of a name.

@@ -68,7 +68,7 @@ pub(crate) async fn rewrap(context: &Context, args: &RewrapArgs) -> Result<(), C
             Ok(view) => volumes.push(view),
             Err(error) if args.all => {
                 let done = format!(
-                    "{} of {} volumes are done; the same command again goes on with the others",
+                    "{} of {} volumes are done; repeat the command to continue with the others",
                     volumes.len(),
                     names.len()
                 );

@@ -172,7 +172,7 @@ impl Fleet {
             .all(|member| member.pid.is_none() && member.revival.is_none())
         {
             return Err(CliError::failed(
-                format!("every engine has ended; the last was {} ({})", death.name, death.how),
+                format!("every engine has exited; the last was {} ({})", death.name, death.how),
                 format!("see {}; the same command starts them again", death.log.display()),
             ));
         }

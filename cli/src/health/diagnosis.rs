@@ -59,7 +59,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         found.add("NoMajority", sentence.to_owned(), &[]);
     }
     if !look.health.outage.is_empty() {
-        found.add("Outage", format!("Nothing is replaced: {}", look.health.outage), &[]);
+        found.add("Outage", format!("Rebuilds are postponed: {}", look.health.outage), &[]);
     }
     for node in look.cluster.nodes.iter().filter(|node| !node.gone) {
         if !node.reachable {
@@ -93,7 +93,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     if let Some(first) = look.health.waiting.first() {
         found.add(
             "VolumesWaiting",
-            format!("Replicas cannot be where they should: {}", first.text),
+            format!("Replicas cannot be placed as required: {}", first.text),
             &[],
         );
     }
@@ -212,7 +212,7 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
     if let Some(ago) = activity.damaged_s_ago.filter(|ago| *ago < DAY_S) {
         add(
             "BlocksDamaged",
-            &format!("has returned a damaged block, {} ago", span(ago)),
+            &format!("has returned a corrupt block, {} ago", span(ago)),
         );
     }
 }
@@ -221,11 +221,13 @@ fn engine(found: &mut Found, engine: &EngineActivity) {
     let node: &str = &engine.node;
     for (id, what, in_s) in [
         ("CertificateEnds", "certificate", engine.certificate_ends_in_s),
-        ("KeyTokenEnds", "token for Vault", engine.key_token_ends_in_s),
+        ("KeyTokenEnds", "Vault token", engine.key_token_ends_in_s),
     ] {
         if let Some(in_s) = in_s.filter(|in_s| *in_s < ENDS_WITHIN_S) {
-            let when: String =
-                u64::try_from(in_s).map_or_else(|_| "has ended".to_owned(), |in_s| format!("ends in {}", span(in_s)));
+            let when: String = u64::try_from(in_s).map_or_else(
+                |_| "has expired".to_owned(),
+                |in_s| format!("expires in {}", span(in_s)),
+            );
             found.add(id, format!("The {what} of node {node} {when}"), &[("NODE", node)]);
         }
     }

@@ -128,7 +128,7 @@ fn judge(peer: IpAddr, measured: &Measured) -> [Check; 2] {
         Check::new("network", format!("to {peer}: {ms:.2} ms, {megabits:.0} Mbit/s"))
             .fail_if(
                 ms > 300.0,
-                "keep a cluster within one region: leaders are replaced after a second of silence",
+                "keep a cluster within one region: the election timeout is one second",
             )
             .warn_if(ms > 5.0, "bring the nodes closer: each write waits for a round trip")
             .warn_if(

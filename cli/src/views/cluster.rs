@@ -241,7 +241,7 @@ pub struct InitView {
 
 impl View for InitView {
     fn table(&self) -> String {
-        let verb = if self.created { "is ready" } else { "was there already" };
+        let verb = if self.created { "is ready" } else { "already exists" };
         format!(
             "Cluster {} {verb}: {} nodes, meta group led by {}.\n\n{}\n\nNext: `cairn volume create NAME --size 10GiB`",
             self.cluster.cluster_name,

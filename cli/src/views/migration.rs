@@ -52,7 +52,7 @@ impl View for MigrationListView {
             ]
         };
         layout(
-            &["CLAIM", "STATE", "DOWNTIME", "PODS", "OLD VOLUME (KEPT)"].map(Column::Words),
+            &["PVC", "STATE", "DOWNTIME", "PODS", "OLD VOLUME (KEPT)"].map(Column::Words),
             self.claims.iter().map(row).collect(),
         )
     }

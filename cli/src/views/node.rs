@@ -121,7 +121,7 @@ impl View for HealthView {
             Column::Words("RACK"),
             Column::Words("STATE"),
             Column::Number("REPLICAS"),
-            Column::Number("SILENT"),
+            Column::Number("UNREACHABLE"),
             Column::Words("DRAINED BY"),
         ];
         let rest: String = match self.balance_resumes_in_s {

@@ -88,9 +88,9 @@ impl ReplacementItemView {
 
     fn words(&self) -> String {
         let doing = match self.step.as_str() {
-            "make" => "its new replica is being made",
-            "join" => "its new replica is to become a member",
-            "catch-up" => "its new replica catches up",
+            "make" => "its new replica is being created",
+            "join" => "its new replica is joining",
+            "catch-up" => "its new replica is catching up",
             "switch" => "the new replica replaces the old one",
             other => other,
         };

@@ -125,10 +125,10 @@ impl View for ScrubListView {
             Column::Words("NODE"),
             Column::Words("PATH"),
             Column::Words("STATE"),
-            Column::Number("PACE"),
+            Column::Number("RATE"),
             Column::Words("LAST"),
             Column::Number("READ"),
-            Column::Number("DAMAGED"),
+            Column::Number("CORRUPT"),
             Column::Number("REPAIRED"),
             Column::Number("LOST"),
         ];

@@ -134,7 +134,7 @@ impl View for SnapshotListView {
             Column::Number("EXCLUSIVE"),
         ];
         let has_claims: bool = self.snapshots.iter().any(|snapshot| snapshot.claim.is_some());
-        columns.extend(has_claims.then_some(Column::Words("CLAIM")));
+        columns.extend(has_claims.then_some(Column::Words("PVC")));
         let row = |snapshot: &SnapshotView| {
             let mut row: Vec<String> = vec![
                 snapshot.volume.clone(),

@@ -286,7 +286,9 @@ impl VolumeView {
     fn size(&self) -> String {
         let size = ByteSize(self.size_bytes);
         match self.served_bytes {
-            Some(served) if served < self.size_bytes => format!("{size}, of which {} are served yet", ByteSize(served)),
+            Some(served) if served < self.size_bytes => {
+                format!("{size}, of which {} are available so far", ByteSize(served))
+            }
             _ => size.to_string(),
         }
     }

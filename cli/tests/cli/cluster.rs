@@ -25,7 +25,7 @@ fn init_tells_every_engine_the_same_and_is_idempotent() {
     assert_eq!(told[0].len(), 1);
     assert_eq!((&told[0], &told[0]), (&told[1], &told[2]));
     let text = init().ok();
-    assert!(text.starts_with("Cluster lab was there already: 3 nodes"), "{text}");
+    assert!(text.starts_with("Cluster lab already exists: 3 nodes"), "{text}");
     assert_eq!(fakes[0].state().inits.len(), 1);
 }
 

@@ -198,7 +198,7 @@ fn replace_that_takes_too_long_goes_on_by_itself() {
     assert_eq!(ran.code, 5, "{ran:?}");
     assert!(
         ran.stderr
-            .contains("data: its new replica catches up, 40 of 100 entries"),
+            .contains("data: its new replica is catching up, 40 of 100 entries"),
         "{}",
         ran.stderr
     );

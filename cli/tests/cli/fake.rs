@@ -1,4 +1,4 @@
-//! An engine of make-believe: the control API over a catalogue in memory, with switches for what can go wrong.
+//! A fake engine: the control API over an in-memory catalogue, with switches that inject failures.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -166,7 +166,7 @@ fn resize_waits_until_the_leader_serves_the_size() {
     let ran = resize("v --size 2GiB --no-wait");
     assert!(
         ran.ok()
-            .contains("Size:         2 GiB, of which 1 GiB are served yet\n")
+            .contains("Size:         2 GiB, of which 1 GiB are available so far\n")
     );
     let ran = resize("v --size 2GiB --timeout 900ms");
     assert_eq!(ran.code, 5);

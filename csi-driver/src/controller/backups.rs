@@ -143,7 +143,7 @@ impl Backups {
             let _ = tell.send((id.clone(), manifest.subject.encrypted, sector_size));
             match repository.check_restorable(&id, &manifest) {
                 Err(error @ Error::Damaged { .. }) => Err(Error::Invalid(format!(
-                    "backup {path} is damaged: {error}; recover a copy of that object, or take another backup"
+                    "backup {path} is corrupt: {error}; recover a copy of that object, or take another backup"
                 ))),
                 checked => checked,
             }

@@ -42,7 +42,7 @@ pub(super) struct Source {
 /// `INVALID_ARGUMENT` with what to ask for.
 pub(super) fn check(source: Option<&Source>, uses: &[Use]) -> Result<(), Status> {
     if source.is_none() && uses.iter().all(|wanted| wanted.is_read_only) {
-        let reason = "a volume that nobody may write begins as a copy: ask for ReadWriteOnce, or name a dataSource";
+        let reason = "a read-only volume needs a source: ask for ReadWriteOnce, or name a dataSource";
         return Err(Status::invalid_argument(reason));
     }
     Ok(())

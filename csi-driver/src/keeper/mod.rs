@@ -111,7 +111,7 @@ pub(crate) fn run(dir: &Path) -> Result<()> {
     }
     kept.sort();
     kept.dedup();
-    let root = isolate::new_root(&dir.join("root"), &kept).context("cannot have folders of its own")?;
+    let root = isolate::new_root(&dir.join("root"), &kept).context("cannot create its private root directory")?;
     let device: Arc<dyn Device> = match plan.kind {
         Kind::Fuse => Arc::new(loop_device::LoopDevice::open(&plan, &root)?),
         Kind::Nbd => Arc::new(nbd::KernelDevice::open(&plan)?),

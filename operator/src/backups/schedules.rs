@@ -159,7 +159,7 @@ fn recent(plan: &Plan, all: &[Listed]) -> Finding {
             State::Bad,
             "Damaged",
             format!(
-                "the last backup of PVC {} is damaged; the next one will not reuse the damaged data",
+                "the last backup of PVC {} is corrupt; the next one will not reuse the corrupt data",
                 claim.name
             ),
         ),

@@ -47,7 +47,7 @@ pub(super) fn next(
     }
     if let Some(id) = known_id {
         let message = if answers.is_empty() {
-            format!("cluster {id} is there, and none of its engines answers yet")
+            format!("cluster {id} exists, but none of its engines answers yet")
         } else {
             format!(
                 "cluster {id} was initialized here, and the engines that answer do not belong to it and have none of its disks: start the nodes that do. To abandon its data, delete and recreate this object"

@@ -1,4 +1,4 @@
-//! The definitions that are checked in, and the rules in them, run as the API server runs them.
+//! The checked-in CRDs, and their validation rules, evaluated as the API server does.
 
 use std::path::Path;
 

@@ -45,7 +45,7 @@ pub(super) fn placed(volume: &Volume, health: Option<&Health>) -> Finding {
             about,
             State::Underway,
             "Moving",
-            format!("a replica is made on {}", new.node),
+            format!("a replica is being created on {}", new.node),
         ),
         None => Finding::new(about, State::Good, "InPlace", ""),
     }

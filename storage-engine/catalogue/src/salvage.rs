@@ -138,7 +138,7 @@ pub fn consequences(
         .filter(|one| others.contains(&one.member) && one.is_stopped());
     told.extend(stopped.map(|one| {
         format!(
-            "The replica on {} is damaged, and may have later writes. Save it first with `cairn disk export`.",
+            "The replica on {} is corrupt, and may have later writes. Save it first with `cairn disk export`.",
             catalogue.node_name(one.member.node)
         )
     }));

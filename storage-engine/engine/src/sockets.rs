@@ -17,7 +17,7 @@ pub(crate) fn bind(path: &Path) -> Result<UnixListener, String> {
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
                 fs::remove_file(path).map_err(|error| format!("cannot remove the old socket: {error}"))?;
             }
-            Err(error) => return Err(format!("cannot tell whether somebody listens on it: {error}")),
+            Err(error) => return Err(format!("cannot tell whether another process listens on it: {error}")),
         }
     } else if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).map_err(|error| format!("cannot make its directory: {error}"))?;

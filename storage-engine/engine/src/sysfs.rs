@@ -160,7 +160,7 @@ pub(crate) fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<Strin
 /// What speaks against a machine's own disk: its name, its kind, or the network between.
 fn made_for(name: &str, folder: &Path) -> Option<String> {
     if MADE.iter().any(|prefix| has_number(name, prefix)) {
-        return Some("is made by another storage system".to_owned());
+        return Some("belongs to another storage system".to_owned());
     }
     let kind = text(&folder.join("dm/uuid"));
     // Several paths to one disk are the disk.

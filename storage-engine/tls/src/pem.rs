@@ -33,7 +33,7 @@ pub enum PemError {
         limit: u64,
     },
     /// A file is not PEM.
-    #[error("{} is damaged PEM: {reason}", file.display())]
+    #[error("{} is not valid PEM: {reason}", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,

@@ -1,4 +1,4 @@
-//! Who gets in, on real sockets: the certificate decides, and where there is none, where somebody is.
+//! Authentication on real sockets: by certificate, or by the client's address if it has none.
 #![cfg(feature = "connections")]
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 

@@ -1,7 +1,7 @@
-//! `cargo xtask kube test`: Cairn on a real Kubernetes cluster, from `helm install` to the death of nodes under load.
+//! `cargo xtask kube test`: Cairn on a real Kubernetes cluster, from `helm install` to node failures under load.
 //!
-//! Pods write numbered records, each made durable before it is told of, and read all of them again whenever they start. A record that
-//! was told of and is not there is lost, whatever happened in between. What is timed is printed; only what may never happen fails.
+//! Pods write numbered records, acknowledge each once it is durable, and read all of them back whenever they start. An acknowledged record
+//! that is missing is lost. Timings are printed, and never fail the test.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,8 @@
-//! Damage to the bytes of a disk, under a stopped engine or a running one.
+//! Corrupts a disk's bytes, under a stopped or a running engine.
 //!
-//! What may be damaged follows from what Cairn promises. Payload of frames that a later frame vouches for: it is checked on
-//! every read, and peers have it too. A frame header that a later frame vouches for: the disk has lost acknowledged data,
-//! and must be refused. Not the last frames: their loss cannot be told from a torn write, as the recovery table says.
+//! It corrupts only frames that a later frame proves durable. Their payload is checksummed on every read, and peers have a copy. A corrupt
+//! header means that the disk has lost acknowledged data, and must be refused. The last frames are spared, because their loss is
+//! indistinguishable from a torn write (see the recovery table).
 //!
 //! The disk is read by its outermost structure only: the fixed fields at the beginning of an anchor and of a frame's header. Access is
 //! direct, like the engine's own, so that no stale page of the kernel's cache gets in between.

@@ -1,4 +1,4 @@
-//! Carries out a plan: begins each fault in its time, ends it, and keeps account of what is up, down and damaged.
+//! Executes a fault plan: injects and heals each fault on schedule, and tracks what is up, down and corrupt.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;

@@ -1,4 +1,4 @@
-//! The end of a round: everything is healed, must serve, and must be whole.
+//! The final check of a round: once all faults are healed, every volume must be available and intact.
 //!
 //! Every volume is made to be led by each engine in turn and read through it from end to end. A leader reads its own disk
 //! and checks every block's checksum, so this compares each replica with the history, and all of them with each other.

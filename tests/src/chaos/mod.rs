@@ -9,7 +9,7 @@
 //! # What is checked
 //! - Every answer that any client ever got goes through the history that also judges the simulator: per sector, no
 //!   acknowledged write is lost, no value is seen that could not be there, none is seen and then gone.
-//! - No engine ends by itself. One whose log was damaged refuses its disk by name, and stays out.
+//! - No engine exits unexpectedly. One whose log was corrupted refuses its disk by name, and stays out.
 //! - Once everything is healed each volume serves again in bounded time, and no request stays without an answer.
 //! - In the end every replica, as the leader of its volume, returns exactly what the history says, and all the same.
 //!

@@ -2,7 +2,7 @@
 //!
 //! A round deals its faults from a shuffled deck, so that none is forgotten for long, whatever the seed. What it does to
 //! disks is chosen once a round and happens to one engine only: every acknowledged block keeps at least one good copy, and
-//! with the other two engines a majority that can serve. So whatever is lost, Cairn lost it.
+//! with the other two engines a quorum. So whatever is lost, Cairn lost it.
 
 use std::fmt;
 use std::time::Duration;

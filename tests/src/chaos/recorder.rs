@@ -1,4 +1,4 @@
-//! A volume's history, shared by its clients: what each was told, in one order that agrees with real time.
+//! A volume's history, shared by its clients: the replies that each received, in an order consistent with real time.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};

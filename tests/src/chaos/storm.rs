@@ -1,4 +1,4 @@
-//! Faults as weather: what each does to the network.
+//! The effect of each fault on the network.
 
 use super::director::Active;
 use super::plan::Kind;

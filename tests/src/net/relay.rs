@@ -1,4 +1,4 @@
-//! A relay between engines on loopback that keeps a copy of every byte: what somebody sees who listens on the network.
+//! A loopback relay between engines that captures every byte, as an eavesdropper would.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Snapshots that are backups, as the sidecars ask for them: of an encrypted volume, and when one is damaged.
+//! Backups through CSI snapshot calls: of an encrypted volume, and with a corrupt backup.
 
 use std::fs;
 use std::path::{Path, PathBuf};

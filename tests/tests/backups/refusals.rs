@@ -107,7 +107,7 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
         refused(
             backup(cluster, "verify nas/data"),
             1,
-            &["packs/", "cut short or changed"],
+            &["packs/", "truncated or changed"],
         )?;
         bytes[70_000] ^= 1;
         fs::write(&pack, bytes)?;

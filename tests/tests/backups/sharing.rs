@@ -1,4 +1,4 @@
-//! Two clusters at one target, and claims that have had two volumes: nothing is chosen for the user.
+//! Two clusters that share a target, and PVCs that have had two volumes: an ambiguous choice is left to the user.
 
 use std::fs;
 use std::path::PathBuf;
@@ -119,7 +119,7 @@ fn claims_are_not_restored_from_two_instants_or_past_a_corrupt_manifest() -> Res
             Ok(fs::write(manifest.context("no manifest")?, [7; 500])?)
         };
         corrupt("data", true)?;
-        refused(claims(""), 4, &["data@monday", "is damaged", "--without data"])?;
+        refused(claims(""), 4, &["data@monday", "is corrupt", "--without data"])?;
         refused(claims(" --volume successor"), 4, &["--without data"])?;
         claims(" --without data").ok()?;
         corrupt("log", false)?;

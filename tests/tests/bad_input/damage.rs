@@ -1,4 +1,4 @@
-//! Damage stays small: a lost page of a map, a damaged frame header, and storage that runs out beneath a disk.
+//! Fault containment: a lost map page, a corrupt frame header, and backing storage that runs out of space.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! A disk that is damaged, cut short, somebody else's, or in use.
+//! Disks that are corrupt, truncated, foreign or in use.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};

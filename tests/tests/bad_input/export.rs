@@ -1,4 +1,4 @@
-//! `cairn disk export`: from the disks of stopped engines, of earlier releases, and from damaged ones.
+//! `cairn disk export`: from the disks of stopped engines, of earlier releases, and from corrupt ones.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};

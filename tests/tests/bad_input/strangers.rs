@@ -1,4 +1,4 @@
-//! A cluster whose engines ask who somebody is: whoever has no certificate of it gets nowhere, and others only as far as their role goes.
+//! mTLS and RBAC: a client without a certificate of the cluster is refused, and others are limited to their role.
 
 use std::fs;
 use std::io::Write as _;

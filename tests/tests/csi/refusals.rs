@@ -1,5 +1,5 @@
-//! Volumes that a node could not have. After an error that it takes for final a kubelet never asks for the way back: another node can have the volume
-//! all the same, and it can be deleted.
+//! Volumes that a node failed to attach or mount. The kubelet does not clean up after an error that it considers final, yet another node
+//! must be able to use the volume, and it must be deletable.
 
 use std::collections::HashMap;
 use std::fs;

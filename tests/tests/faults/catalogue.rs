@@ -1,4 +1,4 @@
-//! The catalogue's log stays short, and whoever needs what was cut off has the whole catalogue all the same.
+//! Compaction of the catalogue's log: an engine that needs truncated entries still gets the complete catalogue.
 
 use std::fs;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! An acknowledged write is on the media of a majority: the kernel's own tracepoints are the witness.
+//! Durability: kernel tracepoints show that an acknowledged write is on the media of a quorum.
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;

@@ -1,5 +1,5 @@
-//! All engines come back with new addresses at once, as pods and machines with new leases do. Nobody has a majority to write the new
-//! addresses down before they are needed.
+//! All engines restart with new addresses at once, as pods and DHCP clients do. No quorum exists to record the addresses before they are
+//! needed.
 
 use std::time::{Duration, Instant};
 

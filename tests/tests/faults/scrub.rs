@@ -1,4 +1,4 @@
-//! Rot in every replica's file at once, each block still whole on two of three: scrubbing finds it before anybody reads it.
+//! Bit rot in all replicas at once, with each block intact on two of three: scrubbing finds it before a client reads it.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;

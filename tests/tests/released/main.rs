@@ -1,4 +1,4 @@
-//! What was released stays good: clusters that earlier releases stored open whole, and what programs were written against is there.
+//! Backward compatibility: clusters stored by earlier releases open intact, and their public interfaces still exist.
 //!
 //! `tests/released` has a folder for each release:
 //! - `killed.tar.xz`, `stopped.tar.xz`: the directory of a cluster that its `cairn dev` made, after a kill and after an orderly end;

@@ -1,4 +1,4 @@
-//! Clones on real engines: there at once, each on its own from then on, whole after a while, whatever becomes of the source.
+//! Clones on real engines: usable immediately, isolated from their source, and eventually flattened, whatever happens to the source.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What of a volume can be had without having it: its snapshots after it was deleted, and its data while another client writes.
+//! Access without an attachment: to a deleted volume's snapshots, and to a volume's data while another client writes.
 
 use std::time::Duration;
 

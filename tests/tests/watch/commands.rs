@@ -1,4 +1,4 @@
-//! Claims by their names, who has changed what, and an archive for support.
+//! PVC names in commands, the audit log, and the support bundle.
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::{Cluster, ClusterOptions, Tool, keys, stalls, wait};

@@ -1,4 +1,4 @@
-//! As much of Vault as tells of a token: one that lives two minutes.
+//! A fake Vault that only reports on a token, whose time to live is two minutes.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -4,11 +4,16 @@ use super::Finding;
 use super::source::Tree;
 
 /// What not to write, and what to write instead. `docs/start/glossary.md` defines the terms.
-const WORDS: [(&[&str], &str); 6] = [
+const WORDS: [(&[&str], &str); 8] = [
     (&["anew"], "rebuilt, again or regenerated"),
     (&["mend", "mends", "mended", "mending"], "fix or repair"),
     (&["wish", "wishes", "wished"], "spec or request"),
     (&["by itself", "by themselves"], "automatically"),
+    (
+        &["given up", "gives up", "give up", "gave up"],
+        "declared lost, abandoned or forced read-only",
+    ),
+    (&["no room", "make room", "has room"], "free space"),
     (&["requests a second"], "IOPS"),
     (&["fail-over"], "failover"),
 ];
@@ -50,6 +55,7 @@ mod tests {
     fn finds_the_words_in_prose_only() {
         assert_eq!(refused("Replicas are made anew, by themselves.").len(), 2);
         assert_eq!(refused("Mend it."), ["\"mend\": write fix or repair"]);
+        assert_eq!(refused("A disk with no room is given up.").len(), 2);
         assert!(refused("We recommend `WishRefused`, `wish` and --wishes <WISHES>.").is_empty());
     }
 }

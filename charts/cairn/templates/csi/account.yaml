@@ -37,7 +37,7 @@ rules:
     verbs: [patch]
   {{- end }}
   {{- if include "cairn.changedBlocks" . }}
-  # Who asks for changed blocks must be allowed to read the snapshots.
+  # A client that asks for changed blocks must be allowed to read the snapshots.
   - apiGroups: [cbt.storage.k8s.io]
     resources: [snapshotmetadataservices]
     verbs: [get]

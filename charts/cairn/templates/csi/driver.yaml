@@ -8,7 +8,7 @@ metadata:
   labels:
     {{- include "cairn.labels" (list . "csi") | nindent 4 }}
 spec:
-  # Who uses a volume is known to the engines, which fence the one before: no VolumeAttachment can be stuck.
+  # The engines track attachments, and fence the previous node: no VolumeAttachment can be stuck.
   attachRequired: {{ .Values.csi.attachRequired }}
   podInfoOnMount: true
   fsGroupPolicy: File

@@ -28,7 +28,7 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, list, create, delete]
-  # Claims that may grow by themselves are enlarged.
+  # For the automatic expansion of PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [list, watch, patch]
@@ -77,7 +77,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-op
 subjects:
   - {kind: ServiceAccount, name: cairn-operator, namespace: {{ .Release.Namespace }}}
 ---
-# Who may change things in a namespace may have snapshots made there, too.
+# Users who may edit a namespace may also schedule snapshots there.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -103,7 +103,7 @@ rules:
     resources: [snapshotschedules]
     verbs: [get, list, watch]
 ---
-# The leases by which kubelets say that they live.
+# The kubelets' heartbeat leases.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -134,7 +134,7 @@ metadata:
   labels:
     {{- include "cairn.labels" $this | nindent 4 }}
 rules:
-  # The objects that own the engines together: who deletes one of them ends no engine.
+  # The engines' joint owners: deleting one of them stops no engine.
   - apiGroups: [apps]
     resources: [deployments]
     resourceNames: [cairn-operator]
@@ -147,14 +147,14 @@ rules:
     resources: [serviceaccounts]
     resourceNames: [cairn-operator]
     verbs: [get]
-  # Some clusters let only who may delete an object say who owns it.
+  # Some clusters require the right to delete an object in order to set its owners.
   - apiGroups: [apps]
     resources: [daemonsets]
     verbs: [get, create, patch, delete]
   - apiGroups: [""]
     resources: [services]
     verbs: [create, patch, delete]
-  # The authority of engines' certificates, and what it has issued. By name they cannot be restricted when they are made.
+  # The engines' CA, and the certificates that it has issued. RBAC cannot restrict `create` by name.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]

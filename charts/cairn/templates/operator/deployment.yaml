@@ -39,7 +39,7 @@ spec:
       labels:
         {{- include "cairn.labels" $this | nindent 8 }}
       annotations:
-        # Other wishes are made by a new start.
+        # Restarts the operator when the default objects change.
         cairn.storage/wishes: {{ toJson $wishes | sha256sum | trunc 16 | quote }}
     spec:
       serviceAccountName: cairn-operator

@@ -208,7 +208,7 @@ fn check_newest(found: &Found) -> Result<(), CliError> {
         return Err(CliError::new(
             Kind::Conflict,
             format!(
-                "backup {corrupt} may be the newest of PVC {}, but its manifest is damaged, so nothing is restored",
+                "backup {corrupt} may be the newest of PVC {}, but its manifest is corrupt, so nothing is restored",
                 found.claim()
             ),
             format!(
@@ -270,11 +270,11 @@ fn check_corrupt(corrupt: &[&BackupId], readable: &BTreeSet<&str>) -> Result<(),
     for id in corrupt {
         if !readable.contains(id.volume.as_str()) {
             return Err(Error::Conflict(format!(
-                "backup {id} may be of one of these PVCs, but its manifest is damaged, so nothing is restored: recover the manifest, or pass --without {}",
+                "backup {id} may be of one of these PVCs, but its manifest is corrupt, so nothing is restored: recover the manifest, or pass --without {}",
                 id.volume
             )));
         }
-        remark(&format!("warning: {id} is left out: its manifest is damaged"));
+        remark(&format!("warning: {id} is left out: its manifest is corrupt"));
     }
     Ok(())
 }

@@ -111,7 +111,7 @@ pub(super) fn verify(
     if let Err(Error::Damaged { key: first, .. }) = &verified {
         let noted: Vec<String> = repository.noted(&manifest).unwrap_or_default();
         for key in noted.iter().filter(|key| *key != first) {
-            remark(&format!("warning: object {key} is missing or damaged, too"));
+            remark(&format!("warning: object {key} is missing or corrupt, too"));
         }
     }
     verified.map_err(told)?;

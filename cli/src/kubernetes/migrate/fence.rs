@@ -30,8 +30,7 @@ pub(super) fn raise(session: &Session, claim: &Value) -> Result<Value, CliError>
            !object.spec.?volumes.orValue([]).exists(v, v.?persistentVolumeClaim.claimName.orValue('') == {quoted}) \
          : object.metadata.name != {quoted} || object.metadata.?annotations[?'{origin}'].orValue('') == {volume}"
     );
-    let message: String =
-        format!("claim {quoted} is being migrated; if that was interrupted, run `cairn migrate` again");
+    let message: String = format!("PVC {quoted} is being migrated; if that was interrupted, run `cairn migrate` again");
     let policy: Value = json!({
         "matchConstraints": {
             "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": session.namespace}},

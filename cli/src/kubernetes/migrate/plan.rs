@@ -52,7 +52,7 @@ pub(super) fn check(claim: &Value, class: &Value, users: &[Value]) -> Result<(),
     let refuse = |why: &str, remedy: &str| {
         Err(CliError::new(
             Kind::Refused,
-            format!("claim '{}' {why}", name(claim)),
+            format!("PVC '{}' {why}", name(claim)),
             remedy,
         ))
     };

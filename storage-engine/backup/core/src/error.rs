@@ -45,7 +45,7 @@ impl Error {
     pub(crate) fn altered(key: &str) -> Self {
         Self::Damaged {
             key: key.to_owned(),
-            how: "is damaged: it was cut short or changed",
+            how: "is corrupt: it was truncated or changed",
         }
     }
 

@@ -27,7 +27,7 @@ fn read(store: &dyn Store, key: &str) -> Result<Option<Header>> {
     let bytes: Option<Bytes> = store.read(key, Span::Whole).wait()?;
     match bytes.and_then(|bytes| Header::parse(&bytes)) {
         Some(Header { version, .. }) if version != u32::from(VERSION) => Err(Error::Failed(format!(
-            "the repository at {} has format {version}, and this program reads format {VERSION}: use a newer Cairn; or, if none has ever written there, {key} is damaged: delete it",
+            "the repository at {} has format {version}, and this program reads format {VERSION}: use a newer Cairn; or, if none has ever written there, {key} is corrupt: delete it",
             store.location()
         ))),
         header => Ok(header),
@@ -84,7 +84,7 @@ fn header(store: &dyn Store) -> Result<Header> {
             "the repository is not there: {place} has no {HEADER}; see that it is the right place, and that it is mounted; if only that object is lost, add the target again"
         )),
         Some(_) => Error::Failed(format!(
-            "{HEADER} at {place} is damaged, or not that of a repository: recover a copy of it, or add the target again"
+            "{HEADER} at {place} is corrupt, or not that of a repository: recover a copy of it, or add the target again"
         )),
     })
 }

@@ -158,7 +158,7 @@ impl Cluster {
         }
         if lacking.len() < order.volumes.len() {
             return Err(Error::Conflict(format!(
-                "backup '{}' is there without {}, and that instant has passed: choose another name",
+                "backup '{}' exists without {}, and that instant has passed: choose another name",
                 order.name,
                 lacking.join(", ")
             )));

@@ -1,4 +1,4 @@
-//! Each way a plan can come out, from engines' answers made by hand.
+//! Every outcome of a bootstrap plan, from fabricated engine replies.
 
 use super::*;
 

@@ -252,7 +252,7 @@ fn rate(key: &'static str, text: &str, zero: &str) -> Result<ByteSize, ConfigErr
         return Ok(rate);
     }
     let (min, max) = (ByteSize(RATE_MIN), ByteSize(RATE_MAX));
-    let rule = format!("it must be {min} to {max} a second, or 0 {zero}");
+    let rule = format!("it must be {min} to {max} per second, or 0 {zero}");
     Err(invalid(key, text, rule))
 }
 

@@ -14,7 +14,7 @@ const VALID_S_MAX: u32 = 7 * 24 * 3600;
 
 pub(super) fn create(engine: &Engine, request: &api::CreateJoinTokenRequest) -> Result<api::JoinToken, Status> {
     let (Some(issuer), Some(credentials)) = (&engine.issuer, &engine.credentials) else {
-        let reason = "engine '{}' does not have the authority's key: ask one that was given its certificate by `cairn-engine --new-authority` or \
+        let reason = "engine '{}' does not have the CA's key: ask one that was given its certificate by `cairn-engine --new-authority` or \
                       `--join`, or use `cairn authority issue`";
         return Err(Status::failed_precondition(reason.replace("{}", &engine.config.name)));
     };

@@ -155,7 +155,7 @@ impl<'a> Contents<'a> {
             }
         }
         if self.regions.iter().any(|region| region.has_gaps) {
-            text += "\nIts log is damaged, so that it may have had more.";
+            text += "\nIts log is corrupt, so later writes may be missing.";
         }
         text
     }

@@ -84,7 +84,7 @@ fn export(request: &Request) -> Result<(), Failure> {
     let catalogues: Catalogues = Catalogues::gather(request, &disk, &regions, &surroundings)?;
     catalogues.problems.iter().for_each(|problem| report.warn(problem));
     if regions.iter().any(|region| region.is_checkpoint_damaged) {
-        report.warn("an anchor or the last checkpoint of the disk is damaged: what is left of them and the log are read instead");
+        report.warn("an anchor or the last checkpoint of the disk is corrupt: what is left of them and the log are read instead");
     }
     let contents: Contents<'_> = Contents::new(&request.path, &regions, &catalogues);
     let (Some(name), Some(file)) = (&request.volume, &request.file) else {

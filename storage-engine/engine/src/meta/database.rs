@@ -85,7 +85,7 @@ impl Files {
         moved.map_err(|error| StoreError::database(path, sled::Error::Io(error)))?;
         tracing::warn!(
             problem, aside = %aside.display(),
-            "the catalogue's database is damaged and was put aside; it is filled again from the log, or by the other engines"
+            "the catalogue's database is corrupt and was moved aside; it is rebuilt from the log, or from the other engines"
         );
         open()
     }

@@ -245,7 +245,7 @@ fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
         tokio::spawn(async move {
             let request = hold::request(group, token, api::HoldStep::End, 0);
             if let Err(status) = hold::ask_engine(&engine, address.as_deref(), request).await {
-                tracing::debug!(%group, reason = status.message(), "a hold ends by itself");
+                tracing::debug!(%group, reason = status.message(), "cannot resume writes; their pause will time out");
             }
         });
     }

@@ -61,7 +61,7 @@ impl LocalReplicas {
                     if self.damaged.insert(replica) {
                         tracing::error!(
                             group = name, %replica, %disk,
-                            "the replica was made here once and is not on its disk any more; it is not made again, since it would \
+                            "the replica is missing from its disk; it is not recreated there, since it would \
                              vote with an empty log"
                         );
                     }

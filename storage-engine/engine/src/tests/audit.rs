@@ -1,4 +1,4 @@
-//! The audit log of a cluster: what somebody asked for stands in one engine's, once, with who it was and what came of it.
+//! The audit log: exactly one engine records each request, with its caller and its result.
 
 use cairn_api::control as api;
 use serde_json::Value;

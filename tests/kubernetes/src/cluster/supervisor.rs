@@ -1,7 +1,7 @@
-//! The first process of a namespace: it starts the services there, starts them again when they end, and buries orphans.
+//! The init process of a namespace: it starts the services, restarts them when they exit, and reaps orphans.
 //!
-//! What it does beyond that is told to it by files: it leaves a service alone for as long as there is a file of its name in the folder
-//! `off`. So whoever steers the cluster needs neither a socket nor to be its parent, and may die at any time.
+//! It is controlled through files: it leaves a service alone while the directory `off` has a file of its name. So the controlling process
+//! needs no socket, need not be its parent, and may die at any time.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;

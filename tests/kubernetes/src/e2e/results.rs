@@ -1,4 +1,4 @@
-//! What is known of each spec, kept in a file, so that a run which was cut off goes on where it was.
+//! The result of each spec, stored in a file so that an interrupted run can resume.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

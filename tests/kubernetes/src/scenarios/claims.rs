@@ -1,4 +1,4 @@
-//! How long a claim takes until it is bound, and a pod with a new volume until it is ready.
+//! Provisioning times: until a PVC is bound, and until a pod with a new volume is ready.
 
 use std::fs;
 use std::time::{Duration, Instant};

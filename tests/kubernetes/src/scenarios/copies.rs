@@ -1,4 +1,4 @@
-//! Copies of a recorder's claim, made while it writes: each has every record that was told of before.
+//! Copies of a recorder's PVC, made while it writes: each has every record that was acknowledged before.
 
 use std::time::Duration;
 

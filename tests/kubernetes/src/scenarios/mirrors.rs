@@ -1,4 +1,4 @@
-//! The life of one volume as its `Volume` shows it: filled, grown, trimmed, moved to another pool, and left by its claim.
+//! A volume's lifecycle as its `Volume` shows it: filled, expanded, trimmed, moved to another pool, and orphaned.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! What people type wrongly, and take back when they see it. Whatever it is, the volumes go on meanwhile.
+//! Configuration mistakes that are made and then reverted. Volumes must stay available meanwhile.
 
 use std::thread::sleep;
 use std::time::Duration;

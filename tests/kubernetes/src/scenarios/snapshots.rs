@@ -1,4 +1,4 @@
-//! Snapshots as users make them: of a claim and of several at once, restored and cloned into new claims.
+//! Snapshots and group snapshots of PVCs, restored and cloned into new PVCs.
 
 use std::fs;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What is done to a cluster on purpose: drains, an upgrade, and a new machine for each node. A volume with one replica is among those that are
-//! written, so whatever goes without the engines' permit shows.
+//! Planned maintenance: drains, a rolling upgrade, and the replacement of each node. One of the volumes in use has a single replica, which
+//! exposes any node that stops without drain approval.
 
 use anyhow::{Context, Result, ensure};
 use cairn_release::image;

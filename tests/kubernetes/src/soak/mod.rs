@@ -1,13 +1,13 @@
 //! `cargo xtask kube year`: what a cluster goes through in a year, in less than an hour.
 //!
-//! Two rows of events run beside each other. In one, machines leave and come back, one after the other, as their owners would do it: drains wait
-//! until the volumes can spare the node, and what happens without a warning happens to a whole cluster. In the other one is everything else, at
+//! Two sequences of events run beside each other. In one, machines leave and come back, one after the other, as their owners would do it: drains wait
+//! until the volumes can spare the node, and what happens without a warning happens to a healthy cluster. In the other one is everything else, at
 //! any moment of the first. Both orders are the seed's; what meets what depends on the machine, so a seed that fails once may pass later.
-//! The exception is an event that the first row would undo, such as a bare pod on a chosen node: it runs between two events of that row.
+//! The exception is an event that the first sequence would undo, such as a bare pod on a chosen node: it runs between two events of that sequence.
 //!
 //! The cluster has four nodes, and two more machines for providers' upgrades of its node pool, after which other machines run than before.
 //!
-//! The recorders of the proof write and judge all the while.
+//! The recorder pods write and verify their records throughout.
 
 mod calendar;
 mod machines;

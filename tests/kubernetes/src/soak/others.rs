@@ -1,4 +1,4 @@
-//! What happens to programs, claims, certificates and releases.
+//! The events that affect processes, PVCs, certificates and releases.
 
 use std::time::Duration;
 

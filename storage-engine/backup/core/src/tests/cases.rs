@@ -1,4 +1,4 @@
-//! One worker, and one thing that is special.
+//! Edge cases, each with a single worker.
 
 use bytes::Bytes;
 use cairn_history::rng::Rng;

@@ -1,4 +1,4 @@
-//! Work is admitted only if it has room after what is promised. Disks have 8 GiB free, of which 7.2 can be promised.
+//! Admission control: work must fit beside the space that is already committed. Disks have 8 GiB free, of which 7.2 can be committed.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Nodes and disks that are silent, lost, and back.
+//! Nodes and disks that become unreachable, are declared lost, and return.
 
 use std::time::Duration;
 
