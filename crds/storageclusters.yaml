@@ -136,7 +136,7 @@ spec:
                   nullable: true
                   type: array
                 resources:
-                  description: Resource requests and limits of each engine.
+                  description: "Resource requests and limits of each engine. Half of the memory request caches block maps. If no memory is set, a\nnew installation requests an eighth of the smallest node's, at most 2Gi."
                   nullable: true
                   properties:
                     claims:

@@ -62,6 +62,11 @@ groups:
         for: "1h"
         labels: {"severity":"warning"}
         annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook DiskFullSoon` says what to do.","summary":"At the current rate, a disk will be full within five days."}
+      - alert: "CairnMapMemoryLow"
+        expr: "cairn_map_memory_shortfall_bytes > 0"
+        for: "1h"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Disk {{ $labels.disk }} of {{ $labels.instance }}. `cairn runbook MapMemoryLow` says what to do.","summary":"A disk's block map cache is too small for its data. The engine slows down, and can exceed its memory budget."}
       - alert: "CairnWritesSlow"
         expr: "histogram_quantile(0.99, sum without (op, stage) (rate(cairn_stage_seconds_bucket{stage=\"commit\"}[2m]))) > 0.5"
         for: "10m"
