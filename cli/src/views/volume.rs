@@ -373,12 +373,12 @@ impl ReplicaView {
             self.replica_id.to_string(),
             self.node.clone(),
             or_nothing(self.raft_role()),
-            self.state(volume).to_string(),
             number(self.term),
             number(self.applied),
             number(self.lag),
             size(self.allocated_bytes),
             self.disk_id.clone(),
+            self.state(volume).to_string(),
         ]
     }
 }
@@ -437,12 +437,12 @@ impl View for VolumeView {
             Column::Number("REPLICA"),
             Column::Words("NODE"),
             Column::Words("ROLE"),
-            Column::Words("STATE"),
             Column::Number("TERM"),
             Column::Number("APPLIED"),
             Column::Number("LAG"),
             Column::Number("ALLOCATED"),
             Column::Words("DISK"),
+            Column::Words("STATE"),
         ];
         let replicas = || self.replicas.iter().chain(&self.joining);
         let rows = replicas().map(|replica| replica.row(self)).collect();

@@ -27,10 +27,10 @@ Health:       healthy
 Leader:       1
 Attached to:  nobody
 
-REPLICA  NODE  ROLE      STATE   TERM  APPLIED  LAG  ALLOCATED  DISK
-     11  1     leader    online     3      100    0     12 MiB  disk-1
-     12  2     follower  online     3      100    0     12 MiB  disk-2
-     13  3     follower  online     3       90   10     12 MiB  disk-3
+REPLICA  NODE  ROLE      TERM  APPLIED  LAG  ALLOCATED  DISK    STATE
+     11  1     leader       3      100    0     12 MiB  disk-1  online
+     12  2     follower     3      100    0     12 MiB  disk-2  online
+     13  3     follower     3       90   10     12 MiB  disk-3  online
 "
     );
 }
@@ -78,7 +78,11 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     let json = volume("clone data@nightly copy --wait -o json").ok();
     let shown: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(shown["origin"]["whole"], true);
-    assert!(volume("show copy").ok().contains("Clone of:     data@nightly, whole\n"));
+    assert!(
+        volume("show copy")
+            .ok()
+            .contains("Clone of:     data@nightly, fully flattened\n")
+    );
     let larger = volume("clone data larger --size 9GiB").ok();
     assert!(
         larger.contains("Size:         9 GiB\n") && larger.contains("Clone of:     data, 2"),
