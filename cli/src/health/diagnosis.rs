@@ -1,6 +1,7 @@
 //! Derives a cluster's problems, as [the problem catalogue](cairn_client::problems) defines them, from its state. It does no I/O.
 
 use cairn_api::control::{DiskActivity, EngineActivity};
+use cairn_api::units::ByteSize;
 use cairn_client::problems;
 
 use crate::health::look::ClusterState;
@@ -58,7 +59,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         found.add("NoMajority", sentence.to_owned(), &[]);
     }
     if !look.health.outage.is_empty() {
-        found.add("Outage", format!("Nothing is replaced: {}", look.health.outage), &[]);
+        found.add("Outage", format!("Rebuilds are postponed: {}", look.health.outage), &[]);
     }
     for node in look.cluster.nodes.iter().filter(|node| !node.gone) {
         if !node.reachable {
@@ -92,7 +93,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     if let Some(first) = look.health.waiting.first() {
         found.add(
             "VolumesWaiting",
-            format!("Replicas cannot be where they should: {}", first.text),
+            format!("Replicas cannot be placed as required: {}", first.text),
             &[],
         );
     }
@@ -195,6 +196,13 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
             ),
         );
     }
+    if activity.map_shortfall_bytes > 0 {
+        let shortfall: ByteSize = ByteSize(activity.map_shortfall_bytes);
+        add(
+            "MapMemoryLow",
+            &format!("needs {shortfall} more memory for its block maps"),
+        );
+    }
     if let Some(ago) = activity.lost_s_ago.filter(|ago| *ago < LOST_WITHIN_S) {
         add(
             "BlocksLost",
@@ -204,7 +212,7 @@ fn disk(found: &mut Found, disk: &DiskView, activity: Option<&DiskActivity>) {
     if let Some(ago) = activity.damaged_s_ago.filter(|ago| *ago < DAY_S) {
         add(
             "BlocksDamaged",
-            &format!("has returned a damaged block, {} ago", span(ago)),
+            &format!("has returned a corrupt block, {} ago", span(ago)),
         );
     }
 }
@@ -213,11 +221,13 @@ fn engine(found: &mut Found, engine: &EngineActivity) {
     let node: &str = &engine.node;
     for (id, what, in_s) in [
         ("CertificateEnds", "certificate", engine.certificate_ends_in_s),
-        ("KeyTokenEnds", "token for Vault", engine.key_token_ends_in_s),
+        ("KeyTokenEnds", "Vault token", engine.key_token_ends_in_s),
     ] {
         if let Some(in_s) = in_s.filter(|in_s| *in_s < ENDS_WITHIN_S) {
-            let when: String =
-                u64::try_from(in_s).map_or_else(|_| "has ended".to_owned(), |in_s| format!("ends in {}", span(in_s)));
+            let when: String = u64::try_from(in_s).map_or_else(
+                |_| "has expired".to_owned(),
+                |in_s| format!("expires in {}", span(in_s)),
+            );
             found.add(id, format!("The {what} of node {node} {when}"), &[("NODE", node)]);
         }
     }
@@ -341,6 +351,7 @@ mod tests {
             lost_s_ago: Some(1),
             growth_bytes_per_s: Some(1.0),
             replicas_without_room: 1,
+            map_shortfall_bytes: 1,
             ..Default::default()
         };
         let engine = EngineActivity {
@@ -354,7 +365,7 @@ mod tests {
         let all: Vec<ProblemView> = found("ok", disk, engine);
         assert_eq!(
             Vec::from_iter(all.iter().map(|problem| problem.id)).join(" "),
-            "NoRoomForReplica BlocksLost CertificateEnds KeysOutOfReach DiskFullSoon BlocksDamaged KeyTokenEnds WritesSlow CatalogueUnwritten"
+            "NoRoomForReplica BlocksLost CertificateEnds KeysOutOfReach DiskFullSoon MapMemoryLow BlocksDamaged KeyTokenEnds WritesSlow CatalogueUnwritten"
         );
         assert_eq!(all[1].command, "cairn disk scrub d1 --wait");
         assert!(all[2].command.contains(" engine/a "), "{}", all[2].command);

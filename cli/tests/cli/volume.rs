@@ -27,10 +27,10 @@ Health:       healthy
 Leader:       1
 Attached to:  nobody
 
-REPLICA  NODE  ROLE      TERM  APPLIED  LAG  ALLOCATED  DISK
-     11  1     leader       3      100    0     12 MiB  disk-1
-     12  2     follower     3      100    0     12 MiB  disk-2
-     13  3     follower     3       90   10     12 MiB  disk-3
+REPLICA  NODE  ROLE      TERM  APPLIED  LAG  ALLOCATED  DISK    STATE
+     11  1     leader       3      100    0     12 MiB  disk-1  online
+     12  2     follower     3      100    0     12 MiB  disk-2  online
+     13  3     follower     3       90   10     12 MiB  disk-3  online
 "
     );
 }
@@ -57,11 +57,11 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     volume("create data --size 8GiB").ok();
     let text = volume("clone data@nightly copy").ok();
     assert!(text.contains("Size:         8 GiB\n"), "{text}");
-    assert!(text.contains("Clone of:     data@nightly, 25 % its own\n"), "{text}");
+    assert!(text.contains("Clone of:     data@nightly, 25 % flattened\n"), "{text}");
     volume("clone data@nightly copy").ok();
     let list = volume("list").ok();
     assert!(
-        list.contains("CLONE OF") && list.contains("data@nightly, 25 % its own"),
+        list.contains("CLONE OF") && list.contains("data@nightly, 25 % flattened"),
         "{list}"
     );
     let ran = volume("clone data@nightly copy --wait --timeout 700ms");
@@ -78,7 +78,11 @@ fn a_clone_has_its_sources_size_says_how_far_it_is_on_its_own_and_is_waited_for(
     let json = volume("clone data@nightly copy --wait -o json").ok();
     let shown: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(shown["origin"]["whole"], true);
-    assert!(volume("show copy").ok().contains("Clone of:     data@nightly, whole\n"));
+    assert!(
+        volume("show copy")
+            .ok()
+            .contains("Clone of:     data@nightly, fully flattened\n")
+    );
     let larger = volume("clone data larger --size 9GiB").ok();
     assert!(
         larger.contains("Size:         9 GiB\n") && larger.contains("Clone of:     data, 2"),
@@ -166,7 +170,7 @@ fn resize_waits_until_the_leader_serves_the_size() {
     let ran = resize("v --size 2GiB --no-wait");
     assert!(
         ran.ok()
-            .contains("Size:         2 GiB, of which 1 GiB are served yet\n")
+            .contains("Size:         2 GiB, of which 1 GiB are available so far\n")
     );
     let ran = resize("v --size 2GiB --timeout 900ms");
     assert_eq!(ran.code, 5);
