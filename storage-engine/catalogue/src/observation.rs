@@ -52,7 +52,7 @@ pub struct ReplicaReport {
     /// Its disk has no room for what it needs to keep up.
     pub lacks_room: bool,
     /// Rises as it receives entries or the leader's state.
-    pub progress: u64,
+    pub progress: u128,
     /// Somebody uses the volume.
     pub is_attached: bool,
     /// On the leader, the members that are silent or behind. Only it sees all of them at one instant.
@@ -60,6 +60,11 @@ pub struct ReplicaReport {
 }
 
 impl ReplicaReport {
+    /// Orders by the last entry first, because each round of a transfer counts its blocks from 0.
+    pub fn progress(last: u64, staged_blocks: Option<u64>) -> u128 {
+        u128::from(last) << u64::BITS | u128::from(staged_blocks.unwrap_or(0))
+    }
+
     /// From what its core says.
     pub fn of(status: &GroupStatus) -> Self {
         let is_behind = |(replica, matched): &&(ReplicaId, LogIndex)| {
@@ -78,7 +83,10 @@ impl ReplicaReport {
             allocated_bytes: status.space.allocated * BLOCK_BYTES,
             snapshotted_bytes: (status.space.shared + status.space.snapshots + status.space.merging) * BLOCK_BYTES,
             lacks_room: status.lacking_blocks > 0,
-            progress: status.last.get() + status.catch_up.map_or(0, |catch_up| catch_up.staged_blocks),
+            progress: Self::progress(
+                status.last.get(),
+                status.catch_up.map(|catch_up| catch_up.staged_blocks),
+            ),
             is_attached: !status.holder.is_nil(),
             lagging: status
                 .matched

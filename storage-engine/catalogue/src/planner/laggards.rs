@@ -15,7 +15,7 @@ const TOLD_FROM: Duration = Duration::from_secs(5);
 struct Laggard {
     since: Duration,
     /// The furthest that it has come: a transfer that starts over is no progress.
-    progress: u64,
+    progress: u128,
     progressed: Duration,
 }
 
@@ -35,7 +35,7 @@ impl Laggards {
                 .all()
                 .filter(|member| seen.trouble(&group, member) == Some(CATCHING_UP))
             {
-                let progress: u64 = seen.replicas.get(&member.replica).map_or(0, |report| report.progress);
+                let progress: u128 = seen.replicas.get(&member.replica).map_or(0, |report| report.progress);
                 let laggard: Laggard = match before.get(&member.replica) {
                     Some(known) if known.progress >= progress => *known,
                     known => Laggard {

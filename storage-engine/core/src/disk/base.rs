@@ -117,6 +117,18 @@ pub(crate) fn walk<'a>(
     walk_at(maps, (home, view), range, 0, take)
 }
 
+/// The beginning of a range that [`walk`] gets through in one turn, with few leaves of each map in memory.
+pub(crate) fn step_of<'a>(maps: &'a dyn Maps, view: View<'a>, range: Range<u64>) -> Range<u64> {
+    let below = |view: &View<'a>| {
+        view.map()
+            .base()
+            .and_then(|base| maps.map(base.group)?.snapshot(base.snapshot))
+    };
+    std::iter::successors(Some(view), below)
+        .take(BASES_MAX + 1)
+        .fold(range, |range, view| view.step_of(range))
+}
+
 fn walk_at<'a>(
     maps: &'a dyn Maps,
     (home, view): (GroupId, View<'a>),

@@ -21,6 +21,7 @@ use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
 use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::pace::throttle::Kind;
+use crate::pace::trims::LONG_TRIM_BLOCKS;
 
 /// What applying an entry came to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -200,7 +201,14 @@ impl Group {
         let missing = evicted_for(&header, &self.map);
         let is_all_here = missing.is_empty();
         shared.load(self.spec.group, &self.map, missing);
-        let is_paused: bool = do_trims_pause && matches!(header, EntryHeader::Zero { .. });
+        let is_paused: bool = do_trims_pause
+            && matches!(
+                header,
+                EntryHeader::Zero {
+                    blocks: LONG_TRIM_BLOCKS..,
+                    ..
+                }
+            );
         is_all_here && !is_paused && !(changes_map && shared.pager.holds_back())
     }
 
@@ -278,7 +286,7 @@ impl Group {
                 None => unreachable_entry(self, entry.index, "it is applied before its frame was written"),
             }
         };
-        let holder_before = self.holder;
+        let (holder_before, allocated_before): (NodeId, u64) = (self.holder, self.map.allocated_blocks());
         let outcome = apply_header(
             &header,
             LogIndex(entry.index),
@@ -293,8 +301,9 @@ impl Group {
             shared.segments.born(DiskRun::new(payload_block, blocks));
         }
         if matches!(header, EntryHeader::Zero { .. }) {
-            shared.trims.freed(shared.now, self.map.garbage_runs());
-            self.account(shared);
+            shared
+                .trims
+                .freed(shared.now, allocated_before - self.map.allocated_blocks());
         }
         match outcome {
             ApplyOutcome::Attached(epoch) => {

@@ -23,8 +23,6 @@ use crate::map::{Change, ChangeKind, ChangedRows, View};
 const LEAVES_MAX: usize = 128;
 /// Rows of one answer: 100 KiB.
 const ROWS_MAX: usize = 4096;
-/// Rows of the maps that one request for a clone looks at.
-const LOOKS_MAX: usize = 65_536;
 
 impl Group {
     /// The first part, from a block on, of what changed from one snapshot to a later one.
@@ -83,10 +81,10 @@ impl Group {
             let leader = self.leader_member().filter(|_| !self.is_leader()).cloned();
             return Err(Unseen::Refused(CommandError::NotLeader { leader }));
         }
-        let (mut rows, mut next, mut looks): (Vec<Change>, _, _) = (Vec::new(), None, 0);
-        let range = lba.0..to.size_blocks();
+        let range = base::step_of(groups, to, lba.0..to.size_blocks());
+        let (mut rows, mut next): (Vec<Change>, Option<Lba>) =
+            (Vec::new(), (range.end < to.size_blocks()).then_some(Lba(range.end)));
         let end = base::walk(groups, (self.spec.group, to), range, &mut |shown| {
-            looks += 1;
             let kind = match shown.content {
                 ShownContent::Data { .. } | ShownContent::InBackup => ChangeKind::Data,
                 ShownContent::Zeros(Allocation::Zero) => ChangeKind::Zero,
@@ -96,7 +94,7 @@ impl Group {
             let is_full = rows.len() == ROWS_MAX;
             match rows.last_mut() {
                 Some(last) if last.lba.0 + last.blocks == lba.0 && last.kind == kind => last.blocks += blocks,
-                _ if is_full || looks > LOOKS_MAX => {
+                _ if is_full => {
                     next = Some(lba);
                     return false;
                 }

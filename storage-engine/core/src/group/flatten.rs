@@ -110,7 +110,7 @@ impl Group {
 
     /// What to fill next; why not if a base is not there, or leaves are evicted.
     pub(crate) fn plan_fill(&self, groups: &BTreeMap<GroupId, Self>) -> Result<FillPlan, Unseen<GatewayResult>> {
-        let range = self.map.base_range();
+        let range = base::step_of(groups, self.map.oldest_time(), self.map.base_range());
         let own = self.spec.group;
         let mut plan = FillPlan {
             term: self.term(),

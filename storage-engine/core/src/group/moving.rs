@@ -26,6 +26,8 @@ pub(crate) struct Moving {
     pub(crate) crcs: Vec<u32>,
     /// The index of the entry that wrote them.
     birth: u64,
+    /// The replica has said so, and not only their frame or chunk.
+    pub(crate) is_from_map: bool,
 }
 
 /// A block of a segment, as its frame or chunk describes it. Of the meta group, only the first block of an entry's payload matters.
@@ -87,7 +89,8 @@ impl Group {
         if self.is_external() {
             return Ok(self.kept_at(lba, block));
         }
-        let stamp: Option<Stamp> = match self.known(named, live.as_deref()) {
+        let known: Option<Known> = self.known(named, live.as_deref());
+        let stamp: Option<Stamp> = match known {
             Some(Known::Garbage) => None,
             Some(Known::Movable(stamp)) => Some(stamp),
             None => {
@@ -101,6 +104,7 @@ impl Group {
             lba,
             from: block,
             crcs: vec![crc],
+            is_from_map: known.is_none(),
             birth,
         }))
     }
@@ -131,6 +135,7 @@ impl Group {
             lba,
             from,
             crcs: vec![*crc],
+            is_from_map: true,
             birth,
         })
     }
@@ -187,6 +192,7 @@ impl Group {
             from: first,
             crcs,
             birth: index,
+            is_from_map: true,
         })
     }
 

@@ -231,9 +231,12 @@ impl Group {
             } => {
                 let view = self.view(snapshot, lba, blocks).map_err(refused)?;
                 let mut extents = Vec::new();
-                base::walk(groups, (home, view), lba.0..lba.0 + blocks, &mut |shown| {
-                    note_extent(&mut extents, &shown, extents_max)
-                })?;
+                base::walk(
+                    groups,
+                    (home, view),
+                    base::step_of(groups, view, lba.0..lba.0 + blocks),
+                    &mut |shown| note_extent(&mut extents, &shown, extents_max),
+                )?;
                 Ok(ReadAnswer::Status(extents))
             }
         }

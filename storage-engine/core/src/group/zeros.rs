@@ -3,6 +3,8 @@
 //!
 //! While the disk's maps stay within their allowance, this costs nothing (`disk::space::ledger`). Beyond it, such an entry is growth
 //! like a write to new blocks, and needs the free segments by which it enlarges the next checkpoint.
+//!
+//! A long one also takes time to apply, and may be acknowledged before that. So a leader admits only a short backlog of them.
 
 use std::ops::Range;
 
@@ -13,6 +15,10 @@ use super::Group;
 use crate::disk::Shared;
 use crate::disk::space::ledger::INDEX_CHARGE;
 use crate::map::{IndexSize, LEAF_SLOTS};
+use crate::pace::trims::LONG_TRIM_BLOCKS;
+
+/// The leaves that admitted trims may still have to empty: 2 GiB of data, which take 50 ms.
+const BACKLOG_LEAVES_MAX: usize = 1024;
 
 /// What the zeros that a leader has admitted may still add to its map.
 #[derive(Debug, Default)]
@@ -20,6 +26,9 @@ pub(super) struct Unapplied {
     bytes: u64,
     /// The last of their entries.
     index: u64,
+    /// The leaves that long ones cover, and the last of those entries.
+    leaves: usize,
+    long_index: u64,
 }
 
 impl Group {
@@ -39,8 +48,30 @@ impl Group {
         (end.div_ceil(LEAF_SLOTS) - start / LEAF_SLOTS) * IndexSize::ZERO_LEAF_BYTES
     }
 
-    /// The answer to zeros or a trim for which there is no space now. With `None`, the entry is to be proposed next.
+    /// The answer to zeros or a trim that cannot be admitted now. With `None`, the entry is to be proposed next.
     pub(super) fn refuse_zeros(&mut self, shared: &mut Shared, header: &EntryHeader) -> Option<GatewayResult> {
+        let EntryHeader::Zero {
+            lba,
+            blocks: blocks @ LONG_TRIM_BLOCKS..,
+            ..
+        } = *header
+        else {
+            return self.refuse_map_growth(shared, header);
+        };
+        let backlog: usize = self.admission.zeros.leaves * usize::from(self.applied < self.admission.zeros.long_index);
+        if backlog >= BACKLOG_LEAVES_MAX {
+            return Some(GatewayResult::Retry);
+        }
+        let refusal: Option<GatewayResult> = self.refuse_map_growth(shared, header);
+        if refusal.is_none() {
+            self.admission.zeros.leaves =
+                backlog + self.map.head_leaves_in(&(lba.0..lba.0 + blocks), BACKLOG_LEAVES_MAX);
+            self.admission.zeros.long_index = self.last_proposed().index.get() + 1;
+        }
+        refusal
+    }
+
+    fn refuse_map_growth(&mut self, shared: &mut Shared, header: &EntryHeader) -> Option<GatewayResult> {
         let own: u64 = Some(self.index_growth(header)).filter(|bytes| *bytes > 0)?;
         let earlier: u64 = if self.applied < self.admission.zeros.index {
             self.admission.zeros.bytes
@@ -65,6 +96,7 @@ impl Group {
         self.admission.zeros = Unapplied {
             bytes: earlier + own,
             index: self.last_proposed().index.get() + 1,
+            ..self.admission.zeros
         };
         None
     }

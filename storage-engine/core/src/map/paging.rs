@@ -392,7 +392,7 @@ impl BlockMap {
     }
 
     /// How many runs [`Self::take_garbage`] would give. The segments still count them.
-    pub(crate) const fn garbage_runs(&self) -> usize {
+    pub(super) const fn garbage_runs(&self) -> usize {
         self.marks.garbage.len()
     }
 

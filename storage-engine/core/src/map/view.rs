@@ -7,10 +7,13 @@ use cairn_api::units::Lba;
 
 use super::chain::NOW;
 use super::layer::Owner;
-use super::leaf::Piece;
+use super::leaf::{LEAF_SLOTS, Piece};
 use super::runs::{Runs, Span};
 use super::volume::{check, leaves_of, place, slot_of, slots_of};
 use super::{BlockMap, MapRun, Slot};
+
+/// Numbers of leaves that one step of a walk over a map looks at: 256 MiB of a full volume.
+const STEP_NUMBERS: usize = 128;
 
 /// The volume at one time: as a snapshot shows it, or as it is.
 #[derive(Clone, Copy)]
@@ -48,6 +51,19 @@ impl BlockMap {
             at: self.transfer().map_or(NOW, |transfer| transfer.have.get()),
             size_blocks: self.size_blocks(),
         }
+    }
+
+    /// The part of a range that one step of a walk over an owner's leaves covers.
+    pub(crate) fn step_of(&self, owner: Owner, range: Range<u64>) -> Range<u64> {
+        let beyond: Option<u64> = self
+            .layer(owner)
+            .and_then(|layer| layer.leaves.numbers(leaves_of(&range)).nth(STEP_NUMBERS));
+        range.start..beyond.map_or(range.end, |number| number * LEAF_SLOTS)
+    }
+
+    /// How many leaves the head has in a range, up to `most`.
+    pub(crate) fn head_leaves_in(&self, range: &Range<u64>, most: usize) -> usize {
+        self.head.leaves.numbers(leaves_of(range)).take(most).count()
     }
 
     /// The slots of one leaf that hold something at a time, in order, as the module's third rule has it: of each address the
@@ -133,7 +149,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same, as addresses and pieces.
+    /// The part of a range that one step of a walk covers.
+    pub(crate) fn step_of(self, range: Range<u64>) -> Range<u64> {
+        let beyond: Option<u64> = self.map.leaf_numbers(self.at, leaves_of(&range)).nth(STEP_NUMBERS);
+        range.start..beyond.map_or(range.end, |number| number * LEAF_SLOTS)
+    }
+
+    /// As [`Self::spans`], for callers outside the map.
     pub(crate) fn pieces(self, range: Range<u64>) -> impl Iterator<Item = (u64, Piece<'a>)> {
         self.spans(range).map(|span| (span.lba, span.piece))
     }

@@ -1,12 +1,14 @@
 //! Paces the trims of a disk. Freeing blocks that were written one by one takes time for each, and a filesystem may discard terabytes at
-//! once. So after much was freed, further trims wait for about twice as long as that took, and other volumes are served meanwhile.
+//! once. So after much was freed, further long trims wait for about twice as long as that took, and other volumes are served meanwhile.
 
 use std::time::Duration;
 
 use crate::time::Timestamp;
 
-/// For each run of blocks that becomes garbage.
-const RUN_NANOS: u64 = 100;
+/// Shorter trims never wait, because all entries of their volume would wait behind them.
+pub(crate) const LONG_TRIM_BLOCKS: u64 = 2048;
+/// For each block that leaves the volume.
+const BLOCK_NANOS: u64 = 100;
 /// So much work is done without a pause.
 const BURST: Duration = Duration::from_millis(2);
 
@@ -19,9 +21,9 @@ pub(crate) struct TrimPace {
 }
 
 impl TrimPace {
-    /// A trim has freed so many runs of blocks.
-    pub(crate) fn freed(&mut self, now: Timestamp, runs: usize) {
-        self.paid = self.paid.max(now).after(Duration::from_nanos(runs as u64 * RUN_NANOS));
+    /// A trim has freed so many blocks, or left them to a snapshot.
+    pub(crate) fn freed(&mut self, now: Timestamp, blocks: u64) {
+        self.paid = self.paid.max(now).after(Duration::from_nanos(blocks * BLOCK_NANOS));
         if self.paid.since(now) > BURST {
             self.resumes = self.paid;
         }

@@ -380,7 +380,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         allocated_bytes: status.allocated_bytes,
         snapshotted_bytes: status.shared_bytes + status.snapshot_bytes,
         lacks_room: status.lacking_bytes > 0,
-        progress: status.last + status.catch_up.map_or(0, |catch_up| catch_up.staged_blocks),
+        progress: ReplicaReport::progress(status.last, status.catch_up.map(|catch_up| catch_up.staged_blocks)),
         is_attached: !status.holder.is_empty(),
         lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),
     }

@@ -334,3 +334,73 @@ fn a_volume_that_is_dropped_with_patches_frees_every_block() {
     disk.cluster.run(Duration::from_secs(2));
     assert_eq!((disk.cluster.space_of(0).live_blocks, disk.directory()), (0, None));
 }
+
+/// All 16,384 leaves take more than a MiB.
+#[test]
+fn scrubbing_and_a_status_request_walk_a_map_in_steps() {
+    let mut disk: Disk = Disk::new(9, 32, LITTLE);
+    let cluster: &mut Cluster = &mut disk.cluster;
+    let (spec, offset, length): (GroupSpec, u64, u64) = (cluster.spec(GroupId(3), 1 << 23, 1), 0, BLOCK_BYTES << 23);
+    cluster.create(&spec);
+    let device: DeviceId = cluster.open(0, &spec);
+    cluster
+        .call(
+            0,
+            device,
+            BlockOp::WriteZeroes {
+                offset,
+                length,
+                no_hole: true,
+            },
+        )
+        .unwrap();
+    cluster.run(Duration::from_secs(2));
+    let read_before: u64 = cluster.space_of(0).map_pages_read;
+    cluster
+        .call(
+            0,
+            device,
+            BlockOp::Status {
+                offset,
+                length,
+                extents_max: 1,
+            },
+        )
+        .unwrap();
+    assert!(cluster.space_of(0).map_pages_read <= read_before + 128);
+    cluster
+        .command(
+            0,
+            Command::Scrub(ScrubRequest::Begin {
+                bytes_per_s: Some(1 << 30),
+            }),
+        )
+        .unwrap();
+    let is_bloated = |cluster: &Cluster| {
+        cluster.nodes[0]
+            .core
+            .as_ref()
+            .unwrap()
+            .map(spec.group)
+            .unwrap()
+            .leaves_bytes() as u64
+            > 2 * LITTLE
+    };
+    assert!(!cluster.run_until(Duration::from_secs(15), is_bloated));
+    assert!(
+        matches!(cluster.command(0, Command::ScrubStatus), Ok(CommandReply::Scrub(status)) if status.last.is_some())
+    );
+}
+
+#[test]
+fn a_lower_limit_evicts_leaves_from_a_running_core() {
+    let mut disk: Disk = Disk::new(10, 64, 1 << 30);
+    disk.overwrite(3000);
+    assert!(disk.cluster.space_of(0).map_bytes > 4 * LITTLE);
+    disk.cluster.command(0, Command::SetMapMemory(LITTLE)).unwrap();
+    disk.overwrite(300);
+    disk.checkpoint();
+    assert!(disk.cluster.space_of(0).map_bytes <= LITTLE);
+    disk.restart();
+    disk.verify();
+}

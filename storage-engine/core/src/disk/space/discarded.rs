@@ -1,6 +1,6 @@
 //! Frees the blocks of discarded maps.
 //!
-//! A map is discarded when its replica is dropped, or a received state replaces it. The blocks of its leaves in memory become garbage
+//! A map is discarded when its replica is dropped, or starts again empty. The blocks of its leaves in memory become garbage
 //! at once. Evicted leaves must be read first, in disk order. Until then their blocks count as live, so segments may be freed late, but
 //! never early. The pages stay readable meanwhile, because no checkpoint frees their segments (`maintenance::checkpoint`). Such a
 //! checkpoint stores no block counts, so a start from it recounts live blocks, and has no discarded maps.
@@ -46,6 +46,8 @@ pub(crate) struct DiscardedMaps {
     serial: u64,
     /// How many of them each segment has.
     pages: BTreeMap<u32, usize>,
+    /// A page could not be read, so its blocks stay counted.
+    pub(crate) has_leaked: bool,
 }
 
 impl DiscardedMaps {
@@ -66,6 +68,11 @@ impl DiscardedMaps {
     }
 
     /// Whether all that is counted as alive is.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.is_empty() && !self.has_leaked
+    }
+
+    /// Whether nothing is left to do.
     pub(crate) fn is_empty(&self) -> bool {
         self.stretches.is_empty() && self.reading.is_empty() && self.queued.is_empty() && self.awaited.is_empty()
     }
@@ -195,6 +202,7 @@ impl Shared {
             self.discarded.stretches.push_back((stretch, tried + 1));
         }
         if lost > 0 {
+            self.discarded.has_leaked = true;
             let disk = self.config.disk;
             tracing::warn!(%disk, pages = lost, "pages of a discarded block map cannot be read: their blocks are freed by the next restart");
         }

@@ -63,6 +63,11 @@ impl LiveBlocks {
         self.discarded.insert(group);
     }
 
+    /// No block of a discarded map is counted any more.
+    pub(crate) fn settle(&mut self) {
+        self.discarded.clear();
+    }
+
     fn is_surveyed(&self, group: GroupId, number: u64) -> bool {
         let word: Option<&u64> = self
             .surveyed

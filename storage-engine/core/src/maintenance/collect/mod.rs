@@ -82,6 +82,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(1);
 const LOOK_SEGMENTS: u32 = 4096;
 /// A segment that could not be emptied because of damage is left alone for so long.
 const LEAVE_ALONE: Duration = Duration::from_secs(10);
+/// The same if blocks are counted that no map has. Hundreds of such segments would otherwise be the best victims again and again.
+const LEAVE_LEAKED_ALONE: Duration = Duration::from_secs(3600);
 /// A victim with less garbage than this part, as a divisor, is not worth the writing: of 64 MiB, 4 would be gained.
 const GAIN_PART: u64 = 16;
 /// The same while a write waits: index segments take up to a third of the sixteenth that the capacity leaves for garbage.
@@ -182,6 +184,9 @@ impl Collector {
             return false;
         }
         victim.take_wanted(shared, groups);
+        if victim.has_unsifted() {
+            return true;
+        }
         if victim.is_batch_full() || (victim.is_over() && !victim.batch.is_empty()) {
             // Moves can dirty leaves faster than a checkpoint writes them, which would exceed the memory limit and starve clients.
             if shared.pager.holds_back() {
@@ -193,7 +198,11 @@ impl Collector {
         } else {
             let runs = victim.next_reads(shared);
             if runs.is_empty() {
-                return victim.search_maps(shared, groups);
+                let has_searched: bool = victim.search_maps(shared, groups);
+                if has_searched && victim.is_within_a_map() {
+                    self.next = shared.now.after(LOOK_AGAIN);
+                }
+                return has_searched;
             }
             self.read_all(shared, &runs);
         }
@@ -258,11 +267,7 @@ impl Collector {
         if now < self.look_again {
             return;
         }
-        let disk_blocks: u64 = shared.config.geometry.end() / BLOCK_BYTES;
-        let kept: Option<LiveBlocks> = shared.segments.live.take();
-        if shared.pager.afford_bitmap(LiveBlocks::bytes_for(disk_blocks)) {
-            shared.segments.live = kept.or_else(|| Some(LiveBlocks::new(disk_blocks)));
-        }
+        update_bitmap(shared);
         self.left_alone.retain(|_, until| *until > now);
         let segments = &shared.segments;
         let blocks: u64 = shared.config.geometry.segment_blocks();
@@ -438,7 +443,11 @@ impl Collector {
             return;
         };
         if shared.segments.live_in(segment) > 0 {
-            let until = shared.now.after(LEAVE_ALONE);
+            let until = shared.now.after(if shared.discarded.has_leaked {
+                LEAVE_LEAKED_ALONE
+            } else {
+                LEAVE_ALONE
+            });
             self.left_alone.insert(segment, until);
             return;
         }
@@ -455,6 +464,21 @@ impl Collector {
         let pause = Headroom::of(shared).pause(dying);
         let pause_max = if self.is_ordering() { ORDER_PAUSE_MAX } else { pause };
         self.next = shared.now.after(took.mul_f64(pause.min(pause_max)));
+    }
+}
+
+/// Creates or drops the bitmap of live blocks. None is created while a discarded map is counted: one that recovery has replaced may share
+/// blocks with its successor.
+fn update_bitmap(shared: &mut Shared) {
+    let disk_blocks: u64 = shared.config.geometry.end() / BLOCK_BYTES;
+    if !shared.pager.afford_bitmap(LiveBlocks::bytes_for(disk_blocks)) {
+        shared.segments.live = None;
+    } else if shared.discarded.is_settled() {
+        shared
+            .segments
+            .live
+            .get_or_insert_with(|| LiveBlocks::new(disk_blocks))
+            .settle();
     }
 }
 

@@ -1,4 +1,10 @@
 //! The victim of garbage collection or defragmentation: finds its live blocks and reads them into a batch in memory.
+//!
+//! # When a block's stamp is believed
+//! If the disk has lost a write, a frame or chunk that a crash had torn may still stand in its place, and describe other blocks. Such a
+//! frame does not continue the log's chain. Such a chunk is the first of its segment, and was written together with the segment's header.
+//! So stamps are used only if that header is of this epoch, and only as far as the frames are chained to it. A block that does not match
+//! its stamp is looked up in the map before it is repaired.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -12,6 +18,7 @@ use cairn_format::frame::{self, FrameRecord};
 use cairn_format::moved::{self, MOVED_BLOCKS_MAX, Stamp};
 use cairn_format::peer::RepairSource;
 use cairn_format::portion::RowContent;
+use cairn_format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::headroom::Headroom;
 use super::leaves::{Groups, load_for};
@@ -47,6 +54,8 @@ pub(super) struct Victim {
     /// The disk's block that is looked at next.
     at: u64,
     end: u64,
+    /// What the next frame must continue; `None` if stamps are not believed.
+    chain: Option<u64>,
     /// Everything that it says of itself was looked at, and the maps are searched for the rest.
     search: Search,
     /// What it says of the stretch that was read last, and is not known to be alive or not.
@@ -72,7 +81,8 @@ impl Victim {
         Self {
             segment: Some(segment),
             role,
-            at: blocks.start + 1,
+            at: blocks.start,
+            chain: None,
             end: blocks.end,
             search: Search::Not,
             named: VecDeque::new(),
@@ -111,6 +121,15 @@ impl Victim {
         if self.end == reused.end {
             (self.at, self.search) = (self.end, Search::Done);
         }
+    }
+
+    pub(super) fn has_unsifted(&self) -> bool {
+        !self.named.is_empty()
+    }
+
+    /// Whether a search has stopped in the middle of a map, having done enough for one turn.
+    pub(super) fn is_within_a_map(&self) -> bool {
+        matches!(self.search, Search::From(_, leaf) if leaf != LeafId::FIRST)
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -190,10 +209,22 @@ impl Victim {
         }
     }
 
-    /// Learns what is in a stretch that begins with a frame or a chunk.
+    /// Learns what is in a stretch that begins with the header, a frame or a chunk.
     fn look_through(&mut self, shared: &Shared, start: u64, bytes: &Bytes) {
         let blocks = bytes.len() as u64 / BLOCK_BYTES;
         let mut at = start;
+        if start + shared.config.geometry.segment_blocks() == self.end {
+            let header: Option<SegmentHeader> = bytes
+                .get(..SEGMENT_HEADER_BYTES)
+                .and_then(|bytes| SegmentHeader::decode(bytes).ok());
+            let is_own = |header: &SegmentHeader| {
+                header.disk == shared.config.disk
+                    && Some(header.segment) == self.segment
+                    && self.is_epoch(shared, header.epoch)
+            };
+            self.chain = header.filter(is_own).map(|header| header.chain_before);
+            at += 1;
+        }
         while at < start + blocks {
             #[allow(clippy::cast_possible_truncation, reason = "within a read of 1 MiB")]
             let rest = bytes.slice(((at - start) * BLOCK_BYTES) as usize..);
@@ -233,6 +264,7 @@ impl Victim {
         if !self.is_epoch(shared, frame.info.segment_epoch) {
             return ScannedItem::Nothing;
         }
+        self.chain = (self.chain == Some(frame.info.previous_chain)).then_some(frame.chain);
         let payload = at + u64::from(frame.header_blocks);
         for record in &frame.records {
             if let FrameRecord::StageBlocks {
@@ -305,6 +337,7 @@ impl Victim {
 
     /// Blocks follow each other in the volume and on the disk, one for each of `stamps`.
     fn names(&mut self, group: GroupId, lba: u64, first: u64, stamps: impl Iterator<Item = Option<Stamp>>) {
+        let stamps = stamps.map(|stamp| self.chain.and(stamp));
         self.named
             .extend(stamps.zip(lba..).zip(first..).map(|((stamp, lba), block)| Named {
                 group,
@@ -362,6 +395,12 @@ impl Victim {
 
     /// Live blocks are damaged, or cannot be read: they are repaired where they are, and their segment emptied another time.
     fn repair(&mut self, shared: &mut Shared, groups: &Groups, moving: Moving, data: Option<Bytes>) {
+        if !moving.is_from_map {
+            return self.named.push_back(Named {
+                stamp: None,
+                ..moving.named()
+            });
+        }
         self.is_damaged = true;
         let Some(group) = groups.get(&moving.group) else { return };
         let Some(source) = group.source_of(moving.lba) else {
@@ -392,7 +431,8 @@ impl Victim {
             Search::Not => {
                 let gathered = self.batch_blocks();
                 // What a map that was given up named may be counted still.
-                let is_known = u64::from(shared.segments.live_in(segment)) <= gathered || !shared.discarded.is_empty();
+                let is_known =
+                    u64::from(shared.segments.live_in(segment)) <= gathered || !shared.discarded.is_settled();
                 if self.is_damaged || is_known {
                     self.search = Search::Done;
                     return true;

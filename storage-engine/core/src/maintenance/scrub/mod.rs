@@ -122,7 +122,10 @@ impl Pass {
             let (mut from, mut left) = (self.at, BLOCKS_MAX);
             while stretches.len() < STRETCHES_MAX && left > 0 {
                 let found = match ScrubStretch::find(groups, from, left) {
-                    Err(missing) if stretches.is_empty() => return Err(missing),
+                    Err(missing) if stretches.is_empty() => {
+                        self.at = missing.searched;
+                        return Err(missing);
+                    }
                     found => found.ok().flatten(),
                 };
                 let Some(stretch) = found.filter(|next| !self.has_wrapped || next.place() < self.origin) else {
@@ -262,7 +265,7 @@ impl Scrub {
         let stretches = match pass.next_stretches(groups) {
             Ok(stretches) if stretches.is_empty() => return self.end(shared),
             Ok(stretches) => stretches,
-            Err(MissingLeaves { group, leaves }) => {
+            Err(MissingLeaves { group, leaves, .. }) => {
                 if let Some(state) = groups.get(&group) {
                     shared.load(group, state.map(), leaves);
                 }

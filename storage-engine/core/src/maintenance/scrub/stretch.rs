@@ -1,6 +1,7 @@
 //! The scrubber's cursor: its position in a pass, and the next contiguous run of blocks to read.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
@@ -29,6 +30,8 @@ impl ScrubPlace {
 pub(super) struct MissingLeaves {
     pub(super) group: GroupId,
     pub(super) leaves: Missing,
+    /// There is no data before this place. Without any leaves, the search has only paused.
+    pub(super) searched: ScrubPlace,
 }
 
 /// Blocks that lie together on the disk.
@@ -51,24 +54,36 @@ impl ScrubStretch {
         let ScrubPlace { group, owner, lba } = from;
         for (number, state) in groups.range(group..) {
             let is_first = *number == group;
-            let found = state.map().look(|map| {
-                let mut owners = map.owners().filter(|one| !is_first || *one >= owner);
-                owners.find_map(|one| {
-                    let from = if is_first && one == owner { lba } else { Lba(0) };
-                    Self::find_in(*number, map, one, from, blocks_max)
-                })
-            });
-            let found = found.map_err(|leaves| MissingLeaves { group: *number, leaves })?;
-            if found.is_some() {
-                return Ok(found);
+            for one in state.map().owners().filter(|one| !is_first || *one >= owner) {
+                let lba: Lba = if is_first && one == owner { lba } else { Lba(0) };
+                let waiting = |lba: Lba, leaves: Missing| MissingLeaves {
+                    group: *number,
+                    leaves,
+                    searched: ScrubPlace {
+                        group: *number,
+                        owner: one,
+                        lba,
+                    },
+                };
+                let step: Range<u64> = state.map().step_of(one, lba.0..state.map().extent_blocks());
+                match state
+                    .map()
+                    .look(|map| Self::find_in(*number, map, one, &step, blocks_max))
+                {
+                    Ok(None) if step.end < state.map().extent_blocks() => {
+                        return Err(waiting(Lba(step.end), Missing::new()));
+                    }
+                    Ok(None) => {}
+                    found => return found.map_err(|leaves| waiting(lba, leaves)),
+                }
             }
         }
         Ok(None)
     }
 
-    fn find_in(group: GroupId, map: &BlockMap, owner: Owner, from: Lba, blocks_max: usize) -> Option<Self> {
-        let left = map.extent_blocks().checked_sub(from.0).filter(|left| *left > 0)?;
-        map.runs_of(owner, from, left).find_map(|run| match run {
+    fn find_in(group: GroupId, map: &BlockMap, owner: Owner, range: &Range<u64>, blocks_max: usize) -> Option<Self> {
+        let left = range.end.checked_sub(range.start).filter(|left| *left > 0)?;
+        map.runs_of(owner, Lba(range.start), left).find_map(|run| match run {
             MapRun::Data { lba, block, crcs, .. } => Some(Self {
                 group,
                 owner,
