@@ -7,9 +7,15 @@
 //!
 //! A shared machine can be slow for seconds at a time. So each workload is measured in several alternating rounds, and
 //! the round with the median p50 latency is reported. The JSON has all rounds.
+//!
+//! Disks are [`fresh`] or [`aged`].
 
+mod aged;
 mod data;
+mod fresh;
 mod halt_poll;
+mod load;
+mod metrics;
 mod own;
 mod peers;
 mod plot;
@@ -18,27 +24,20 @@ mod workload;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, FIO, GCC};
-use cairn_support::{product, progress, target_dir};
+use cairn_support::{product, target_dir};
 use cairn_tests::procfs::ProcessorTime;
 use cairn_tests::{Tool, procfs};
 use clap::{Args, ValueEnum};
 
 use halt_poll::{HaltPoll, Wanted};
-use peers::Peer;
 use report::Row;
-use workload::WORKLOADS;
+use workload::Schedule;
 
 /// The volume, and the raw file: what random requests spread over.
 const REGION_BYTES: u64 = 1 << 30;
-/// Each engine's disk. Space is not reclaimed yet, so it holds every byte of the run; the jobs are limited accordingly.
-const DISK_BYTES: u64 = 7 << 30;
-/// A pause before each measurement, so that the one before has come to rest.
-const REST: Duration = Duration::from_secs(1);
 
 /// What `cargo xtask bench` takes.
 #[derive(Debug, Args)]
@@ -54,12 +53,18 @@ pub(crate) struct Options {
     /// Of the suite `data`, only this section; may be given more than once.
     #[arg(long, value_name = "NAME")]
     section: Vec<String>,
-    /// Of the suite `data`, the size of each of the three engines' disks in MiB, instead of what a section takes (up to 4 GiB).
+    /// The size of each disk in MiB, instead of what a section takes (up to 4 GiB), or of the fresh disks of the suite `raw` (at least 2048).
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(256..=1 << 20))]
     disk_mib: Option<u64>,
     /// Measures other projects' storage, too: Ceph, installed from Debian's packages, and Longhorn's engine, built from its Go module.
     #[arg(long, conflicts_with = "section")]
     peers: bool,
+    /// Of the suite `raw`, only disks in this state. [default: fresh, and with --peers both]
+    #[arg(long, value_enum, conflicts_with_all = ["section", "docs"])]
+    state: Option<State>,
+    /// The share of their volumes that Ceph and Longhorn are aged with, in random 4 KiB writes.
+    #[arg(long, value_name = "PERCENT", default_value_t = 15, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=500))]
+    age_percent: u64,
     /// Writes the pages below `docs/` that are made of what is measured: with `--peers`, or of sections of the suite `data`.
     #[arg(long)]
     docs: bool,
@@ -87,6 +92,24 @@ pub(crate) struct Options {
 /// Rounds of the suite `raw`.
 const ROUNDS: u32 = 3;
 
+impl Options {
+    fn schedule(&self) -> Schedule {
+        Schedule {
+            seconds: self.seconds,
+            rounds: self.rounds.unwrap_or(ROUNDS),
+        }
+    }
+}
+
+/// The state of the disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum State {
+    /// New and mostly empty.
+    Fresh,
+    /// 80% full and overwritten at random, with caches in the proportion of a 4 TiB disk.
+    Aged,
+}
+
 /// What is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Suite {
@@ -103,18 +126,25 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             !options.peers,
             "--peers is for the suite raw: no other system has the functions that `data` measures"
         );
+        ensure!(options.state.is_none(), "--state is for the suite raw");
         return data::run(options);
     }
-    let is_plain = options.section.is_empty() && options.disk_mib.is_none();
     ensure!(
-        is_plain,
-        "--section and --disk-mib are for --suite data: the suite raw has none of them"
+        options.section.is_empty(),
+        "--section is for --suite data: the suite raw has no sections"
+    );
+    ensure!(
+        options.disk_mib.is_none_or(|mib| mib << 20 >= 2 * REGION_BYTES),
+        "--disk-mib must be at least 2048 for the suite raw: its volume has 1 GiB"
     );
     ensure!(
         options.peers || !options.docs,
         "--docs without --suite data needs --peers: the page compares Cairn with other systems"
     );
     apt::ensure(&[GCC, FIO])?;
+    if options.peers {
+        peers::install()?;
+    }
     let binaries = product::build_release()?;
     let dir = options.dir.clone().unwrap_or_else(|| target_dir().join("cairn-bench"));
     if dir.exists() {
@@ -124,55 +154,26 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let halt_poll = HaltPoll::set(options.halt_poll_us)?;
     println!("{}", halt_poll.line()?);
     println!("load average before: {:.2}", procfs::load_average()?);
-    let raw = progress::during("writing the raw file (1 GiB)", |_| {
-        let path = dir.join("raw");
-        write_file(&path, REGION_BYTES)?;
-        Ok(path)
-    })?;
-    let cluster = progress::during("starting three engines with disks of 7 GiB", |_| {
-        own::Volume::start(&binaries, &dir.join("cluster"))
-    })?;
-    let mut systems: Vec<Box<dyn Peer>> = vec![Box::new(own::Raw(raw)), Box::new(cluster)];
-    if options.peers {
-        systems.extend(peers::start(&dir)?);
+    let before: ProcessorTime = ProcessorTime::now()?;
+    let mut rows: Vec<Row> = Vec::new();
+    if options.state != Some(State::Aged) {
+        rows.extend(fresh::measure(&binaries, &dir.join("fresh"), options)?);
     }
-    let count = options.rounds.unwrap_or(ROUNDS);
-    let before = ProcessorTime::now()?;
-    let mut rows = measure(&systems, options.seconds, count)?;
-    if options.peers {
-        rows.extend(peers::stalls(&systems)?);
+    if options.state.map_or(options.peers, |state| state == State::Aged) {
+        rows.extend(aged::measure(&binaries, &dir.join("aged"), options)?);
     }
+    report::sort(&mut rows);
     let stolen = before.stolen_percent(ProcessorTime::now()?);
-    report::print(&rows, count);
-    println!("processor time that the host kept for others: {stolen:.1} %");
+    report::print(&rows, options.schedule().rounds);
+    println!("CPU steal time: {stolen:.1}%");
     if let Some(path) = &options.json {
         report::write_json(&rows, path)?;
     }
     if options.docs {
-        peers::write_page(&rows, stolen, options.seconds, count)?;
+        peers::write_page(&rows, stolen, options)?;
     }
-    drop(systems);
     drop(halt_poll);
     fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))
-}
-
-/// Every workload on every system, in turn within each round; of the rounds the median.
-fn measure(systems: &[Box<dyn Peer>], seconds: u32, count: u32) -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
-    for workload in &WORKLOADS {
-        let mut rounds: Vec<Vec<Row>> = systems.iter().map(|_| Vec::new()).collect();
-        for round in 1..=count {
-            for (system, measured) in systems.iter().zip(&mut rounds) {
-                let title = format!("{} on {}, round {round}", workload.name, system.system().name());
-                measured.push(progress::during(&title, |_| {
-                    sleep(REST);
-                    peers::measure(workload.name, system.as_ref(), &workload.load(seconds, count))
-                })?);
-            }
-        }
-        rows.extend(rounds.into_iter().filter_map(Row::median));
-    }
-    Ok(rows)
 }
 
 /// A file of random bytes, written before the measurement so that no block of it is still to be allocated.

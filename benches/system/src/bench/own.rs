@@ -1,14 +1,16 @@
 //! The two systems that every run of the suite `raw` measures: the raw disk and a Cairn volume.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Result;
 use cairn_tests::fio::{Figures, Target};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, Engine};
 
-use super::peers::{Load, Peer};
+use super::load::Load;
+use super::metrics::metric;
+use super::peers::Peer;
 use super::report::System;
-use super::{DISK_BYTES, REGION_BYTES};
 
 /// A file that was written before.
 pub(super) struct Raw(pub(super) PathBuf);
@@ -38,16 +40,37 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    pub(super) fn start(binaries: &Binaries, dir: &Path) -> Result<Self> {
+    pub(super) fn start(binaries: &Binaries, dir: &Path, disk_bytes: u64, volume_bytes: u64) -> Result<Self> {
         let options = ClusterOptions {
-            disk_bytes: DISK_BYTES,
+            disk_bytes,
             dir: Some(dir.to_owned()),
             ..ClusterOptions::for_measuring()
         };
         let cluster = Cluster::start(binaries, &options)?;
-        cluster.create_volume("bench", REGION_BYTES)?;
+        cluster.create_volume("bench", volume_bytes)?;
         let leader = cluster.leader("bench")?;
         Ok(Self { cluster, leader })
+    }
+
+    /// Restarts all engines with this `map_memory`.
+    pub(super) fn restart_with(&mut self, map_memory: &'static str) -> Result<()> {
+        for engine in &mut self.cluster.engines {
+            engine.terminate(Duration::from_secs(60))?;
+            engine.config.map_memory = Some(map_memory);
+        }
+        self.cluster.start_engines()?;
+        self.cluster.wait_ready()?;
+        self.leader = self.cluster.leader("bench")?;
+        Ok(())
+    }
+
+    pub(super) fn target(&self) -> Target {
+        Target::Nbd(self.cluster.engines[self.leader].unix_uri("bench"))
+    }
+
+    /// A metric of the engine that clients use.
+    pub(super) fn metric(&self, name: &str) -> Result<f64> {
+        metric(&self.cluster.engines[self.leader], name)
     }
 }
 
@@ -57,8 +80,7 @@ impl Peer for Volume {
     }
 
     fn run(&self, load: &Load) -> Result<Figures> {
-        let uri = self.cluster.engines[self.leader].unix_uri("bench");
-        load.fio(Target::Nbd(uri)).run()
+        load.fio(self.target()).run()
     }
 
     fn processes(&self) -> Result<Vec<u32>> {

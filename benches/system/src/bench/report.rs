@@ -8,6 +8,8 @@ use cairn_support::table;
 use cairn_tests::fio::Figures;
 use serde_json::{Value, json};
 
+use super::{State, workload};
+
 /// What was measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum System {
@@ -22,6 +24,9 @@ pub(super) enum System {
 }
 
 impl System {
+    /// All but the raw disk.
+    pub(super) const REPLICATED: [Self; 3] = [Self::Cairn, Self::Ceph, Self::Longhorn];
+
     /// As it stands in the table and the JSON.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -33,11 +38,56 @@ impl System {
     }
 }
 
+/// The state that ageing has left a system in. What a system does not have is `None`.
+#[derive(Debug, Clone, Copy, Default, serde::Serialize)]
+pub(super) struct Age {
+    pub(super) volume_bytes: u64,
+    /// Bytes of random 4 KiB writes, relative to the volume's size.
+    pub(super) random_writes_percent: u64,
+    /// Of each disk's capacity.
+    pub(super) full_percent: Option<f64>,
+    /// For each disk.
+    pub(super) cache_bytes: Option<u64>,
+    /// How many times the block map exceeds that cache.
+    pub(super) map_over_cache: Option<f64>,
+}
+
+/// The columns of [`ages`].
+pub(super) const AGE_HEAD: [&str; 6] = [
+    "system",
+    "volume, MiB",
+    "random writes",
+    "disk full",
+    "cache, KiB",
+    "map / cache",
+];
+
+/// A line for each system that was aged.
+pub(super) fn ages(rows: &[Row]) -> Vec<Vec<String>> {
+    let line = |system: System| {
+        let age: Age = rows.iter().filter(|row| row.system == system).find_map(|row| row.age)?;
+        Some(vec![
+            system.name().to_owned(),
+            (age.volume_bytes >> 20).to_string(),
+            format!("{}%", age.random_writes_percent),
+            age.full_percent
+                .map_or_else(String::new, |percent| format!("{percent:.0}%")),
+            age.cache_bytes
+                .map_or_else(String::new, |bytes| (bytes >> 10).to_string()),
+            age.map_over_cache
+                .map_or_else(String::new, |times| format!("{times:.1}")),
+        ])
+    };
+    System::REPLICATED.into_iter().filter_map(line).collect()
+}
+
 /// One measurement.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) workload: &'static str,
     pub(super) system: System,
+    /// `None` on fresh disks.
+    pub(super) age: Option<Age>,
     pub(super) figures: Figures,
     pub(super) cpu_us_per_io: f64,
     pub(super) load_average: f64,
@@ -63,6 +113,7 @@ impl Row {
         Self {
             workload,
             system,
+            age: None,
             figures: *figures,
             cpu_us_per_io,
             load_average,
@@ -71,17 +122,37 @@ impl Row {
     }
 
     /// The round with the median of the median latencies, which remembers the others; of an even number the slower one.
-    pub(super) fn median(mut rounds: Vec<Self>) -> Option<Self> {
-        let all: Vec<(f64, f64)> = rounds.iter().flat_map(|row| row.rounds.clone()).collect();
-        rounds.sort_by(|a, b| a.figures.p50_us.total_cmp(&b.figures.p50_us));
-        let middle = rounds.len() / 2;
-        rounds.into_iter().nth(middle).map(|row| Self { rounds: all, ..row })
+    /// A round has a row for each client, and the first decides.
+    pub(super) fn median(mut rounds: Vec<Vec<Self>>) -> Vec<Self> {
+        let all: Vec<Vec<(f64, f64)>> = (0..rounds.first().map_or(0, Vec::len))
+            .map(|client| rounds.iter().flat_map(|rows| rows[client].rounds.clone()).collect())
+            .collect();
+        rounds.sort_by(|a, b| a[0].figures.p50_us.total_cmp(&b[0].figures.p50_us));
+        let middle: usize = rounds.len() / 2;
+        let rows: Vec<Self> = rounds.into_iter().nth(middle).unwrap_or_default();
+        rows.into_iter()
+            .zip(all)
+            .map(|(row, rounds)| Self { rounds, ..row })
+            .collect()
     }
 
-    fn json(&self) -> Value {
+    /// With the system, it identifies the row.
+    fn name(&self) -> String {
+        format!("{}{}", self.workload, if self.age.is_some() { "-aged" } else { "" })
+    }
+
+    /// Of an aged row, its IOPS over those of the same system on fresh disks.
+    fn over_fresh(&self, rows: &[Self]) -> Option<f64> {
+        let fresh: &Self = self.age.and(find(rows, self.workload, (self.system, State::Fresh)))?;
+        Some(self.figures.iops / fresh.figures.iops)
+    }
+
+    fn json(&self, rows: &[Self]) -> Value {
         json!({
             "system": self.system.name(),
-            "workload": self.workload,
+            "workload": self.name(),
+            "age": self.age,
+            "aged_over_fresh": self.over_fresh(rows),
             "iops": round(self.figures.iops),
             "mib_per_s": round(self.figures.mib_per_s),
             "p50_us": round(self.figures.p50_us),
@@ -102,7 +173,9 @@ impl Row {
         format!("{:.0}-{:.0}", of(f64::min), of(f64::max))
     }
 
-    fn cells(&self, raw: Option<&Self>) -> Vec<String> {
+    fn cells(&self, rows: &[Self]) -> Vec<String> {
+        let raw: Option<&Self> =
+            find(rows, self.workload, (System::Raw, State::Fresh)).filter(|_| self.system != System::Raw);
         let ratio = |own: f64, raw: Option<f64>| match raw {
             Some(raw) if raw > 0.0 => format!("{:.2}", own / raw),
             _ => String::new(),
@@ -112,11 +185,13 @@ impl Row {
             System::Cairn | System::Ceph | System::Longhorn => format!("{:.1}", self.cpu_us_per_io),
         };
         vec![
-            self.workload.to_owned(),
+            self.name(),
             self.system.name().to_owned(),
             format!("{:.0}", self.figures.iops),
             format!("{:.1}", self.figures.mib_per_s),
             ratio(self.figures.iops, raw.map(|raw| raw.figures.iops)),
+            self.over_fresh(rows)
+                .map_or_else(String::new, |ratio| format!("{ratio:.2}")),
             format!("{:.0}", self.figures.p50_us),
             format!("{:.0}", self.figures.p99_us),
             format!("{:.0}", self.figures.longest_us / 1000.0),
@@ -128,13 +203,25 @@ impl Row {
     }
 }
 
+/// The row of a workload on a system in a state, if it was measured.
+pub(super) fn find<'a>(rows: &'a [Row], workload: &str, (system, state): (System, State)) -> Option<&'a Row> {
+    rows.iter()
+        .find(|row| row.workload == workload && row.system == system && row.age.is_some() == (state == State::Aged))
+}
+
+/// Fresh rows first, and the systems of each workload together.
+pub(super) fn sort(rows: &mut [Row]) {
+    rows.sort_by_key(|row| {
+        (
+            row.age.is_some(),
+            workload::names().take_while(|name| *name != row.workload).count(),
+        )
+    });
+}
+
 /// Prints all rows, with their ratios to raw.
 pub(super) fn print(rows: &[Row], rounds: u32) {
-    let raw_of = |row: &Row| {
-        let is_raw = |other: &&Row| other.system == System::Raw && other.workload == row.workload;
-        rows.iter().find(is_raw).filter(|_| row.system != System::Raw)
-    };
-    let cells: Vec<Vec<String>> = rows.iter().map(|row| row.cells(raw_of(row))).collect();
+    let cells: Vec<Vec<String>> = rows.iter().map(|row| row.cells(rows)).collect();
     println!();
     let head = [
         "workload",
@@ -142,6 +229,7 @@ pub(super) fn print(rows: &[Row], rounds: u32) {
         "IOPS",
         "MiB/s",
         "x raw",
+        "aged/fresh",
         "p50 us",
         "p99 us",
         "longest ms",
@@ -154,13 +242,18 @@ pub(super) fn print(rows: &[Row], rounds: u32) {
     println!(
         "\nraw: a pre-written file, O_DIRECT, io_uring, O_DSYNC for writes. cairn: three replicas on this machine, over\n\
          the NBD unix socket of the leader. x raw: the figure over raw's. CPU: all servers together. Each row is the round with\n\
-         the median of the p50 of {rounds}, all systems in turn."
+         the median of the p50 of {rounds}. On fresh disks the systems take turns; on aged disks each runs alone."
     );
+    let ages: Vec<Vec<String>> = ages(rows);
+    if !ages.is_empty() {
+        println!("\nthe aged disks");
+        table::print(&AGE_HEAD, &ages);
+    }
 }
 
 /// Writes the rows as a JSON array.
 pub(super) fn write_json(rows: &[Row], path: &Path) -> Result<()> {
-    let array: Vec<Value> = rows.iter().map(Row::json).collect();
+    let array: Vec<Value> = rows.iter().map(|row| row.json(rows)).collect();
     let text = serde_json::to_string_pretty(&array)?;
     fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
@@ -196,10 +289,31 @@ mod tests {
 
     #[test]
     fn the_median_round_counts_and_the_others_are_remembered() {
-        let median = Row::median(vec![row(900.0), row(400.0), row(500.0)]).expect("three rounds");
-        assert!((median.figures.p50_us - 500.0).abs() < f64::EPSILON);
-        assert_eq!(median.span(), "400-900");
-        assert_eq!(median.json()["rounds"][0]["p50_us"], 900.0);
-        assert!(Row::median(Vec::new()).is_none());
+        let rounds: [[f64; 2]; 3] = [[900.0, 20.0], [400.0, 10.0], [500.0, 30.0]];
+        let median: Vec<Row> = Row::median(rounds.map(|clients| clients.map(row).into()).into());
+        assert_eq!(median[0].json(&[])["p50_us"], 500.0);
+        assert_eq!(median[1].json(&[])["p50_us"], 30.0, "both clients are of one round");
+        assert_eq!(median[0].span(), "400-900");
+        assert_eq!(median[0].json(&[])["rounds"][0]["p50_us"], 900.0);
+        assert!(Row::median(Vec::new()).is_empty());
+    }
+
+    #[test]
+    fn an_aged_row_has_its_own_name_and_is_compared_with_its_own_system() {
+        let rows: [Row; 3] = [
+            Row {
+                age: Some(Age::default()),
+                ..row(400.0)
+            },
+            Row {
+                system: System::Ceph,
+                ..row(800.0)
+            },
+            row(100.0),
+        ];
+        assert_eq!(rows[0].json(&rows)["workload"], "randwrite-4k-qd1-aged");
+        assert_eq!(rows[0].json(&rows)["aged_over_fresh"], 0.25);
+        assert_eq!(rows[2].json(&rows)["workload"], "randwrite-4k-qd1");
+        assert!(rows[2].json(&rows)["aged_over_fresh"].is_null());
     }
 }

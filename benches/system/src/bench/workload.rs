@@ -1,123 +1,171 @@
 //! The workloads of the suite `raw`: access pattern, block size, queue depth and limits.
 
-use super::REGION_BYTES;
-use super::peers::Load;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ops::Range;
+
+use super::load::{Access, Load, Operation};
 
 /// One line of the benchmark.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Workload {
     /// As it stands in the table and the JSON.
     pub(super) name: &'static str,
-    is_write: bool,
-    is_random: bool,
+    operation: Operation,
+    access: Access,
     block_bytes: u64,
     depth: u32,
-    /// Requests a second, if the system can do more.
+    /// The IOPS limit, if there is one.
     rate: Option<u32>,
-    /// The most that all rounds move together, whatever the time: writes use up the disk, whose space is not reclaimed yet.
+    /// The most that all rounds move together, whatever the time, so that a fresh disk needs no garbage collection. At
+    /// queue depth 1 each block costs two on disk (a header and the payload), at 32 less than 1.3.
     bytes_max: u64,
-    /// The least that a round may move.
-    bytes_min: u64,
+    /// What a second client does at the same time. It gets a line of its own.
+    pub(super) beside: Option<&'static Workload>,
 }
 
-/// In the order of measuring: the sequential write comes first and fills the volume, so that no read finds a hole. At depth 1
-/// each block costs two on disk (a header and the payload), at depth 32 less than 1.3, so that all of it fits a disk.
-pub(super) const WORKLOADS: [Workload; 8] = [
-    Workload {
-        name: "write-1m-qd8",
-        is_write: true,
-        is_random: false,
-        block_bytes: 1 << 20,
-        depth: 8,
-        rate: None,
-        bytes_max: 3 << 30,
-        bytes_min: REGION_BYTES,
-    },
-    Workload {
-        name: "read-1m-qd8",
-        is_write: false,
-        is_random: false,
-        block_bytes: 1 << 20,
-        depth: 8,
-        rate: None,
-        bytes_max: 64 << 30,
-        bytes_min: 0,
-    },
-    Workload {
-        name: "randwrite-4k-qd1",
-        is_write: true,
-        is_random: true,
-        block_bytes: 4096,
-        depth: 1,
-        rate: None,
-        bytes_max: 300 << 20,
-        bytes_min: 0,
-    },
-    Workload {
-        name: "randwrite-4k-qd32",
-        is_write: true,
-        is_random: true,
-        block_bytes: 4096,
-        depth: 32,
-        rate: None,
-        bytes_max: 1536 << 20,
-        bytes_min: 0,
-    },
-    Workload {
-        name: "randwrite-4k-qd32-8000",
-        is_write: true,
-        is_random: true,
-        block_bytes: 4096,
-        depth: 32,
-        rate: Some(8000),
-        bytes_max: 300 << 20,
-        bytes_min: 0,
-    },
-    Workload {
-        name: "randread-4k-qd1",
-        is_write: false,
-        is_random: true,
-        block_bytes: 4096,
-        depth: 1,
-        rate: None,
-        bytes_max: 64 << 30,
-        bytes_min: 0,
-    },
-    Workload {
-        name: "randread-4k-qd32",
-        is_write: false,
-        is_random: true,
-        block_bytes: 4096,
-        depth: 32,
-        rate: None,
-        bytes_max: 64 << 30,
-        bytes_min: 0,
-    },
-    // What the random writes have left is no longer in one piece.
-    Workload {
-        name: "read-1m-qd8-overwritten",
-        is_write: false,
-        is_random: false,
-        block_bytes: 1 << 20,
-        depth: 8,
-        rate: None,
-        bytes_max: 64 << 30,
-        bytes_min: 0,
-    },
+pub(super) const READ: Workload = Workload {
+    name: "read-1m-qd8",
+    operation: Operation::Read,
+    access: Access::Sequential,
+    block_bytes: 1 << 20,
+    depth: 8,
+    rate: None,
+    bytes_max: 64 << 30,
+    beside: None,
+};
+pub(super) const WRITE: Workload = Workload {
+    name: "write-1m-qd8",
+    operation: Operation::Write,
+    bytes_max: 2 << 30,
+    ..READ
+};
+/// What random writes have left is no longer in one piece.
+const READ_OVERWRITTEN: Workload = Workload {
+    name: "read-1m-qd8-overwritten",
+    ..READ
+};
+const RANDREAD_QD1: Workload = Workload {
+    name: "randread-4k-qd1",
+    access: Access::Random,
+    block_bytes: 4096,
+    depth: 1,
+    ..READ
+};
+const RANDREAD_QD32: Workload = Workload {
+    name: "randread-4k-qd32",
+    depth: 32,
+    ..RANDREAD_QD1
+};
+const RANDWRITE_QD1: Workload = Workload {
+    name: "randwrite-4k-qd1",
+    operation: Operation::Write,
+    bytes_max: 300 << 20,
+    ..RANDREAD_QD1
+};
+const RANDWRITE_QD32: Workload = Workload {
+    name: "randwrite-4k-qd32",
+    depth: 32,
+    bytes_max: 1536 << 20,
+    ..RANDWRITE_QD1
+};
+const RANDWRITE_LIMITED: Workload = Workload {
+    name: "randwrite-4k-qd32-8000",
+    depth: 32,
+    rate: Some(8000),
+    ..RANDWRITE_QD1
+};
+const DATABASE: Workload = Workload {
+    name: "database-write-8k-qd1",
+    operation: Operation::Commit,
+    block_bytes: 8192,
+    beside: Some(&Workload {
+        name: "database-read-8k-qd4",
+        block_bytes: 8192,
+        depth: 4,
+        ..RANDREAD_QD1
+    }),
+    ..RANDWRITE_QD1
+};
+
+/// In the order of measuring on fresh disks, and of the tables.
+pub(super) const FRESH: [Workload; 9] = [
+    WRITE,
+    READ,
+    RANDWRITE_QD1,
+    RANDWRITE_QD32,
+    RANDWRITE_LIMITED,
+    RANDREAD_QD1,
+    RANDREAD_QD32,
+    READ_OVERWRITTEN,
+    DATABASE,
 ];
 
+/// In the order of measuring on aged disks. The heaviest writes come first, before garbage collection can get ahead.
+/// Sequential requests come last, because they undo the ageing.
+pub(super) const AGED: [Workload; FRESH.len()] = [
+    RANDWRITE_QD32,
+    RANDWRITE_LIMITED,
+    RANDWRITE_QD1,
+    DATABASE,
+    RANDREAD_QD1,
+    RANDREAD_QD32,
+    READ_OVERWRITTEN,
+    WRITE,
+    READ,
+];
+
+/// The names of all lines, in the order of the tables.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    FRESH
+        .iter()
+        .flat_map(|workload| std::iter::once(workload).chain(workload.beside))
+        .map(|workload| workload.name)
+}
+
+/// How long and how often each workload is measured.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Schedule {
+    pub(super) seconds: u32,
+    pub(super) rounds: u32,
+}
+
 impl Workload {
-    /// The load of one round. It ends after `seconds` or when its share of the bytes is done, which is a whole pass over the region at least
-    /// for the sequential write that fills it.
-    pub(super) fn load(&self, seconds: u32, rounds: u32) -> Load {
+    /// The load of one round. It ends with its time, or when its share of the bytes is done.
+    pub(super) fn load(&self, range: Range<u64>, schedule: Schedule, round: u32) -> Load {
+        let mut hasher: DefaultHasher = DefaultHasher::new();
+        (self.name, round).hash(&mut hasher);
         Load {
-            is_write: self.is_write,
-            is_random: self.is_random,
+            operation: self.operation,
+            access: self.access,
             block_bytes: self.block_bytes,
             depth: self.depth,
+            range,
+            // fio parses a signed number.
+            seed: hasher.finish() >> 33,
             rate: self.rate,
-            seconds,
-            bytes_max: (self.bytes_max / u64::from(rounds)).max(self.bytes_min),
+            seconds: schedule.seconds,
+            bytes_max: self.bytes_max / u64::from(schedule.rounds),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn aged_disks_get_every_workload() {
+        assert!(FRESH.iter().all(|workload| AGED.contains(workload)));
+    }
+
+    #[test]
+    fn no_round_repeats_the_addresses_of_another() {
+        let schedule: Schedule = Schedule { seconds: 1, rounds: 3 };
+        let seeds: BTreeSet<u64> = (1..=3)
+            .flat_map(|round| FRESH.map(|workload| workload.load(0..1 << 30, schedule, round).seed))
+            .collect();
+        assert_eq!(seeds.len(), 3 * FRESH.len());
     }
 }

@@ -8,23 +8,22 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
-use cairn_support::apt::{self, CEPH_CLIENT, CEPH_MON, CEPH_OSD};
+use anyhow::{Context, Result};
+use cairn_support::progress;
 use cairn_tests::fio::{Figures, Target};
 use cairn_tests::{Tool, ports};
+use serde_json::Value;
 
 use super::server::Server;
 use super::{Load, Peer, REPLICAS};
 use crate::bench::report::System;
 use crate::bench::{REGION_BYTES, write_file};
 
-/// Each OSD's disk.
-const DISK_BYTES: u64 = 4 << 30;
 /// The monitor counts on it that identifiers are unique; there is one cluster at a time.
 const CLUSTER: &str = "6f0d1d80-9d3f-4f0c-8a40-0d3b5c1e7a01";
 
 /// A cluster with one image.
-pub(super) struct Ceph {
+pub(in crate::bench) struct Ceph {
     conf: PathBuf,
     monitor: Server,
     osds: Vec<Server>,
@@ -34,7 +33,7 @@ fn osd_uuid(number: usize) -> String {
     format!("6f0d1d80-9d3f-4f0c-8a40-0d3b5c1e7b{number:02}")
 }
 
-fn configuration(dir: &Path, port: u16) -> String {
+fn configuration(dir: &Path, port: u16, osd_settings: &str) -> String {
     let dir = dir.display();
     format!(
         "[global]\n\
@@ -63,18 +62,36 @@ fn configuration(dir: &Path, port: u16) -> String {
          osd_op_num_shards = 8\n\
          osd_op_num_threads_per_shard = 2\n\
          osd_memory_target = 2147483648\n\
+         {osd_settings}\
          [client]\n\
          rbd_cache = false\n"
     )
 }
 
 impl Ceph {
-    /// Installs what is missing, and starts a cluster.
-    pub(super) fn start(dir: &Path) -> Result<Self> {
-        apt::ensure(&[CEPH_MON, CEPH_OSD, CEPH_CLIENT])?;
+    /// Starts a cluster. `osd_settings` are further lines of its configuration.
+    pub(in crate::bench) fn start(dir: &Path, disk_bytes: u64, osd_settings: &str) -> Result<Self> {
+        progress::during("starting Ceph: a monitor and three OSDs", |_| {
+            Self::bootstrap(dir, disk_bytes, osd_settings)
+        })
+    }
+
+    /// How full the first OSD says it is, with its metadata.
+    pub(in crate::bench) fn full_percent(&self) -> Result<f64> {
+        let ask: Tool = Tool::new("ceph").arg("--conf").arg(&self.conf);
+        let counters: Value = ask.args(["tell", "osd.0", "perf", "dump", "osd"]).ok()?.json()?;
+        let bytes = |name: &str| {
+            counters["osd"][name]
+                .as_f64()
+                .with_context(|| format!("the OSD has no counter {name}"))
+        };
+        Ok(100.0 * bytes("stat_bytes_used")? / bytes("stat_bytes")?)
+    }
+
+    fn bootstrap(dir: &Path, disk_bytes: u64, osd_settings: &str) -> Result<Self> {
         fs::create_dir_all(dir)?;
         let (port, conf, map) = (ports::free()?, dir.join("ceph.conf"), dir.join("monmap"));
-        fs::write(&conf, configuration(dir, port))?;
+        fs::write(&conf, configuration(dir, port, osd_settings))?;
         let with_conf = |program: &str| Tool::new(program).arg("--conf").arg(&conf);
         Tool::new("monmaptool")
             .args(["--create", "--clobber", "--fsid", CLUSTER, "--addv", "a"])
@@ -99,7 +116,7 @@ impl Ceph {
             let (id, data) = (number.to_string(), dir.join(format!("osd.{number}")));
             fs::create_dir_all(&data)?;
             let disk = dir.join(format!("disk.{number}"));
-            write_file(&disk, DISK_BYTES)?;
+            write_file(&disk, disk_bytes)?;
             symlink(&disk, data.join("block"))?;
             ceph(&["osd", "new", &osd_uuid(number), &id])?;
             with_conf("ceph-osd")

@@ -23,14 +23,14 @@ use crate::bench::report::System;
 const PACKAGE: &str = "github.com/longhorn/longhorn-engine";
 
 /// A volume.
-pub(super) struct Longhorn {
+pub(in crate::bench) struct Longhorn {
     controller: Server,
     replicas: Vec<Server>,
     socket: PathBuf,
 }
 
 /// The program, built if it is not there yet.
-fn program() -> Result<PathBuf> {
+pub(super) fn program() -> Result<PathBuf> {
     let path = target_dir().join("peers/longhorn");
     if path.exists() {
         return Ok(path);
@@ -57,7 +57,7 @@ fn program() -> Result<PathBuf> {
 
 impl Longhorn {
     /// Starts a volume.
-    pub(super) fn start(dir: &Path) -> Result<Self> {
+    pub(in crate::bench) fn start(dir: &Path) -> Result<Self> {
         let program = program()?.display().to_string();
         fs::create_dir_all(dir)?;
         let volume = format!("cairn-bench-{}", std::process::id());

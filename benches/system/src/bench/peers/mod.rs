@@ -11,18 +11,24 @@ mod page;
 mod server;
 mod socket;
 
-use std::path::Path;
+use std::ops::Range;
+use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use cairn_support::apt::{self, CEPH_CLIENT, CEPH_MON, CEPH_OSD};
 use cairn_support::progress;
-use cairn_tests::fio::{Figures, Job, Target};
+use cairn_tests::fio::Figures;
 use cairn_tests::procfs;
 
 use super::REGION_BYTES;
+use super::load::Load;
 use super::report::{Row, System};
+use super::workload::{Schedule, Workload};
 use server::Stopped;
 
+pub(super) use ceph::Ceph;
+pub(super) use longhorn::Longhorn;
 pub(super) use page::write as write_page;
 
 /// Copies of everything.
@@ -30,48 +36,12 @@ const REPLICAS: usize = 3;
 /// The name of that measurement.
 pub(super) const STALL: &str = "randwrite-4k-qd8-replica-stopped";
 /// When a replica is stopped, after the load has begun.
-const STALL_BEGINS: Duration = Duration::from_secs(3);
-/// How long the load goes on: longer than it takes any of them to give a replica up.
-const STALL_SECONDS: u32 = 40;
-
-/// What a system is asked for.
-#[derive(Debug, Clone)]
-pub(super) struct Load {
-    pub(super) is_write: bool,
-    pub(super) is_random: bool,
-    pub(super) block_bytes: u64,
-    pub(super) depth: u32,
-    /// The most requests a second, if there is a limit.
-    pub(super) rate: Option<u32>,
-    /// It ends after so long,
-    pub(super) seconds: u32,
-    /// or when so much was moved.
-    pub(super) bytes_max: u64,
-}
-
-impl Load {
-    /// The same for fio.
-    pub(super) fn fio(&self, target: Target) -> Job {
-        let rw = match (self.is_random, self.is_write) {
-            (false, false) => "read",
-            (false, true) => "write",
-            (true, false) => "randread",
-            (true, true) => "randwrite",
-        };
-        let job = Job::new(target, rw, &self.block_bytes.to_string(), self.depth)
-            .with(&format!("size={REGION_BYTES}"))
-            .with(&format!("io_size={}", self.bytes_max))
-            .with(&format!("runtime={}", self.seconds))
-            .with("norandommap=1");
-        match self.rate {
-            Some(rate) => job.with(&format!("rate_iops={rate}")),
-            None => job,
-        }
-    }
-}
+const STALL_BEGINS: Duration = Duration::from_secs(2);
+/// How long new writes are sent. The replica stays stopped until the last is answered, so a longer stall is measured whole.
+const STALL_SECONDS: u32 = 12;
 
 /// A system under test.
-pub(super) trait Peer {
+pub(super) trait Peer: Sync {
     /// Which one it is.
     fn system(&self) -> System;
     /// Puts the load on it.
@@ -82,37 +52,29 @@ pub(super) trait Peer {
     fn replica(&self) -> Option<u32>;
 }
 
-/// Starts the other projects' systems.
-pub(super) fn start(dir: &Path) -> Result<Vec<Box<dyn Peer>>> {
-    let ceph = progress::during("starting Ceph: a monitor and three OSDs of 4 GiB", |_| {
-        ceph::Ceph::start(&dir.join("ceph"))
-    })?;
-    let longhorn = longhorn::Longhorn::start(&dir.join("longhorn"))?;
-    Ok(vec![Box::new(ceph), Box::new(longhorn)])
+/// Installs Ceph and builds Longhorn, if they are missing.
+pub(super) fn install() -> Result<()> {
+    apt::ensure(&[CEPH_MON, CEPH_OSD, CEPH_CLIENT])?;
+    longhorn::program().map(drop)
 }
 
 /// Stops a replica of each system under a load, one system after the other.
 pub(super) fn stalls(peers: &[Box<dyn Peer>]) -> Result<Vec<Row>> {
-    let load = Load {
-        is_write: true,
-        is_random: true,
-        block_bytes: 4096,
-        depth: 8,
-        rate: None,
+    let load: Load = Load {
         seconds: STALL_SECONDS,
-        bytes_max: REGION_BYTES,
+        ..Load::overwrite(REGION_BYTES, 100, 8)
     };
     let mut rows = Vec::new();
     for peer in peers {
         let Some(replica) = peer.replica() else { continue };
-        let title = format!("{} with a replica stopped, {STALL_SECONDS} s", peer.system().name());
+        let title = format!("{} with a replica stopped", peer.system().name());
         let row = progress::during(&title, |_| {
-            std::thread::scope(|scope| {
+            thread::scope(|scope| {
                 let stopping = scope.spawn(|| {
-                    std::thread::sleep(STALL_BEGINS);
+                    thread::sleep(STALL_BEGINS);
                     Stopped::new(replica)
                 });
-                let row = measure(STALL, peer.as_ref(), &load);
+                let row = measure(peer.as_ref(), &[(STALL, load.clone())]);
                 // It goes on when it is no longer looked at.
                 let stopped = stopping
                     .join()
@@ -121,22 +83,49 @@ pub(super) fn stalls(peers: &[Box<dyn Peer>]) -> Result<Vec<Row>> {
                 row
             })
         })?;
-        rows.push(row);
+        rows.extend(row);
     }
     Ok(rows)
 }
 
-/// One measurement, with the processor time of all servers.
-pub(super) fn measure(workload: &'static str, peer: &dyn Peer, load: &Load) -> Result<Row> {
+/// One round of a workload on `range` of the volume: a row for each of its clients.
+pub(super) fn round(
+    peer: &dyn Peer,
+    workload: &Workload,
+    range: &Range<u64>,
+    schedule: Schedule,
+    round: u32,
+) -> Result<Vec<Row>> {
+    let loads: Vec<(&'static str, Load)> = std::iter::once(workload)
+        .chain(workload.beside)
+        .map(|client| (client.name, client.load(range.clone(), schedule, round)))
+        .collect();
+    let title: String = format!("{} on {}, round {round}", workload.name, peer.system().name());
+    progress::during(&title, |_| measure(peer, &loads))
+}
+
+/// Runs the named loads at the same time. The CPU time of all servers is divided evenly among all requests.
+fn measure(peer: &dyn Peer, loads: &[(&'static str, Load)]) -> Result<Vec<Row>> {
     let cpu_us = || -> Result<u64> { peer.processes()?.into_iter().map(procfs::cpu_us).sum() };
-    let before = cpu_us()?;
-    let figures = peer.run(load)?;
-    let used = cpu_us()? - before;
-    Ok(Row::new(
-        workload,
-        peer.system(),
-        &figures,
-        used,
-        procfs::load_average()?,
-    ))
+    let before: u64 = cpu_us()?;
+    let all: Vec<Figures> = thread::scope(|scope| {
+        let clients: Vec<ScopedJoinHandle<'_, Result<Figures>>> =
+            loads.iter().map(|(_, load)| scope.spawn(|| peer.run(load))).collect();
+        clients
+            .into_iter()
+            .map(|client| client.join().unwrap_or_else(|_| bail!("a client panicked")))
+            .collect::<Result<_>>()
+    })?;
+    let (used, load_average): (u64, f64) = (cpu_us()? - before, procfs::load_average()?);
+    let requests: u64 = all.iter().map(|figures| figures.requests).sum();
+    let row = |((name, _), figures): (&(&'static str, Load), &Figures)| {
+        Row::new(
+            name,
+            peer.system(),
+            figures,
+            used * figures.requests / requests.max(1),
+            load_average,
+        )
+    };
+    Ok(loads.iter().zip(&all).map(row).collect())
 }

@@ -1,7 +1,7 @@
 //! A load generator for the socket of Longhorn's controller, with the same queue depth and figures as fio.
 //!
 //! A message is a 26-byte little-endian header, followed by data. The header has the magic (16 bits), sequence and type
-//! (32 each), offset (64), and size and data length (32 each).
+//! (32 each), offset (64), and size and data length (32 each). There is no message for a flush.
 
 use std::hash::Hasher as _;
 use std::io::{BufReader, Read as _, Write as _};
@@ -13,8 +13,7 @@ use anyhow::{Result, ensure};
 use cairn_tests::fio::Figures;
 use cairn_tests::samples::Samples;
 
-use super::Load;
-use crate::bench::REGION_BYTES;
+use crate::bench::load::{Access, Load};
 
 const MAGIC: u16 = 0x1b01;
 const HEADER_BYTES: usize = 26;
@@ -37,13 +36,14 @@ impl Client {
 
     /// Keeps as many requests under way as the load says, until its time or its bytes are over.
     pub(super) fn run(mut self, load: &Load) -> Result<Figures> {
-        let blocks = REGION_BYTES / load.block_bytes;
+        let blocks: u64 = (load.range.end - load.range.start) / load.block_bytes;
         let count_max = load.bytes_max / load.block_bytes;
         let block_of = |number: u64| {
-            if !load.is_random {
+            if load.access == Access::Sequential {
                 return number % blocks;
             }
             let mut hasher = std::hash::DefaultHasher::new();
+            hasher.write_u64(load.seed);
             hasher.write_u64(number);
             hasher.finish() % blocks
         };
@@ -79,12 +79,12 @@ impl Client {
     }
 
     fn send(&mut self, load: &Load, number: u64, block: u64, data: &[u8]) -> Result<()> {
-        let data = if load.is_write { data } else { &[] };
+        let data = if load.is_write() { data } else { &[] };
         let mut message = Vec::with_capacity(HEADER_BYTES + data.len());
         message.extend(MAGIC.to_le_bytes());
         message.extend(u32::try_from(number)?.to_le_bytes());
-        message.extend(if load.is_write { WRITE } else { READ }.to_le_bytes());
-        message.extend((block * load.block_bytes).to_le_bytes());
+        message.extend(if load.is_write() { WRITE } else { READ }.to_le_bytes());
+        message.extend((load.range.start + block * load.block_bytes).to_le_bytes());
         message.extend(u32::try_from(load.block_bytes)?.to_le_bytes());
         message.extend(u32::try_from(data.len())?.to_le_bytes());
         message.extend(data);

@@ -1,0 +1,87 @@
+//! Measures new, mostly empty disks. All systems run at once, and take turns within each round.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::Result;
+use cairn_support::progress;
+use cairn_tests::Binaries;
+
+use super::load::Load;
+use super::peers::{self, Ceph, Longhorn, Peer};
+use super::report::Row;
+use super::workload::{FRESH, Schedule, Workload};
+use super::{Options, REGION_BYTES, own, write_file};
+
+/// Each engine's disk. It holds every byte of the workloads, so that no garbage is collected.
+const DISK_BYTES: u64 = 7 << 30;
+const OSD_BYTES: u64 = 4 << 30;
+/// A pause before each measurement, in which the slowest replica of the system before finishes its writes.
+const REST: Duration = Duration::from_millis(100);
+
+/// Starts the systems in `dir`, measures them, and removes them.
+pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Row>> {
+    let systems: Vec<Box<dyn Peer>> = start(binaries, dir, options)?;
+    let mut rows: Vec<Row> = Vec::new();
+    for workload in &FRESH {
+        rows.extend(in_turn(&systems, workload, options.schedule())?);
+    }
+    if options.peers {
+        rows.extend(peers::stalls(&systems)?);
+    }
+    drop(systems);
+    fs::remove_dir_all(dir)?;
+    Ok(rows)
+}
+
+fn start(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Box<dyn Peer>>> {
+    fs::create_dir_all(dir)?;
+    let disk_bytes: Option<u64> = options.disk_mib.map(|mib| mib << 20);
+    let raw: PathBuf = dir.join("raw");
+    progress::during("writing the raw file", |_| write_file(&raw, REGION_BYTES))?;
+    let volume: own::Volume = progress::during("starting three engines", |_| {
+        own::Volume::start(
+            binaries,
+            &dir.join("cairn"),
+            disk_bytes.unwrap_or(DISK_BYTES),
+            REGION_BYTES,
+        )
+    })?;
+    let mut systems: Vec<Box<dyn Peer>> = vec![Box::new(volume)];
+    if options.peers {
+        systems.push(Box::new(Ceph::start(
+            &dir.join("ceph"),
+            disk_bytes.unwrap_or(OSD_BYTES),
+            "",
+        )?));
+        systems.push(Box::new(Longhorn::start(&dir.join("longhorn"))?));
+    }
+    // A read of a hole would not reach the disk.
+    for system in &systems {
+        progress::during(&format!("filling the volume of {}", system.system().name()), |_| {
+            system.run(&Load::fill(REGION_BYTES))
+        })?;
+    }
+    systems.insert(0, Box::new(own::Raw(raw)));
+    Ok(systems)
+}
+
+/// The median round of each system.
+fn in_turn(systems: &[Box<dyn Peer>], workload: &Workload, schedule: Schedule) -> Result<Vec<Row>> {
+    let mut rounds: Vec<Vec<Vec<Row>>> = systems.iter().map(|_| Vec::new()).collect();
+    for round in 1..=schedule.rounds {
+        for (system, measured) in systems.iter().zip(&mut rounds) {
+            sleep(REST);
+            measured.push(peers::round(
+                system.as_ref(),
+                workload,
+                &(0..REGION_BYTES),
+                schedule,
+                round,
+            )?);
+        }
+    }
+    Ok(rounds.into_iter().flat_map(Row::median).collect())
+}
