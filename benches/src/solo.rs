@@ -24,7 +24,8 @@ use nix::time::ClockId;
 use crate::disk::{MemoryDisk, Payload};
 
 const NODE: NodeId = NodeId::from_bytes([0xA0; 16]);
-pub(crate) const DISK: DiskId = DiskId::from_bytes([0xD0; 16]);
+/// A UUID of version 4, which a real engine takes for a whole disk and not for a region.
+pub(crate) const DISK: DiskId = DiskId::from_bytes([0x4D; 16]);
 const BLOCK: u64 = 4096;
 
 /// What a disk holds.
@@ -149,9 +150,19 @@ impl<D: Disk> Solo<D> {
     /// # Panics
     /// If the disk is refused.
     pub fn on(disk: D, limits: Limits, model: DiskModel) -> (Self, Recovery) {
+        Self::as_node((ClusterId::from_bytes([0xC1; 16]), NODE), disk, limits, model)
+    }
+
+    /// As [`Self::on`], for a disk that a real engine has used. Messages to its peers are dropped.
+    pub(crate) fn as_node(
+        (cluster, node): (ClusterId, NodeId),
+        disk: D,
+        limits: Limits,
+        model: DiskModel,
+    ) -> (Self, Recovery) {
         let config = CoreConfig {
-            cluster: ClusterId::from_bytes([0xC1; 16]),
-            node: NODE,
+            cluster,
+            node,
             disk: DISK,
             geometry: disk.geometry(),
             seed: 1,

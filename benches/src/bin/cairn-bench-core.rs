@@ -24,7 +24,8 @@ use cairn_format::superblock::Geometry;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "one of\n  space PATTERN FILL_PERCENT WRITE_BYTES\n  map sequential|scattered BLOCKS,... DIR\n  \
-                     volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS\n  large|turns DISK_BYTES MAP_BYTES FILE";
+                     volumes COUNT DIR\n  paging BYTES\n  snapshots SIZE_BYTES\n  start FILE BLOCKS\n  large|turns DISK_BYTES MAP_BYTES FILE\n  \
+                     format FILE DISK_BYTES\n  age FILE BLOCKS MAP_BYTES VICTIMS";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -67,6 +68,11 @@ fn main() {
                 instrument,
                 long_turn,
             );
+        }
+        ["format", file, disk_bytes] => large::sparse::format(Path::new(file), number(disk_bytes)),
+        ["age", file, blocks, map_bytes_max, victims] => {
+            let victims: usize = number(victims).try_into().expect("a segment count");
+            large::sparse::age(Path::new(file), number(blocks), number(map_bytes_max), victims);
         }
         _ => panic!("{USAGE}"),
     }

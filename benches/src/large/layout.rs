@@ -26,7 +26,7 @@ use cairn_format::table::{LeafPlace, PagePlace};
 
 use crate::solo::DISK;
 
-pub(super) const VOLUME: GroupId = GroupId(2);
+pub(super) const VOLUME: GroupId = GroupId::FIRST_VOLUME;
 /// The entries that the volume has applied: above every birth.
 pub(super) const APPLIED: LogIndex = LogIndex(1 << 40);
 const AGES: u32 = 64;
@@ -60,16 +60,26 @@ pub(super) struct Layout {
 
 impl Layout {
     /// For an empty disk with this status. Half of what garbage collection aims at is free beyond the reserve.
+    pub(super) fn new(geometry: Geometry, empty: &SpaceStatus, limits: &Limits) -> Self {
+        let blocks: u64 = (empty.capacity_blocks * 4 / 5).next_multiple_of(LEAF_SLOTS);
+        let low: u32 = limits
+            .space
+            .free_segments_low(&geometry)
+            .try_into()
+            .expect("a segment count");
+        Self::of_volume(geometry, blocks, empty.reserve.midpoint(low), limits)
+    }
+
+    /// For a volume of whole leaves, on a disk with about `free` free segments.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "counts of segments, and parts of 256"
     )]
-    pub(super) fn new(geometry: Geometry, empty: &SpaceStatus, limits: &Limits) -> Self {
-        let blocks: u64 = (empty.capacity_blocks * 4 / 5).next_multiple_of(LEAF_SLOTS);
+    pub(super) fn of_volume(geometry: Geometry, blocks: u64, free: u32, limits: &Limits) -> Self {
         let end: u32 = geometry.segment_count - SPARE_SEGMENTS;
         let index: Range<u32> = end - (blocks / LEAF_SLOTS).div_ceil(pages_per_segment(&geometry)) as u32..end;
-        let segments: u32 = index.start - empty.reserve.midpoint(limits.space.free_segments_low(&geometry) as u32);
+        let segments: u32 = index.start - free;
         let mean: f64 = blocks as f64 / (u64::from(segments) * chunks_per_segment(&geometry) * MOVED) as f64;
         let victim: f64 = (0..200).fold(0.0, |part: f64, _| ((part - 1.0) / mean).exp());
         let (mut ages, mut first): (Vec<Age>, u32) = (Vec::new(), index.start);
@@ -239,9 +249,13 @@ impl Layout {
     /// Puts into a zeroed buffer what the segment has from byte `at` on. Pages, and names, appear only if they are read whole.
     pub(super) fn read(&self, segment: u32, at: u64, buffer: &mut [u8]) {
         let end: u64 = at + buffer.len() as u64;
-        let mut put = |place: u64, bytes: Bytes| {
+        self.pieces(segment, at..end, |place: u64, bytes: Bytes| {
             buffer[usize::try_from(place - at).expect("in the buffer")..][..bytes.len()].copy_from_slice(&bytes);
-        };
+        });
+    }
+
+    /// Gives `put` each header, page and chunk head that lies within these bytes of the segment, with its place there.
+    pub(super) fn pieces(&self, segment: u32, Range { start: at, end }: Range<u64>, mut put: impl FnMut(u64, Bytes)) {
         let within = |stride: u64, length: u64| {
             let places = (at.saturating_sub(BLOCK_BYTES).div_ceil(stride)..)
                 .map(move |number| (number, BLOCK_BYTES + number * stride));

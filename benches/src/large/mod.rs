@@ -6,8 +6,10 @@
 //!
 //! One thing is younger than on a real disk: no index segment is sparse yet, so no page is written only to empty one.
 
+mod checkpoint;
 mod disk;
 mod layout;
+pub mod sparse;
 
 use std::path::Path;
 use std::time::Duration;

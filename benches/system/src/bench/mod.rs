@@ -87,6 +87,8 @@ pub(crate) struct Options {
     /// Where the files are put (about 22 GiB, with `--peers` 37); must not be memory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    #[command(flatten)]
+    large: data::LargeOptions,
 }
 
 /// Rounds of the suite `raw`.

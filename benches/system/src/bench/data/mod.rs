@@ -28,11 +28,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use cairn_support::apt::{self, FIO, GCC};
 use cairn_support::{product, progress, table, target_dir};
+use cairn_tests::binaries::DIR_VARIABLE;
 use cairn_tests::fio::{Job, Target};
 use cairn_tests::{Binaries, Cluster, ClusterOptions, procfs};
 use serde_json::{Map, Value, json};
 
 use super::Options;
+
+pub(super) use large::LargeOptions;
 
 /// A part of the suite.
 struct Section {
@@ -86,7 +89,7 @@ const SECTIONS: [Section; 16] = [
     },
     Section {
         name: "large",
-        about: "turns, start, memory and amplification on modelled disks of 1 to 30 TB that are 80% full and aged",
+        about: "turns, start, memory and amplification on modelled disks of 1 to 30 TB that are 80% full and aged; restarts and elections of a real engine on 1 TiB",
         run: large::run,
     },
     Section {
@@ -182,6 +185,7 @@ struct Stage {
     loads: Vec<String>,
     /// The size of each engine's disk, if it is not to be what the section needs.
     disk_bytes: Option<u64>,
+    large: LargeOptions,
 }
 
 impl Stage {
@@ -193,9 +197,15 @@ impl Stage {
         })
     }
 
-    /// The program that measures a core by itself.
+    /// The program that measures a core by itself. Like the engine, it is taken from `CAIRN_BIN_DIR` if it is there.
     fn core_bench(&self) -> Result<&Path> {
         let path = built(&self.core_bench, || {
+            let named: Option<PathBuf> =
+                std::env::var_os(DIR_VARIABLE).map(|dir| Path::new(&dir).join("cairn-bench-core"));
+            if let Some(path) = named.filter(|path| path.is_file()) {
+                println!("taking {}", path.display());
+                return Ok(path);
+            }
             apt::ensure(&[GCC])?;
             product::build_core_bench()
         });
@@ -260,6 +270,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         rounds: options.rounds.unwrap_or(beside::ROUNDS),
         loads: options.load.clone(),
         disk_bytes: options.disk_mib.map(|mib| mib << 20),
+        large: options.large.clone(),
     };
     println!("load average before: {:.2}", procfs::load_average()?);
     let mut object = Map::new();

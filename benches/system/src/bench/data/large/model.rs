@@ -1,4 +1,4 @@
-//! The section `large`: one core on modelled disks of 1 to 30 TB that are 80% full and aged.
+//! One core on modelled disks of 1 to 30 TB that are 80% full and aged.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,11 +9,10 @@ use cairn_support::apt::{self, VALGRIND};
 use cairn_support::progress;
 use serde_json::Value;
 
-use super::core::{measure, number};
-use super::{Report, Stage};
+use crate::bench::data::core::{measure, number};
+use crate::bench::data::{Report, Stage};
 use crate::callgrind;
 
-const TERABYTES: [u64; 3] = [1, 8, 30];
 const MAP_BYTES: u64 = 4 << 30;
 /// The table's columns are the JSON's keys.
 const KEYS: [&str; 7] = [
@@ -28,12 +27,12 @@ const KEYS: [&str; 7] = [
 const NOTE: &str = "Random requests of 4 KiB, with 4 GiB for block maps. A turn is the work of the disk's thread between two waits; only its \
      time depends on the machine. The start follows a power failure just before a checkpoint ends.";
 
-pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
+pub(super) fn run(stage: &Stage) -> Result<Report> {
     stage.core_bench()?;
     apt::ensure(&[VALGRIND])?;
     let file: String = stage.dir.join("aged.img").display().to_string();
     let mut report: Report = Report::new("large, aged disks", &KEYS, NOTE);
-    for terabytes in TERABYTES {
+    for &terabytes in &stage.large.model_tb {
         let (disk_bytes, map_bytes): (String, String) =
             ((terabytes * 1_000_000_000_000).to_string(), MAP_BYTES.to_string());
         let objects: Vec<Value> = progress::during(&format!("large: {terabytes} TB"), |_| {
@@ -52,7 +51,7 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
             report.add(cells, object);
         }
     }
-    Ok(vec![report])
+    Ok(report)
 }
 
 /// The instructions of the longest turn. Callgrind counts each turn from 0, and writes a profile of those that took long.
