@@ -58,7 +58,7 @@ pub(super) fn age(disk: &mut impl Disk, layout: &Layout) {
         Some(SegmentUse {
             head: layout.head(segment)?,
             epoch: 1,
-            sequence: 1,
+            sequence: layout.filled_at(segment),
         })
     };
     table.counts = Some(Counts {

@@ -131,6 +131,13 @@ impl Layout {
             .expect("a segment's blocks")
     }
 
+    /// The log's sequence when a segment was filled. The last of each age is only partly used. A disk in the steady
+    /// state has no such cheap victims, so they are dated into the future, where garbage collection does not pick them.
+    pub(super) fn filled_at(&self, segment: u32) -> u64 {
+        let is_last: bool = segment + 1 == self.data.end || self.ages.iter().any(|age| age.first == segment + 1);
+        if is_last { APPLIED.get() } else { 1 }
+    }
+
     /// Where the live block of a number is on the disk.
     #[expect(clippy::cast_possible_truncation, reason = "an age, and a segment")]
     fn place(&self, number: u64) -> u64 {
