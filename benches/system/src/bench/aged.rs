@@ -6,6 +6,7 @@
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_support::progress;
@@ -64,7 +65,7 @@ fn cairn(binaries: &Binaries, dir: &Path) -> Result<(Volume, Age)> {
         // With its random map, fio writes each block once.
         Job::new(volume.target(), "randwrite", "4k", AGEING_DEPTH)
             .with(&format!("size={VOLUME_BYTES}"))
-            .timeout(std::time::Duration::from_secs(3600))
+            .timeout(Duration::from_secs(3600))
             .run()
     })?;
     overwrite(&volume, VOLUME_BYTES, OVERWRITTEN_PERCENT)?;

@@ -128,6 +128,12 @@ fn sustain(aged: &AgedCluster, options: &LargeOptions) -> Result<Vec<Figure>> {
         ),
         ("checkpoints", after.checkpoints - before.checkpoints),
         ("segments_emptied", after.segments_emptied - before.segments_emptied),
+        (
+            "moved_mib",
+            ((after.blocks_moved - before.blocks_moved) * 4096.0 / MIB).round(),
+        ),
+        // In the steady state this is near 0. Far below, the amplification leaves out collection that is still owed.
+        ("free_segments_change", after.segments_free - before.segments_free),
         ("cpu_cores", (after.cpu_us - before.cpu_us) as f64 / 1e6 / seconds),
         (
             "resident_mib",
@@ -143,6 +149,8 @@ struct Counters {
     written_bytes: f64,
     checkpoints: f64,
     segments_emptied: f64,
+    blocks_moved: f64,
+    segments_free: f64,
 }
 
 impl Counters {
@@ -153,6 +161,8 @@ impl Counters {
             written_bytes: aged.metric("cairn_disk_written_bytes_total")?,
             checkpoints: aged.metric("cairn_checkpoints_total")?,
             segments_emptied: aged.metric("cairn_segments_emptied_total")?,
+            blocks_moved: aged.metric("cairn_blocks_moved_total")?,
+            segments_free: aged.metric("cairn_disk_segments_free")?,
         })
     }
 }
