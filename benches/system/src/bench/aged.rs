@@ -1,6 +1,6 @@
 //! Measures disks that are 80% full and were overwritten at random, with caches in the proportion of a 4 TiB disk.
 //!
-//! The systems do not take turns here. Each is aged and then measured without a pause, while no other runs. Otherwise
+//! The systems do not take turns here. Each is measured without a pause, while the others are idle or gone. Otherwise
 //! it would collect garbage during the others' rounds, which slows them down and spares its own.
 
 use std::fs;
@@ -18,7 +18,7 @@ use super::own::Volume;
 use super::peers::{self, Ceph, Longhorn, Peer};
 use super::report::{Age, Row};
 use super::workload::{AGED, READ, Schedule, WRITE, Workload};
-use super::{Options, REGION_BYTES};
+use super::{Options, REGION_BYTES, overlap};
 
 /// The least that an engine accepts.
 const MAP_MEMORY: (&str, u64) = ("256KiB", 256 << 10);
@@ -39,42 +39,52 @@ const OSD_CACHE_BYTES: u64 = OSD_BYTES * 3 / 4096;
 /// The part of the volume that is written in order for the sequential read.
 const IN_ORDER_BYTES: u64 = 256 << 20;
 
-/// Ages and measures one system after the other in `dir`, and removes it.
+/// A system after ageing.
+type Aged = (Box<dyn Peer>, Age);
+
+/// Ages the systems in `dir`, measures one after the other, and removes them.
 pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Row>> {
-    let mut rows: Vec<Row> = workloads(cairn(binaries, &dir.join("cairn"))?, options.schedule())?;
-    if options.peers {
-        rows.extend(workloads(
+    let others = || -> Result<Vec<Aged>> {
+        if !options.peers {
+            return Ok(Vec::new());
+        }
+        Ok(vec![
             ceph(&dir.join("ceph"), options.age_percent)?,
-            options.schedule(),
-        )?);
-        rows.extend(workloads(
             longhorn(&dir.join("longhorn"), options.age_percent)?,
-            options.schedule(),
-        )?);
+        ])
+    };
+    let (volume, others): (Volume, Vec<Aged>) = overlap::prepare(
+        "ageing the volume of cairn",
+        || cairn(binaries, &dir.join("cairn")),
+        others,
+    )?;
+    let mut rows: Vec<Row> = workloads(with_small_cache(volume)?, options.schedule())?;
+    for system in others {
+        rows.extend(workloads(system, options.schedule())?);
     }
     fs::remove_dir_all(dir)?;
     Ok(rows)
 }
 
 /// The volume is aged with its whole map in memory, which is faster and shows the map's size.
-fn cairn(binaries: &Binaries, dir: &Path) -> Result<(Volume, Age)> {
-    let mut volume: Volume = progress::during("starting three engines", |_| {
-        Volume::start(binaries, dir, DISK_BYTES, VOLUME_BYTES)
-    })?;
-    progress::during("filling the volume of cairn in random order", |_| {
-        // With its random map, fio writes each block once.
-        Job::new(volume.target(), "randwrite", "4k", AGEING_DEPTH)
-            .with(&format!("size={VOLUME_BYTES}"))
-            .timeout(Duration::from_secs(3600))
-            .run()
-    })?;
+fn cairn(binaries: &Binaries, dir: &Path) -> Result<Volume> {
+    let volume: Volume = Volume::start(binaries, dir, DISK_BYTES, VOLUME_BYTES)?;
+    // With its random map, fio writes each block once.
+    Job::new(volume.target(), "randwrite", "4k", AGEING_DEPTH)
+        .with(&format!("size={VOLUME_BYTES}"))
+        .timeout(Duration::from_secs(3600))
+        .run()?;
     overwrite(&volume, VOLUME_BYTES, OVERWRITTEN_PERCENT)?;
+    Ok(volume)
+}
+
+fn with_small_cache(mut volume: Volume) -> Result<Aged> {
     let map_bytes: f64 = volume.metric("cairn_map_memory_bytes")?;
     let fullness: f64 = volume.metric("cairn_disk_used_bytes")? / volume.metric("cairn_disk_capacity_bytes")?;
     progress::during("restarting the engines with a small cache", |_| {
         volume.restart_with(MAP_MEMORY.0)
     })?;
-    overwrite(&volume, VOLUME_BYTES, WARM_UP_PERCENT)?;
+    progress::during("warming up", |_| overwrite(&volume, VOLUME_BYTES, WARM_UP_PERCENT))?;
     ensure!(
         volume.metric("cairn_segments_emptied_total")? > 0.0,
         "the disks are not aged: garbage collection is not running"
@@ -86,34 +96,33 @@ fn cairn(binaries: &Binaries, dir: &Path) -> Result<(Volume, Age)> {
         cache_bytes: Some(MAP_MEMORY.1),
         map_over_cache: Some(map_bytes / MAP_MEMORY.1 as f64),
     };
-    Ok((volume, age))
+    Ok((Box::new(volume), age))
 }
 
-fn ceph(dir: &Path, percent: u64) -> Result<(Ceph, Age)> {
+fn ceph(dir: &Path, percent: u64) -> Result<Aged> {
     // RocksDB's default write-ahead logs, four of 256 MiB, would not fit beside the image.
     let settings: String = format!(
         "bluestore_cache_autotune = false\n\
          bluestore_cache_size = {OSD_CACHE_BYTES}\n\
          bluestore_rocksdb_options_annex = write_buffer_size=16777216,max_total_wal_size=67108864\n"
     );
-    let ceph: Ceph = Ceph::start(dir, OSD_BYTES, &settings)?;
-    let mut age: Age = fill_and_overwrite(&ceph, percent)?;
+    let ceph: Ceph = peers::filled(Ceph::start(dir, OSD_BYTES, &settings)?)?;
+    let mut age: Age = age_peer(&ceph, percent)?;
     (age.full_percent, age.cache_bytes) = (Some(ceph.full_percent()?), Some(OSD_CACHE_BYTES));
-    Ok((ceph, age))
+    Ok((Box::new(ceph), age))
 }
 
 /// Its replicas are files that it overwrites in place, so it has neither a fill level nor a cache to set.
-fn longhorn(dir: &Path, percent: u64) -> Result<(Longhorn, Age)> {
-    let longhorn: Longhorn = Longhorn::start(dir)?;
-    let age: Age = fill_and_overwrite(&longhorn, percent)?;
-    Ok((longhorn, age))
+fn longhorn(dir: &Path, percent: u64) -> Result<Aged> {
+    let longhorn: Longhorn = peers::filled(Longhorn::start(dir)?)?;
+    let age: Age = age_peer(&longhorn, percent)?;
+    Ok((Box::new(longhorn), age))
 }
 
-fn fill_and_overwrite(peer: &dyn Peer, percent: u64) -> Result<Age> {
-    progress::during(&format!("filling the volume of {}", peer.system().name()), |_| {
-        peer.run(&Load::fill(REGION_BYTES))
+fn age_peer(peer: &dyn Peer, percent: u64) -> Result<Age> {
+    progress::during(&format!("ageing the volume of {}", peer.system().name()), |_| {
+        overwrite(peer, REGION_BYTES, percent)
     })?;
-    overwrite(peer, REGION_BYTES, percent)?;
     Ok(Age {
         volume_bytes: REGION_BYTES,
         random_writes_percent: percent,
@@ -122,23 +131,18 @@ fn fill_and_overwrite(peer: &dyn Peer, percent: u64) -> Result<Age> {
 }
 
 fn overwrite(peer: &dyn Peer, volume_bytes: u64, percent: u64) -> Result<()> {
-    progress::during(
-        &format!("overwriting {percent}% of the volume of {}", peer.system().name()),
-        |_| {
-            let load: Load = Load::overwrite(volume_bytes, percent, AGEING_DEPTH);
-            let written: u64 = peer.run(&load)?.bytes;
-            ensure!(
-                written >= load.bytes_max,
-                "only {written} of {} bytes were written",
-                load.bytes_max
-            );
-            Ok(())
-        },
-    )
+    let load: Load = Load::overwrite(volume_bytes, percent, AGEING_DEPTH);
+    let written: u64 = peer.run(&load)?.bytes;
+    ensure!(
+        written >= load.bytes_max,
+        "only {written} of {} bytes were written",
+        load.bytes_max
+    );
+    Ok(())
 }
 
 /// The median round of each workload.
-fn workloads((peer, age): (impl Peer, Age), schedule: Schedule) -> Result<Vec<Row>> {
+fn workloads((peer, age): Aged, schedule: Schedule) -> Result<Vec<Row>> {
     let mut rows: Vec<Row> = Vec::new();
     for workload in &AGED {
         if *workload == READ {
@@ -147,7 +151,7 @@ fn workloads((peer, age): (impl Peer, Age), schedule: Schedule) -> Result<Vec<Ro
         let rounds: Vec<Vec<Row>> = (1..=schedule.rounds)
             .map(|round| {
                 let range: Range<u64> = range_of(workload, age.volume_bytes, schedule, round);
-                peers::round(&peer, workload, &range, schedule, round)
+                peers::round(peer.as_ref(), workload, &range, schedule, round)
             })
             .collect::<Result<_>>()?;
         rows.extend(Row::median(rounds));

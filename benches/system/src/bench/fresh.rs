@@ -9,11 +9,10 @@ use anyhow::Result;
 use cairn_support::progress;
 use cairn_tests::Binaries;
 
-use super::load::Load;
 use super::peers::{self, Ceph, Longhorn, Peer};
 use super::report::Row;
 use super::workload::{FRESH, Schedule, Workload};
-use super::{Options, REGION_BYTES, own, write_file};
+use super::{Options, REGION_BYTES, overlap, own, write_file};
 
 /// Each engine's disk. It holds every byte of the workloads, so that no garbage is collected.
 const DISK_BYTES: u64 = 7 << 30;
@@ -41,29 +40,25 @@ fn start(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Box<d
     let disk_bytes: Option<u64> = options.disk_mib.map(|mib| mib << 20);
     let raw: PathBuf = dir.join("raw");
     progress::during("writing the raw file", |_| write_file(&raw, REGION_BYTES))?;
-    let volume: own::Volume = progress::during("starting three engines", |_| {
+    let cairn = || {
         own::Volume::start(
             binaries,
             &dir.join("cairn"),
             disk_bytes.unwrap_or(DISK_BYTES),
             REGION_BYTES,
         )
-    })?;
-    let mut systems: Vec<Box<dyn Peer>> = vec![Box::new(volume)];
-    if options.peers {
-        systems.push(Box::new(Ceph::start(
-            &dir.join("ceph"),
-            disk_bytes.unwrap_or(OSD_BYTES),
-            "",
-        )?));
-        systems.push(Box::new(Longhorn::start(&dir.join("longhorn"))?));
-    }
-    // A read of a hole would not reach the disk.
-    for system in &systems {
-        progress::during(&format!("filling the volume of {}", system.system().name()), |_| {
-            system.run(&Load::fill(REGION_BYTES))
-        })?;
-    }
+    };
+    let others = || -> Result<Vec<Box<dyn Peer>>> {
+        if !options.peers {
+            return Ok(Vec::new());
+        }
+        let longhorn: Longhorn = peers::filled(Longhorn::start(&dir.join("longhorn"))?)?;
+        let ceph: Ceph = peers::filled(Ceph::start(&dir.join("ceph"), disk_bytes.unwrap_or(OSD_BYTES), "")?)?;
+        Ok(vec![Box::new(ceph), Box::new(longhorn)])
+    };
+    let (volume, mut systems): (own::Volume, Vec<Box<dyn Peer>>) =
+        overlap::prepare("starting three engines", cairn, others)?;
+    systems.insert(0, Box::new(peers::filled(volume)?));
     systems.insert(0, Box::new(own::Raw(raw)));
     Ok(systems)
 }

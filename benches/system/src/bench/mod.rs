@@ -16,6 +16,7 @@ mod fresh;
 mod halt_poll;
 mod load;
 mod metrics;
+mod overlap;
 mod own;
 mod peers;
 mod plot;
@@ -63,7 +64,7 @@ pub(crate) struct Options {
     #[arg(long, value_enum, conflicts_with_all = ["section", "docs"])]
     state: Option<State>,
     /// The share of their volumes that Ceph and Longhorn are aged with, in random 4 KiB writes.
-    #[arg(long, value_name = "PERCENT", default_value_t = 15, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=500))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 10, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=500))]
     age_percent: u64,
     /// Writes the pages below `docs/` that are made of what is measured: with `--peers`, or of sections of the suite `data`.
     #[arg(long)]
@@ -71,7 +72,7 @@ pub(crate) struct Options {
     /// Writes the figures to this file as JSON: an array of rows, or for the suite `data` an object of its sections.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// The longest that one measurement takes.
+    /// The longest that one measurement takes. In the suite `raw`, workloads that only read take half of it, rounded up.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=60))]
     seconds: u32,
     /// How often each workload is measured on each system, in turn; the median is reported. [default: 3, or 4 for the suite `data`]

@@ -20,7 +20,7 @@ pub(super) struct Workload {
     /// queue depth 1 each block costs two on disk (a header and the payload), at 32 less than 1.3.
     bytes_max: u64,
     /// What a second client does at the same time. It gets a line of its own.
-    pub(super) beside: Option<&'static Workload>,
+    beside: Option<&'static Workload>,
 }
 
 pub(super) const READ: Workload = Workload {
@@ -130,8 +130,25 @@ pub(super) struct Schedule {
 }
 
 impl Workload {
+    /// The named load of each client in one round. All run as long as the first.
+    pub(super) fn loads(&self, range: &Range<u64>, schedule: Schedule, round: u32) -> Vec<(&'static str, Load)> {
+        let first: Load = self.load(range.clone(), schedule, round);
+        let seconds: u32 = first.seconds;
+        let mut loads: Vec<(&'static str, Load)> = vec![(self.name, first)];
+        loads.extend(self.beside.map(|other| {
+            (
+                other.name,
+                Load {
+                    seconds,
+                    ..other.load(range.clone(), schedule, round)
+                },
+            )
+        }));
+        loads
+    }
+
     /// The load of one round. It ends with its time, or when its share of the bytes is done.
-    pub(super) fn load(&self, range: Range<u64>, schedule: Schedule, round: u32) -> Load {
+    fn load(&self, range: Range<u64>, schedule: Schedule, round: u32) -> Load {
         let mut hasher: DefaultHasher = DefaultHasher::new();
         (self.name, round).hash(&mut hasher);
         Load {
@@ -143,7 +160,11 @@ impl Workload {
             // fio parses a signed number.
             seed: hasher.finish() >> 33,
             rate: self.rate,
-            seconds: schedule.seconds,
+            // Reads give several times as many samples in a second.
+            seconds: match self.operation {
+                Operation::Read => schedule.seconds.div_ceil(2),
+                Operation::Write | Operation::Commit => schedule.seconds,
+            },
             bytes_max: self.bytes_max / u64::from(schedule.rounds),
         }
     }
@@ -154,6 +175,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn a_database_reads_for_as_long_as_it_writes() {
+        let loads: Vec<(&str, Load)> = DATABASE.loads(&(0..1 << 30), Schedule { seconds: 4, rounds: 1 }, 1);
+        let clients: Vec<(Operation, u32)> = loads.iter().map(|(_, load)| (load.operation, load.seconds)).collect();
+        assert_eq!(clients, [(Operation::Commit, 4), (Operation::Read, 4)]);
+    }
 
     #[test]
     fn aged_disks_get_every_workload() {

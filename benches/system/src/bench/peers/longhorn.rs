@@ -124,13 +124,10 @@ impl Longhorn {
 fn free_ports() -> Result<u16> {
     const PORTS: u16 = 4;
     loop {
-        let first = ports::free()?;
-        if (1..PORTS).all(|next| std::net::TcpListener::bind(("127.0.0.1", first + next)).is_ok()) {
-            for _ in 1..PORTS {
-                // They are not given to anybody else.
-                ports::free()?;
-            }
-            return Ok(first);
+        // Another thread may be given ports meanwhile.
+        let taken: Vec<u16> = (0..PORTS).map(|_| ports::free()).collect::<Result<_>>()?;
+        if taken.windows(2).all(|pair| pair[0] + 1 == pair[1]) {
+            return Ok(taken[0]);
         }
     }
 }

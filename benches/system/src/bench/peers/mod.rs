@@ -88,6 +88,14 @@ pub(super) fn stalls(peers: &[Box<dyn Peer>]) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
+/// Writes the whole volume once. A read of a hole would not reach the disk.
+pub(super) fn filled<P: Peer>(peer: P) -> Result<P> {
+    progress::during(&format!("filling the volume of {}", peer.system().name()), |_| {
+        peer.run(&Load::fill(REGION_BYTES))
+    })?;
+    Ok(peer)
+}
+
 /// One round of a workload on `range` of the volume: a row for each of its clients.
 pub(super) fn round(
     peer: &dyn Peer,
@@ -96,12 +104,8 @@ pub(super) fn round(
     schedule: Schedule,
     round: u32,
 ) -> Result<Vec<Row>> {
-    let loads: Vec<(&'static str, Load)> = std::iter::once(workload)
-        .chain(workload.beside)
-        .map(|client| (client.name, client.load(range.clone(), schedule, round)))
-        .collect();
     let title: String = format!("{} on {}, round {round}", workload.name, peer.system().name());
-    progress::during(&title, |_| measure(peer, &loads))
+    progress::during(&title, |_| measure(peer, &workload.loads(range, schedule, round)))
 }
 
 /// Runs the named loads at the same time. The CPU time of all servers is divided evenly among all requests.
