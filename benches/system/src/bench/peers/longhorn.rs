@@ -23,14 +23,14 @@ use crate::bench::report::System;
 const PACKAGE: &str = "github.com/longhorn/longhorn-engine";
 
 /// A volume.
-pub(super) struct Longhorn {
+pub(in crate::bench) struct Longhorn {
     controller: Server,
     replicas: Vec<Server>,
     socket: PathBuf,
 }
 
 /// The program, built if it is not there yet.
-fn program() -> Result<PathBuf> {
+pub(super) fn program() -> Result<PathBuf> {
     let path = target_dir().join("peers/longhorn");
     if path.exists() {
         return Ok(path);
@@ -57,7 +57,7 @@ fn program() -> Result<PathBuf> {
 
 impl Longhorn {
     /// Starts a volume.
-    pub(super) fn start(dir: &Path) -> Result<Self> {
+    pub(in crate::bench) fn start(dir: &Path) -> Result<Self> {
         let program = program()?.display().to_string();
         fs::create_dir_all(dir)?;
         let volume = format!("cairn-bench-{}", std::process::id());
@@ -124,13 +124,10 @@ impl Longhorn {
 fn free_ports() -> Result<u16> {
     const PORTS: u16 = 4;
     loop {
-        let first = ports::free()?;
-        if (1..PORTS).all(|next| std::net::TcpListener::bind(("127.0.0.1", first + next)).is_ok()) {
-            for _ in 1..PORTS {
-                // They are not given to anybody else.
-                ports::free()?;
-            }
-            return Ok(first);
+        // Another thread may be given ports meanwhile.
+        let taken: Vec<u16> = (0..PORTS).map(|_| ports::free()).collect::<Result<_>>()?;
+        if taken.windows(2).all(|pair| pair[0] + 1 == pair[1]) {
+            return Ok(taken[0]);
         }
     }
 }
