@@ -90,6 +90,9 @@ impl Group {
 
     /// Merges a little of what was received, or else of what was deleted; whether there is more. `None` if it has to wait for leaves.
     pub(crate) fn merge_step(&mut self, shared: &mut Shared, slots_max: u64) -> Option<bool> {
+        if self.map.is_merging() {
+            shared.ledger.merged = Some(shared.now);
+        }
         // With too many dirty leaves, a checkpoint comes first.
         if shared.pager.holds_back() {
             return Some(true);

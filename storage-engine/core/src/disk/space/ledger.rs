@@ -27,6 +27,7 @@ use crate::capacity::{
 };
 use crate::config::CoreConfig;
 use crate::disk::{Room, Shared};
+use crate::time::Timestamp;
 
 /// What the maps may take for each block of capacity at no charge: enough for data that was written block by block.
 const ALLOWANCE_BYTES: u64 = 21;
@@ -61,6 +62,8 @@ pub(crate) struct Ledger {
     /// Of each state transfer, and their sum.
     transfers: BTreeMap<GroupId, Booking>,
     pub(super) booked: Booking,
+    /// When a deleted snapshot was last merged a step further.
+    pub(crate) merged: Option<Timestamp>,
     pub(crate) writers: Writers,
     pub(crate) waiters: Waiters,
 }
@@ -80,6 +83,7 @@ impl Ledger {
             extra: 0,
             transfers: BTreeMap::new(),
             booked: Booking::default(),
+            merged: None,
             writers: Writers::default(),
             waiters: Waiters::default(),
         }
@@ -193,6 +197,15 @@ impl Shared {
     /// Whether what the disk stores, with the surplus of transfers, exceeds its capacity, or its overdraft too.
     pub(crate) fn is_beyond_capacity(&self, may_overdraw: bool) -> bool {
         self.live_blocks() + self.charged_blocks() > self.ledger.limit_blocks(may_overdraw)
+    }
+
+    /// Whether blocks of deleted snapshots or discarded maps are being freed.
+    pub(crate) fn is_freeing(&self) -> bool {
+        !self.discarded.is_empty()
+            || self
+                .ledger
+                .merged
+                .is_some_and(|at| self.now.since(at) <= self.config.timing.tick)
     }
 
     /// What the disk can still take. The meta group may take half of the reserve: deleting a volume to make space needs it.

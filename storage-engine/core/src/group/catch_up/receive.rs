@@ -122,6 +122,7 @@ impl Group {
                 if offer.term >= receiver.offer.term {
                     (receiver.offer, receiver.source, receiver.is_gone) = (offer, disk, false);
                     receiver.heard = shared.now;
+                    self.lacks_nothing(shared);
                 }
             }
             Some(receiver) if (receiver.offer.term, receiver.offer.state.index) > (offer.term, state.index) => return,

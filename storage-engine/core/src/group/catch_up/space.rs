@@ -19,6 +19,7 @@ use super::REPLY_ROOM_BLOCKS;
 use crate::disk::Shared;
 use crate::disk::space::ledger::Booking;
 use crate::mutation::mutated;
+use crate::time::Timestamp;
 
 /// A leader repeats its offer after an election timeout without a request.
 const OFFER_PATIENCE: Duration = Duration::from_secs(5);
@@ -48,9 +49,18 @@ impl Group {
         self.book_transfer(shared);
         let charged: u64 = self.map.blocks_in_all() - self.booking().surplus_blocks;
         let room: u64 = shared.room_to_catch_up(self.spec.group, self.may_overdraw);
-        if offer.blocks > charged + room {
-            self.abandon_transfer(shared);
-            self.lacks(shared, Shortage::Capacity, offer.blocks - charged - room);
+        // Earlier releases add what their mark keeps to each repeated offer.
+        let same: Option<&Transfer> = self
+            .map
+            .transfer()
+            .filter(|transfer| transfer.target() == Some(offer.state.last()));
+        let blocks: u64 = same.map_or(offer.blocks, |transfer| transfer.held_blocks.min(offer.blocks));
+        if blocks > charged + room {
+            self.lacks(shared, Shortage::Capacity, blocks - charged - room);
+            // Hours of work are not thrown away for a passing shortage.
+            if self.lacking_blocks() > 0 && !shared.is_freeing() {
+                self.abandon_transfer(shared);
+            }
             return None;
         }
         let needed: u64 = if self.is_external() { 1 } else { REPLY_ROOM_BLOCKS };
@@ -59,23 +69,25 @@ impl Group {
             self.is_crowded_out |= shared.is_beyond_capacity(false) && !self.is_staging();
             return None;
         }
-        Some(charged.min(self.map.lasting_blocks()).max(offer.blocks))
+        Some(charged.min(self.map.lasting_blocks()).max(blocks))
     }
 
     /// Gives surplus back if the disk is beyond its capacity, or with `may_overdraw` beyond its overdraft. Returns whether the transfer
     /// has to pause.
     pub(crate) fn yield_space(&mut self, shared: &mut Shared, may_overdraw: bool) -> bool {
         if !shared.is_beyond_capacity(may_overdraw) || self.booking().surplus_blocks == 0 {
+            self.is_crowded_out &= self.transfer_target().is_none() || shared.is_beyond_capacity(false);
             return self.is_crowded_out;
         }
         self.drop_mark();
         self.book_transfer(shared);
-        let is_led: bool = self
-            .receiver
-            .as_ref()
-            .is_some_and(|receiver| shared.now.since(receiver.heard) < OFFER_PATIENCE);
+        let heard: Timestamp = self.receiver.as_ref().map_or(self.started, |receiver| receiver.heard);
+        let is_led: bool = shared.now.since(heard) < OFFER_PATIENCE;
         // Merging frees space, and so does an installation.
-        if self.map.is_merging() || (is_led && self.map.transfer().and_then(Transfer::completed).is_some()) {
+        if self.map.is_merging()
+            || shared.is_freeing()
+            || (is_led && self.map.transfer().and_then(Transfer::completed).is_some())
+        {
             return true;
         }
         self.is_crowded_out = true;
@@ -87,7 +99,12 @@ impl Group {
 
     /// The offer that has just come, if the transfer has paused for it.
     pub(super) fn renewal_in_place(&self, shared: &Shared) -> Option<CatchUpOffer> {
-        let is_due: bool = self.is_crowded_out && self.transfer_target().is_some();
+        let is_due: bool = self.is_crowded_out
+            && !shared.is_freeing()
+            && self
+                .map
+                .transfer()
+                .is_some_and(|transfer| transfer.completed().is_none());
         Some(
             self.receiver
                 .as_ref()
