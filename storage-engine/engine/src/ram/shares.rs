@@ -2,7 +2,7 @@
 //! is one region.
 //!
 //! The minimum is the fixed cache size of earlier releases, so that an upgrade shrinks no cache. It may exceed the budget, but it gives
-//! way to the limit, beyond which the engine would be killed.
+//! way to the limit, beyond which the engine would be killed. The maps get at most half of the limit, to leave headroom.
 
 use super::Allowance;
 
@@ -40,7 +40,10 @@ pub(crate) fn divide(allowance: Allowance, regions: &[Region]) -> Vec<u64> {
             .iter()
             .map(|region| region.buffer_bytes + QUEUES_BYTES)
             .sum::<u64>();
-    let ceiling: u64 = allowance.limit_bytes.saturating_sub(other_bytes);
+    let ceiling: u64 = allowance
+        .limit_bytes
+        .saturating_sub(other_bytes)
+        .min(allowance.limit_bytes / 2);
     let minimum: u64 = (ceiling / regions.len().max(1) as u64).clamp(LEAST_BYTES, BASE_BYTES);
     let mut shares: Vec<u64> = regions.iter().map(|region| region.fixed_bytes.unwrap_or(0)).collect();
     let mut left: u64 = allowance.map_bytes().min(ceiling).saturating_sub(shares.iter().sum());
@@ -97,9 +100,15 @@ mod tests {
     #[test]
     fn only_a_limit_takes_a_cache_below_that_of_earlier_releases() {
         assert_eq!(shares(64_000, 0, &[(1, None), (8, None)]), [512, 512]);
-        assert_eq!(shares(768, 768, &[(1, None)]), [512]);
-        assert_eq!(shares(1024, 1024, &[(1, None), (8, None)]), [320, 320]);
+        assert_eq!(shares(768, 768, &[(1, None)]), [384]);
+        assert_eq!(shares(1024, 1024, &[(1, None), (8, None)]), [256, 256]);
         assert_eq!(shares(100, 100, &[(1, None)]), [16], "0 would mean no limit");
+    }
+
+    #[test]
+    fn the_maps_get_at_most_half_of_a_limit() {
+        assert_eq!(shares(2048, 2048, &[(1, None); 4]), [256; 4]);
+        assert_eq!(shares(2048, 0, &[(1, None); 4]), [256; 4]);
     }
 
     #[test]
