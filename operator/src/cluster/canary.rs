@@ -3,6 +3,9 @@
 //! A wrong image or an excessive memory request would otherwise show only after the old engine has stopped, and the node's pods would hang
 //! on their volumes until somebody notices. The canary runs `cairn-engine --version` from the new image, and requests the resources that
 //! the new engine needs beyond the old one's. It also pulls the image, which shortens the engine's downtime.
+//!
+//! A LimitRange judges that difference and the engine's real resources differently. So the engine's pod is first submitted as a dry run,
+//! and a canary whose own requests are refused is submitted with others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,12 +29,30 @@ const FOR: &str = "cairn.storage/engine-pod";
 /// Tries it, and returns why the engine cannot be replaced yet. `engines` is the new DaemonSet.
 pub(super) async fn hinders(context: &Context, engines: &Value, pod: &EnginePod) -> Result<Option<String>, Error> {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let dry_run: PostParams = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
+    match pods
+        .create(&dry_run, &serde_json::from_value(successor(engines, &pod.node))?)
+        .await
+    {
+        Ok(_) => {}
+        Err(kube::Error::Api(status)) if refuses_spec(&status.message) => {
+            return Ok(Some(refused(&pod.node, &status.message)));
+        }
+        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
+            tracing::debug!(
+                reason = status.message,
+                "the dry run of an engine's pod is inconclusive"
+            );
+        }
+        Err(error) => return Err(error.into()),
+    }
     let wanted = trial(engines, pod);
     let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
     let Some(there) = pods.get_opt(name).await? else {
-        let wanted: Pod = serde_json::from_value(wanted)?;
-        pods.create(&PostParams::default(), &wanted).await?;
-        return Ok(Some(underway(&pod.node)));
+        return start(&pods, variants(&wanted, engines), &pod.node).await.map(Some);
     };
     let is_meant = [FOR, TEMPLATE_ANNOTATION].iter().all(|key| {
         there.annotations().get(*key).map(String::as_str) == wanted["metadata"]["annotations"][key].as_str()
@@ -50,6 +71,71 @@ pub(super) async fn hinders(context: &Context, engines: &Value, pod: &EnginePod)
         // It stays as the record of that, for as long as the permit takes.
         Verdict::Passed => Ok(None),
     }
+}
+
+/// The pod that the DaemonSet would create on a node.
+fn successor(engines: &Value, node: &str) -> Value {
+    let mut pod: Value = engines["spec"]["template"].clone();
+    pod["metadata"]["generateName"] = json!("cairn-engine-");
+    pod["spec"]["nodeName"] = json!(node);
+    pod
+}
+
+/// Whether validation, a LimitRange or a quota refuses a pod whoever creates it, and whenever. An exceeded quota does not, because it
+/// still counts the old engine. Nor does a policy, which may allow the DaemonSet what it denies the operator. Status codes do not tell
+/// these apart.
+fn refuses_spec(message: &str) -> bool {
+    [
+        "\" is invalid: ",
+        " usage per ",
+        " limit to request ratio per ",
+        "failed quota: ",
+    ]
+    .iter()
+    .any(|words| message.contains(words))
+}
+
+/// Creates the first variant that is admitted, and returns what the upgrade waits for.
+async fn start(pods: &Api<Pod>, variants: [Value; 3], node: &str) -> Result<String, Error> {
+    let mut why: String = String::new();
+    for variant in variants {
+        match pods
+            .create(&PostParams::default(), &serde_json::from_value(variant)?)
+            .await
+        {
+            Ok(_) => return Ok(underway(node)),
+            Err(kube::Error::Api(status)) if refuses_spec(&status.message) => why.clone_from(&status.message),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(refused(node, &why))
+}
+
+/// The trial as it is; without its requests of zero, for which a LimitRange then sets defaults; and with all of the engine's resources.
+/// None requests less than the difference.
+fn variants(trial: &Value, engines: &Value) -> [Value; 3] {
+    let mut nonzero: Value = trial["spec"]["containers"][0]["resources"].clone();
+    if let Some(requests) = nonzero["requests"].as_object_mut() {
+        requests.retain(|_, quantity| *quantity != "0m");
+    }
+    let with = |resources: &Value| -> Value {
+        let mut variant: Value = trial.clone();
+        for kind in ["containers", "initContainers"] {
+            if let Some(containers) = variant["spec"].get_mut(kind) {
+                containers[0]["resources"] = resources.clone();
+            }
+        }
+        variant
+    };
+    [
+        trial.clone(),
+        with(&nonzero),
+        with(&engines["spec"]["template"]["spec"]["containers"][0]["resources"]),
+    ]
+}
+
+fn refused(node: &str, why: &str) -> String {
+    format!("{node} cannot run the new one, and keeps the old one: {why}")
 }
 
 /// Removes what is left of trials: what they were made for may have been taken back.
@@ -95,7 +181,7 @@ fn verdict(trial: &Pod, node: &str) -> Verdict {
             let problem = EnginePod::of(trial).and_then(|seen| seen.problem);
             let refusal = status.message.filter(|_| phase == Some("Failed"));
             Verdict::Waits(match refusal.or(problem) {
-                Some(why) => format!("{node} cannot run the new one, and keeps the old one: {why}"),
+                Some(why) => refused(node, &why),
                 None => underway(node),
             })
         }
@@ -113,9 +199,10 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
     for key in ["namespace", "ownerReferences"] {
         metadata[key] = engines["metadata"][key].clone();
     }
-    let requests = container["resources"]["requests"].as_object();
-    let requests: BTreeMap<&str, String> = requests
+    // A limit counts as the request unless there is one.
+    let requests: BTreeMap<&str, String> = ["limits", "requests"]
         .into_iter()
+        .filter_map(|kind| container["resources"][kind].as_object())
         .flatten()
         .filter_map(|(resource, quantity)| Some((resource.as_str(), beyond(resource, quantity.as_str()?, pod)?)))
         .collect();
@@ -189,6 +276,42 @@ mod tests {
             panic!("it counts as passed");
         };
         assert!(why.contains("cairn:latets"), "{why}");
+    }
+
+    #[test]
+    fn only_a_refusal_that_the_daemon_set_would_get_stops_an_upgrade() {
+        for (message, stops) in [
+            ("Pod \"e\" is invalid: must be less than or equal to memory limit", true),
+            ("minimum memory usage per Container is 64Mi, but request is 48Mi", true),
+            ("memory max limit to request ratio per Pod is 2", true),
+            ("failed quota: q: must specify limits.memory", true),
+            ("exceeded quota: q, requested: requests.memory=2Gi", false),
+            ("admission webhook \"w\" denied the request", false),
+        ] {
+            assert_eq!(refuses_spec(message), stops, "{message}");
+        }
+    }
+
+    #[test]
+    fn the_dry_run_has_all_resources_and_no_trial_has_less_than_the_difference() {
+        let resources: Value = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2", "memory": "1k"}});
+        let spec: Value = json!({"containers": [{"name": "engine", "image": "pinned", "resources": resources}]});
+        let engines: Value = json!({"spec": {"template": {"spec": spec}}});
+        let real: Pod = serde_json::from_value(successor(&engines, "a")).unwrap();
+        assert_eq!(json!(real)["spec"]["containers"], spec["containers"]);
+        let old: EnginePod = EnginePod {
+            requests: BTreeMap::from([("cpu".to_owned(), 1000)]),
+            ..EnginePod::default()
+        };
+        let expected: [Value; 3] = [
+            json!({"requests": {"cpu": "0m", "memory": "1000000m"}}),
+            json!({"requests": {"memory": "1000000m"}}),
+            resources,
+        ];
+        for (variant, expected) in variants(&trial(&engines, &old), &engines).iter().zip(expected) {
+            assert_eq!(variant["spec"]["containers"][0]["resources"], expected);
+            assert_eq!(variant["spec"]["initContainers"][0]["resources"], expected);
+        }
     }
 
     #[test]
