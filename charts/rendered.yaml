@@ -454,6 +454,10 @@ rules:
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list, create, patch, delete]
+  # A LimitRange could refuse the engines' default memory request.
+  - apiGroups: [""]
+    resources: [limitranges]
+    verbs: [list]
   # Only events say why there are no pods.
   - apiGroups: [""]
     resources: [events]

@@ -306,10 +306,7 @@ mod tests {
             ..ObservedCluster::default()
         };
         let engines: DaemonSet = serde_json::from_value(build(&Settings::default(), &seen).unwrap().engines).unwrap();
-        assert_eq!(
-            memory::default_request(Some(&engines.metadata), &[]),
-            seen.default_memory
-        );
+        assert_eq!(memory::kept_default(&engines.metadata), seen.default_memory);
         let variable: &Value = &json!(engines)["spec"]["template"]["spec"]["containers"][0]["env"][3];
         assert_eq!(variable["name"], "CAIRN_MEMORY_BUDGET");
         assert_eq!(variable["valueFrom"]["resourceFieldRef"]["resource"], "requests.memory");

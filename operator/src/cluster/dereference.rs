@@ -7,13 +7,14 @@ use std::time::Duration;
 use cairn_api::control::{ClusterStatus, Health, NodeInfo, NodeState};
 use cairn_client::joining;
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Event, Node};
+use k8s_openapi::api::core::v1::{Event, LimitRange, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
 use super::build::ENGINE;
-use super::memory;
+use super::validate::validate;
+use super::{memory, placement};
 use crate::context::{Context, Error};
 use crate::crds::{StorageCluster, StorageNode};
 use crate::engines::{self, EnginePod};
@@ -92,10 +93,8 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
     } else {
         None
     };
-    let daemon_sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let existing: Option<DaemonSet> = daemon_sets.get_opt(ENGINE).await?;
     Ok(ObservedCluster {
-        default_memory: memory::default_request(existing.as_ref().map(|set| &set.metadata), &nodes),
+        default_memory: default_memory(context, object, &nodes).await?,
         pods,
         pods_refused,
         nodes,
@@ -106,6 +105,24 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         known_id: object.status.as_ref().and_then(|status| status.cluster_id.clone()),
         shown: shown.iter().map(ResourceExt::name_any).collect(),
     })
+}
+
+async fn default_memory(context: &Context, object: &StorageCluster, nodes: &[Node]) -> Result<Option<String>, Error> {
+    let daemon_sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    if let Some(existing) = daemon_sets.get_opt(ENGINE).await? {
+        return Ok(memory::kept_default(&existing.metadata));
+    }
+    let ranges: Api<LimitRange> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let ranges: Option<Vec<LimitRange>> = match ranges.list(&ListParams::default()).await {
+        Ok(list) => Some(list.items),
+        Err(error) => {
+            tracing::warn!(%error, "cannot list LimitRanges: engines get no default memory request");
+            None
+        }
+    };
+    let is_founded: bool = object.status.as_ref().is_some_and(|status| status.cluster_id.is_some());
+    let selected: Vec<Node> = placement::selected(&validate(object, &context.args, None), nodes);
+    Ok(memory::new_default(is_founded, ranges.as_deref(), &selected))
 }
 
 /// From the cache, unless the spec has changed: a new selector must not reach the DaemonSet before every engine is pinned.

@@ -118,6 +118,15 @@ fn decide(places: &[Place], is_moving: bool, need: impl Fn(&str) -> Option<Strin
     placement
 }
 
+/// The nodes on which the StorageCluster wants an engine.
+pub(super) fn selected(settings: &Settings, nodes: &[Node]) -> Vec<Node> {
+    nodes
+        .iter()
+        .filter(|node| is_selected(settings, node))
+        .cloned()
+        .collect()
+}
+
 /// Whether the StorageCluster wants an engine on a node.
 fn is_selected(settings: &Settings, node: &Node) -> bool {
     let labels: &BTreeMap<String, String> = node.labels();
@@ -396,5 +405,13 @@ mod tests {
             affinity.pointer(path).and_then(Value::as_array).map(Vec::len)
         };
         assert_eq!((terms(&own), terms(&settings(json!([])))), (Some(1), Some(2)));
+    }
+
+    #[test]
+    fn nodes_that_get_no_engine_are_left_out() {
+        let nodes: [Node; 2] = ["linux", "windows"].map(|system| {
+            serde_json::from_value(json!({"metadata": {"labels": {"kubernetes.io/os": system}}})).unwrap()
+        });
+        assert_eq!(selected(&Settings::default(), &nodes), nodes[..1]);
     }
 }
