@@ -1,5 +1,4 @@
-//! The catalogue of problems, which the command, the operator, the alerts and the manual share. `problems.toml` has it, and says what each
-//! field is.
+//! Problem definitions shared by the CLI, operator, alerts and manual. `problems.toml` documents the fields.
 
 use std::sync::LazyLock;
 

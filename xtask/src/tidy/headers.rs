@@ -1,4 +1,4 @@
-//! Every file says what it is, and nothing but the list of its parts stands in a library's first file.
+//! Checks that every file has a module header, and that `lib.rs` only lists modules.
 
 use super::Finding;
 use super::source::Tree;
