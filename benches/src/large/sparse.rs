@@ -78,7 +78,7 @@ pub fn age(path: &Path, blocks: u64, map_bytes_max: u64, victims: usize) {
             BLOCK_SIZE.into()
         };
         layout.pieces(segment, 0..end, |at, bytes| {
-            disk.write(geometry.segment_offset(segment) + at, &[bytes])
+            disk.write(geometry.segment_offset(segment) + at, &[bytes]);
         });
     }
     checkpoint::age(&mut disk, &layout);

@@ -41,6 +41,11 @@ pub(super) fn run(stage: &Stage) -> Result<Report> {
         + u64::from(stage.rounds) * BURST_BYTES / 4096;
     let mut aged: AgedCluster = AgedCluster::start(stage, VICTIMS_SPARE + writes / WRITES_PER_VICTIM)?;
     let figures: Vec<Figure> = measure(stage, &mut aged).with_context(|| aged.cluster.log_tails(15))?;
+    // A filesystem that discards each of its many extents takes minutes.
+    progress::during("large: deleting the sparse file", |_| {
+        drop(aged);
+        Ok(())
+    })?;
     let mut report: Report = Report::new("a real engine on an aged disk", &["figure", "measured", "goal"], NOTE);
     let mut object: Map<String, Value> = Map::new();
     for (key, exact) in figures {

@@ -22,7 +22,7 @@ pub(in crate::bench) struct LargeOptions {
     /// The length of the real engine's load, during which elections are counted.
     #[arg(long, value_name = "SECONDS", default_value_t = 600, requires = "suite", value_parser = clap::value_parser!(u32).range(1..=86_400))]
     load_seconds: u32,
-    /// That load's limit for writes, and for reads. The sparse file grows by about 25 KiB with each write.
+    /// That load's limit for writes, and for reads. The sparse file grows by about 15 KiB with each write.
     #[arg(long, value_name = "IOPS", default_value_t = 500, requires = "suite", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     load_iops: u32,
 }
