@@ -93,6 +93,8 @@ impl Load {
             .with(&format!("size={}", self.range.end - self.range.start))
             .with(&format!("io_size={}", self.bytes_max))
             .with(&format!("runtime={}", self.seconds))
+            // Otherwise fio 3.33 ignores the seed.
+            .with("randrepeat=0")
             .with(&format!("randseed={}", self.seed))
             .with(&format!("fsync={}", u8::from(flushes)))
             .with(&format!("rate_iops={}", self.rate.unwrap_or(0)))
