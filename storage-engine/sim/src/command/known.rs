@@ -26,7 +26,6 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::ChangesMissTrims | Mutation::UnreadableTakenForEnd => 7,
         Mutation::LeaseFromArrival | Mutation::MovedIntoHead => 8,
         Mutation::RemovalNotListed => 13,
-        Mutation::InstalledBeforeCheckpoint => 105,
         Mutation::ResendsUnderSameEpoch => 83,
         Mutation::FlattenOverwritesNewer => 42,
         Mutation::HardStateForgotten => 9,
