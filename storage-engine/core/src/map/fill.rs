@@ -26,6 +26,9 @@
 //!
 //! If no time shows the base at an address, the entry's block is garbage at once. The leader omits such blocks.
 //!
+//! Snapshots are searched from the oldest, up to the first that has a slot. A later one may only seem to show the base: after a state
+//! transfer, a snapshot that the leader has deleted lacks slots. A block put there would replace an older snapshot's data in the merge.
+//!
 //! # Birth 0 elsewhere
 //! Two times that showed the base do not differ there ([`super::changed`]). Space accounting counts the block in the oldest interval.
 //! In a state transfer, birth 0 does not tell whether the receiver has a block. It reports its fill position at the start of the
@@ -74,44 +77,48 @@ impl BlockMap {
 
     /// Fills slots of one leaf.
     fn fill_leaf(&mut self, number: u64, slots: Range<usize>, first: DiskBlock, crcs: &[u32]) {
-        let origin = slots.start;
-        let snapshots: Vec<u64> = self.chain.living().map(|(at, _)| at).collect();
-        let times = std::iter::once(NOW).chain(snapshots.into_iter().rev());
-        let mut open = vec![slots];
-        for time in times {
-            let mut own = Vec::new();
-            for range in std::mem::take(&mut open) {
-                for part in self.parts(time, number, range) {
-                    if part.1 {
-                        own.push(part.0);
-                    } else {
-                        open.push(part.0);
-                    }
-                }
-            }
-            // Those that show the base at this time, and did not at any newer one.
-            for range in open.drain(..) {
-                let offset = range.start - origin;
-                let content = Content::Data {
-                    block: first.advance(offset as u64),
-                    crcs: &crcs[offset..offset + range.len()],
-                };
-                self.put_filled(time, number, range, content);
-            }
-            open = own;
-        }
-        for range in open {
-            let offset = range.start - origin;
-            let content = Content::Data {
+        let origin: usize = slots.start;
+        for (range, time) in self.newest_times_of_base(number, slots) {
+            let offset: usize = range.start - origin;
+            let content: Content<'_> = Content::Data {
                 block: first.advance(offset as u64),
                 crcs: &crcs[offset..offset + range.len()],
             };
-            if mutated!(self.seeded, FlattenOverwritesNewer) {
-                self.put_filled(NOW, number, range, content);
-            } else {
-                self.marks.garbage(&content);
+            match time {
+                Some(time) => self.put_filled(time, number, range, content),
+                None if mutated!(self.seeded, FlattenOverwritesNewer) => self.put_filled(NOW, number, range, content),
+                None => self.marks.garbage(&content),
             }
         }
+    }
+
+    /// Splits slots of a leaf by the newest time that shows the base there, if any does.
+    fn newest_times_of_base(&self, number: u64, slots: Range<usize>) -> Vec<(Range<usize>, Option<u64>)> {
+        let mut found: Vec<(Range<usize>, Option<u64>)> = Vec::new();
+        let mut open: Vec<Range<usize>> = Vec::new();
+        for (range, is_own) in self.parts(NOW, number, slots) {
+            if is_own {
+                open.push(range);
+            } else {
+                found.push((range, Some(NOW)));
+            }
+        }
+        let mut before: Option<u64> = None;
+        for (time, _) in self.chain.living() {
+            for (range, is_own) in std::mem::take(&mut open)
+                .into_iter()
+                .flat_map(|range| self.parts(time, number, range))
+            {
+                if is_own {
+                    found.push((range, before));
+                } else {
+                    open.push(range);
+                }
+            }
+            before = Some(time);
+        }
+        found.extend(open.into_iter().map(|range| (range, before)));
+        found
     }
 
     /// Cuts slots of a leaf into those that have something at a time (`true`) and those that have nothing.

@@ -188,7 +188,7 @@ impl BlockMap {
                 [own] if own.is_own => self.is_of_own_state(number, have, own).then_some(own.time.min(have)),
                 [wanted] if wanted.piece.is_hole() && mutated!(self.seeded, KeepsWhatItHasNot) => None,
                 [wanted] if wanted.piece.is_hole() => return Err(Mismatch),
-                [filled] if filled.piece.birth == 0 => {
+                [filled] if filled.piece.birth == 0 && !self.is_of_own_state(number, have, filled) => {
                     let written: u64 = column.get(1).map_or(NOW, |next| next.piece.birth);
                     self.chain.living_from(have.min(written - 1)).max(Some(filled.time))
                 }

@@ -26,6 +26,8 @@ struct Replica {
     /// The blocks that the segments would count.
     live: BTreeSet<u64>,
     next_block: u64,
+    /// Snapshots that a leader had deleted when it sent them. They are incomplete, and no client can read them.
+    incomplete: BTreeSet<SnapshotId>,
 }
 
 impl Replica {
@@ -35,6 +37,7 @@ impl Replica {
             applied: 0,
             live: BTreeSet::new(),
             next_block: 1,
+            incomplete: BTreeSet::new(),
         };
         replica.map.set_base(is_clone.then_some(Base::backup(BLOCKS)), 0);
         replica.apply(entries);
@@ -168,6 +171,16 @@ impl Replica {
         }
     }
 
+    /// The digests of the snapshots that clients can read, and of the volume.
+    fn readable(&self) -> Vec<u32> {
+        self.map
+            .snapshots()
+            .filter(|own| !self.incomplete.contains(&own.id))
+            .map(|own| self.map.snapshot(own.id).unwrap().digest())
+            .chain([self.map.now().digest()])
+            .collect()
+    }
+
     /// What it shows and takes once all is merged. Every block that it has not freed must be in the map, once.
     fn settled(&mut self) -> (u32, HeadSpace, Vec<SnapshotSpace>) {
         while self.map.merge_step(u64::MAX) {}
@@ -194,14 +207,14 @@ proptest! {
     ) {
         let mut replica: Replica = Replica::after(&entries[..have], is_clone);
         for (distance, ahead, replies, fate, space) in transfers {
-            let (mark, own): (usize, u32) = (replica.applied + distance, replica.map.digest());
+            let (mark, own): (usize, Vec<u32>) = (replica.applied + distance, replica.readable());
             let Some(marked) = entries.get(..mark) else { break };
             let mut leader: Replica = Replica::after(marked, is_clone);
             let state: VolumeState = leader.mark();
             leader.apply(&entries[..(mark + ahead).min(ENTRIES)]);
             let is_complete: bool = leader.map.is_marked(state.index) && replica.receive(&leader.map, &state, replies);
             // Blocks that were filled early equal the base's, which the digest does not know.
-            prop_assert!(replica.map.digest() == own || replica.map.base().is_some(), "its own state has changed");
+            prop_assert!(replica.readable() == own || replica.map.base().is_some(), "its own state has changed");
             if space == 0 && leader.map.is_marked(state.index) {
                 replica.applied = 0;
                 replica.map.disown(replica.index(), &Replica::after(&[], is_clone).map, &state);
@@ -211,6 +224,8 @@ proptest! {
             } else if is_complete && fate > 1 {
                 replica.map.install_transfer(&state);
                 replica.applied = mark;
+                let sent = state.snapshots.iter().map(|own| own.id);
+                replica.incomplete = sent.filter(|id| leader.map.snapshot(*id).is_none()).collect();
             }
         }
         replica.roll_back();
@@ -231,4 +246,36 @@ fn a_leaf_that_is_the_same_in_both_states_stays_clean() {
         replica.map.marks.frozen.dirty,
         BTreeSet::from([LeafId::head(1), LeafId::delta(have.get(), 1)])
     );
+}
+
+#[test]
+fn flattening_spares_a_snapshot_whose_successor_was_deleted_during_the_transfer() {
+    let [write, snapshot, fill, delete_second]: [Entry; 4] = [(6, 0, 1), (0, 0, 1), (9, 0, 1), (2, 7, 1)];
+    let entries: [Entry; 7] = [write, snapshot, write, snapshot, write, fill, delete_second];
+    let (mut replica, mut leader): (Replica, Replica) =
+        (Replica::after(&[], true), Replica::after(&entries[..5], true));
+    let state: VolumeState = leader.mark();
+    leader.apply(&entries);
+    assert!(replica.receive(&leader.map, &state, usize::MAX));
+    replica.map.install_transfer(&state);
+    replica.applied = 5;
+    replica.apply(&entries);
+    assert_eq!(replica.settled(), Replica::after(&entries, true).settled());
+}
+
+#[test]
+fn a_filled_block_that_only_an_incomplete_snapshot_lacks_stays_out_of_the_volume() {
+    let [fill, snapshot, trim, write, delete]: [Entry; 5] = [(9, 0, 9), (0, 0, 1), (3, 1, 1), (6, 20, 1), (2, 1, 1)];
+    let entries: [Entry; 5] = [fill, snapshot, trim, write, delete];
+    let mut replica: Replica = Replica::after(&[], true);
+    let [mut first, mut second]: [Replica; 2] = [3, 4].map(|mark| Replica::after(&entries[..mark], true));
+    let states: [VolumeState; 2] = [first.mark(), second.mark()];
+    first.apply(&entries);
+    assert!(replica.receive(&first.map, &states[0], usize::MAX));
+    replica.map.install_transfer(&states[0]);
+    replica.applied = 3;
+    assert!(replica.receive(&second.map, &states[1], usize::MAX));
+    replica.roll_back();
+    replica.apply(&entries);
+    assert_eq!(replica.settled(), Replica::after(&entries, true).settled());
 }
