@@ -171,15 +171,17 @@ impl<'a> Reader<'a> {
 
     /// Bytes that are reserved: room for later fields, zero until then.
     pub(crate) fn reserved(&mut self, count: usize) -> Result<(), FormatError> {
-        match self.take("reserved", count)?.iter().find(|byte| **byte != 0) {
-            None => Ok(()),
-            Some(found) => Err(FormatError::Unknown {
-                structure: self.structure,
-                field: "reserved byte",
-                found: u64::from(*found),
-                known: "0",
-            }),
+        let bytes: &[u8] = self.take("reserved", count)?;
+        // Padding takes kilobytes. A pass without an early exit is vectorised.
+        if bytes.iter().fold(0, |any: u8, byte| any | byte) == 0 {
+            return Ok(());
         }
+        Err(FormatError::Unknown {
+            structure: self.structure,
+            field: "reserved byte",
+            found: bytes.iter().find(|byte| **byte != 0).map_or(0, |byte| (*byte).into()),
+            known: "0",
+        })
     }
 
     /// Everything must have been taken.

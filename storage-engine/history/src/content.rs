@@ -39,16 +39,27 @@ pub fn stamp_of(bytes: &[u8]) -> Option<u64> {
 /// that rise by one.
 pub fn find(bytes: &[u8], is_wanted: &dyn Fn(u64) -> bool) -> Option<u64> {
     const WORDS: usize = 24;
+    const STRIDE: usize = 1024;
     let word = |window: &[u8], place: usize| u64::from_le_bytes(*window[8 * place..].first_chunk().unwrap());
-    let [.., last] = MARK.to_le_bytes();
     let sector = |window: &[u8]| {
         let stamp = stamp_of(window)?;
         let rises = word(window, 1).wrapping_add(1) == word(window, 2);
         (rises && is_wanted(stamp)).then_some(stamp)
     };
-    // The last byte of the mark rules most places out.
-    let windows = bytes.windows(WORDS).filter(|window| window[7] == last);
-    windows.filter_map(sector).next()
+    // The two bytes of the mark rule out nearly all strides, in a pass that is vectorised.
+    let [.., low, high] = MARK.to_le_bytes();
+    let has_mark = |stride: &&[u8]| {
+        let pairs = stride.iter().zip(&stride[1..]);
+        pairs.fold(false, |any: bool, (first, second)| {
+            any | ((*first == low) & (*second == high))
+        })
+    };
+    let strides = (0..bytes.len())
+        .step_by(STRIDE)
+        .map(|at| &bytes[at..bytes.len().min(at + STRIDE + WORDS)]);
+    strides
+        .filter(has_mark)
+        .find_map(|stride| stride.windows(WORDS).find_map(sector))
 }
 
 /// The stamp of the sector at `place`, 0 for zeros.
@@ -56,7 +67,7 @@ pub fn find(bytes: &[u8], is_wanted: &dyn Fn(u64) -> bool) -> Option<u64> {
 /// Panics if it is neither: a torn mixture, another place's sector, or rubbish.
 pub fn check(bytes: &[u8], place: u64) -> u64 {
     assert_eq!(bytes.len(), SECTOR);
-    if bytes.iter().all(|byte| *byte == 0) {
+    if bytes == [0; SECTOR] {
         return 0;
     }
     let stamp = stamp_of(bytes).unwrap_or_else(|| panic!("sector {place} holds rubbish: {:?}", &bytes[..16]));
@@ -65,4 +76,19 @@ pub fn check(bytes: &[u8], place: u64) -> u64 {
         "sector {place} holds a mixture or another sector: stamp {stamp}"
     );
     stamp
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_start_of_a_sector_is_found_at_any_offset() {
+        for at in 0..=2076 {
+            let mut bytes: [u8; 2100] = [0; 2100];
+            bytes[at..at + 24].copy_from_slice(&sector(7, 1)[..24]);
+            assert_eq!(find(&bytes, &|stamp| stamp == 7), Some(7), "at {at}");
+            assert_eq!(find(&bytes, &|stamp| stamp == 8), None);
+        }
+    }
 }

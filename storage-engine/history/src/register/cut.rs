@@ -20,7 +20,7 @@ pub struct Cut {
     /// What a sector may have held beside.
     more: BTreeSet<(u64, u64)>,
     /// What was found in each sector so far.
-    seen: BTreeMap<u64, u64>,
+    seen: Vec<Option<u64>>,
 }
 
 /// A write as the log tells it.
@@ -57,9 +57,9 @@ impl History {
         Cut {
             asked: read.began,
             answered: now,
+            seen: vec![None; read.base.len()],
             base: read.base,
             more: read.more.into_iter().collect(),
-            seen: BTreeMap::new(),
         }
     }
 
@@ -75,7 +75,7 @@ impl History {
                 cut.answered,
                 self.story_of(place)
             );
-            let before = cut.seen.insert(place, *value);
+            let before = cut.seen[super::place(place)].replace(*value);
             assert!(
                 before.is_none_or(|before| before == *value),
                 "sector {place} of the state between {} and {} was {before:?} and is {value} now",
@@ -95,13 +95,16 @@ impl History {
             }
         }
         let (mut after, mut before) = ((cut.asked, None), (cut.answered, None));
-        for (place, value) in &cut.seen {
-            let writes = writes_of.get(place).map_or(&[][..], Vec::as_slice);
-            let Some((began, ended)) = life_of(*place, *value, writes) else {
+        for (place, value) in (0..)
+            .zip(&cut.seen)
+            .filter_map(|(place, value)| Some((place, (*value)?)))
+        {
+            let writes = writes_of.get(&place).map_or(&[][..], Vec::as_slice);
+            let Some((began, ended)) = life_of(place, value, writes) else {
                 continue;
             };
             if began > after.0 {
-                after = (began, Some(*place));
+                after = (began, Some(place));
             }
             let later = writes
                 .iter()
@@ -109,7 +112,7 @@ impl History {
             if let Some(end) = later.filter_map(|write| write.acknowledged).min()
                 && end < before.0
             {
-                before = (end, Some(*place));
+                before = (end, Some(place));
             }
         }
         let story = |place: Option<u64>| place.map_or_else(String::new, |place| self.story_of(place));

@@ -24,6 +24,10 @@ use clap::Parser;
 
 use args::Arguments;
 
+/// The engine's. Unlike the system's, it keeps one seed's memory for the next.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     match act(&Arguments::parse()) {
         Ok(true) => ExitCode::SUCCESS,
