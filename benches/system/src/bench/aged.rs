@@ -60,6 +60,8 @@ pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Res
     )?;
     let mut rows: Vec<Row> = workloads(with_small_cache(volume)?, options.schedule())?;
     for system in others {
+        // The filesystem may still be freeing the files of the system before.
+        progress::during("warming up", |_| overwrite(system.0.as_ref(), REGION_BYTES, 1))?;
         rows.extend(workloads(system, options.schedule())?);
     }
     fs::remove_dir_all(dir)?;
