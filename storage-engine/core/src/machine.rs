@@ -690,13 +690,22 @@ impl Running {
         let Some(group) = self.groups.get_mut(&number) else {
             return;
         };
+        if let ReadPurpose::Lookup { page, request } = purpose
+            && let Some(gateway) = self.gateways.get_mut(&number)
+            && let opened = result.as_ref().ok().and_then(|bytes| page.open(bytes))
+            && gateway.continue_direct_read(shared, group, request, opened.as_ref())
+        {
+            shared.pager.pages_read += 1;
+            return;
+        }
         self.dirty.insert(number);
         match purpose {
             ReadPurpose::Direct { .. }
             | ReadPurpose::Scrub { .. }
             | ReadPurpose::Collect(_)
             | ReadPurpose::DiscardedPages { .. } => {}
-            ReadPurpose::Page(page) => {
+            // After a failed lookup, the normal path needs the leaf.
+            ReadPurpose::Page(page) | ReadPurpose::Lookup { page, .. } => {
                 if let Err(what) = group.page_read(shared, page, result) {
                     self.lose(number, &what);
                 }
@@ -729,6 +738,9 @@ impl Running {
 
     /// Does again what has waited for leaves of maps, and drives the groups that have.
     fn retry(&mut self) {
+        if self.shared.postponed.len() == 0 && !self.shared.pager.is_any_waiting() {
+            return;
+        }
         self.shared.request_postponed(&self.groups, false);
         for again in self.shared.postponed.take_active() {
             match again {

@@ -176,6 +176,9 @@ mutations! {
     MovedUnchecked, "moved-unchecked":
         "Collection changes the map though the block was written anew while it was moved.";
         caught by "the assertion on the counts of segments, or the history: an old version comes back".
+    LookupSkipsPatch, "lookup-skips-patch":
+        "A read looks up its blocks in the page of an evicted leaf, and ignores the patch.";
+        caught by "the history: an old version comes back".
     MovedIntoHead, "moved-into-head":
         "Collection moves a block without reading its leaves, and takes a snapshot's block for the volume's.";
         caught by "the assertion on the counts of segments, or the history: an old version comes back".

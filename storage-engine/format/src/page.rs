@@ -30,6 +30,9 @@ pub const fn page_bytes(runs: usize, data_slots: usize) -> usize {
     PAGE_HEAD_BYTES + runs * RUN_HEAD_BYTES + (data_slots + 1) * size_of::<u32>()
 }
 
+/// An upper bound on the length of a page.
+pub const PAGE_BYTES_MAX: usize = page_bytes(LEAF_SLOTS as usize, LEAF_SLOTS as usize);
+
 /// Whose leaf it is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeafKey {
@@ -71,6 +74,7 @@ pub struct PageRun<'a> {
 
 impl PageRun<'_> {
     /// Its slots.
+    #[inline]
     pub const fn range(&self) -> Range<usize> {
         self.first as usize..self.first as usize + self.slots.count()
     }
@@ -112,7 +116,15 @@ pub enum PageSlots<'a> {
     Trimmed(u16),
 }
 
-impl PageSlots<'_> {
+impl<'a> PageSlots<'a> {
+    #[inline]
+    const fn crcs(&self) -> &'a [u32] {
+        match self {
+            Self::Data { crcs, .. } => crcs,
+            Self::Zero(_) | Self::Trimmed(_) => &[],
+        }
+    }
+
     /// Slots.
     #[inline]
     pub const fn count(&self) -> usize {
@@ -157,31 +169,8 @@ impl LeafPage {
     /// # Panics
     /// If it is empty, does not stand behind the others, or leaves the leaf; or if a block or birth needs more than 48 bits.
     pub fn push(&mut self, run: PageRun<'_>) {
-        let count = run.slots.count();
-        assert!(
-            usize::from(run.first) >= self.end() && count > 0,
-            "runs in order, none empty"
-        );
-        let end = usize::from(run.first) + count;
-        assert!(end <= usize::from(LEAF_SLOTS), "runs within their leaf");
-        let (kind, block) = match run.slots {
-            PageSlots::Data { block, crcs } => {
-                self.crcs.extend_from_slice(crcs);
-                (KIND_DATA, block)
-            }
-            PageSlots::Zero(_) => (KIND_ZERO, 0),
-            PageSlots::Trimmed(_) => (KIND_TRIMMED, 0),
-        };
-        assert!(block < U48_END && run.birth < U48_END, "blocks and births of 48 bits");
-        #[allow(clippy::cast_possible_truncation, reason = "at most 512")]
-        let count = count as u16;
-        self.heads.push(Head {
-            first: run.first,
-            count,
-            kind,
-            block,
-            birth: run.birth,
-        });
+        self.heads.push(Head::of(&run, self.end()));
+        self.crcs.extend_from_slice(run.slots.crcs());
     }
 
     /// The slot behind the last run.
@@ -220,26 +209,7 @@ impl LeafPage {
 
     /// Appends the encoded page; gives its length in bytes, and its checksum.
     pub fn encode_into(&self, buffer: &mut BytesMut) -> (usize, u32) {
-        let start = buffer.len();
-        buffer.reserve(PAGE_HEAD_BYTES + RUN_HEAD_BYTES * self.heads.len() + 4 * self.crcs.len());
-        buffer.put_u32_le(0); // the checksum, below
-        #[allow(clippy::cast_possible_truncation, reason = "at most 512")]
-        buffer.put_u16_le(self.heads.len() as u16);
-        buffer.put_u16_le(0); // flags
-        for field in [self.key.group.0, self.key.owner, self.key.leaf] {
-            buffer.put_u64_le(field);
-        }
-        let mut crcs = self.crcs.iter();
-        for head in &self.heads {
-            buffer.put_slice(&head.encode());
-            if head.kind == KIND_DATA {
-                let own = crcs.by_ref().take(usize::from(head.count));
-                own.for_each(|crc| buffer.put_u32_le(*crc));
-            }
-        }
-        let crc = crc32c(&buffer[start + 4..]);
-        buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
-        (buffer.len() - start, crc)
+        encode(self.key, self.runs(), buffer)
     }
 
     /// The checksum that a page has, right or wrong: it tells pages apart that were written at one place for two checkpoints.
@@ -257,6 +227,35 @@ impl LeafPage {
         encoded.visit(|run| page.push(run))?;
         Ok(page)
     }
+}
+
+/// Appends the page of these runs. Returns its length in bytes, and its checksum.
+///
+/// # Panics
+/// As [`LeafPage::push`].
+#[inline]
+pub fn encode<'a>(key: LeafKey, runs: impl Iterator<Item = PageRun<'a>>, buffer: &mut BytesMut) -> (usize, u32) {
+    let mut page: [u8; PAGE_BYTES_MAX] = [0; PAGE_BYTES_MAX];
+    let (mut length, mut run_count, mut end): (usize, u16, usize) = (PAGE_HEAD_BYTES, 0, 0);
+    for run in runs {
+        page[length..length + RUN_HEAD_BYTES].copy_from_slice(&Head::of(&run, end).encode());
+        length += RUN_HEAD_BYTES;
+        for crc in run.slots.crcs() {
+            page[length..length + 4].copy_from_slice(&crc.to_le_bytes());
+            length += 4;
+        }
+        (run_count, end) = (run_count + 1, run.range().end);
+    }
+    let mut head: &mut [u8] = &mut page[4..PAGE_HEAD_BYTES];
+    head.put_u16_le(run_count);
+    head.put_u16_le(0); // flags
+    for field in [key.group.0, key.owner, key.leaf] {
+        head.put_u64_le(field);
+    }
+    let crc: u32 = crc32c(&page[4..length]);
+    page[..4].copy_from_slice(&crc.to_le_bytes());
+    buffer.put_slice(&page[..length]);
+    (length, crc)
 }
 
 /// A page as it was read, with the right checksum. Its runs can be used without a copy of it.
@@ -294,6 +293,23 @@ impl<'a> EncodedPage<'a> {
             run_count,
             runs: &bytes[reader.position()..],
         })
+    }
+
+    /// The first block and the checksums of these slots, if one run of data has them all. The runs before it are skipped unchecked.
+    pub fn data_at(&self, slots: &Range<usize>) -> Option<(u64, impl Iterator<Item = u32> + use<'a>)> {
+        let mut rest: &'a [u8] = self.runs;
+        loop {
+            let (head, behind): (&[u8; RUN_HEAD_BYTES], &'a [u8]) = rest.split_first_chunk()?;
+            let (word, block, _): (u32, u64, u64) = fields_of(*head);
+            let (first, count, kind): (u16, u16, u32) = parts_of(word);
+            let crcs: &'a [u8];
+            (crcs, rest) = behind.split_at_checked(4 * usize::from(count) * usize::from(kind == KIND_DATA.into()))?;
+            if usize::from(first + count) > slots.start {
+                let skipped: usize = slots.start.checked_sub(first.into())?;
+                let crcs: &'a [[u8; 4]] = crcs.as_chunks().0.get(skipped..skipped + slots.len())?;
+                return Some((block + skipped as u64, crcs.iter().copied().map(u32::from_le_bytes)));
+            }
+        }
     }
 
     /// Checks the runs, and hands them over in order. After an error, those before it must be discarded.
@@ -357,14 +373,33 @@ impl<'a> EncodedPage<'a> {
 }
 
 impl Head {
+    /// The head of a run that follows the slots before `end`.
+    #[inline]
+    fn of(run: &PageRun<'_>, end: usize) -> Self {
+        let slots: Range<usize> = run.range();
+        assert!(slots.start >= end && !slots.is_empty(), "runs in order, none empty");
+        assert!(slots.end <= usize::from(LEAF_SLOTS), "runs within their leaf");
+        let (kind, block): (u8, u64) = match run.slots {
+            PageSlots::Data { block, .. } => (KIND_DATA, block),
+            PageSlots::Zero(_) => (KIND_ZERO, 0),
+            PageSlots::Trimmed(_) => (KIND_TRIMMED, 0),
+        };
+        assert!(block < U48_END && run.birth < U48_END, "blocks and births of 48 bits");
+        Self {
+            first: run.first,
+            #[allow(clippy::cast_possible_truncation, reason = "at most 512")]
+            count: slots.len() as u16,
+            kind,
+            block,
+            birth: run.birth,
+        }
+    }
+
     /// 9 bits of slot, 10 of count, 2 of kind: with two numbers of 48 bits they make 16 bytes.
+    #[inline]
     fn encode(&self) -> [u8; RUN_HEAD_BYTES] {
         let word = u32::from(self.first) | u32::from(self.count) << 10 | u32::from(self.kind) << 20;
-        let mut bytes = [0; RUN_HEAD_BYTES];
-        bytes[..4].copy_from_slice(&word.to_le_bytes());
-        bytes[4..10].copy_from_slice(&self.block.to_le_bytes()[..6]);
-        bytes[10..].copy_from_slice(&self.birth.to_le_bytes()[..6]);
-        bytes
+        (u128::from(word) | u128::from(self.block) << 32 | u128::from(self.birth) << 80).to_le_bytes()
     }
 }
 
@@ -376,10 +411,16 @@ const fn fields_of(head: [u8; RUN_HEAD_BYTES]) -> (u32, u64, u64) {
     (bits as u32, (bits >> 32) as u64 % U48_END, (bits >> 80) as u64)
 }
 
+/// The first slot, the slot count and the kind in a run's first word.
+#[inline]
+const fn parts_of(word: u32) -> (u16, u16, u32) {
+    ((word & 0x3ff) as u16, (word >> 10 & 0x3ff) as u16, word >> 20)
+}
+
 #[inline]
 fn take_head(reader: &mut Reader<'_>) -> Result<Head, FormatError> {
     let (head, block, birth): (u32, u64, u64) = fields_of(reader.array("run")?);
-    let (first, count, kind) = ((head & 0x3ff) as u16, (head >> 10 & 0x3ff) as u16, head >> 20);
+    let (first, count, kind) = parts_of(head);
     if count == 0 {
         return Err(reader.out_of_range("slot count", 0, "at least 1"));
     }

@@ -7,6 +7,7 @@ pub(crate) mod latency;
 pub(crate) mod pager;
 pub(crate) mod postponed;
 pub(crate) mod reading;
+mod recent_misses;
 pub(crate) mod repair;
 pub(crate) mod space;
 
@@ -85,6 +86,8 @@ pub(crate) enum ReadPurpose {
     },
     /// A gateway's read that goes the short way.
     Direct { group: GroupId, request: u64 },
+    /// The page in which such a read looks up its blocks.
+    Lookup { page: PageRead, request: u64 },
     /// Headers of old entries, for raft-rs.
     Fetch {
         group: GroupId,
@@ -191,7 +194,7 @@ impl ReadPurpose {
     pub(crate) fn group(&self) -> Option<GroupId> {
         Some(match self {
             Self::Collect(_) | Self::DiscardedPages { .. } => return None,
-            Self::Page(page) => page.group(),
+            Self::Page(page) | Self::Lookup { page, .. } => page.group(),
             Self::BlockRead { group, .. }
             | Self::Direct { group, .. }
             | Self::Fetch { group, .. }

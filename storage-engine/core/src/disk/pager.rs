@@ -10,6 +10,10 @@
 //! leaf that was marked since the previous pass. So a leaf that an operation waits for stays once it is loaded, however small the
 //! limit, and every operation makes progress. The leaves needed at one time may exceed the limit.
 //!
+//! # Admission
+//! Once the cache is full, a small read loads its leaf only if that was missed lately too. Otherwise it looks up its blocks in the page
+//! as it was read (`map::locate`). So random reads over a large map neither decode pages nor evict the leaves in use.
+//!
 //! # Dirty leaves
 //! A dirty leaf cannot be evicted until a checkpoint has written it. A checkpoint is requested when dirty leaves take half of the
 //! limit. If they take all of it, entries that change a map are not applied until it is done: memory stays bounded, and writers wait
@@ -31,8 +35,10 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::page::{EncodedPage, LeafKey, LeafPage};
 use cairn_format::table::PagePlace;
 
+use crate::disk::recent_misses::RecentMisses;
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DiskFault, ReadRange};
+use crate::map::locate::PageAt;
 use crate::map::{
     BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, Leaf, LeafId, Missing, Weight, WeightChange, patch_slots_max,
 };
@@ -94,12 +100,19 @@ impl PageRead {
         }
     }
 
-    /// The page's leaf, if the page is whole and the one that was meant.
-    fn decode(&self, bytes: &Bytes) -> Option<Leaf> {
+    /// The page in what was read, if it is whole and the one that was meant.
+    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Option<PageAt<'a>> {
         let start = usize::from(self.place.at);
         let bytes = bytes.get(start..start + usize::from(self.place.bytes))?;
         LeafPage::checksum_in(bytes).filter(|crc| *crc == self.place.crc)?;
-        Leaf::of_encoded(&EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)?)
+        Some((
+            self.place,
+            EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)?,
+        ))
+    }
+
+    fn decode(&self, bytes: &Bytes) -> Option<Leaf> {
+        Leaf::of_encoded(&self.open(bytes)?.1)
     }
 }
 
@@ -123,9 +136,10 @@ pub(crate) struct Pager {
     /// Leaves that have a page, those first that are considered next; and some that have gone.
     queue: VecDeque<LeafKey>,
     reading: BTreeSet<LeafKey>,
+    misses: RecentMisses,
     /// Groups that wait for leaves, or until more may change.
     waiting: BTreeSet<GroupId>,
-    /// Leaves that were brought back.
+    /// Pages that were read to load a leaf, or for a lookup.
     pub(crate) pages_read: u64,
 }
 
@@ -139,6 +153,7 @@ impl Pager {
             bitmap_bytes: 0,
             queue: VecDeque::new(),
             reading: BTreeSet::new(),
+            misses: RecentMisses::default(),
             waiting: BTreeSet::new(),
             pages_read: 0,
         }
@@ -270,6 +285,10 @@ impl Pager {
         self.waiting.insert(group);
     }
 
+    pub(crate) fn is_any_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// The groups that have waited since the last turn.
     pub(crate) fn take_waiting(&mut self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.waiting)
@@ -279,6 +298,14 @@ impl Pager {
     pub(crate) fn is_amply_reading(&self, group: GroupId, missing: &Missing) -> bool {
         self.leaves_bytes_max() >= AMPLE_BYTES
             && missing.iter().all(|leaf| self.reading.contains(&leaf.page_key(group)))
+    }
+
+    /// A small read has missed this leaf. Returns what to read for a lookup, unless the leaf should be loaded.
+    pub(crate) fn bypass(&mut self, key: LeafKey, place: PagePlace) -> Option<PageRead> {
+        let is_admitted: bool = self.weight.bytes + CHANGED_BYTES_MIN <= self.leaves_bytes_max()
+            || self.reading.contains(&key)
+            || self.misses.repeats(key, self.bytes_max);
+        (!is_admitted).then_some(PageRead::new(key, place))
     }
 
     /// What to read now for what is missing; the rest is asked for again.

@@ -50,6 +50,9 @@ impl Shared {
 
     /// Asks for what is missing. What was tried in vain in this turn keeps its place in front of what has not been tried (`is_first`).
     pub(crate) fn request_postponed(&mut self, maps: &dyn Maps, is_first: bool) {
+        if self.postponed.fresh.is_empty() {
+            return;
+        }
         let mut waiting = VecDeque::new();
         for (again, number, missing) in std::mem::take(&mut self.postponed.fresh) {
             if let Some(map) = maps.map(number) {

@@ -2,19 +2,25 @@
 //!
 //! It is an ordinary lease read, without the overhead of an operation, a part and two messages. It handles no faults: if the disk's
 //! result is wrong or late, the read restarts on the normal path, which repairs and fails over.
+//!
+//! If the leaf is evicted and the pager does not admit it, its page is read first. The read takes effect when that arrives: the lease
+//! and the map are checked again then, as for a new request.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, ReadPiece, Tag};
+use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
-use smallvec::SmallVec;
 
 use super::Gateway;
 use super::limit::Held;
+use crate::disk::pager::PageRead;
 use crate::disk::{ReadPurpose, Shared, blocks_match};
-use crate::event::{DeviceId, Effect};
+use crate::event::{DeviceId, Effect, ReadRange};
 use crate::group::Group;
+use crate::map::DiskBlock;
+use crate::map::locate::{Crcs, Located, PageAt};
 use crate::time::Timestamp;
 
 /// Beyond this the bytes cost much more than the request does.
@@ -26,7 +32,8 @@ pub(super) struct DirectRead {
     offset: u64,
     length: u32,
     since: Timestamp,
-    crcs: SmallVec<[u32; 4]>,
+    /// Empty until the blocks are located.
+    crcs: Crcs,
 }
 
 impl Gateway {
@@ -46,29 +53,52 @@ impl Gateway {
         if !is_simple || !self.is_led_here() || self.devices.get(&device)?.info.snapshot.is_some() {
             return None;
         }
-        let (block, crcs) = group.locate(shared, Lba(offset / BLOCK_BYTES), (length / BLOCK_SIZE) as usize)?;
+        let request: u64 = self.request_last + 1;
+        let crcs: Crcs = match locate(shared, group, offset, length, None)? {
+            Located::Data(block, crcs) => {
+                read_blocks(shared, self.spec.group, request, block, length);
+                crcs
+            }
+            Located::InPage(leaf, place) => {
+                let page: PageRead = shared.pager.bypass(leaf.page_key(self.spec.group), place)?;
+                let ReadRange { offset, length } = page.range();
+                shared.read_for_client(offset, length, ReadPurpose::Lookup { page, request });
+                Crcs::new()
+            }
+        };
         shared.throttle.volume_read(shared.now);
-        self.request_last += 1;
+        self.request_last = request;
         self.direct.insert(
-            self.request_last,
+            request,
             DirectRead {
                 device,
                 tag,
                 offset,
                 length,
                 since,
-                crcs: SmallVec::from_slice(crcs),
-            },
-        );
-        shared.read_for_client(
-            block.0 * BLOCK_BYTES,
-            length,
-            ReadPurpose::Direct {
-                group: self.spec.group,
-                request: self.request_last,
+                crcs,
             },
         );
         Some(())
+    }
+
+    /// The page for a request has arrived. Returns whether it has located the blocks. If not, the read restarts on the normal path.
+    pub(crate) fn continue_direct_read(
+        &mut self,
+        shared: &mut Shared,
+        group: &Group,
+        request: u64,
+        page: Option<&PageAt<'_>>,
+    ) -> bool {
+        if let Some(read) = self.direct.get_mut(request)
+            && let Some(Located::Data(block, crcs)) = locate(shared, group, read.offset, read.length, page)
+        {
+            read.crcs = crcs;
+            read_blocks(shared, self.spec.group, request, block, read.length);
+            return true;
+        }
+        self.end_direct_read(shared, request, None);
+        false
     }
 
     /// The disk has answered, or is not waited for any longer.
@@ -118,4 +148,12 @@ impl Gateway {
             self.end_direct_read(shared, oldest, None);
         }
     }
+}
+
+fn locate(shared: &Shared, group: &Group, offset: u64, length: u32, page: Option<&PageAt<'_>>) -> Option<Located> {
+    group.locate(shared, Lba(offset / BLOCK_BYTES), (length / BLOCK_SIZE) as usize, page)
+}
+
+fn read_blocks(shared: &mut Shared, group: GroupId, request: u64, first: DiskBlock, length: u32) {
+    shared.read_for_client(first.0 * BLOCK_BYTES, length, ReadPurpose::Direct { group, request });
 }

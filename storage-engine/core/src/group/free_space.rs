@@ -277,6 +277,9 @@ impl Group {
 
     /// Gives up what is still staged: Raft had it already, or the replica is dropped.
     pub(super) fn unstage(&mut self, shared: &mut Shared) {
+        if self.staged.is_empty() {
+            return;
+        }
         for (_, payload) in self.staged.drain(..) {
             shared.log.unreserve(&payload);
         }

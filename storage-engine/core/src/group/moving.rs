@@ -43,8 +43,8 @@ pub(crate) struct Named {
 /// What is known of a block without its leaves.
 enum Known {
     Garbage,
-    /// It is live, and can be moved without them too.
-    Movable(Stamp),
+    /// It is live, or displaced (`map::patch`).
+    Counted(Stamp),
 }
 
 impl Moving {
@@ -66,33 +66,32 @@ impl Moving {
     }
 }
 
-impl Group {
-    fn known(&self, named: &Named, live: Option<&LiveBlocks>) -> Option<Known> {
-        if !live?.is_counted(named.group, named.lba, named.block)? {
-            return Some(Known::Garbage);
+impl Named {
+    fn known(&self, live: Option<&LiveBlocks>) -> Option<Known> {
+        if live?.is_counted(self.group, self.lba, self.block)? {
+            self.stamp.map(Known::Counted)
+        } else {
+            Some(Known::Garbage)
         }
-        let is_movable = |stamp: &Stamp| {
-            self.map
-                .allows_blind_move(Lba(named.lba), DiskBlock(named.block), *stamp)
-        };
-        named.stamp.filter(is_movable).map(Known::Movable)
     }
 
-    /// Whether collection needs the leaves of a block's address.
-    pub(crate) fn needs_leaves_for(&self, named: &Named, live: Option<&LiveBlocks>) -> bool {
-        self.known(named, live).is_none()
+    /// Whether [`Group::if_live`] needs the leaves of its address.
+    pub(crate) fn needs_leaves(&self, live: Option<&LiveBlocks>) -> bool {
+        self.known(live).is_none()
     }
+}
 
-    /// The block, if it is live; the leaves that must be here to know, if some are evicted.
+impl Group {
+    /// The block, if it is live or may be displaced; the leaves that must be here to know, if some are evicted.
     pub(crate) fn if_live(&self, named: &Named, live: Option<&mut LiveBlocks>) -> Result<Option<Moving>, Missing> {
         let Named { group, lba, block, .. } = *named;
         if self.is_external() {
             return Ok(self.kept_at(lba, block));
         }
-        let known: Option<Known> = self.known(named, live.as_deref());
+        let known: Option<Known> = named.known(live.as_deref());
         let stamp: Option<Stamp> = match known {
             Some(Known::Garbage) => None,
-            Some(Known::Movable(stamp)) => Some(stamp),
+            Some(Known::Counted(stamp)) => Some(stamp),
             None => {
                 let found: Option<Stamp> = self.map.look(|map| map.stamp_of(Lba(lba), DiskBlock(block)))?;
                 live.into_iter().for_each(|live| live.survey(group, &self.map, lba));
@@ -208,14 +207,11 @@ impl Group {
             }
             return Ok(is_moved);
         }
-        match self.known(named, live) {
+        let (lba, old, new): (Lba, DiskBlock, DiskBlock) = (Lba(lba), DiskBlock(old), DiskBlock(new));
+        match named.known(live) {
             Some(Known::Garbage) => Ok(false),
-            Some(Known::Movable(stamp)) => {
-                Ok(self
-                    .map
-                    .relocate_blindly(Lba(lba), DiskBlock(old), DiskBlock(new), stamp))
-            }
-            None => self.map.relocate(Lba(lba), DiskBlock(old), DiskBlock(new)),
+            Some(Known::Counted(stamp)) if self.map.relocate_blindly(lba, old, new, stamp) => Ok(true),
+            Some(Known::Counted(_)) | None => self.map.relocate(lba, old, new),
         }
     }
 

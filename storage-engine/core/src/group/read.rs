@@ -24,7 +24,8 @@ use crate::disk::repair::RepairOutcome;
 use crate::disk::repair::ask::Loss;
 use crate::disk::{Origin, ReadPurpose, Shared, blocks_match};
 use crate::event::DiskFault;
-use crate::map::{DiskBlock, DiskRun, View};
+use crate::map::locate::{Located, PageAt};
+use crate::map::{DiskRun, View};
 use crate::mutation::mutated;
 use crate::ring::Ring;
 use crate::time::Timestamp;
@@ -152,12 +153,18 @@ impl Group {
     }
 
     /// Where blocks are, with their checksums: if they may be read under the lease, and are data in one place.
-    pub(crate) fn locate(&self, shared: &Shared, lba: Lba, blocks: usize) -> Option<(DiskBlock, &[u32])> {
+    pub(crate) fn locate(
+        &self,
+        shared: &Shared,
+        lba: Lba,
+        blocks: usize,
+        page: Option<&PageAt<'_>>,
+    ) -> Option<Located> {
         let is_current: bool = self
             .unapplied_write_to(shared, &(lba.0..lba.0 + blocks as u64))
             .is_none();
         let may_read: bool = is_current && self.leads_with_all_applied() && shared.now < self.lease_end(shared)?;
-        may_read.then(|| self.map.look(|map| map.in_one_place(lba, blocks)).ok()?)?
+        may_read.then(|| self.map.locate(lba, blocks, page))?
     }
 
     /// Until when nobody else can lead, by the clock of this core; `None` for who holds no lease.

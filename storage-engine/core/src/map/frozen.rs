@@ -15,7 +15,7 @@ use std::ops::RangeBounds;
 
 use bytes::BytesMut;
 use cairn_format::listing::{StoredLeaf, Summary};
-use cairn_format::page::{LeafKey, LeafPage, PageRun, PageSlots};
+use cairn_format::page::{self, LeafKey, PageRun, PageSlots};
 
 use super::layer::{Layer, LeafId};
 use super::leaf::{Content, Leaf};
@@ -186,20 +186,17 @@ impl BlockMap {
             .get(&id)
             .or_else(present)
             .expect("a pending leaf");
-        let mut page: LeafPage = LeafPage::new(key);
         #[allow(clippy::cast_possible_truncation, reason = "places and counts of 512 slots")]
-        for piece in leaf.filled() {
-            page.push(PageRun {
-                first: piece.start as u16,
-                birth: piece.birth,
-                slots: match piece.content {
-                    Content::Data { block, crcs } => PageSlots::Data { block: block.0, crcs },
-                    Content::Zero => PageSlots::Zero(piece.slots as u16),
-                    Content::Trimmed | Content::Hole => PageSlots::Trimmed(piece.slots as u16),
-                },
-            });
-        }
-        (page.encode_into(buffer).1, leaf.summary())
+        let runs = leaf.filled().map(|piece| PageRun {
+            first: piece.start as u16,
+            birth: piece.birth,
+            slots: match piece.content {
+                Content::Data { block, crcs } => PageSlots::Data { block: block.0, crcs },
+                Content::Zero => PageSlots::Zero(piece.slots as u16),
+                Content::Trimmed | Content::Hole => PageSlots::Trimmed(piece.slots as u16),
+            },
+        });
+        (page::encode(key, runs, buffer).1, leaf.summary())
     }
 
     /// The leaf is pending no more.

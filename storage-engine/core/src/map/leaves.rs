@@ -139,6 +139,13 @@ impl Leaves {
         Self::seen(kept, owner, number, absent)
     }
 
+    /// A leaf, which then counts as used, or else its stored form.
+    pub(super) fn here_or_stored(&self, number: u64) -> Option<Result<&Leaf, &StoredLeaf>> {
+        let kept: &Kept = self.kept.get(&number)?;
+        kept.is_used.set(true);
+        Some(kept.leaf.as_deref().ok_or(&kept.stored))
+    }
+
     fn seen<'a>(kept: &'a Kept, owner: Owner, number: u64, absent: &Absent) -> Option<&'a Leaf> {
         kept.is_used.set(true);
         if kept.leaf.is_none() {

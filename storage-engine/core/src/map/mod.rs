@@ -42,6 +42,7 @@ mod index_size;
 mod layer;
 mod leaf;
 mod leaves;
+pub(crate) mod locate;
 mod paging;
 mod patch;
 mod relocate;

@@ -65,11 +65,6 @@ impl BlockMap {
         }
     }
 
-    /// Whether [`Self::relocate_blindly`] would move a block now.
-    pub(crate) fn allows_blind_move(&self, lba: Lba, old: DiskBlock, stamp: Stamp) -> bool {
-        self.blind_move(lba, old, stamp).is_some()
-    }
-
     /// Moves a block that is counted because of this map, if its leaf is evicted and need not be read. Returns whether it did.
     pub(crate) fn relocate_blindly(&mut self, lba: Lba, old: DiskBlock, new: DiskBlock, stamp: Stamp) -> bool {
         let Some(displaces) = self.blind_move(lba, old, stamp) else {

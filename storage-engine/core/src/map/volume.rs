@@ -228,15 +228,6 @@ impl BlockMap {
         })
     }
 
-    /// The place and the checksums of blocks that are data, and one piece of one leaf.
-    pub(crate) fn in_one_place(&self, lba: Lba, blocks: usize) -> Option<(DiskBlock, &[u32])> {
-        let (number, slots) = leaf_ranges(lba.0..lba.0 + blocks as u64).next()?;
-        match self.head_leaf(number)?.pieces(slots).next()?.content {
-            Content::Data { block, crcs } if crcs.len() == blocks => Some((block, crcs)),
-            _ => None,
-        }
-    }
-
     /// The leaf of the volume as it is, for who only looks.
     pub(super) fn head_leaf(&self, number: u64) -> Option<&Leaf> {
         self.head.leaves.look(Owner::Head, number, &self.absent)

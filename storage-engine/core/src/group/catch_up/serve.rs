@@ -59,6 +59,9 @@ pub(crate) struct Serving {
 impl Group {
     /// Takes the requests up again that were held back.
     pub(in crate::group) fn serve_waiting(&mut self, shared: &mut Shared) {
+        if self.serving.waiting.is_empty() {
+            return;
+        }
         for (from, request) in std::mem::take(&mut self.serving.waiting) {
             self.catch_up_request(shared, from, request);
         }

@@ -6,7 +6,7 @@
 
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::chunk::CHUNK_HEAD_BYTES;
-use cairn_format::page::{LEAF_SLOTS, page_bytes};
+use cairn_format::page::PAGE_BYTES_MAX;
 
 use crate::capacity::LOG_SEGMENTS_MIN;
 use crate::disk::Shared;
@@ -16,7 +16,7 @@ use crate::disk::space::head::Head;
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_BLOCKS: u64 = CHUNK_BYTES as u64 / BLOCK_BYTES;
 pub(super) const BODY_BYTES_MAX: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
-const BODY_BYTES_MIN: u64 = (BODY_BYTES_MAX - page_bytes(LEAF_SLOTS as usize, LEAF_SLOTS as usize)) as u64;
+const BODY_BYTES_MIN: u64 = (BODY_BYTES_MAX - PAGE_BYTES_MAX) as u64;
 
 /// What checkpoints have yet to write.
 pub(super) struct Funds {

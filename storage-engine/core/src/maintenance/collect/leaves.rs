@@ -6,27 +6,28 @@ use cairn_api::ids::GroupId;
 
 use crate::disk::Shared;
 use crate::group::{Group, Named};
-use crate::map::Touching;
+use crate::map::{Missing, Touching};
 
 pub(super) type Groups = BTreeMap<GroupId, Group>;
 
-/// Asks for the leaves that are needed for these blocks; whether any is evicted.
-pub(super) fn load_for(shared: &mut Shared, groups: &Groups, blocks: impl Iterator<Item = Named>) -> bool {
-    let mut is_any_evicted = false;
-    for named in blocks {
-        let is_needed = |group: &&Group| group.needs_leaves_for(&named, shared.segments.live.as_ref());
-        let Some(group) = groups.get(&named.group).filter(is_needed) else {
-            continue;
-        };
-        let missing = group
-            .map()
-            .evicted_for(Touching::All, named.lba..named.lba.saturating_add(1));
-        // This is called in each turn while the first waits. To go through the others each time would cost their number squared.
-        if !is_any_evicted && !missing.is_empty() && shared.pager.is_amply_reading(named.group, &missing) {
-            return true;
-        }
-        is_any_evicted |= !missing.is_empty();
-        shared.load(named.group, group.map(), missing);
+fn evicted_for(group: &Group, named: &Named) -> Missing {
+    group
+        .map()
+        .evicted_for(Touching::All, named.lba..named.lba.saturating_add(1))
+}
+
+/// Whether the blocks after this one need no look in this turn: its leaves are being read, and theirs will stay in memory meanwhile. To go
+/// through all in each turn would cost their number squared.
+pub(super) fn is_awaited(shared: &Shared, groups: &Groups, first: &Named) -> bool {
+    groups.get(&first.group).is_some_and(|group| {
+        let missing: Missing = evicted_for(group, first);
+        !missing.is_empty() && shared.pager.is_amply_reading(first.group, &missing)
+    })
+}
+
+/// Asks for the evicted leaves of a block's address.
+pub(super) fn load_for(shared: &mut Shared, groups: &Groups, named: &Named) {
+    if let Some(group) = groups.get(&named.group) {
+        shared.load(named.group, group.map(), evicted_for(group, named));
     }
-    is_any_evicted
 }

@@ -12,7 +12,8 @@
 //! live. If corrupt headers leave some of its live count unexplained, the maps are searched for the rest.
 //!
 //! Where the maps exceed their memory, most blocks need no leaf: a bitmap says which are live (`disk::space::live`), their frames and
-//! chunks have their checksums, and a move is a patch (`map::relocate`).
+//! chunks have their checksums, and a move is a patch (`map::relocate`). A block that cannot be a patch waits for its leaves in step 3
+//! below, without delaying the others.
 //!
 //! # Moving a block
 //! 1. The block is read and verified against its checksum. If that fails, it is repaired, and the segment is left for later.
@@ -70,7 +71,7 @@ use crate::log::Record;
 use crate::map::DiskRun;
 use crate::time::Timestamp;
 use headroom::Headroom;
-use leaves::{Groups, load_for};
+use leaves::{Groups, is_awaited, load_for};
 use victim::Victim;
 
 /// Blocks that the names of a full batch take.
@@ -391,9 +392,15 @@ impl Collector {
         let CollectionStep::Placing(blocks) = &mut self.step else {
             return;
         };
+        if blocks
+            .front()
+            .is_some_and(|(first, _)| is_awaited(shared, groups, &first.named()))
+        {
+            return;
+        }
         let mut runs: BTreeMap<GroupId, Vec<MovedRun>> = BTreeMap::new();
         let mut moved = 0;
-        while let Some((moving, new)) = blocks.front() {
+        blocks.retain(|(moving, new)| {
             let (new, count) = (*new, moving.blocks());
             let is_moved = match groups.get_mut(&moving.group) {
                 Some(group) => group.relocate(&moving.named(), new, shared.segments.live.as_ref()),
@@ -407,12 +414,11 @@ impl Collector {
                     moved += count;
                     note_moved(runs.entry(moving.group).or_default(), moving, new);
                 }
-                Err(_) => break,
+                Err(_) => load_for(shared, groups, &moving.named()),
             }
-            blocks.pop_front();
-        }
-        let is_over = !load_for(shared, groups, blocks.iter().map(|(moving, _)| moving.named()));
-        if is_over {
+            is_moved.is_err()
+        });
+        if blocks.is_empty() {
             self.step = CollectionStep::Ready;
         }
         for (group, runs) in runs {
@@ -439,15 +445,19 @@ impl Collector {
 
     /// Nothing of the victim is left to be looked at.
     fn end(&mut self, shared: &mut Shared) {
-        let Some(segment) = self.victim.take().and_then(|victim| victim.segment) else {
+        let Some(Victim {
+            segment: Some(segment),
+            is_damaged,
+            ..
+        }) = self.victim.take()
+        else {
             return;
         };
         if shared.segments.live_in(segment) > 0 {
-            let until = shared.now.after(if shared.discarded.has_leaked {
-                LEAVE_LEAKED_ALONE
-            } else {
-                LEAVE_ALONE
-            });
+            let is_leaked: bool = shared.discarded.has_leaked && shared.discarded.is_empty() && !is_damaged;
+            let until = shared
+                .now
+                .after(if is_leaked { LEAVE_LEAKED_ALONE } else { LEAVE_ALONE });
             self.left_alone.insert(segment, until);
             return;
         }

@@ -21,7 +21,7 @@ use cairn_format::portion::RowContent;
 use cairn_format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::headroom::Headroom;
-use super::leaves::{Groups, load_for};
+use super::leaves::{Groups, is_awaited, load_for};
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
 use crate::disk::space::segments::Role;
@@ -72,7 +72,7 @@ pub(super) struct Victim {
     /// Blocks that the batch may have: what is left of the cold segment is filled up, or what was emptied of one segment would
     /// leave so much unused in another that nothing is gained.
     pub(super) batch_max: u64,
-    is_damaged: bool,
+    pub(super) is_damaged: bool,
 }
 
 impl Victim {
@@ -358,7 +358,18 @@ impl Victim {
             }
             self.named.pop_front();
         }
-        !load_for(shared, groups, self.named.iter().copied())
+        if self
+            .named
+            .front()
+            .is_some_and(|first| !is_awaited(shared, groups, first))
+        {
+            for named in &self.named {
+                if named.needs_leaves(shared.segments.live.as_ref()) {
+                    load_for(shared, groups, named);
+                }
+            }
+        }
+        self.named.is_empty()
     }
 
     /// Takes live blocks out of what was read last, as many as it holds and the batch takes.

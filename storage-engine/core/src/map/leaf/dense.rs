@@ -140,6 +140,7 @@ impl Dense {
     }
 
     /// The end of the row of like slots of one birth that begins at `slot`, not beyond `end`.
+    #[inline]
     pub(super) fn row_end(&self, slot: usize, end: usize) -> usize {
         let (first, birth) = (self.block(slot), self.birth(slot));
         let mut next = slot + 1;

@@ -142,6 +142,7 @@ impl<'a> Pieces<'a> {
         }
     }
 
+    #[inline]
     fn next_row(&self, leaf: &'a Dense) -> Piece<'a> {
         let start = self.range.start;
         let end = leaf.row_end(start, self.range.end);
@@ -166,6 +167,7 @@ impl<'a> Pieces<'a> {
 impl<'a> Iterator for Pieces<'a> {
     type Item = Piece<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Piece<'a>> {
         if self.range.is_empty() {
             return None;

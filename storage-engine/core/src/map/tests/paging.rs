@@ -6,12 +6,13 @@ use bytes::BytesMut;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_format::counts::SlotCount;
 use cairn_format::listing::{StoredLeaf, Summary};
-use cairn_format::page::LeafPage;
+use cairn_format::page::{EncodedPage, LeafPage};
 use cairn_format::table::{PagePlace, TableSnapshot};
 
 use super::model::Pair;
 use super::*;
 use crate::disk::space::stretch::PagedLeaf;
+use crate::map::locate::{Located, PageAt};
 
 /// A checkpoint under way, and what the map was when it was begun.
 struct Under {
@@ -72,6 +73,34 @@ impl Pair {
                     self.load(missing);
                 }
             }
+        }
+    }
+
+    /// A point lookup finds what the twin has, whichever page of the leaf it is given. It finds every single block of data.
+    pub(super) fn check_lookup(&self, lba: Lba, blocks: usize) {
+        let mut found: Option<Located> = self.map.locate(lba, blocks, None);
+        if let Some(Located::InPage(leaf, present)) = found {
+            let pages = self.pages.written.iter();
+            for (&block, page) in pages.filter(|(_, page)| page.key == leaf.page_key(GROUP)) {
+                let mut bytes: BytesMut = BytesMut::new();
+                page.encode_into(&mut bytes);
+                let page: PageAt<'_> = (PagePlace { block, ..present }, EncodedPage::open(&bytes).unwrap());
+                let answer: Option<Located> = self.map.locate(lba, blocks, Some(&page));
+                if block == present.block {
+                    found = answer;
+                } else {
+                    assert_eq!(answer, Some(Located::InPage(leaf, present)));
+                }
+            }
+        }
+        let Some(Located::Data(first, crcs)) = found else {
+            assert!(found.is_none() && (blocks > 1 || self.twin.locate(lba, 1, None).is_none()));
+            return;
+        };
+        assert_eq!(crcs.len(), blocks);
+        for (crc, skipped) in crcs.into_iter().zip(0..) {
+            let expected: Located = Located::Data(DiskBlock(first.0 + skipped), [crc][..].into());
+            assert_eq!(self.twin.locate(Lba(lba.0 + skipped), 1, None), Some(expected));
         }
     }
 

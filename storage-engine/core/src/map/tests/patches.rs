@@ -31,7 +31,12 @@ proptest! {
     ) {
         let mut pair: Pair = checkpointed(BLOCKS);
         pair.map.allow_patches(patch_slots_max);
-        steps.iter().for_each(|step| pair.apply(step));
+        for (step, number) in steps.iter().zip(0_u8..) {
+            pair.apply(step);
+            for at in [FULL - 5 + u64::from(number % 10), u64::from(number) * 61 % (BLOCKS - 3)] {
+                pair.check_lookup(Lba(range().start + at), 1 + usize::from(number % 3));
+            }
+        }
         pair.write_pages();
         pair.check();
         pair.check_changes();
