@@ -13,6 +13,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         | Mutation::FailedFlushTrusted
         | Mutation::FramesOutOfOrder
         | Mutation::LeaseTooLong
+        | Mutation::LookupSkipsPatch
         | Mutation::MergeDropsAll
         | Mutation::MergeKeepsAll
         | Mutation::OldSlotDropped

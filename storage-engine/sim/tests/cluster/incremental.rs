@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, ScrubRequest};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, ScrubRequest, SpaceStatus};
 use cairn_format::anchor::ANCHOR_OFFSETS;
 use cairn_format::directory::Directory;
 use cairn_history::rng::Rng;
@@ -85,6 +85,20 @@ impl Disk {
         }
     }
 
+    /// Checks these blocks, one by one. Returns the disk's reads.
+    fn read(&mut self, blocks: impl Iterator<Item = u64>) -> u64 {
+        let before: u64 = self.cluster.nodes[0].disk.reads;
+        for lba in blocks {
+            let read: BlockOp = BlockOp::Read {
+                offset: lba * BLOCK_BYTES,
+                length: BLOCK_SIZE,
+            };
+            let found: Bytes = read_bytes(self.cluster.call(0, self.device, read));
+            assert_eq!(found[0], self.model[lba as usize], "block {lba}");
+        }
+        self.cluster.nodes[0].disk.reads - before
+    }
+
     fn checkpoint(&mut self) {
         assert_eq!(self.cluster.command(0, Command::Checkpoint), Ok(CommandReply::Done));
         self.cluster.run(Duration::from_millis(200));
@@ -146,6 +160,19 @@ fn most_random_overwrites_neither_read_nor_write_a_page() {
     disk.restart();
     disk.verify();
     assert_eq!(disk.cluster.check_exports(0), 1);
+}
+
+#[test]
+fn a_scan_takes_one_page_for_each_read_and_evicts_no_leaf_that_is_in_use() {
+    let mut disk: Disk = Disk::new(11, 128, 2 * LITTLE);
+    disk.overwrite(1000);
+    disk.checkpoint();
+    assert!(disk.read(0..LEAF) < LEAF + 16, "a leaf that is read again is loaded");
+    let scan = || (1..128).map(|leaf| leaf * LEAF + 9);
+    assert!((200..=2 * 127).contains(&disk.read(scan())));
+    assert_eq!(disk.read(0..LEAF), LEAF);
+    disk.cluster.nodes[0].disk.misreads_percent = 2;
+    disk.read(scan().chain(scan()));
 }
 
 /// Without the bitmap, each block that it looks at would cost a page, and each that it moves another.
@@ -241,11 +268,29 @@ fn a_start_in_any_part_of_a_round_finds_every_change_and_no_removed_leaf() {
     disk.verify();
 }
 
-/// The table of version 1 is what earlier releases have stored.
 #[test]
 fn a_crash_at_any_write_of_the_first_directory_loses_nothing() {
+    crash_during_the_first_directory(|seed| Disk::new(seed, 16, 0));
+}
+
+#[test]
+fn a_full_disk_gets_its_first_directory_through_a_crash_at_any_write() {
+    crash_during_the_first_directory(|seed| {
+        let mut disk: Disk = Disk::sized(seed, 21, 0, 96);
+        disk.overwrite(4000);
+        let space: SpaceStatus = disk.cluster.space_of(0);
+        assert!(
+            space.capacity_blocks - space.live_blocks < 2 * LEAF && disk.cluster.space.moved > 0,
+            "{space:?}"
+        );
+        disk
+    });
+}
+
+/// The table of version 1 is what earlier releases have stored.
+fn crash_during_the_first_directory(stored: impl Fn(u64) -> Disk) {
     for writes in 0.. {
-        let mut disk: Disk = Disk::new(writes, 16, 0);
+        let mut disk: Disk = stored(writes);
         disk.overwrite(300);
         disk.checkpoint();
         assert_eq!(disk.directory(), None);
