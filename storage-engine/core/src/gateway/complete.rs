@@ -87,6 +87,9 @@ impl Gateway {
     pub(super) fn end_part(&mut self, shared: &mut Shared, number: u64, result: GatewayResult) {
         let Some(part) = self.parts.remove(number) else { return };
         self.unsent.remove(number);
+        if matches!(result, GatewayResult::Done) {
+            self.note_success(shared, &part);
+        }
         let Some(operation) = self.operations.get_mut(part.operation) else {
             return;
         };

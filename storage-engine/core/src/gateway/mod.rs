@@ -40,6 +40,7 @@ mod limit;
 mod plan;
 mod probe;
 mod ranges;
+mod retry;
 mod route;
 
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@ use cairn_format::peer::{GatewayOp, GatewayRequest, GatewayResult, PeerMessage};
 use smallvec::SmallVec;
 
 use super::plan::RequestPiece;
+use super::retry::RETRY_PAUSE;
 use super::{Gateway, NO_REPLY, PartKind, SentRequest, local_voter};
 use crate::disk::Shared;
 use crate::event::{Handing, Member};
@@ -18,13 +19,6 @@ use crate::time::Timestamp;
 /// How long a member that is only guessed to lead may take to answer before the next one is asked; also how long the
 /// parts sent to a member may stay unanswered once another one is known to lead.
 const GUESS_TIMEOUT: Duration = Duration::from_millis(300);
-/// The pause after a reply that says «not now».
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// A part that is told so again and again pauses for this part, as a divisor, of the time since it was first told: it is answered hardly
-/// later than it could be, and does not travel a hundred times a second while it waits for room on a disk.
-const RETRY_PART: u32 = 8;
-/// It never pauses longer.
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The pause between guesses when no member can be reached or knows a leader.
 const GUESS_PAUSE: Duration = Duration::from_millis(50);
 /// The time between attempts to move leadership to this node.
@@ -74,14 +68,14 @@ impl Gateway {
             self.attach(shared);
         }
         let epoch = self.attachment.epoch();
+        self.put_oldest_write_first(shared);
         let ready: SmallVec<[u64; 4]> = self
             .unsent
             .iter()
             .map(|(part, ())| part)
             .filter(|part| {
                 self.parts.get(*part).is_some_and(|part| {
-                    let is_due = part.put_off.is_none_or(|(_, until)| until <= shared.now);
-                    is_due && (epoch.is_some() || !part.needs_attachment(shared.seeded))
+                    part.is_due(shared) && (epoch.is_some() || !part.needs_attachment(shared.seeded))
                 })
             })
             .collect();
@@ -246,15 +240,6 @@ impl Gateway {
         self.local = local_voter(voters, shared);
         self.note_generation(shared, generation_of(revision.get()));
         self.route.not_before = shared.now;
-    }
-
-    /// The leader does not take a part now: it is sent again, while others go on.
-    pub(super) fn put_off(&mut self, shared: &Shared, part: u64) {
-        if let Some(state) = self.parts.get_mut(part) {
-            let since = state.put_off.map_or(shared.now, |(since, _)| since);
-            let pause = (shared.now.since(since) / RETRY_PART).clamp(RETRY_PAUSE, RETRY_PAUSE_MAX);
-            state.put_off = Some((since, shared.now.after(pause)));
-        }
     }
 
     pub(super) fn pause(&mut self, shared: &Shared) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
-use cairn_core::event::{Command, DeviceId, SpaceStatus};
+use cairn_core::event::{Command, DeviceId, GroupSpec, SpaceStatus};
 use cairn_history::rng::Rng;
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
 
@@ -209,6 +209,38 @@ fn a_long_write_is_served_beside_short_ones() {
     }
     let reply = cluster.take_reply(0, volume.device, tag.unwrap());
     assert_eq!(reply, Some(Ok(BlockReply::Done)), "{}", cluster.describe_space());
+}
+
+/// In order, each would see 31 others complete.
+#[test]
+fn no_overwrite_is_starved_by_later_ones_of_its_volume() {
+    const DEPTH: usize = 32;
+    for (node, lengths) in [(0, [128, 128]), (3, [128, 16])] {
+        let (mut cluster, capacity): (Cluster, u64) = cluster(4, 128, 2);
+        let size: u64 = capacity * 9 / 10 / MIB * MIB;
+        let spec: GroupSpec = cluster.spec_on(SHARED, size, &[0, 1, 2]);
+        cluster.create(&spec);
+        let device: DeviceId = cluster.open(node, &spec);
+        Volume { node, device }.serve(&mut cluster, 1, in_order(size, 128));
+        let mut writers = [0, 1].map(|writer| at_random(SEED + writer, size, lengths[writer as usize]));
+        let (mut waiting, mut completed): (Vec<(Tag, usize)>, usize) = (Vec::new(), 0);
+        while completed < 24 * DEPTH {
+            while waiting.len() < DEPTH {
+                let op: BlockOp = writers[(completed + waiting.len()) % 2].next().unwrap();
+                waiting.push((cluster.submit(node, device, op), completed));
+            }
+            assert!(cluster.run_until(Duration::from_secs(30), |cluster| {
+                !cluster.nodes[node].replies.is_empty()
+            }));
+            waiting.retain(|(tag, _)| cluster.take_reply(node, device, *tag).map(Result::unwrap).is_none());
+            completed += DEPTH - waiting.len();
+            let passed: usize = waiting.first().map_or(0, |(_, before)| completed - before);
+            assert!(
+                passed <= 6 * DEPTH,
+                "{passed} writes have passed one through node {node}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -1,0 +1,68 @@
+//! Backoff for parts that the leader cannot take yet, and seniority among them.
+//!
+//! A part pauses longer the longer it has waited. By itself that would give each freed segment to the youngest write, and starve the
+//! oldest. So no deferred write is resent without the oldest one before it, and each that succeeds ends the pauses of the two oldest.
+//! That at most triples the retries. No write waits for another, because one that needs new capacity must not delay an overwrite or a
+//! trim, and the gateway cannot tell them apart.
+
+use std::time::Duration;
+
+use super::{Gateway, Part};
+use crate::disk::Shared;
+
+/// The shortest pause.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// A part pauses for this fraction, as a divisor, of the time since it was first deferred.
+const RETRY_PART: u32 = 8;
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// More than one, so that a backlog drains at a rising rate.
+const RESUMED_PER_SUCCESS: usize = 2;
+
+impl Part {
+    fn is_deferred_write(&self) -> bool {
+        self.put_off.is_some() && self.is_write()
+    }
+
+    pub(super) fn is_due(&self, shared: &Shared) -> bool {
+        self.put_off.is_none_or(|(_, until)| until <= shared.now)
+    }
+}
+
+impl Gateway {
+    /// The leader does not take a part now: it is sent again, while others go on.
+    pub(super) fn put_off(&mut self, shared: &Shared, part: u64) {
+        if let Some(state) = self.parts.get_mut(part) {
+            let since = state.put_off.map_or(shared.now, |(since, _)| since);
+            let pause: Duration = (shared.now.since(since) / RETRY_PART).clamp(RETRY_PAUSE, RETRY_PAUSE_MAX);
+            state.put_off = Some((since, shared.now.after(pause)));
+        }
+    }
+
+    /// The parts that are due are about to be sent, in order.
+    pub(super) fn put_oldest_write_first(&mut self, shared: &Shared) {
+        let is_retry = |part: &Part| part.is_deferred_write() && part.is_due(shared);
+        if self
+            .unsent
+            .iter()
+            .any(|(part, ())| self.parts.get(part).is_some_and(is_retry))
+        {
+            self.resume_oldest_writes(shared, 1);
+        }
+    }
+
+    pub(super) fn note_success(&mut self, shared: &Shared, part: &Part) {
+        if part.is_deferred_write() {
+            self.resume_oldest_writes(shared, RESUMED_PER_SUCCESS);
+        }
+    }
+
+    fn resume_oldest_writes(&mut self, shared: &Shared, count: usize) {
+        let pausing = self
+            .parts
+            .iter_mut()
+            .filter(|(_, part)| part.sent.is_none() && part.is_deferred_write());
+        for (_, part) in pausing.take(count) {
+            part.put_off = part.put_off.map(|(since, _)| (since, shared.now));
+        }
+    }
+}
