@@ -156,7 +156,7 @@ impl ScenarioRun<'_> {
                 .collect();
             // Who is needed for a majority has fallen behind, and its disk cannot hold the leader's state beside its own.
             assert!(
-                self.has_full_member(volume),
+                self.lacks_room_for_quorum(volume, healed),
                 "[liveness] volume {volume} does not serve through node {node} within {SERVES_WITHIN:?} of the healing of {healed:?}: \
                  {stuck:?}; {}",
                 self.cluster.describe_space()
@@ -205,14 +205,13 @@ impl ScenarioRun<'_> {
         is_refused
     }
 
-    /// Whether a running member of the volume has no room for the state that it needs.
-    fn has_full_member(&mut self, volume: usize) -> bool {
-        let members = self.members(volume);
-        let running: Vec<usize> = members
-            .into_iter()
-            .filter(|node| self.cluster.nodes[*node].recovered.is_some())
-            .collect();
-        !self.cluster.short_of_room(&running, group_of(volume)).is_empty()
+    /// Whether the ledgers show that every quorum of healed members has one without room for the volume's state.
+    fn lacks_room_for_quorum(&mut self, volume: usize, healed: &[usize]) -> bool {
+        let members: Vec<usize> = self.members(volume);
+        let serves = |node: &usize| healed.contains(node) && self.cluster.nodes[*node].recovered.is_some();
+        let running: Vec<usize> = members.iter().copied().filter(serves).collect();
+        let short: usize = self.cluster.short_of_room(&running, group_of(volume)).len();
+        short > 0 && running.len() - short <= members.len() / 2
     }
 
     pub(super) fn heal_all(&mut self) {
