@@ -22,6 +22,8 @@ use super::{Options, REGION_BYTES, overlap};
 
 /// The least that an engine accepts.
 const MAP_MEMORY: (&str, u64) = ("256KiB", 256 << 10);
+/// It holds the whole map, but not twice. So the map counts as large, and is stored as on a large disk.
+const AGEING_MAP_MEMORY: &str = "18MiB";
 /// Cairn's volume. At 16 bytes a block, its map is 32 times that memory, as 16 GiB are to 512 MiB on a 4 TiB disk.
 const VOLUME_BYTES: u64 = 2 << 30;
 /// The volume is 80% of this disk's capacity.
@@ -70,7 +72,8 @@ pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Res
 
 /// The volume is aged with its whole map in memory, which is faster and shows the map's size.
 fn cairn(binaries: &Binaries, dir: &Path) -> Result<Volume> {
-    let volume: Volume = Volume::start(binaries, dir, DISK_BYTES, VOLUME_BYTES)?;
+    let mut volume: Volume = Volume::start(binaries, dir, DISK_BYTES, VOLUME_BYTES)?;
+    volume.restart_with(AGEING_MAP_MEMORY)?;
     // With its random map, fio writes each block once.
     Job::new(volume.target(), "randwrite", "4k", AGEING_DEPTH)
         .with(&format!("size={VOLUME_BYTES}"))
