@@ -14,7 +14,7 @@ use super::chain::NOW;
 use super::layer::{LeafId, Owner};
 use super::leaf::{Content, Leaf};
 use super::volume::place;
-use super::{BlockMap, DiskBlock, DiskRun};
+use super::{BlockMap, DiskBlock};
 use crate::mutation::mutated;
 
 impl BlockMap {
@@ -31,12 +31,11 @@ impl BlockMap {
         })
     }
 
-    /// Visits the data of the leaves of a number. Returns whether all of them are in memory.
-    pub(crate) fn visit_data(&self, number: u64, visit: impl FnMut(DiskRun)) -> bool {
+    /// Visits the blocks of the leaves of a number. Returns whether all of them are in memory.
+    pub(crate) fn visit_data(&self, number: u64, mut visit: impl FnMut(u64)) -> bool {
         self.look(|map| {
             map.leaves_at(number, 0)
-                .flat_map(|(_, leaf)| leaf.data())
-                .for_each(visit);
+                .for_each(|(_, leaf)| leaf.visit_blocks(&mut visit));
         })
         .is_ok()
     }

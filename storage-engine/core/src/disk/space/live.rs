@@ -79,7 +79,7 @@ impl LiveBlocks {
     /// Surveys the leaves of an address, unless that was done or one of them is evicted.
     pub(crate) fn survey(&mut self, group: GroupId, map: &BlockMap, lba: u64) {
         let number: u64 = lba / LEAF_SLOTS;
-        if !self.is_surveyed(group, number) && map.visit_data(number, |run| self.set(run)) {
+        if !self.is_surveyed(group, number) && map.visit_data(number, |block| self.set(DiskRun::new(block, 1))) {
             *self
                 .surveyed
                 .entry(group)

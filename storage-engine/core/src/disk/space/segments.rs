@@ -58,8 +58,8 @@ pub(crate) struct Segments {
     geometry: Geometry,
     segments: Vec<Segment>,
     live_blocks: u64,
-    /// How many are filled and hold nothing alive, and which are dead: asked for in every turn, on disks of any size.
-    without_life: usize,
+    /// Which are filled and hold nothing alive, and which are dead: asked for in every turn, on disks of any size.
+    without_life: BTreeSet<u32>,
     dead: BTreeSet<u32>,
     /// How many have the roles `Data`, `Cold` and `Index`.
     filled: [u32; 3],
@@ -80,7 +80,7 @@ impl Segments {
             geometry,
             segments: vec![unused; geometry.segment_count as usize],
             live_blocks: 0,
-            without_life: 0,
+            without_life: BTreeSet::new(),
             dead: BTreeSet::new(),
             filled: [0; 3],
             live: None,
@@ -154,9 +154,13 @@ impl Segments {
     /// Changes a segment, and the counts with it.
     fn change(&mut self, segment: u32, change: impl FnOnce(&mut Segment)) {
         let known = &mut self.segments[segment as usize];
-        self.without_life -= usize::from(known.is_without_life());
+        let before: bool = known.is_without_life();
         change(known);
-        self.without_life += usize::from(known.is_without_life());
+        if known.is_without_life() {
+            self.without_life.insert(segment);
+        } else if before {
+            self.without_life.remove(&segment);
+        }
     }
 
     /// The log is no longer in these segments.
@@ -194,14 +198,12 @@ impl Segments {
 
     /// Those that hold blocks that may be alive and are not written any more, but hold none that is.
     pub(crate) fn without_life(&self) -> Vec<u32> {
-        let segments = (0..).zip(&self.segments);
-        let without_life = segments.filter(|(_, known)| known.is_without_life());
-        without_life.map(|(segment, _)| segment).collect()
+        self.without_life.iter().copied().collect()
     }
 
     /// How many those are.
-    pub(crate) const fn without_life_count(&self) -> usize {
-        self.without_life
+    pub(crate) fn without_life_count(&self) -> usize {
+        self.without_life.len()
     }
 
     /// Nothing durable names the segment any more.

@@ -187,6 +187,17 @@ impl Leaf {
         })
     }
 
+    /// The same block by block, which is several times faster for a dense leaf.
+    pub(super) fn visit_blocks(&self, visit: impl FnMut(u64)) {
+        match &self.slots {
+            Slots::Extents(_) => self.data().flat_map(DiskRun::blocks).for_each(visit),
+            Slots::Dense(leaf) => (0..SLOTS)
+                .map(|slot| leaf.block(slot))
+                .filter(|block| *block < ZERO)
+                .for_each(visit),
+        }
+    }
+
     /// One slot.
     pub(super) fn piece(&self, slot: usize) -> Option<Piece<'_>> {
         self.pieces(slot..slot + 1).next().filter(|piece| !piece.is_hole())
