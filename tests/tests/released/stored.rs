@@ -1,7 +1,8 @@
 //! Clusters that earlier releases stored, each opened by `cairn dev` in a network of its own: it stays at the ports that it was made with.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use cairn_tests::binaries::Binaries;
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::command::system;
+use cairn_tests::fio::{Job, Target};
 use cairn_tests::metrics::Page;
 use cairn_tests::net::Namespace;
 use cairn_tests::{Tool, image, stalls, wait};
@@ -61,19 +63,67 @@ fn open_all(archive: &str) -> Result<()> {
     Ok(())
 }
 
-fn open(release: &Path, archive: &Path) -> Result<()> {
-    let binaries = Binaries::for_tests()?;
+/// With so little memory the maps count as large, so the first checkpoint converts each disk.
+#[test]
+fn full_disks_are_converted_while_they_serve_and_survive_kills() -> Result<()> {
+    thread::spawn(convert_full)
+        .join()
+        .map_err(|_| anyhow!("the test panicked"))?
+}
+
+fn convert_full() -> Result<()> {
+    let release: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/551ba86");
+    let (archive, binaries): (PathBuf, Binaries) = (release.join("full.tar.xz"), Binaries::for_tests()?);
+    let (dir, _network): (PathBuf, Namespace) = unpack(&archive, "map_memory = \"256KiB\"\n")?;
+    let fio = |rw: &str, mib: Range<u64>, pattern: &str| {
+        Job::new(Target::Nbd(format!("nbd://{NBD}/aged")), rw, "4k", 32)
+            .with(&format!("offset={}M", mib.start))
+            .with(&format!("size={}M", mib.end - mib.start))
+            .with("verify=pattern")
+            .with(&format!("verify_pattern={pattern}"))
+            .with(&format!("do_verify={}", u8::from(rw == "read")))
+            .dir(&dir)
+            .run()
+    };
+    let (stored, rewritten): (&str, &str) = ("%o", "0x5a%o");
+    for mib in [0..1, 1..16] {
+        serve(&binaries, &dir, &archive, || {
+            check(&release, &binaries, &dir)?;
+            fio("randwrite", mib, rewritten)?;
+            ENGINES.iter().try_for_each(|engine| {
+                let pid: String = fs::read_to_string(dir.join("c").join(engine).join("engine.pid"))?;
+                Ok(kill(Pid::from_raw(pid.trim().parse()?), Signal::SIGKILL)?)
+            })
+        })?;
+    }
+    serve(&binaries, &dir, &archive, || {
+        check(&release, &binaries, &dir)?;
+        fio("read", 0..16, rewritten)?;
+        ensure!(fio("read", 0..1, stored).is_err(), "fio does not verify");
+        fio("read", 16..96, stored).map(drop)
+    })?;
+    Ok(fs::remove_dir_all(&dir)?)
+}
+
+/// Unpacks a cluster with further settings for its disks, and moves this thread into a network for it.
+fn unpack(archive: &Path, disk_settings: &str) -> Result<(PathBuf, Namespace)> {
     let dir = scratch_dir("released")?;
     Tool::new("tar").arg("-xJf").arg(archive).arg("-C").arg(&dir).ok()?;
     let cluster = dir.join("c");
     for engine in ENGINES {
         let config = cluster.join(engine).join("engine.toml");
-        let text = fs::read_to_string(&config)?;
+        let text = fs::read_to_string(&config)?.replace("[[disk]]\n", &format!("[[disk]]\n{disk_settings}"));
         fs::write(&config, text.replace(MADE_IN, &cluster.display().to_string()))?;
     }
     let network = Namespace::new()?;
     network.enter()?;
     Tool::new(system("ip")).args(["link", "set", "lo", "up"]).ok()?;
+    Ok((dir, network))
+}
+
+fn open(release: &Path, archive: &Path) -> Result<()> {
+    let binaries: Binaries = Binaries::for_tests()?;
+    let (dir, _network): (PathBuf, Namespace) = unpack(archive, "")?;
     // How a cluster ended makes no difference to a cut, which takes a while.
     if archive.ends_with("killed.tar.xz") {
         serve(&binaries, &dir, archive, || {
@@ -82,7 +132,7 @@ fn open(release: &Path, archive: &Path) -> Result<()> {
         })?;
         // All that the release had written of the catalogue is gone now, but for the state in the log.
         for engine in ENGINES {
-            fs::remove_dir_all(cluster.join(engine).join("data/catalogue"))?;
+            fs::remove_dir_all(dir.join("c").join(engine).join("data/catalogue"))?;
         }
     }
     serve(&binaries, &dir, archive, || {
