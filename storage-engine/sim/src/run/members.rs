@@ -28,6 +28,8 @@ const ROOMY_DISK_MIB: u64 = 256;
 /// What comes next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
+    /// An earlier replica on the new node is back, because its drop was not durable before a crash.
+    DropStale,
     Create,
     Add,
     CatchUp,
@@ -210,6 +212,12 @@ impl ScenarioRun<'_> {
         match answer {
             Ok(reply) => self.on_answer(volume, change, node, reply),
             Err(CommandError::UnknownGroup(_)) if change.step == Step::Retire => {}
+            Err(CommandError::Refused(reason))
+                if change.step == Step::Create && reason.contains("drop that before") =>
+            {
+                change.step = Step::DropStale;
+            }
+            Err(CommandError::UnknownGroup(_)) if change.step == Step::DropStale => change.step = Step::Create,
             Err(error) => change.refusal = format!("{:?}: {error}", change.step),
         }
         false
@@ -224,6 +232,7 @@ impl ScenarioRun<'_> {
             groups.into_iter().find(|status| status.spec.group == group_of(volume))
         };
         change.step = match change.step {
+            Step::DropStale => Step::Create,
             Step::Create => Step::Add,
             Step::Add => Step::CatchUp,
             Step::CatchUp => {
@@ -288,7 +297,7 @@ impl ScenarioRun<'_> {
             .core
             .as_ref()
             .is_some_and(has_replica)
-            && change.step != Step::Retire
+            && !matches!(change.step, Step::DropStale | Step::Retire)
         {
             // What was asked for may have been lost with the power.
             return recovered(self, change.new_node).then(|| (change.new_node, creation()));
@@ -301,6 +310,7 @@ impl ScenarioRun<'_> {
         };
         let change_by = |change| Command::ChangeMembers { group, change };
         match change.step {
+            Step::DropStale => recovered(self, change.new_node).then_some((change.new_node, Command::DropGroup(group))),
             Step::Create => Some((change.new_node, creation())),
             Step::Add => to_leader(self, change_by(MemberChange::AddLearner(change.new))),
             Step::CatchUp => to_leader(self, Command::Inspect),
