@@ -252,6 +252,20 @@ impl ScenarioRun<'_> {
                 "[liveness] a clone among {groups:?} is not whole within {WHOLE_WITHIN:?} of the healing of everything; {space}"
             );
         }
+        // If another member's disk is lost, requests that are still waiting need such a replica for their quorum.
+        for volume in 0..self.clones.len() {
+            let mut state: Option<Clones> = self.clones[volume].take();
+            if let Some(family) = state.as_mut().and_then(|state| state.family.as_mut()) {
+                for clone in family
+                    .clones
+                    .iter_mut()
+                    .filter(|clone| clone.made.len() < clone.spec.members.len())
+                {
+                    self.make_late_replicas(clone);
+                }
+            }
+            self.clones[volume] = state;
+        }
     }
 
     /// A disk that hung until the end has not made its replica, although the clone is whole and nothing drives it any more.
@@ -278,7 +292,6 @@ impl ScenarioRun<'_> {
         };
         if let Some(family) = &mut state.family {
             for clone in &mut family.clones {
-                self.make_late_replicas(clone);
                 let level = self.cluster.quiesce(&clone.spec);
                 self.heed();
                 for node in level {
