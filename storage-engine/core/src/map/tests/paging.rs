@@ -76,7 +76,7 @@ impl Pair {
         }
     }
 
-    /// A point lookup finds what the twin has, whichever page of the leaf it is given. It finds every single block of data.
+    /// A point lookup finds what the model has, whichever page of the leaf it is given. It finds every single block of data.
     pub(super) fn check_lookup(&self, lba: Lba, blocks: usize) {
         let mut found: Option<Located> = self.map.locate(lba, blocks, None);
         if let Some(Located::InPage(leaf, present)) = found {
@@ -93,14 +93,15 @@ impl Pair {
                 }
             }
         }
+        let slot = |skipped: u64| self.cells[usize::try_from(lba.0 + skipped - model::range().start).unwrap()].0;
         let Some(Located::Data(first, crcs)) = found else {
-            assert!(found.is_none() && (blocks > 1 || self.twin.locate(lba, 1, None).is_none()));
+            assert!(found.is_none() && (blocks > 1 || !matches!(slot(0), Slot::Data { .. })));
             return;
         };
         assert_eq!(crcs.len(), blocks);
         for (crc, skipped) in crcs.into_iter().zip(0..) {
-            let expected: Located = Located::Data(DiskBlock(first.0 + skipped), [crc][..].into());
-            assert_eq!(self.twin.locate(Lba(lba.0 + skipped), 1, None), Some(expected));
+            let block: DiskBlock = first.advance(skipped);
+            assert_eq!(slot(skipped), Slot::Data { block, crc });
         }
     }
 
