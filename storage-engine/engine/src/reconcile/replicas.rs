@@ -44,8 +44,12 @@ impl LocalReplicas {
         let mut results: Vec<Result<(), String>> = Vec::new();
         for (duty, group, replica) in duties::of_disk(view, disk, &present) {
             let (is_present, name) = (present.contains(&(group, replica)), view.group_name(group));
+            // A disk shows a creation or a drop before it is durable. Repeating the command waits for that.
+            // But a drop names no replica, so it must not hit a successor. Other tasks can create one of the meta group.
+            let may_have_successor =
+                || group == GroupId::META || groups.iter().any(|status| status.spec.group == group);
             let result = match duty {
-                Duty::Make if is_present => report::replica(engine, group, replica, false).await,
+                Duty::Make if is_present => make(engine, disk, duty, group, replica).await,
                 Duty::Make
                     if view
                         .volumes
@@ -55,8 +59,10 @@ impl LocalReplicas {
                     Ok(())
                 }
                 Duty::Make | Duty::Join => make(engine, disk, duty, group, replica).await,
-                Duty::Drop if is_present => drop(engine, disk, &name, group, replica).await,
-                Duty::Drop => report::replica(engine, group, replica, true).await,
+                Duty::Drop if !is_present && may_have_successor() => {
+                    report::replica(engine, group, replica, true).await
+                }
+                Duty::Drop => drop(engine, disk, &name, group, replica).await,
                 Duty::Missing => {
                     if self.damaged.insert(replica) {
                         tracing::error!(
