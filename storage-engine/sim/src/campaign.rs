@@ -70,6 +70,8 @@ pub struct Summary {
     pub requests_refused: u64,
     /// Snapshots that were made with those of other volumes at one instant.
     pub snapshots_together: u64,
+    /// Runs that ended before their final checks, because no quorum had space for a volume.
+    pub excused: u64,
     /// Clones that were made.
     pub clones: u64,
     /// The seed that took longest, and its milliseconds.
@@ -107,6 +109,7 @@ impl Summary {
         self.sectors_checked += outcome.checked;
         self.requests_refused += outcome.refused;
         self.snapshots_together += outcome.together;
+        self.excused += u64::from(outcome.is_excused);
         self.clones += outcome.clones;
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         self.run_ms += ms;

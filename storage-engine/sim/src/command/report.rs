@@ -106,7 +106,7 @@ pub(crate) fn summary(summary: &Summary) {
     }
     println!(
         "{} seeds from {} in {:.1} s: {:.2} simulated hours, {} writes acknowledged, {} sectors checked, {} requests refused, \
-         {} snapshots made together, {} clones",
+         {} snapshots made together, {} clones, {} runs ended early for lack of space",
         summary.seeds,
         summary.start,
         summary.wall_seconds,
@@ -116,6 +116,7 @@ pub(crate) fn summary(summary: &Summary) {
         summary.requests_refused,
         summary.snapshots_together,
         summary.clones,
+        summary.excused,
     );
     let space = summary.space;
     println!(

@@ -73,6 +73,8 @@ pub struct Outcome {
     pub refused: u64,
     /// Snapshots that were made with those of other volumes at one instant.
     pub together: u64,
+    /// The run ended before its final checks, because no quorum had space for a volume.
+    pub is_excused: bool,
     /// Clones that were made.
     pub clones: u64,
     /// How long after a majority healed every volume had served.
@@ -228,6 +230,7 @@ impl<'a> ScenarioRun<'a> {
             checked: sum(|users| users.load.history.checked),
             refused: sum(|users| users.load.refusals),
             together: self.together.made,
+            is_excused: self.is_short_of_room,
             clones: self.clones.iter().flatten().map(Clones::count).sum(),
             served_after_ns: self.served_after_ns,
             trace: self.cluster.trace.digest(),
