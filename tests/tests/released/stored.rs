@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -85,6 +86,14 @@ fn convert_full() -> Result<()> {
             .dir(&dir)
             .run()
     };
+    let versions = || {
+        ENGINES
+            .iter()
+            .map(|engine| table_version(&dir.join("c").join(engine).join("disk.img")))
+    };
+    for version in versions() {
+        ensure!(version? < 3, "a stored disk has a directory already");
+    }
     let (stored, rewritten): (&str, &str) = ("%o", "0x5a%o");
     for mib in [0..1, 1..16] {
         serve(&binaries, &dir, &archive, || {
@@ -102,7 +111,26 @@ fn convert_full() -> Result<()> {
         ensure!(fio("read", 0..1, stored).is_err(), "fio does not verify");
         fio("read", 16..96, stored).map(drop)
     })?;
+    for version in versions() {
+        ensure!(version? == 3, "a disk was not converted");
+    }
     Ok(fs::remove_dir_all(&dir)?)
+}
+
+/// The version of a disk's newest checkpoint table, which must be one chunk.
+fn table_version(path: &Path) -> Result<u64> {
+    let disk: File = File::open(path)?;
+    let number = |offset: u64, length: usize| -> Result<u64> {
+        let mut bytes: [u8; 8] = [0; 8];
+        disk.read_exact_at(&mut bytes[..length], offset)?;
+        Ok(u64::from_le_bytes(bytes))
+    };
+    let ([first, second], generation, table_block, chunks, chunk_body): ([u64; 2], u64, u64, u64, u64) =
+        ([64 << 10, 128 << 10], 32, 76, 88, 80);
+    let is_first_newer: bool = number(first + generation, 8)? > number(second + generation, 8)?;
+    let anchor: u64 = if is_first_newer { first } else { second };
+    ensure!(number(anchor + chunks, 4)? == 1, "the table is not one chunk");
+    number(number(anchor + table_block, 8)? * 4096 + chunk_body, 2)
 }
 
 /// Unpacks a cluster with further settings for its disks, and moves this thread into a network for it.
