@@ -63,8 +63,8 @@ pub(crate) struct Options {
     /// Of the suite `raw`, only disks in this state. [default: fresh, and with --peers both]
     #[arg(long, value_enum, conflicts_with_all = ["section", "docs"])]
     state: Option<State>,
-    /// The share of their volumes that Ceph and Longhorn are aged with, in random 4 KiB writes. Ceph stops serving before 150.
-    #[arg(long, value_name = "PERCENT", default_value_t = 10, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=500))]
+    /// The share of their volumes that Ceph and Longhorn are aged with, in random 4 KiB writes. At most 25, because small OSDs run out of space.
+    #[arg(long, value_name = "PERCENT", default_value_t = 10, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=25))]
     age_percent: u64,
     /// Writes the pages below `docs/` that are made of what is measured: with `--peers`, or of sections of the suite `data`.
     #[arg(long)]
