@@ -1,20 +1,31 @@
 //! A lock per volume: one operation at a time, which runs to completion even if its caller cancels.
+//!
+//! The kubelet cannot know of the driver's own housekeeping, and reports each refusal as a failed mount. So its requests wait for that.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use tokio::sync::watch;
 use tonic::Status;
 use tracing::Instrument as _;
 
+/// How long a request waits for housekeeping, which may hang on a device. The kubelet waits two minutes.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Closed when the housekeeping on a volume has ended. `None` for a request.
+type Housekeeping = Option<watch::Receiver<()>>;
+
 /// The volumes on which something is being done.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Busy(Arc<Mutex<BTreeSet<String>>>);
+pub(super) struct Busy(Arc<Mutex<BTreeMap<String, Housekeeping>>>);
 
 /// The right to do something with a volume.
 #[derive(Debug)]
 struct Turn {
     busy: Busy,
     volume: String,
+    _ended: watch::Sender<()>,
 }
 
 impl Drop for Turn {
@@ -28,41 +39,88 @@ impl Busy {
     /// Does `work`, and goes on if the caller loses patience: what was half done would have to be found and undone.
     ///
     /// # Errors
-    /// `ABORTED` while something else is done with the volume: the caller asks again.
+    /// `ABORTED` during another request for the volume: the caller asks again.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         volume: &str,
         work: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
-        let is_free = self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(volume.to_owned());
-        if !is_free {
-            return Err(Status::aborted(format!(
-                "an operation on volume {volume} is already in progress"
-            )));
+        let waiting = async {
+            loop {
+                match self.take(volume, false) {
+                    Ok(turn) => return Some(turn),
+                    Err(housekeeping) => _ = housekeeping?.changed().await,
+                }
+            }
+        };
+        let turn: Option<Turn> = tokio::time::timeout(WAIT_MAX, waiting).await.unwrap_or(None);
+        finish(turn, volume, work).await
+    }
+
+    /// The same for work that nobody has asked for.
+    ///
+    /// # Errors
+    /// `ABORTED` while anything else is done with the volume.
+    pub(super) async fn run_housekeeping<T: Send + 'static>(
+        &self,
+        volume: &str,
+        work: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Result<T, Status> {
+        finish(self.take(volume, true).ok(), volume, work).await
+    }
+
+    fn take(&self, volume: &str, is_housekeeping: bool) -> Result<Turn, Housekeeping> {
+        let mut volumes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(holder) = volumes.get(volume) {
+            return Err(holder.clone());
         }
-        let turn = Turn {
+        let (sender, receiver): (watch::Sender<()>, watch::Receiver<()>) = watch::channel(());
+        volumes.insert(volume.to_owned(), is_housekeeping.then_some(receiver));
+        Ok(Turn {
             busy: self.clone(),
             volume: volume.to_owned(),
-        };
-        let worker = async move {
-            let _turn = turn;
-            work.await
-        };
-        let worker = tokio::spawn(worker.in_current_span());
-        worker.await.map_err(|error| Status::internal(error.to_string()))?
+            _ended: sender,
+        })
     }
+}
+
+async fn finish<T: Send + 'static>(
+    turn: Option<Turn>,
+    volume: &str,
+    work: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
+    let turn: Turn =
+        turn.ok_or_else(|| Status::aborted(format!("an operation on volume {volume} is already in progress")))?;
+    let worker = async move {
+        let _turn = turn;
+        work.await
+    };
+    let worker = tokio::spawn(worker.in_current_span());
+    worker.await.map_err(|error| Status::internal(error.to_string()))?
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use tonic::Code;
+
+    #[tokio::test]
+    async fn a_request_waits_for_housekeeping_and_not_the_other_way_round() {
+        let busy: Busy = Busy::default();
+        let housekeeping: Turn = busy.take("a", true).unwrap();
+        let mut request = std::pin::pin!(busy.run("a", async { Ok(7) }));
+        assert!(
+            tokio::time::timeout(Duration::from_millis(20), &mut request)
+                .await
+                .is_err()
+        );
+        drop(housekeeping);
+        assert_eq!(request.await.unwrap(), 7);
+
+        let _request: Turn = busy.take("a", false).unwrap();
+        let refusal: Status = busy.run_housekeeping("a", async { Ok(()) }).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::Aborted);
+    }
 
     #[tokio::test]
     async fn work_goes_on_without_its_caller_and_alone() {

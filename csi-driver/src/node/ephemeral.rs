@@ -145,7 +145,9 @@ impl Inline {
             let pod = fs::read(self.note(&name)).map(OsString::from_vec);
             if pod.is_ok_and(|pod| is_gone(Path::new(&pod))) {
                 let (inline, volume) = (self.clone(), name.clone());
-                let ended = busy.run(&name, async move { inline.end(&volume).await }).await;
+                let ended = busy
+                    .run_housekeeping(&name, async move { inline.end(&volume).await })
+                    .await;
                 later.extend(ended.err().map(|status| (name, status)));
             }
         }

@@ -97,7 +97,7 @@ impl NodeService {
             for volume in self.devices.volumes() {
                 let was_unfinished = unfinished.contains(&volume);
                 let look = look_at(Arc::clone(&self.devices), volume.clone(), was_unfinished);
-                match self.busy.run(&volume, look).await {
+                match self.busy.run_housekeeping(&volume, look).await {
                     Ok(false) => {}
                     Ok(true) => _ = left.insert(volume),
                     Err(status) => tracing::info!(volume, reason = status.message(), "later"),

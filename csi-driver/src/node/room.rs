@@ -62,7 +62,7 @@ impl NodeService {
                 volume::expand(&devices, &engines, &id, &path).await?;
                 volume::usage(path).await
             };
-            is_full = is_nearly_full(&self.busy.run(name, grow).await?);
+            is_full = is_nearly_full(&self.busy.run_housekeeping(name, grow).await?);
         }
         let value: String = if is_full { size } else { String::new() };
         self.engines.label(&there, &[(NEARLY_FULL, value)]).await?;

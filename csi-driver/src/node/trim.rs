@@ -75,7 +75,7 @@ impl NodeService {
             let begun = Instant::now();
             match self
                 .busy
-                .run(name, slice(Arc::clone(&self.devices), name.to_owned(), offset))
+                .run_housekeeping(name, slice(Arc::clone(&self.devices), name.to_owned(), offset))
                 .await
             {
                 Err(status) if status.code() == Code::Aborted => {}
