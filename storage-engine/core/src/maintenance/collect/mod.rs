@@ -92,6 +92,8 @@ const GAIN_PART_BLOCKED: u64 = 32;
 /// The longest pause while something is put in order, as a multiple of what an operation took. Whoever reads it in pieces meanwhile asks more
 /// of the disk than this does.
 const ORDER_PAUSE_MAX: f64 = 2.0;
+/// No pause is longer. An operation that hung says nothing about the load after it, which may use up the free segments.
+const PAUSE_TIME_MAX: Duration = Duration::from_millis(250);
 
 enum CollectionStep {
     /// For the next operation, at this time.
@@ -473,7 +475,7 @@ impl Collector {
         let took = shared.now.since(since);
         let pause = Headroom::of(shared).pause(dying);
         let pause_max = if self.is_ordering() { ORDER_PAUSE_MAX } else { pause };
-        self.next = shared.now.after(took.mul_f64(pause.min(pause_max)));
+        self.next = shared.now.after(took.mul_f64(pause.min(pause_max)).min(PAUSE_TIME_MAX));
     }
 }
 
