@@ -83,10 +83,16 @@ impl Gateway {
     /// Time passes.
     pub(super) fn probe_leader(&mut self, shared: &mut Shared) {
         let (now, timing) = (shared.now, shared.config.timing);
+        // A leader that has answered something else meanwhile is not silent.
+        let answered: Option<Timestamp> = self
+            .probe
+            .sent
+            .filter(|sent| self.is_leader(sent.to))
+            .map(|_| self.probe.answered);
         if let Some(sent) = self
             .probe
             .sent
-            .take_if(|sent| now.since(sent.at) > timing.request_timeout)
+            .take_if(|sent| now.since(sent.at.max(answered.unwrap_or_default())) > timing.request_timeout)
         {
             self.probe.silent = Some(sent.to);
             self.give_up_on(sent.to);

@@ -241,6 +241,24 @@ fn a_holder_that_hears_nothing_loses_the_volume() {
 }
 
 #[test]
+fn a_holder_that_hears_everything_late_writes_or_loses_the_volume() {
+    for (client, delay_ms) in (1800..3200).step_by(200).flat_map(|ms| [(0, ms), (3, ms)]) {
+        let mut scene: Scene = Scene::new(20, client);
+        scene.load.mix.write = 100;
+        // This lengthens the timeout of requests beyond that of probes.
+        (0..3).for_each(|node| scene.cluster.hang_disk(node, 3 * SECOND, true));
+        scene.worst_stall(2500 * MILLISECOND);
+        let delay: u64 = delay_ms * MILLISECOND;
+        (0..3).for_each(|node| scene.cluster.clog(node, client, Some((delay, delay))));
+        scene.worst_stall(15 * SECOND);
+        let before: u64 = scene.load.history.acknowledged;
+        scene.load.open(&mut scene.cluster, 1);
+        scene.worst_stall(12 * SECOND);
+        assert!(scene.load.history.acknowledged > before, "node {client}, {delay_ms} ms");
+    }
+}
+
+#[test]
 fn a_repeated_creation_or_drop_is_not_answered_before_it_is_durable() {
     let mut cluster: Cluster = Cluster::new(Setup::new(1));
     cluster.await_recovery();
