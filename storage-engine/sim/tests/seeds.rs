@@ -49,6 +49,14 @@ fn seeds_that_failed_once_hold() {
     assert_eq!(run(&Scenario::draw(27_141_478), Watch::default()).violation, None);
     // The final scrub only sped up a pass that had already passed a block when it was damaged.
     assert_eq!(run(&Scenario::draw(27_170_868), Watch::default()).violation, None);
+    // A transfer had just passed the overdraft when the capacity was checked.
+    assert_eq!(cairn_sim::aged::run(47_101_497, false).err(), None);
+    // Garbage collection paused for eight times as long as its disk had hung.
+    for seed in [47_101_500, 47_101_743] {
+        assert_eq!(run(&Scenario::draw(seed), Watch::default()).violation, None);
+    }
+    // A gateway whose replies came just too late for its probes kept the volume, and never completed a write.
+    assert_eq!(run(&Scenario::draw(47_102_409), Watch::default()).violation, None);
     for seed in [
         // A node registered again after its only disk was lost, died, and was never forgotten.
         26_123_642,

@@ -31,6 +31,8 @@ const STEP: Duration = Duration::from_millis(10);
 const CALM_RATE: u64 = MIB;
 const BUSY_RATE: u64 = 64 * MIB;
 const CATCHES_UP_WITHIN_S: u64 = 120;
+/// A paused transfer waits 5 s for an offer, and is then rolled back.
+const SURPLUS_RETURNS_WITHIN: u64 = 7 * SECOND;
 
 struct World {
     cluster: Cluster,
@@ -208,13 +210,33 @@ impl World {
                 waited_s += 1;
             }
         }
-        for node in 0..NODES {
+        (0..NODES).for_each(|node| self.check_capacity(node));
+    }
+
+    /// A replica that a quorum needs may overdraw by 1/32. A transfer pauses only once it is beyond that, and must then give its
+    /// surplus back.
+    fn check_capacity(&mut self, node: usize) {
+        let groups: Vec<GroupId> = self
+            .volumes
+            .iter()
+            .filter(|volume| volume.members.contains(&node))
+            .map(|volume| volume.spec.group)
+            .collect();
+        let end: u64 = self.cluster.now + SURPLUS_RETURNS_WITHIN;
+        let mut was_receiving: bool = false;
+        loop {
             let space: SpaceStatus = self.cluster.space_of(node);
-            // A replica that a quorum needs may overdraw so much.
+            if space.used_blocks() <= self.capacity + self.capacity / 32 {
+                return;
+            }
+            was_receiving |= groups
+                .iter()
+                .any(|group| self.cluster.status(node, *group).catch_up.is_some());
             assert!(
-                space.used_blocks() <= self.capacity + self.capacity / 32,
+                was_receiving && self.cluster.now < end,
                 "[ledger] node {node} exceeds its capacity: {space:?}"
             );
+            self.pass(SECOND / 10);
         }
     }
 }
