@@ -382,13 +382,23 @@ mod tests {
                 .map(|place| (place * 7919 % 251).to_le_bytes()[0] | 1)
                 .collect();
             std::fs::write(&file, garbage).unwrap();
-            let mut store = Store::open_or_renew(&path).unwrap();
+            let mut store = reopen(&path);
             assert_eq!(store.catalogue(), &Catalogue::default(), "{}", file.display());
             store.keep_copy(Arc::new(sample(1)));
             drop(store);
-            let store = Store::open_or_renew(&path).unwrap();
+            let store = reopen(&path);
             assert_eq!(store.copy().as_deref(), Some(&sample(1)), "{}", file.display());
         }
+    }
+
+    /// sled releases its lock only some time after the database is dropped.
+    fn reopen(path: &Path) -> Store {
+        let deadline: Instant = Instant::now() + Duration::from_secs(60);
+        let is_locked = || std::fs::File::open(path.join("db")).is_ok_and(|file| file.try_lock().is_err());
+        while is_locked() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Store::open_or_renew(path).unwrap()
     }
 
     fn apply(store: &mut Store, index: u64, command: &Command) {
@@ -421,7 +431,7 @@ mod tests {
         let expected = store.catalogue().clone();
         assert_eq!((expected.applied, expected.nodes.len()), (LogIndex(3), 5));
         drop(store);
-        let store = Store::open_or_renew(&path).unwrap();
+        let store = reopen(&path);
         assert_eq!(
             (store.catalogue(), store.copy()),
             (&expected, Some(Arc::new(sample(2))))
