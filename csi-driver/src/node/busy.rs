@@ -36,10 +36,13 @@ impl Drop for Turn {
 }
 
 impl Busy {
-    /// Does `work`, and goes on if the caller loses patience: what was half done would have to be found and undone.
+    /// Runs `work` under the volume's lock, after waiting up to 30 s ([`WAIT_MAX`]) for
+    /// housekeeping. Once started, it completes even if the caller cancels, so that no partial work
+    /// has to be undone.
     ///
     /// # Errors
-    /// `ABORTED` during another request for the volume: the caller asks again.
+    /// `ABORTED` at once during another request for the volume, or if housekeeping outlasts the
+    /// wait. The caller retries.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         volume: &str,

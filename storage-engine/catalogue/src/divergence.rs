@@ -1,8 +1,11 @@
 //! When a volume's record and its Raft group disagree about the members, which only a salvage of the meta group can cause.
 //!
-//! The lost meta group may have moved replicas after the copy that its successor starts from, and goes on doing so while it runs in
-//! another part of the network. The group's own log is the authority, so the record follows it, whenever a replica that knows better is
-//! found: at the salvage, or months later ([`crate::commands::corrections`]). Until then the group's leader changes no members.
+//! The lost meta group may have moved replicas after the copy that its successor starts from, and
+//! goes on doing so while it runs in another part of the network. The group's own log is the
+//! authority, so the record follows it, whenever a replica that knows better is found: at the
+//! salvage, or months later ([`crate::commands::corrections`]). Until then the group's leader
+//! changes no members. Corrections call this module while a command is applied, so its results must
+//! be the same in all versions.
 //!
 //! A correction never drops a replica on its own account. Whoever is not a voter *departs*, and is dropped only when the leader has
 //! confirmed that it is no member. The exception is a replica that a salvage of the volume has fenced.

@@ -11,9 +11,10 @@
 //! other lane, for at most a quantum plus the deficit saved for one item, however long that lane is.
 //! - **Order.** A lane is FIFO. The log does not depend on the order of different groups' records: recovery replays each group
 //!   separately, and durability is reported per group.
-//! - **Items without payload** (hard states, no-ops, attachments) wait only for earlier items of their own lane, which they must not
-//!   overtake. A lane whose next item has no payload is served out of turn and is not charged. Such items are a few dozen bytes in a
-//!   frame's header, and a vote must not wait for another group's payload.
+//! - **Items without payload** (hard states, no-ops, attachments) wait only for earlier items of
+//!   their own lane, which they must not overtake. A lane whose next item has no payload is served
+//!   out of turn and is not charged, unless it is that lane's turn anyway. Such items are a few
+//!   dozen bytes in a frame's header, and a vote must not wait for another group's payload.
 //! - **Cost.** Finding the next item takes one step per quantum granted: one per 32 KiB served, and one for each lane that cannot
 //!   afford its next item yet.
 

@@ -1,8 +1,10 @@
 //! The page cache of the block maps, with second-chance (CLOCK) eviction.
 //!
-//! The leaves of all maps on a disk share `Limits::map_bytes_max`. Beyond that, leaves that were not used recently are evicted, from a
-//! queue of all leaves that have a page on the disk. An evicted leaf keeps only its directory entry (`map::leaves`): up to 128 bytes per
-//! 2 MiB of a volume, and its patch. Those count against the limit, but never take more than half of it from the leaves.
+//! The leaves of all maps on a disk share `Limits::map_bytes_max`. Beyond that, leaves that were
+//! not used recently are evicted, from a queue of all leaves that have a page on the disk. An
+//! evicted leaf keeps only its directory entry (`map::leaves`): up to 128 bytes per 2 MiB of a
+//! volume, and its patch. Those count against the limit, but never take more than half of it from
+//! the leaves. The bitmap of live blocks (`space::live`) may take another three eighths.
 //!
 //! # A miss is retried
 //! A core never blocks. An operation that finds leaves evicted requests them here, and is retried in each turn until it succeeds. Each
@@ -15,9 +17,11 @@
 //! as it was read (`map::locate`). So random reads over a large map neither decode pages nor evict the leaves in use.
 //!
 //! # Dirty leaves
-//! A dirty leaf cannot be evicted until a checkpoint has written it. A checkpoint is requested when dirty leaves take half of the
-//! limit. If they take all of it, entries that change a map are not applied until it is done: memory stays bounded, and writers wait
-//! for the disk. This cannot deadlock, because a checkpoint needs no entry to be applied.
+//! A dirty leaf cannot be evicted until a checkpoint has written it. A checkpoint is requested when
+//! dirty leaves take half of the memory that is left for leaves, or when large maps have more than
+//! [`CHANGED_LEAVES_MAX`] changed leaves. If dirty leaves take all of that memory, entries that
+//! change a map are not applied until it is done: memory stays bounded, and writers wait for the
+//! disk. This cannot deadlock, because a checkpoint needs no entry to be applied.
 //!
 //! # Large maps
 //! Maps are *large* if rewriting them at each checkpoint would cost too much. They then get patches (`map::patch`) and incremental

@@ -1,7 +1,9 @@
 //! Write quiescing for group snapshots: a short barrier that makes the snapshots of several volumes crash-consistent.
 //!
-//! A *coordinator* asks the leader of each volume to hold its writes, waits until **all** have confirmed, and only then asks each for
-//! its snapshot. Each hold has a unique token.
+//! A *coordinator* asks the leader of each volume to hold its writes, waits until **all** have
+//! confirmed, and only then asks each for its snapshot. Each attempt has a unique token. The
+//! coordinator never repeats a request: a duplicate could restart an expired hold under the same
+//! token, which would break step 1 below.
 //!
 //! # Guarantee
 //! The snapshots preserve the order of dependent writes. If write B begins after write A was acknowledged, or after A's data was read,

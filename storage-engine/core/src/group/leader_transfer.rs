@@ -9,7 +9,9 @@
 //! | is stalled | is not stalled, and has lately waited at most a third as long |
 //! | is slow | does not avoid leading, and is at least ten times as fast |
 //!
-//! Only the rule for a stalled disk applies while a replica leads for the sake of somebody who does not reach the others (`reach`).
+//! Only the rule for a stalled disk applies while a replica leads because a gateway or voter cannot
+//! reach the others (`reach`). In that rule, a voter's recent wait counts as at most
+//! [`STALLED_AFTER`].
 //!
 //! Each rule compares two disks, and only favours the clearly better one. So when all disks are slow or stalled at once, leadership
 //! stays where it is. For the same reason a heartbeat response does not wait for the follower's disk ([`Group::may_answer_at_once`]):

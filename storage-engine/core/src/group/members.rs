@@ -1,8 +1,11 @@
 //! Membership changes: Raft's single-server changes, with learners (Ongaro's thesis, chapter 4).
 //!
-//! They happen when a replica is added, moved, removed or rebuilt. A replica that has lost acknowledged data is never trusted again
-//! under its id, because it may have voted, or been part of a write's quorum. It is replaced instead. A replica with a new id joins as
-//! a *learner*, catches up from the log or by state transfer, and is promoted to voter. Then the old id is removed.
+//! They happen when a replica is added, moved, removed or rebuilt. A replica that has lost
+//! acknowledged data is never trusted again under its id, because it may have voted, or been part
+//! of a write's quorum. It is replaced instead. A replica with a new id joins as a *learner*,
+//! catches up from the log or by state transfer, and is promoted to voter. The old id is removed
+//! after the promotion, or just before it if that replica is declared lost and does not answer
+//! (`cairn_catalogue::steps`).
 //!
 //! # Why no step loses a write or allows two leaders
 //! - A change adds a learner, promotes a learner or removes a member. It is a log entry ([`EntryHeader::Members`]), and takes effect on
@@ -45,9 +48,10 @@
 //! know that it is committed, needs a quorum of the old configuration to find out. With two voters, one of them dropped, there is none.
 //! So a hard state is written after every applied change.
 //!
-//! A voter that died a moment ago still counts as live. That matters when a live voter leaves an odd number of them: without it, the
-//! rest needs every second voter and one more. So that removal is refused at first, and made once a quorum of the rest has answered
-//! since. A voter that dies before the removal is asked for then never costs the group its quorum.
+//! A voter that died a moment ago still counts as live. That matters when a live voter is removed
+//! from an odd number of voters, because the quorum does not shrink: two of three becomes two of
+//! two. So that removal is refused at first, and made once a quorum of the rest has answered since.
+//! A voter that dies before the removal is asked for then never costs the group its quorum.
 //!
 //! A leader never proposes its own removal. If it applies one that its predecessor proposed, it steps down at once.
 //!

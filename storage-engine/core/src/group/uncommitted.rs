@@ -24,8 +24,10 @@
 //! Recovery may choose the other location, and counts live blocks accordingly.
 //!
 //! # Cost
-//! Entries are rewritten only after the log has grown by [`GROWN_BY_MIN`] times their size. One batch of at most [`BATCH_BLOCKS_MAX`]
-//! blocks is in memory. The copies may use half of the disk's reserve, because they are what frees space.
+//! Entries are rewritten only after the log has grown by [`GROWN_BY_MIN`] times their size, or if
+//! they keep a corrupt header in the log. One batch of at most [`BATCH_BLOCKS_MAX`] blocks is in
+//! memory. The copies may use up to about half of the disk's reserve, because they are what frees
+//! space.
 
 use bytes::Bytes;
 use cairn_api::ids::{LogIndex, Term};

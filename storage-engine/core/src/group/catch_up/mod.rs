@@ -82,9 +82,11 @@
 //! - *The group is dropped:* the staged data is dropped with it. Recovery does the same at that record.
 //!
 //! # Limits
-//! A replica has one request in flight. A reply has at most 1 MiB of data, unless more than 256 snapshots have a block at one address.
-//! A disk receives at most `Limits::catch_up_rate` bytes per second, and requests pause while more than 4 MiB wait to be staged.
-//! Large transfers take turns (`crate::pace`). Both ends yield to client I/O ([`feed`]).
+//! A replica has one request in flight. A reply has at most 1 MiB of data, unless more than 256
+//! snapshots have a block at one address. A disk receives at most `Limits::catch_up_rate` bytes per
+//! second, and requests pause while more than 4 MiB wait to be staged. Large transfers take turns
+//! (`crate::pace`). The sender yields to client I/O ([`feed`]), and so does the receiver if it is a
+//! learner.
 //!
 //! # Cost
 //! While a replica pulls, the mark pins the blocks that are overwritten. The metadata of all slots is transferred: 19 bytes

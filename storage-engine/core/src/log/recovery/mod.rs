@@ -34,8 +34,9 @@
 //! Frame `n + window` and all later ones vouch for `n` by construction: the decoder rejects a frame that is more than
 //! [`cairn_format::frame::WINDOW_FRAMES_MAX`] ahead of its own `durable_upto`, and the writer uses a smaller window.
 //!
-//! "Elsewhere" means every segment header of the disk; the rest of the segment in which the scan ended, block by block; and, in case
-//! their headers are corrupt, the segments that the log would have used next, for as long as frames are found in them.
+//! "Elsewhere" means every segment header that the checkpoint does not rule out; the rest of the
+//! segment in which the scan ended, block by block; and, in case their headers are corrupt, the
+//! segments that the log would have used next, for as long as frames are found in them.
 //!
 //! # Resuming
 //! Each opening of the log has an **incarnation** number, higher than any that recovery saw. The log resumes at the cut, in the same
@@ -43,11 +44,13 @@
 //! and vouch only for frames before the cut. At worst they make a clean end look torn again.
 //!
 //! # Read errors
-//! A failed read proves nothing, because a retry might return an acknowledged frame. So an end of the log is accepted only if
-//! everything that could contain `n` or vouch for it was read: the location after `n - 1`, the unvouched payload before it, every
-//! segment header, and whatever else is searched. Otherwise the disk is refused as unreadable, **not** as having lost data, and
-//! recovery may be retried. The outcome includes any proof found that `n` was acknowledged, which tells whether a block may be
-//! sacrificed. Read errors in vouched payload, or outside the searched area, do not matter here.
+//! A failed read proves nothing, because a retry might return an acknowledged frame. So an end of
+//! the log is accepted only if everything that could contain `n` or vouch for it was read: the
+//! location after `n - 1`, the unvouched payload before it, those segment headers, and whatever
+//! else is searched. Otherwise the disk is refused as unreadable, **not** as having lost data, and
+//! recovery may be retried. The outcome includes any proof found that `n` was acknowledged, which
+//! tells whether a block may be sacrificed. Read errors in vouched payload, or outside the searched
+//! area, do not matter here.
 //!
 //! # Limitation
 //! If the disk corrupts the last acknowledged frame before a crash, and nothing vouches for it yet, it looks torn.

@@ -3,10 +3,12 @@
 //! It runs when free segments fall below a low-water mark.
 //!
 //! # Choosing a victim
-//! One segment is cleaned at a time. Candidates are the filled segments before the log's beginning in the last durable checkpoint. The
-//! victim has the highest (1 - u) × age / (1 + u), where u is its live fraction. This is the cost-benefit policy of Rosenblum and
-//! Ousterhout, "The Design and Implementation of a Log-Structured File System" (1991), section 3.6. Age is the number of log frames
-//! since the segment was filled.
+//! One segment is cleaned at a time. Candidates are the filled segments before the log's beginning
+//! in the last durable checkpoint, if at least 1/16 of the segment is garbage (1/32 while a write
+//! waits). The victim has the highest (1 - u) × age / (1 + u), where u is its live fraction. This
+//! is the cost-benefit policy of Rosenblum and Ousterhout, "The Design and Implementation of a
+//! Log-Structured File System" (1991), section 3.6. Age is the number of log frames since the
+//! segment was filled.
 //!
 //! The victim is read sequentially. Its frames, or its chunks if it is cold, list its blocks, and those that a map still refers to are
 //! live. If corrupt headers leave some of its live count unexplained, the maps are searched for the rest.
@@ -38,8 +40,11 @@
 //! above holds for them too. If segments run out and no victim is left, transfers give back what they hold beyond the capacity.
 //!
 //! # Pacing
-//! One write or a few reads are in flight at a time. Then collection pauses for a multiple of their duration: from eight times when it
-//! has just started, down to zero when writers are about to wait for space. So it backs off on a disk that client load makes slow.
+//! One write or a few reads are in flight at a time. Then collection pauses for a multiple of their
+//! duration: from eight times when it has just started, down to zero once a quarter of the
+//! [`headroom`] is used, well before writers wait for space. So it backs off on a disk that client
+//! load makes slow. No pause exceeds 250 ms ([`PAUSE_TIME_MAX`]), or one hung operation would stop
+//! collection while writers use up the free segments.
 //!
 //! Reads are long, because each successive one costs the disk's full latency. Live blocks are taken from the range in which they were
 //! found, nearby ones are coalesced into one read, and scattered ones are read concurrently. Blocks that wait to be written are copied
