@@ -7,8 +7,9 @@
 //! changes no members. Corrections call this module while a command is applied, so its results must
 //! be the same in all versions.
 //!
-//! A correction never drops a replica on its own account. Whoever is not a voter *departs*, and is dropped only when the leader has
-//! confirmed that it is no member. The exception is a replica that a salvage of the volume has fenced.
+//! A correction never drops a replica on its own account. A replica that is not a voter *departs*,
+//! and is dropped only when the leader has confirmed that it is no member. The exception is a
+//! replica that a salvage of the volume has fenced.
 
 use cairn_api::ids::LogIndex;
 use cairn_core::event::Member;

@@ -4,8 +4,9 @@
 //! When the arena is exhausted, page-aligned heap memory is used up to a limit, beyond which frontends and peers must wait. Frontends
 //! are refused first, so that replication from peers can always drain. The core bounds its own use and is never refused.
 //!
-//! What waits for a stalled disk may have taken the whole budget, and does not come back. The budget doubles then, so that the thread
-//! can still serve its clients from other replicas. The core queues no more for a stalled disk.
+//! Requests queued for a stalled disk may pin the whole budget. The budget doubles then, so that
+//! the thread can still serve its clients from other replicas. The core queues no more for a
+//! stalled disk.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc};
 use std::num::NonZeroUsize;

@@ -1,4 +1,5 @@
-//! Files that a ring works on: owned descriptors, registered with the ring while there is room in its table.
+//! Files that a ring works on: owned descriptors, registered with the ring while its table has free
+//! slots.
 //!
 //! Every operation holds its file, so a descriptor is closed, and its slot reused, only when no operation names it.
 

@@ -1,8 +1,8 @@
 //! Choosing the target disk of a move, and limiting the number of concurrent moves.
 //!
-//! Moving a volume's replica never uses the last tenth of a disk: it is better for one volume to stay degraded than to fill the disks
-//! that other volumes depend on. Data that unfinished work has yet to write counts as written (`room`), but a rebuild does
-//! not stand back for a clone or a restore.
+//! Moving a volume's replica never uses the last tenth of a disk: it is better for one volume to
+//! stay degraded than to fill the disks that other volumes depend on. Data that unfinished work has
+//! yet to write counts as written (`room`), but a rebuild does not yield to a clone or a restore.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! The queue of background reads, which start when the disk's throttle allows (`pace::background`).
 //!
-//! A read waits here as a request, before its blocks are looked up, so it keeps no segment from being reused. Its gateway limits how
-//! many it sends (`gateway::background`). One that has waited for half a request timeout is sent back with `Retry`, so that a gateway
-//! can tell a throttled replica from a silent one.
+//! A read waits here as a request, before its blocks are looked up, so it keeps no segment from
+//! being reused. Its gateway limits how many it sends (`gateway::background`). One that has waited
+//! for half a request timeout is sent back with `Retry`, so that a gateway can tell a throttled
+//! replica from an unreachable one.
 
 use std::collections::VecDeque;
 

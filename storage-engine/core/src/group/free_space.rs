@@ -47,7 +47,8 @@ use crate::disk::{Room, Shared};
 use crate::map::Missing;
 use crate::time::Timestamp;
 
-/// Who has not passed an index after so long that was committed then does not keep up.
+/// A follower is lagging if it takes longer than this to reach the commit index that the leader had
+/// when it found the follower behind.
 const KEEPS_UP_WITHIN: Duration = Duration::from_secs(1);
 /// Writes that wait for collection are refused after so long without any of them being taken.
 const COLLECTION_PATIENCE: Duration = Duration::from_secs(60);

@@ -1,8 +1,9 @@
 //! Leadership transfer under partial network partitions: moves leadership away from a leader that reaches only some of
 //! its peers or gateways.
 //!
-//! Raft keeps a leader for as long as a quorum hears it, so whoever cannot reach that leader would never be served. A
-//! follower that reaches both sides therefore requests leadership, in two cases:
+//! Raft keeps a leader for as long as a quorum hears it, so a gateway or voter that cannot reach
+//! that leader would never be served. A follower that reaches both sides therefore requests
+//! leadership, in two cases:
 //!
 //! - **A gateway cannot reach the leader.** It asks a follower to lead (`gateway::probe`), which forwards the request.
 //! - **The leader cannot reach a voter.** Once a second it has its followers probe that voter (indirect probing). A

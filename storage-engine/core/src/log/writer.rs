@@ -1,4 +1,5 @@
-//! The writer: queue ([`crate::fair`]: groups take turns), batches, the window of frames under way, the order of durability.
+//! The log writer: queues records fairly ([`crate::fair`]), batches them into frames, limits the
+//! frames in flight, and reports durability in order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

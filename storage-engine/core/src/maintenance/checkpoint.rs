@@ -7,11 +7,13 @@
 //! and table both show the state at T, as if they had been written atomically, although that takes many turns ([`writer`]).
 //!
 //! # Recovery needs nothing before the log's new beginning
-//! The new beginning is the start of a segment, and the state at T covers everything before it. Each group's next entry to apply is
-//! after it, or not yet written. Hard states, group creations and group drops are part of the state as soon as they are pushed. A hard
-//! state in the checkpoint may be ahead of the records after the beginning, so replay only ever raises it. Recording a term or vote
-//! early is harmless: until it is durable in the log, it binds nobody. Recording a commit index early is not, because the committed
-//! entries may be in unwritten frames. So the checkpoint records only applied entries as committed.
+//! The new beginning is the start of a segment, and the state at T covers everything before it.
+//! Each group's next entry to apply is after it, or not yet written. Hard states, group creations
+//! and group drops are part of the state as soon as they are pushed. A hard state in the checkpoint
+//! may be ahead of the records after the beginning, so replay only ever raises it. Recording a term
+//! or vote early is harmless: until it is durable in the log, no peer has been told of it.
+//! Recording a commit index early is not, because the committed entries may be in unwritten frames.
+//! So the checkpoint records only applied entries as committed.
 //!
 //! # Nothing is freed before the anchor is durable
 //! Pages, directory, table and anchor are written in that order, each durable before the next. Until the anchor is durable, the previous
@@ -33,8 +35,9 @@
 //! would stay there forever. So they also trigger a checkpoint, but rarely. The log first moves to a new segment, and everything before
 //! that is truncated, unless another replica still lacks it.
 //!
-//! A damaged header in the log would make the next start refuse the disk, although the running core has all that it said. So the log
-//! moves to a new segment if need be, and a checkpoint cuts it past the damage as soon as no replica needs that part any more.
+//! A corrupt header in the log would make recovery refuse the disk, although the running core still
+//! has the state that it recorded. So the log moves to a new segment if need be, and a checkpoint
+//! truncates it past that header as soon as no replica needs that part any more.
 //!
 //! # It is never aborted
 //! An aborted checkpoint would keep the segments that it has filled, and free none. So if a replica is dropped or discards its

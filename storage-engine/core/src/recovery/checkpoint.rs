@@ -15,8 +15,9 @@
 //! - If neither anchor is valid, the disk is refused. It is never mistaken for a new disk, because formatting writes both.
 //! - If the table or its directory fails a checksum, or does not belong where it was read, the disk is refused as having lost acknowledged data.
 //!   If it is only unreadable, the disk is refused too, but recovery may be retried.
-//! - A page that is corrupt or unreadable is read once more, alone, and then costs its replica (`machine::lost`). With only one anchor
-//!   it costs the disk: it may show that the checkpoint is an old one, whose space was reused.
+//! - A page that is corrupt or unreadable is read once more, alone, and if that fails too, its
+//!   replica is lost (`machine::lost`). With only one valid anchor the disk is refused instead: the
+//!   bad page may mean that the checkpoint is an old one, whose space was reused.
 
 use std::collections::{BTreeMap, VecDeque};
 

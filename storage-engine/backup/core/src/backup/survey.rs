@@ -1,7 +1,8 @@
 //! Checks a backup before its commit, through the same layers that a restore reads. It lists the packs that the backup needs, and compares
 //! a sample of the blocks that it did not copy with the volume. The sample can reveal unreported changes and corrupt older packs.
 //!
-//! Part of the sample is random. The other part goes on where that of the base ended, so a row of backups reads all that it inherits.
+//! Part of the sample is random. The other part continues where the base's sample ended, so
+//! successive backups eventually read all inherited data.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Which blocks are known to be damaged, so that each is logged and counted once however often it is read.
+//! Tracks the blocks known to be corrupt, so that each is logged and counted only once.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,6 +1,7 @@
 //! Scrubs the table and the directory of the last checkpoint. The next start must read all of them, and refuses the disk otherwise.
 //!
-//! A running core has all that they say. So damage costs only a checkpoint that lists all leaves, and refers to no older chunk.
+//! A running core has their content in memory. So corruption costs only a checkpoint that lists all
+//! leaves, and refers to no older chunk.
 
 use bytes::Bytes;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
