@@ -1,12 +1,13 @@
 //! A client: one NBD connection at a time through one engine's gateway, several requests in flight, all of it recorded.
 //!
 //! What a client may conclude when its connection is gone follows from what the engine promises (`gateway` in the core):
-//! - All connections through one process of an engine share its hold on the volume. So they are one client of the
-//!   history, and a process that was started again is another one.
-//! - The process died: its requests that had no answer may land until another hold rules.
-//! - The process lives: requests may even wait in its sockets, behind nobody's lock. If this connection ever had a write
-//!   acknowledged, its device was there when the hold was taken, and is fenced once another engine's hold rules; if not,
-//!   the engine may take the volume later for the sake of such a request, and nothing shuts it out.
+//! - All connections through one process of an engine share its attachment of the volume. So they
+//!   are one client of the history, and a process that was started again is another one.
+//! - The process died: its requests that had no answer may land until a new attachment fences them.
+//! - The process lives: requests may even wait in its sockets, without a range lock. If this
+//!   connection ever had a write acknowledged, its device was there under the attachment, and is
+//!   fenced once another engine attaches. Otherwise the engine may attach the volume later to serve
+//!   such a request, and nothing fences it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Stands before the S3 server, and stops the worker at a request that is counted, not timed.
+//! A proxy in front of the S3 server that stops the worker after a given number of requests.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

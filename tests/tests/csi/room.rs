@@ -1,4 +1,4 @@
-//! Space that files give back, and limits that follow a volume's size.
+//! Reclaiming the space of deleted files, and QoS limits that scale with a volume's size.
 
 use std::collections::HashMap;
 use std::fs::{self, File};

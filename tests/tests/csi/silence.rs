@@ -1,4 +1,4 @@
-//! A keeper that does not answer has a device all the same.
+//! An unresponsive keeper still owns its device.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};

@@ -1,4 +1,4 @@
-//! Machines and disks that are copies of others: each is refused by name, and costs nobody data.
+//! Cloned machines and disks: each is refused with an error that names it, and no data is lost.
 
 use std::fs;
 use std::time::Duration;

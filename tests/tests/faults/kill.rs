@@ -1,4 +1,4 @@
-//! SIGKILL: to the leader, to a majority, to all.
+//! SIGKILL: to the leader, to a quorum, to all.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Without a quorum of the meta group, commands that look still answer, and changes say who is missing.
+//! Without a quorum of the meta group, read-only commands still work, and changes fail with the
+//! names of the unreachable nodes.
 
 use anyhow::{Result, ensure};
 use cairn_tests::cluster::with_fresh;

@@ -1,4 +1,5 @@
-//! A quorum is gone for good: the manual's commands bring the data back, and what returns afterwards stays out.
+//! Permanent quorum loss: the manual's commands recover the data, and returning replicas are
+//! fenced.
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;

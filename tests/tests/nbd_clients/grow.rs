@@ -1,4 +1,4 @@
-//! Volumes that become larger under their clients.
+//! Online volume expansion with connected clients.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

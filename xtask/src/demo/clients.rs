@@ -1,4 +1,4 @@
-//! Clients that nobody here wrote: a real filesystem image in and out, and QEMU's tools.
+//! Third-party clients: copies a real filesystem image in and out, and runs QEMU's tools.
 
 use std::fs;
 use std::path::{Path, PathBuf};

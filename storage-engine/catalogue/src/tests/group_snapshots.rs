@@ -1,4 +1,4 @@
-//! What the commands of snapshots that are made together do to the catalogue.
+//! The catalogue's commands for group snapshots.
 
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 

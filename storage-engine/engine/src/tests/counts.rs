@@ -1,4 +1,4 @@
-//! Where replicas go, and volumes that get more of them and fewer, with whole engines on disks that are fakes.
+//! Replica placement and changes of the replica count, with complete engines on fake disks.
 
 use cairn_api::control as api;
 use tonic::{Code, Response, Status};

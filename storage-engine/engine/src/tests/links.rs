@@ -1,4 +1,4 @@
-//! Who may speak for which disk, on real sockets.
+//! Peer authorisation on real sockets: which engine may connect as which disk.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What goes wrong in a real cluster, done to this one on purpose.
+//! Fault injection for the test cluster.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

@@ -1,4 +1,5 @@
-//! Loop devices outlive the node that made them, since the kernel has one set for all. Here is found which are the cluster's.
+//! Loop devices outlive the node that made them, since the kernel has one set for all. This module
+//! finds those of the cluster.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,5 @@
-//! A test cluster that runs: to be started, used, hurt and removed. It belongs to no process; who knows its folder can steer it.
+//! A running test cluster: startup, fault injection and removal. No process owns it; any process
+//! can control it through its directory.
 
 mod control;
 mod devices;

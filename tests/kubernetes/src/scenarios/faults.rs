@@ -1,4 +1,4 @@
-//! What goes wrong while the recorders write.
+//! Faults injected while the recorder pods write.
 
 use std::time::Duration;
 

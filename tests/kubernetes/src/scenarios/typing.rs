@@ -1,4 +1,4 @@
-//! Commands as a person types them: again, when the API server is just starting.
+//! Runs a user's commands, and retries them while the API server starts.
 
 use std::fs;
 use std::time::Duration;

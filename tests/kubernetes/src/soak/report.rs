@@ -1,4 +1,4 @@
-//! What is left of a year: three counts that have to be 0.
+//! The soak test's report: three counts that must be 0.
 
 use std::fs;
 use std::path::Path;

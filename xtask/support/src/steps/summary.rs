@@ -1,4 +1,4 @@
-//! The end of a run: a table of the steps, the dearest of them, and the count of tests.
+//! The end of a run: a table of the steps, the most expensive of them, and the count of tests.
 
 use std::cmp::Reverse;
 use std::time::Duration;

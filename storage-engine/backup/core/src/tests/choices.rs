@@ -1,4 +1,4 @@
-//! Which backup is meant.
+//! Selecting a backup.
 
 use super::scene::Scene;
 use super::volume::Pair;

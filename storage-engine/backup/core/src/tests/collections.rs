@@ -1,4 +1,4 @@
-//! Collections beside listings that lack something, earlier releases, default retentions and wrong clocks.
+//! Garbage collection with incomplete listings, earlier releases, default retention and clock skew.
 
 use super::scene::{Objects, Scene};
 use super::volume::{Pair, read_by_chunks};

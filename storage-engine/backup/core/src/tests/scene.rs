@@ -1,4 +1,4 @@
-//! One worker with one volume, and a hand in the store.
+//! The test fixture: one worker, one volume, and direct access to the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The planner on clusters of which only the catalogue is real: every move succeeds by the next look.
+//! The planner on clusters of which only the catalogue is real: every move succeeds by the next
+//! planning pass.
 
 mod admission;
 mod balance;

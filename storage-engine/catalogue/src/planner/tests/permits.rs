@@ -1,4 +1,4 @@
-//! Drains, retirement, and what would be.
+//! Drain approvals, node retirement, and what-if analysis.
 
 use cairn_api::ids::GroupId;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! An authority, a server and a client certificate, as files under the names that libnbd looks for.
+//! A CA, a server and a client certificate, as files under the names that libnbd looks for.
 
 use std::path::PathBuf;
 
