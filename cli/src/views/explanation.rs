@@ -144,15 +144,15 @@ impl View for WhatIfView {
         let drain: &str = if self.blocked.is_empty() {
             ""
         } else {
-            "\nThe drain could not end."
+            "\nThe drain could not finish."
         };
         format!(
-            "Without {}: {stopped} stopped, {degraded} degraded, {unrestorable} of those not restorable.{meta}{drain}",
+            "Without {}: {stopped} stopped, {degraded} degraded, {unrestorable} of those cannot be rebuilt.{meta}{drain}",
             self.without.join(", ")
         ) + &FindingView::paragraph("Cannot move", &self.blocked)
             + &FindingView::paragraph("Moved first", &self.moved)
             + &FindingView::paragraph("Stopped", &self.stopped)
-            + &FindingView::paragraph("Not restorable", &self.unrestorable)
+            + &FindingView::paragraph("Cannot be rebuilt", &self.unrestorable)
             + &FindingView::paragraph("Degraded", &self.degraded)
     }
 }

@@ -156,7 +156,7 @@ impl LimitsView {
 /// A replica. What only the engine knows is absent while the engine does not answer.
 #[derive(Serialize, Clone, PartialEq, Debug)]
 pub struct ReplicaView {
-    /// Its number.
+    /// The Raft member id, unique within the group.
     pub replica_id: u64,
     /// The node's name, or its id if the name is not known.
     pub node: String,

@@ -189,7 +189,7 @@ pub enum SnapshotCommand {
     Report {
         /// The volume.
         group: GroupId,
-        /// Its number.
+        /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
         /// The entry of the volume's log that made it, and the volume's size then in bytes; none if it was deleted.
         made: Option<(LogIndex, u64)>,
@@ -198,7 +198,7 @@ pub enum SnapshotCommand {
     Delete {
         /// The volume.
         group: GroupId,
-        /// Its number.
+        /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
     /// Asks for snapshots of several volumes at one instant; whoever proposes it makes them.
@@ -256,7 +256,7 @@ pub enum SalvageCommand {
 pub struct Made {
     /// The volume.
     pub group: GroupId,
-    /// Its number.
+    /// The id of the snapshot within its volume.
     pub snapshot: SnapshotId,
     /// The entry of the volume's log that made it.
     pub index: LogIndex,

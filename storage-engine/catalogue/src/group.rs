@@ -10,7 +10,7 @@ use crate::records::VolumeRecord;
 /// A group that is not being deleted.
 #[derive(Clone, Debug)]
 pub struct Group<'a> {
-    /// Its number.
+    /// The id of the Raft group, unique in the cluster.
     pub id: GroupId,
     /// Its members, without those that are coming.
     pub members: Vec<Member>,

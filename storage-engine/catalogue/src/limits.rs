@@ -45,7 +45,8 @@ pub fn check_replicas(replicas: usize) -> Result<(), Refusal> {
 pub fn check_size(size_bytes: u64) -> Result<(), Refusal> {
     if size_bytes == 0 || !size_bytes.is_multiple_of(BLOCK_BYTES) || size_bytes > VOLUME_BYTES_MAX {
         let rule = format!(
-            "the size is a multiple of {BLOCK_BYTES} bytes, up to {}",
+            "that is {}; choose a positive multiple of {BLOCK_BYTES} bytes, up to {}",
+            ByteSize(size_bytes),
             ByteSize(VOLUME_BYTES_MAX)
         );
         return Err(invalid("size_bytes", size_bytes, rule));

@@ -117,7 +117,7 @@ pub struct DiskRecord {
 /// A replica of a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaRecord {
-    /// Its number.
+    /// The Raft member id, unique within the group.
     pub id: ReplicaId,
     /// Its node.
     pub node: NodeId,
@@ -132,7 +132,7 @@ pub struct ReplicaRecord {
 /// A volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeRecord {
-    /// Its number.
+    /// The id of the Raft group, unique in the cluster.
     pub group: GroupId,
     /// Its name, unique among the volumes that are neither hidden nor being deleted.
     pub name: String,
@@ -401,7 +401,7 @@ impl SnapshotPhase {
 pub struct SnapshotRecord {
     /// The volume.
     pub group: GroupId,
-    /// Its number.
+    /// The id of the snapshot within its volume.
     pub id: SnapshotId,
     /// Its name, unique among the volume's snapshots.
     pub name: String,

@@ -15,7 +15,7 @@ use crate::replica::{Replica, State};
 /// A snapshot that a replica has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Snapshot {
-    /// Its number.
+    /// The id of the snapshot within its volume.
     pub id: SnapshotId,
     /// The index of the entry that made it.
     pub at: u64,

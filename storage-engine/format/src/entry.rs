@@ -98,12 +98,12 @@ pub enum EntryHeader {
     /// Makes a snapshot of the volume as the entries before this one made it. No payload. Numbers rise: one that is not
     /// above all that were made or deleted before is not made.
     SnapshotCreate {
-        /// Its number.
+        /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
     /// Deletes a snapshot, and sees to it that none of this number is made later. No payload.
     SnapshotDelete {
-        /// Its number.
+        /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
     /// Copies blocks of a clone's base into the clone, where the base still shows. Has an effect only if the clone is filled up to

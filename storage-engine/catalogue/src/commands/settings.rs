@@ -28,8 +28,8 @@ pub(crate) fn resize(catalogue: &Catalogue, group: GroupId, size_bytes: u64) -> 
     check_size(size_bytes)?;
     if size_bytes < volume.size_bytes {
         return Err(Refusal::Precondition(format!(
-            "volume '{}' has {} and cannot shrink to {}: what a filesystem keeps at its end would be lost. Copy what is to \
-             stay to a smaller volume",
+            "volume '{}' has {} and cannot shrink to {}: the data at its end would be lost. Copy the \
+             data to a smaller volume",
             volume.name,
             ByteSize(volume.size_bytes),
             ByteSize(size_bytes)

@@ -211,7 +211,7 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
         if let Some(why) = fates.into_iter().find_map(|fate| fate.successor.err()) {
             result
                 .unrestorable
-                .insert(group.id, format!("{name} could not be restored, since {why}"));
+                .insert(group.id, format!("{name} could not be rebuilt, since {why}"));
         }
     }
     result

@@ -78,7 +78,7 @@ pub enum DiskFault {
 /// What a group is made of: the same on every member, fixed when it is created. [`Membership`] says who is a member now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupSpec {
-    /// Its number.
+    /// The id of the Raft group, unique in the cluster.
     pub group: GroupId,
     /// Size in blocks as it was created ([`Command::Resize`]); 0 for the meta group.
     pub size_blocks: u64,
@@ -171,7 +171,7 @@ pub enum Command {
     DeleteSnapshot {
         /// The volume.
         group: GroupId,
-        /// Its number.
+        /// The id of the snapshot within its volume.
         snapshot: SnapshotId,
     },
     /// What changed from one snapshot to a later one, on any replica that has both: the first part from a block on.

@@ -11,7 +11,7 @@ use cairn_format::superblock::Geometry;
 /// A segment, and the epoch that tells this use of it from those before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentEpoch {
-    /// Its number.
+    /// The index of the segment on its disk.
     pub segment: u32,
     /// One more than that of the use before.
     pub epoch: u64,
