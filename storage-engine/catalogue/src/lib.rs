@@ -21,7 +21,7 @@
 //! | [`steps`], [`duties`] | how a group's leader and each disk carry out the plan |
 //!
 //! The last six rows decide which commands are proposed, not what a command does. They may be given the time as an argument, and their
-//! behaviour may change between versions.
+//! behaviour may change between versions. The exceptions are `remains`, `generation` and `divergence`, which commands use.
 #![forbid(unsafe_code)]
 
 mod catalogue;

@@ -1,4 +1,4 @@
-//! NBD clients that nobody here wrote, on a real cluster of three engines; and a few that break the rules.
+//! NBD third-party clients, on a real cluster of three engines; and a few that break the rules.
 #![forbid(unsafe_code)]
 
 mod copy;

@@ -102,7 +102,7 @@ impl Group {
         let (first, last) = (self.applied + 1, store.last());
         let Some(last_term) = store.term_at(last) else { return };
         self.uncommitted.serial_last += 1;
-        tracing::info!(group = %self.spec.group, first, last, "uncommitted entries hold the disk's log: writing them anew");
+        tracing::info!(group = %self.spec.group, first, last, "uncommitted entries hold the disk's log: rewriting them");
         self.uncommitted.rewriting = Some(Rewriting {
             serial: self.uncommitted.serial_last,
             first,

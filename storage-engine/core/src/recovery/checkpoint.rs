@@ -626,7 +626,7 @@ fn replace(disk: DiskId) -> String {
 
 fn lost(disk: DiskId) -> String {
     format!(
-        "Its replicas never vote again; {}. The same device will do, formatted anew",
+        "Its replicas never vote again; {}. The same device can be used after formatting it again",
         replace(disk)
     )
 }

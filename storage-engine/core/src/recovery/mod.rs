@@ -409,7 +409,7 @@ fn usable(config: &CoreConfig, outcome: LogOutcome) -> Result<UsableLog, String>
 fn lost(disk: DiskId, what: &str) -> String {
     format!(
         "disk {disk} has lost data that it had acknowledged: {what}. Its replicas never vote again; let their peers rebuild them \
-         on another disk: `cairn disk replace {disk} NEW`. The same device will do, formatted anew"
+         on another disk: `cairn disk replace {disk} NEW`. The same device can be used after formatting it again"
     )
 }
 
