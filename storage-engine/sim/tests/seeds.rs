@@ -45,6 +45,8 @@ fn seeds_that_failed_once_hold() {
     assert_eq!(run(&Scenario::draw(26_124_368), Watch::default()).violation, None);
     // Three volumes on full disks were asked one after another, and their waits for space were added up.
     assert_eq!(run(&Scenario::draw(27_140_530), Watch::default()).violation, None);
+    // The quorum needed a member whose disk was too full, which the check missed because the leader had not healed.
+    assert_eq!(run(&Scenario::draw(47_200_090), Watch::default()).violation, None);
     // A replica that led for a gateway's sake handed leadership back at once, because its disk seemed slow.
     assert_eq!(run(&Scenario::draw(27_141_478), Watch::default()).violation, None);
     // The final scrub only sped up a pass that had already passed a block when it was damaged.

@@ -327,9 +327,13 @@ impl Cluster {
     pub fn short_of_room(&mut self, running: &[usize], group: GroupId) -> Vec<usize> {
         let states: Vec<_> = running.iter().map(|node| (*node, self.status(*node, group))).collect();
         let leading = states.iter().filter(|(_, state)| state.role == Role::Leader);
-        let needed = leading.map(|(_, state)| state.space.stored()).max().unwrap_or_default();
+        let led: Option<u64> = leading.map(|(_, state)| state.space.stored()).max();
+        // If the leader is not among them, a member that has refused its state would need that of the most advanced one.
+        let advanced: Option<&GroupStatus> = states.iter().map(|(_, state)| state).max_by_key(|state| state.applied);
+        let advanced: u64 = advanced.map_or(0, |state| state.space.stored());
         let is_short = |(node, state): (usize, GroupStatus)| {
             let own = state.space.stored();
+            let needed: u64 = led.unwrap_or(if state.lacking_blocks > 0 { advanced } else { 0 });
             match self.command(node, Command::Space) {
                 Ok(CommandReply::Space(space)) => space.used_blocks() + needed > space.capacity_blocks + own,
                 _ => false,
