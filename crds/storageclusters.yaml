@@ -106,6 +106,14 @@ spec:
                   items:
                     type: string
                   type: array
+                iscsiPort:
+                  description: The port on which engines serve iSCSI, usually 3260. iSCSI is off by default. A Volume's `iscsi` field exports it.
+                  format: int32
+                  nullable: true
+                  type: integer
+                  x-kubernetes-validations:
+                    - message: iscsiPort must be 1 to 65535, and none of the engines' ports 7400 to 7402
+                      rule: self >= 1 && self <= 65535 && !(self in [7400, 7401, 7402])
                 logLevel:
                   default: info
                   description: "Log level of the engines: error, warn, info, debug or trace."

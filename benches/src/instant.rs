@@ -121,6 +121,7 @@ impl Instant {
             read_only: false,
             snapshot: None,
             background: false,
+            shared: false,
         };
         self.inboxes[0].push(Event::OpenDevice {
             device,

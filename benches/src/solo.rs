@@ -252,6 +252,7 @@ impl<D: Disk> Solo<D> {
             read_only: false,
             snapshot: None,
             background: false,
+            shared: false,
         };
         let spec = spec_of(group, size_blocks);
         let event = Event::OpenDevice {

@@ -27,6 +27,10 @@ cluster:
   # disks (`kubectl explain storagecluster.spec`).
   spec: {}
 
+iscsi:
+  # The Secrets with CHAP credentials that Volumes name. The operator may read only these.
+  secretNames: []
+
 # StoragePools to create, each with a name and a spec. Without a pool, no disk is touched. This example claims every
 # empty disk of every node:
 #   pools:

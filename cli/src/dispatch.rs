@@ -5,8 +5,8 @@ use crate::args::{
     SnapshotCommand, VolumeCommand,
 };
 use crate::commands::{
-    access, add, attach, backup, cluster, device, disk, disk_removal, key, manual, moves, node, replace, replicas,
-    salvage, scrub, snapshot, volume, watch,
+    access, add, attach, backup, cluster, device, disk, disk_removal, iscsi, key, manual, moves, node, replace,
+    replicas, salvage, scrub, snapshot, volume, watch,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -110,6 +110,8 @@ async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), Cl
         VolumeCommand::Replicas(args) => replicas::set(context, args).await,
         VolumeCommand::Salvage(args) => salvage::volume(context, args).await,
         VolumeCommand::Delete(args) => volume::delete(context, args).await,
+        VolumeCommand::Export(args) if args.iscsi => iscsi::export(context, args).await,
+        VolumeCommand::Unexport(args) => iscsi::unexport(context, &args.name).await,
         VolumeCommand::Export(args) => volume::export(context, &args.name).await,
         VolumeCommand::Detach(args) => volume::detach(context, args).await,
         VolumeCommand::Attach(args) => attach::attach(context, args).await,

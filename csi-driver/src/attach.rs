@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use crate::capability::Role;
 use crate::engine::Engines;
 
 /// How often a volume is asked for again that a living holder has not let go.
@@ -23,6 +24,7 @@ pub(crate) struct Claim {
     engines: Engines,
     volume: String,
     client: String,
+    is_shared: bool,
 }
 
 /// A volume that this node may use: until somebody else is given it.
@@ -40,6 +42,14 @@ impl Attachment {
     pub(crate) const fn is_reader(&self) -> bool {
         self.generation == READER
     }
+
+    pub(crate) fn role(&self) -> Role {
+        match self.export.contains(",shared=") {
+            true => Role::Sharer,
+            false if self.is_reader() => Role::Reader,
+            false => Role::Writer,
+        }
+    }
 }
 
 impl Claim {
@@ -49,6 +59,15 @@ impl Claim {
             engines: engines.clone(),
             volume: volume.to_owned(),
             client: client.to_owned(),
+            is_shared: false,
+        }
+    }
+
+    /// For a node in this role.
+    pub(crate) fn with_role(self, role: Role) -> Self {
+        Self {
+            is_shared: role == Role::Sharer,
+            ..self
         }
     }
 
@@ -77,12 +96,18 @@ impl Claim {
             instead_of,
             force: false,
         };
+        let is_shared: bool = self.is_shared;
         let given = self
             .engines
             .call(request, |client, request| {
                 cairn_client::attach_from(request, move |request| {
                     let mut client = client.clone();
-                    async move { client.attach_volume(request).await }
+                    async move {
+                        match is_shared {
+                            true => client.share_volume(request).await,
+                            false => client.attach_volume(request).await,
+                        }
+                    }
                 })
             })
             .await?;

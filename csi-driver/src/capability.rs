@@ -115,6 +115,15 @@ impl Access {
     }
 }
 
+/// How a node uses a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Reader,
+    Writer,
+    /// One of at most two nodes, of which the later one takes over with its first write.
+    Sharer,
+}
+
 /// A capability that this driver has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Use {
@@ -123,9 +132,19 @@ pub(crate) struct Use {
     pub(crate) is_read_only: bool,
     /// Whether one pod at most may have the volume: ReadWriteOncePod.
     pub(crate) is_exclusive: bool,
+    /// Whether a second node may attach it: ReadWriteMany.
+    pub(crate) is_shared: bool,
 }
 
 impl Use {
+    pub(crate) const fn role(&self) -> Role {
+        match (self.is_read_only, self.is_shared) {
+            (true, _) => Role::Reader,
+            (false, true) => Role::Sharer,
+            (false, false) => Role::Writer,
+        }
+    }
+
     /// Reads what is asked for.
     ///
     /// # Errors
@@ -154,9 +173,11 @@ impl Use {
         let is_read_only = match mode {
             Some(Mode::SingleNodeWriter | Mode::SingleNodeSingleWriter | Mode::SingleNodeMultiWriter) => false,
             Some(Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly) => true,
+            Some(Mode::MultiNodeMultiWriter) if access == Access::Block => false,
             Some(Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter) => {
                 return Err(Status::invalid_argument(
-                    "a volume is written by one node at a time: ask for ReadWriteOnce, ReadWriteOncePod or ReadOnlyMany",
+                    "a volume is written by one node at a time: ask for ReadWriteOnce, ReadWriteOncePod or ReadOnlyMany, \
+                     or for ReadWriteMany with volumeMode: Block",
                 ));
             }
             Some(Mode::Unknown) | None => return Err(Status::invalid_argument("the access mode is missing")),
@@ -164,6 +185,7 @@ impl Use {
         Ok(Self {
             access,
             is_read_only,
+            is_shared: mode == Some(Mode::MultiNodeMultiWriter),
             is_exclusive: mode == Some(Mode::SingleNodeSingleWriter),
         })
     }
@@ -248,7 +270,7 @@ mod tests {
             refused(capability(Mode::SingleNodeWriter, Some("btrfs"))),
             "unsupported filesystem 'btrfs': supported are ext4 and xfs"
         );
-        assert!(refused(capability(Mode::MultiNodeMultiWriter, None)).contains("ReadWriteOnce"));
+        assert!(refused(capability(Mode::MultiNodeMultiWriter, Some(""))).contains("volumeMode: Block"));
         assert!(refused(VolumeCapability::default()).contains("neither"));
         assert!(Use::read_all(&[]).is_err());
     }

@@ -16,11 +16,13 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use crate::attach::{self, Claim, next_generation};
+use crate::capability::Role;
 use crate::crash;
 use crate::engine::Engines;
 use crate::keeper::plan::Plan;
@@ -92,8 +94,7 @@ pub(crate) struct Device {
     pub(crate) path: PathBuf,
     /// Whether the volume was given to somebody else, so that all I/O fails.
     pub(crate) is_fenced: bool,
-    /// Whether it can only be read.
-    pub(crate) is_reader: bool,
+    pub(crate) role: Role,
 }
 
 /// All volumes of this node.
@@ -193,7 +194,7 @@ impl Devices {
         Ok(Some(Device {
             path: status.device.into(),
             is_fenced: status.state == State::Fenced,
-            is_reader: plan.attachment.is_reader(),
+            role: plan.attachment.role(),
         }))
     }
 
@@ -234,8 +235,8 @@ impl Devices {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if another node has it still, which is named.
-    pub(crate) async fn open(&self, volume: &str, is_reader: bool, sector_size: SectorSize) -> Result<Device, Status> {
-        let opened = self.take(volume, is_reader, sector_size).await;
+    pub(crate) async fn open(&self, volume: &str, role: Role, sector_size: SectorSize) -> Result<Device, Status> {
+        let opened = self.take(volume, role, sector_size).await;
         if opened.as_ref().is_err_and(kubelet::is_final)
             && let Err(error) = self.close(volume).await
         {
@@ -244,11 +245,11 @@ impl Devices {
         opened
     }
 
-    async fn take(&self, volume: &str, is_reader: bool, sector_size: SectorSize) -> Result<Device, Status> {
-        let attachment = if is_reader {
+    async fn take(&self, volume: &str, role: Role, sector_size: SectorSize) -> Result<Device, Status> {
+        let attachment = if role == Role::Reader {
             attach::as_reader(&self.engines, volume).await?
         } else {
-            let claim = Claim::new(&self.engines, volume, &self.client);
+            let claim = Claim::new(&self.engines, volume, &self.client).with_role(role);
             claim.take_when_free(HOLDER_PATIENCE).await?
         };
         crash::point("taken");
@@ -305,12 +306,12 @@ impl Devices {
         };
         // Somebody has to take note of its end while this driver runs; afterwards the node's first process does.
         tokio::spawn(async move { child.wait().await });
-        let is_reader = Plan::load(&dir).is_ok_and(|plan| plan.attachment.is_reader());
-        tracing::info!(volume, device, kind = %self.kind, is_reader, "attached");
+        let role: Role = Plan::load(&dir).map_or(Role::Writer, |plan| plan.attachment.role());
+        tracing::info!(volume, device, kind = %self.kind, ?role, "attached");
         Ok(Device {
             path: device.into(),
             is_fenced: false,
-            is_reader,
+            role,
         })
     }
 
@@ -343,6 +344,34 @@ impl Devices {
         }
     }
 
+    /// Prepares a shared volume for a new pod. A virtual machine may return before the kubelet has unstaged its volume here, so this node
+    /// becomes the successor again, and forgets what it has cached.
+    pub(crate) async fn rejoin(&self, volume: &str, device: &Path) -> Result<(), Status> {
+        let Some(plan) = self.plan(volume)? else { return Ok(()) };
+        let claim: Claim = Claim::new(&self.engines, volume, &self.client).with_role(Role::Sharer);
+        let device: PathBuf = device.to_owned();
+        let forget = move || -> io::Result<()> {
+            let file: fs::File = fs::File::open(device)?;
+            // An earlier pod's dirty pages must fail now, and not take the volume over afterwards.
+            let _ = file.sync_data();
+            Ok(posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
+        };
+        tokio::task::spawn_blocking(forget).await.map_err(io::Error::other)??;
+        claim
+            .take_again(plan.attachment.generation, plan.attachment.generation)
+            .await
+            .map(drop)
+    }
+
+    /// Replaces the device of a shared volume from which this node was detached.
+    pub(crate) async fn reopen(&self, volume: &str, staging: &Path) -> Result<Device, Status> {
+        let sector_size: SectorSize = self.plan(volume)?.map(|plan| plan.sector_size).unwrap_or_default();
+        self.close(volume).await?;
+        self.begin(volume, staging)?;
+        let device: Device = self.open(volume, Role::Sharer, sector_size).await?;
+        self.finish(volume).map(|()| device)
+    }
+
     /// Lets the device have the volume's new size.
     pub(crate) async fn grow(&self, volume: &str, bytes: u64) -> Result<Device, Status> {
         let not_there = || Status::not_found(format!("volume {volume} is not staged on this node"));
@@ -362,7 +391,7 @@ impl Devices {
         Ok(Device {
             path: status.device.into(),
             is_fenced: status.state == State::Fenced,
-            is_reader: plan.attachment.is_reader(),
+            role: plan.attachment.role(),
         })
     }
 

@@ -44,6 +44,8 @@ pub struct ClusterOptions {
     pub dir: Option<PathBuf>,
     /// Engines, by index, whose gateway leaves leadership where it is.
     pub keep_leadership: Vec<usize>,
+    /// Engines serve iSCSI, and tell initiators this host.
+    pub iscsi_host: Option<&'static str>,
     /// TLS on every engine's NBD port.
     pub tls: Option<Tls>,
     /// Whether engines have certificates and speak TLS with each other. Whoever asks them from here needs none.
@@ -71,6 +73,7 @@ impl Default for ClusterOptions {
             zero_disks: false,
             dir: None,
             keep_leadership: Vec::new(),
+            iscsi_host: None,
             tls: None,
             is_certified: false,
             lost_after_s: None,
@@ -513,6 +516,10 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         zone: options.zones.get(index).copied(),
         pool: options.pools.get(index).copied(),
         nbd: ports::free()?,
+        iscsi: options
+            .iscsi_host
+            .map(|host| ports::free().map(|port| (port, host)))
+            .transpose()?,
         socket: dir.join(format!("{name}.sock")),
         metrics: ports::free()?,
         disks: vec![dir.join(format!("{name}.disk"))],

@@ -51,6 +51,8 @@ pub struct Config {
     pub vault: Option<(SocketAddr, PathBuf)>,
     /// The NBD port.
     pub nbd: u16,
+    /// The iSCSI port, and the host that initiators are told.
+    pub iscsi: Option<(u16, &'static str)>,
     /// The NBD unix socket.
     pub socket: PathBuf,
     /// The metrics' port.
@@ -94,6 +96,37 @@ impl Config {
         text
     }
 
+    fn write_frontends(&self, out: &mut String) -> std::fmt::Result {
+        if let Some((port, host)) = self.iscsi {
+            writeln!(
+                out,
+                "\n[iscsi]\nlisten = \"{}\"\nadvertise = \"{host}:{port}\"",
+                self.at(port)
+            )?;
+        }
+        writeln!(
+            out,
+            "[nbd]\nlisten = \"{}\"\nsocket = {:?}",
+            self.at(self.nbd),
+            self.socket
+        )?;
+        if !self.move_leadership {
+            writeln!(out, "move_leadership = false")?;
+        }
+        if let Some(tls) = &self.tls {
+            writeln!(
+                out,
+                "\n[nbd.tls]\ncertificate = {:?}\nkey = {:?}",
+                tls.certificate, tls.key
+            )?;
+            writeln!(out, "required = {}", tls.required)?;
+            if let Some(client_ca) = &tls.client_ca {
+                writeln!(out, "client_ca = {client_ca:?}")?;
+            }
+        }
+        Ok(())
+    }
+
     fn write(&self, out: &mut String) -> std::fmt::Result {
         writeln!(out, "name = {:?}", self.name)?;
         writeln!(out, "data_dir = {:?}", self.data_dir)?;
@@ -124,26 +157,7 @@ impl Config {
             }
         }
         writeln!(out, "\n[log]\nformat = \"human\"\nlevel = \"{}\"\n", self.log_level)?;
-        writeln!(
-            out,
-            "[nbd]\nlisten = \"{}\"\nsocket = {:?}",
-            self.at(self.nbd),
-            self.socket
-        )?;
-        if !self.move_leadership {
-            writeln!(out, "move_leadership = false")?;
-        }
-        if let Some(tls) = &self.tls {
-            writeln!(
-                out,
-                "\n[nbd.tls]\ncertificate = {:?}\nkey = {:?}",
-                tls.certificate, tls.key
-            )?;
-            writeln!(out, "required = {}", tls.required)?;
-            if let Some(client_ca) = &tls.client_ca {
-                writeln!(out, "client_ca = {client_ca:?}")?;
-            }
-        }
+        self.write_frontends(out)?;
         if let Some(Credentials { folder, required }) = &self.credentials {
             writeln!(out, "\n[tls]\nrequired = {required}")?;
             for file in ["certificate", "key", "authority"] {

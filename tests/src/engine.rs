@@ -250,6 +250,12 @@ impl Engine {
         Address::Unix(self.config.socket.clone())
     }
 
+    /// The URL of an iSCSI target's disk. `credential` is empty, or `USER%SECRET@`.
+    pub fn iscsi_url(&self, credential: &str, target: &str) -> String {
+        let port: u16 = self.config.iscsi.map_or(0, |(port, _)| port);
+        format!("iscsi://{credential}{}/{target}/0", self.config.at(port))
+    }
+
     /// An NBD URI for other people's clients, over TCP.
     pub fn uri(&self, volume: &str) -> String {
         format!("nbd://{}/{volume}", self.config.at(self.config.nbd))

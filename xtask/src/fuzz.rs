@@ -10,7 +10,11 @@ use cairn_tests::Tool;
 use clap::Args;
 
 /// The crates that have a fuzz crate beside them.
-const CRATES: [&str; 2] = ["storage-engine/format", "storage-engine/frontends/nbd"];
+const CRATES: [&str; 3] = [
+    "storage-engine/format",
+    "storage-engine/frontends/iscsi",
+    "storage-engine/frontends/nbd",
+];
 
 /// What `cargo xtask fuzz` takes.
 #[derive(Debug, Args)]

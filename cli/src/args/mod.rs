@@ -35,8 +35,8 @@ pub use snapshot::{
 };
 pub use values::{parse_engine, parse_size, parse_timeout, parse_validity};
 pub use volume::{
-    AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, LimitArgs, LimitFlags, MoveArgs, NameArgs,
-    ReplicasArgs, ResizeArgs, Spread, VolumeCommand, VolumeSalvageArgs,
+    AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, ExportArgs, LimitArgs, LimitFlags, MoveArgs,
+    NameArgs, ReplicasArgs, ResizeArgs, Spread, VolumeCommand, VolumeSalvageArgs,
 };
 pub use watch::{AuditArgs, DashboardArgs, ReportArgs};
 

@@ -101,11 +101,16 @@ pub enum VolumeCommand {
   cairn volume delete data --keep-snapshots     they can still be read and cloned
   cairn volume delete data --force     even while it is attached")]
     Delete(DeleteArgs),
-    /// Print how to attach a volume: its NBD addresses and commands to try
+    /// Print a volume's NBD addresses and commands to try, or export it over iSCSI
     #[command(after_help = "Examples:
   cairn volume export data
-  nbdinfo $(cairn volume export data -o json | jq -r '.exports[0].uri')")]
-    Export(NameArgs),
+  nbdinfo $(cairn volume export data -o json | jq -r '.exports[0].uri')
+  cairn volume export data --iscsi --multipath --chap-file chap.toml")]
+    Export(ExportArgs),
+    /// End a volume's iSCSI export, with its sessions and persistent reservations
+    #[command(after_help = "Examples:
+  cairn volume unexport data")]
+    Unexport(NameArgs),
     /// Detach a volume, and fence its current writer
     #[command(after_help = "Examples:
   cairn volume detach data
@@ -117,6 +122,7 @@ pub enum VolumeCommand {
     /// another client, the old client is fenced permanently, even if it reconnects automatically.
     #[command(after_help = "Examples:
   cairn volume attach data --client db-1
+  cairn volume attach data --client host-2 --shared     the target of a live migration
   cairn volume attach data --client db-1 --instead-of 1766073600000     reconnect, unless another client has it")]
     Attach(AttachArgs),
     /// Rewrap the data keys of encrypted volumes with the current version of their master key
@@ -315,6 +321,25 @@ pub struct DeleteArgs {
     pub no_wait: bool,
 }
 
+/// Arguments of `cairn volume export`.
+#[derive(Args, Debug, Clone)]
+pub struct ExportArgs {
+    /// The volume
+    pub name: String,
+    /// Export the volume as an iSCSI target; an existing export keeps the settings that you do not give
+    #[arg(long)]
+    pub iscsi: bool,
+    /// An initiator that may log in; repeat it for each one [default: all]
+    #[arg(long, value_name = "IQN", requires = "iscsi")]
+    pub initiator: Vec<String>,
+    /// A TOML file with `user` and `secret`, and for mutual CHAP `mutual_user` and `mutual_secret`; without CHAP, only an engine's own machine can log in
+    #[arg(long, value_name = "FILE", requires = "iscsi")]
+    pub chap_file: Option<std::path::PathBuf>,
+    /// Offer a path through several engines, with ALUA, instead of redirecting logins to one
+    #[arg(long, requires = "iscsi")]
+    pub multipath: bool,
+}
+
 /// Arguments of `cairn volume attach`.
 #[derive(Args, Debug, Clone)]
 pub struct AttachArgs {
@@ -329,6 +354,9 @@ pub struct AttachArgs {
     /// Reconnect: attach only if the client still has the volume attached with this generation
     #[arg(long, value_name = "GENERATION", conflicts_with = "force")]
     pub instead_of: Option<u64>,
+    /// Share the volume between two clients, for a live migration: the second one takes over with its first write
+    #[arg(long, conflicts_with = "force")]
+    pub shared: bool,
     /// Take over from another client even if it is alive; its writes then fail
     #[arg(long)]
     pub force: bool,
@@ -339,6 +367,9 @@ pub struct AttachArgs {
 pub struct DetachArgs {
     /// The volume
     pub name: String,
+    /// Detach and fence only this named client, even if it is alive
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub client: Option<String>,
     /// Detach even if the attached node is alive; its writes then fail
     #[arg(long)]
     pub force: bool,

@@ -28,7 +28,13 @@ pub(crate) async fn attach(context: &Context, args: &AttachArgs) -> Result<(), C
         .call(&format!("cannot attach volume '{}'", args.name), async |client| {
             let send = |request: control::AttachVolumeRequest| {
                 let mut client = client.clone();
-                async move { client.attach_volume(request).await }
+                let is_shared: bool = args.shared;
+                async move {
+                    match is_shared {
+                        true => client.share_volume(request).await,
+                        false => client.attach_volume(request).await,
+                    }
+                }
             };
             let attached = match args.generation {
                 Some(_) => send(request.clone()).await,

@@ -10,6 +10,7 @@ pub(crate) mod disk;
 pub(crate) mod disk_removal;
 mod earlier;
 pub(crate) mod init;
+pub(crate) mod iscsi;
 pub(crate) mod key;
 pub(crate) mod manual;
 pub(crate) mod moves;

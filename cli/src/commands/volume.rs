@@ -384,10 +384,20 @@ async fn wait_until_gone(context: &Context, name: &str) -> Result<(), CliError> 
 /// `cairn volume detach`.
 pub(crate) async fn detach(context: &Context, args: &DetachArgs) -> Result<(), CliError> {
     let name = &args.name;
+    if let Some(client) = &args.client {
+        let volume: control::Volume = context.volume(name).await?;
+        if !volume.shared_with.is_empty() && !volume.shared_with.contains(client) {
+            return Err(CliError::failed(
+                format!("client '{client}' does not have volume '{name}' attached"),
+                format!("its clients are: {}", volume.shared_with.join(", ")),
+            ));
+        }
+    }
     let request = control::DetachVolumeRequest {
         name: name.clone(),
         force: args.force,
-        ..control::DetachVolumeRequest::default()
+        client: args.client.clone().unwrap_or_default(),
+        generation: args.client.as_ref().map_or(0, |_| cairn_api::client::GENERATION_MAX),
     };
     let detached = context
         .engines

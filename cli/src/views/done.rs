@@ -66,6 +66,9 @@ pub struct DetachedView {
 
 impl View for DetachedView {
     fn table(&self) -> String {
+        if self.epoch == 0 {
+            return format!("Nothing to detach: that client does not have volume {}.", self.name);
+        }
         format!(
             "Detached volume {}: writes of earlier attachments are refused from epoch {} on.",
             self.name, self.epoch

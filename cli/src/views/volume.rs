@@ -45,6 +45,12 @@ pub struct VolumeView {
     pub leader: Option<String>,
     /// The node that writes, if one does.
     pub attached_to: Option<String>,
+    /// The clients of a shared attachment, the writer first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_with: Vec<String>,
+    /// Its iSCSI name, if it is exported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub iscsi_target: Option<String>,
     /// The attachment's epoch, if a replica told it.
     pub epoch: Option<u64>,
     /// What its data takes on each replica's disk, as the leader counts it.
@@ -226,6 +232,8 @@ impl VolumeView {
             health: volume.health.clone(),
             leader: non_empty(&volume.leader),
             attached_to: non_empty(&volume.attached_to),
+            shared_with: volume.shared_with.clone(),
+            iscsi_target: non_empty(&volume.iscsi_target),
             epoch: volume
                 .replicas
                 .iter()
@@ -415,6 +423,8 @@ impl View for VolumeView {
                 },
             ),
         ];
+        pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
+        pairs.extend(self.iscsi_target.clone().map(|target| ("iSCSI target", target)));
         if let Some(claim) = &self.claim {
             pairs.insert(1, ("PVC", claim.clone()));
         }

@@ -588,6 +588,27 @@ impl Control for Service {
         Err(Status::unimplemented("it has no data"))
     }
 
+    async fn share_volume(&self, _: Request<AttachVolumeRequest>) -> Answer<Attachment> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn export_volume(&self, _: Request<ExportVolumeRequest>) -> Answer<IscsiTarget> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn take_over(&self, _: Request<TakeOverRequest>) -> Answer<TakeOverReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_portal(&self, _: Request<GetPortalRequest>) -> Answer<GetPortalReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn forward_iscsi(&self, _: Request<tonic::Streaming<NbdBytes>>) -> Answer<Self::OpenNbdStream> {
+        Err(Status::unimplemented(""))
+    }
+
+    type ForwardIscsiStream = Self::OpenNbdStream;
     type OpenNbdStream = tokio_stream::Empty<Result<NbdBytes, Status>>;
 
     async fn open_nbd(&self, _: Request<tonic::Streaming<NbdBytes>>) -> Answer<Self::OpenNbdStream> {

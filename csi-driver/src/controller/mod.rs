@@ -201,7 +201,7 @@ impl ControllerService {
         };
         let entry = |volume: api::Volume| csi::list_volumes_response::Entry {
             status: Some(csi::list_volumes_response::VolumeStatus {
-                published_node_ids: self.readers.and_writer(&volume.name, &volume.attached_to),
+                published_node_ids: self.readers.and_writers(&volume.name, volume.attached()),
             }),
             volume: Some(told(volume)),
         };
@@ -215,7 +215,8 @@ impl ControllerService {
     async fn publish(&self, request: &csi::ControllerPublishVolumeRequest) -> Result<HashMap<String, String>, Status> {
         let id = required("volume id", &request.volume_id)?;
         let node = required("node id", &request.node_id)?;
-        let is_reader = request.readonly | Use::read(request.volume_capability.as_ref())?.is_read_only;
+        let wanted: Use = Use::read(request.volume_capability.as_ref())?;
+        let is_reader = request.readonly | wanted.is_read_only;
         let there = self.engines.volume(id).await?;
         let request = api::GetClusterRequest { nodes_only: true };
         let ask = |mut client: crate::engine::Client, request| async move { client.get_cluster(request).await };
@@ -225,7 +226,7 @@ impl ControllerService {
             return Err(Status::not_found(format!("the cluster has no node '{node}'")));
         }
         if is_reader {
-            if there.attached_to == node {
+            if there.is_attached_to(node) {
                 return Err(Status::already_exists(format!(
                     "volume {id} is attached read-write to node {node}"
                 )));
@@ -234,17 +235,23 @@ impl ControllerService {
             self.readers.add(id, node);
             return Ok([(ACCESS.to_owned(), READ.to_owned())].into());
         }
-        if self.volumes_max > 0 && there.attached_to != node {
+        if self.volumes_max > 0 && !there.is_attached_to(node) {
             self.check_room(node).await?;
         }
-        attach::Claim::new(&self.engines, id, node).take().await?;
+        // Attaching again would end the node's connections.
+        if !there.shared_with.iter().any(|sharer| sharer == node) {
+            attach::Claim::new(&self.engines, id, node)
+                .with_role(wanted.role())
+                .take()
+                .await?;
+        }
         Ok(HashMap::new())
     }
 
     /// Refuses one more volume on a node that has as many as it may.
     async fn check_room(&self, node: &str) -> Result<(), Status> {
         let there = self.volumes().await?;
-        let count = there.iter().filter(|volume| volume.attached_to == node).count();
+        let count = there.iter().filter(|volume| volume.is_attached_to(node)).count();
         if count < usize::try_from(self.volumes_max).unwrap_or(usize::MAX) {
             return Ok(());
         }
@@ -458,7 +465,7 @@ impl Controller for ControllerService {
             .await?;
         Ok(Response::new(csi::ControllerGetVolumeResponse {
             status: Some(csi::controller_get_volume_response::VolumeStatus {
-                published_node_ids: self.readers.and_writer(&volume.name, &volume.attached_to),
+                published_node_ids: self.readers.and_writers(&volume.name, volume.attached()),
             }),
             volume: Some(told(volume)),
         }))

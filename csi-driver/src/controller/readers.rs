@@ -36,12 +36,10 @@ impl Readers {
         }
     }
 
-    /// The nodes that have the volume: the one that writes, if there is one, and those that read.
-    pub(super) fn and_writer(&self, volume: &str, writer: &str) -> Vec<String> {
+    /// The nodes that have the volume: those that may write, and those that read.
+    pub(super) fn and_writers(&self, volume: &str, writers: &[String]) -> Vec<String> {
         let mut all = self.nodes().get(volume).cloned().unwrap_or_default();
-        if !writer.is_empty() {
-            all.insert(writer.to_owned());
-        }
+        all.extend(writers.iter().cloned());
         all.into_iter().collect()
     }
 }
@@ -57,14 +55,14 @@ mod tests {
             readers.add("v", node);
         }
         readers.add("other", "c");
-        assert_eq!(readers.and_writer("v", ""), ["a", "b"]);
-        assert_eq!(readers.and_writer("v", "b"), ["a", "b"]);
+        assert_eq!(readers.and_writers("v", &[]), ["a", "b"]);
+        assert_eq!(readers.and_writers("v", &["b".to_owned()]), ["a", "b"]);
         readers.remove("v", "a");
-        assert_eq!(readers.and_writer("v", "d"), ["b", "d"]);
+        assert_eq!(readers.and_writers("v", &["d".to_owned()]), ["b", "d"]);
         readers.add("v", "a");
         readers.remove("v", "");
-        assert!(readers.and_writer("v", "").is_empty());
+        assert!(readers.and_writers("v", &[]).is_empty());
         readers.remove("v", "a");
-        assert_eq!(readers.and_writer("other", ""), ["c"]);
+        assert_eq!(readers.and_writers("other", &[]), ["c"]);
     }
 }

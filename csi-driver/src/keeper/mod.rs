@@ -144,7 +144,7 @@ impl Keeper {
         let engines = Engines::new(&plan.engines, Duration::ZERO);
         Ok(Self {
             dir: dir.to_owned(),
-            claim: Claim::new(&engines, &plan.volume, &plan.client),
+            claim: Claim::new(&engines, &plan.volume, &plan.client).with_role(plan.attachment.role()),
             engines,
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
             plan: Mutex::new(plan),
@@ -198,7 +198,7 @@ impl Keeper {
         let plan = lock(&self.plan).clone();
         let found = self.runtime.block_on(self.engines.volume(&plan.volume));
         // What is silent says nothing.
-        plan.attachment.is_reader() || found.map_or(true, |volume| volume.attached_to == plan.client)
+        plan.attachment.is_reader() || found.map_or(true, |volume| volume.is_attached_to(&plan.client))
     }
 
     /// Connects, after a break with the engine's word that the volume is this node's still. Asks until an engine answers, and calls

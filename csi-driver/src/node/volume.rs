@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::filesystem::MountOptions;
 use super::{filesystem, mounts, read_only};
-use crate::capability::{Access, Filesystem, Use};
+use crate::capability::{Access, Filesystem, Role, Use};
 use crate::controller::size::signed;
 use crate::crash;
 use crate::device::{Device, Devices};
@@ -85,9 +85,9 @@ pub(super) async fn stage(
 }
 
 impl Staging<'_> {
-    async fn open(self, is_reader: bool) -> Result<Device, Status> {
+    async fn open(self, role: Role) -> Result<Device, Status> {
         self.devices.begin(self.volume, self.path)?;
-        self.devices.open(self.volume, is_reader, self.sector_size).await
+        self.devices.open(self.volume, role, self.sector_size).await
     }
 
     async fn attach(self, wanted: &Use, mkfs_options: &[&str]) -> Result<(), Status> {
@@ -95,9 +95,13 @@ impl Staging<'_> {
             devices, volume, path, ..
         } = self;
         let mut device = match devices.find(volume).await? {
-            Some(device) if !device.is_fenced && device.is_reader == wanted.is_read_only => device,
+            Some(device) if !device.is_fenced && device.role == wanted.role() => device,
             Some(device) if !device.is_fenced && is_shown(&device.path, path)? => {
-                let access = if device.is_reader { "read-only" } else { "read-write" };
+                let access = match device.role {
+                    Role::Reader => "read-only",
+                    Role::Writer => "read-write",
+                    Role::Sharer => "as ReadWriteMany",
+                };
                 return Err(Status::failed_precondition(format!(
                     "a pod on this node uses volume {volume} {access}: the access mode cannot change until that pod has ended"
                 )));
@@ -106,7 +110,7 @@ impl Staging<'_> {
                 // What an earlier use has left, if there was one: its device is dead, or for another use.
                 unmount(path).await?;
                 devices.close(volume).await?;
-                self.open(wanted.is_read_only).await?
+                self.open(wanted.role()).await?
             }
         };
         let Access::Mount { filesystem, flags } = &wanted.access else {
@@ -148,11 +152,11 @@ impl Staging<'_> {
     /// without. The volume is taken for so long.
     async fn recover(self, filesystem: Filesystem) -> Result<Device, Status> {
         self.devices.close(self.volume).await?;
-        let device = self.open(false).await?;
+        let device = self.open(Role::Writer).await?;
         filesystem::mount(&device.path, self.path, filesystem, MountOptions::default(), false).await?;
         unmount(self.path).await?;
         self.devices.close(self.volume).await?;
-        self.open(true).await
+        self.open(Role::Reader).await
     }
 }
 
@@ -242,6 +246,15 @@ pub(super) async fn publish(
             return Err(Status::failed_precondition(format!(
                 "volume {volume} is limited to one pod, and is already published at {other}"
             )));
+        }
+    }
+    if device.role == Role::Sharer && !wanted.is_read_only {
+        match devices.rejoin(volume, &device.path).await {
+            // The kubelet does not stage it again while a pod waits for it.
+            Err(refusal) if refusal.code() == Code::FailedPrecondition && !is_shown(&device.path, staging)? => {
+                device = devices.reopen(volume, staging).await?;
+            }
+            rejoined => rejoined?,
         }
     }
     let source = if is_block {

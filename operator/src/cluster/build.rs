@@ -137,6 +137,10 @@ fn configuration(settings: &Settings, surroundings: Surroundings) -> String {
     let Surroundings { is_closed, any_address } = surroundings;
     let unprotected = if is_closed { "[\"metrics\"]" } else { "true" };
     let seeds = format!("{SERVICE}.{}.svc:{CONTROL_PORT}", settings.namespace);
+    let iscsi: String = settings
+        .iscsi_port
+        .map(|port| format!("\n[iscsi]\nlisten = \"{any_address}:{port}\"\n"))
+        .unwrap_or_default();
     format!(
         r#"# Written by cairn-operator. CAIRN_NODE_NAME and CAIRN_HOST complete it.
 name = "node"
@@ -161,7 +165,7 @@ listen = "{any_address}:{DATA_PORT}"
 
 [nbd]
 socket = "/run/cairn/nbd.sock"
-
+{iscsi}
 [metrics]
 listen = "{any_address}:{METRICS_PORT}"
 

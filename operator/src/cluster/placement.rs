@@ -164,7 +164,7 @@ fn need(node: &str, answers: &[(String, NodeInfo)], cluster: Option<&ClusterStat
     if member.meta_member {
         return Some("it has a copy of the catalogue".to_owned());
     }
-    if let Some(volume) = cluster.volumes.iter().find(|volume| volume.attached_to == node) {
+    if let Some(volume) = cluster.volumes.iter().find(|volume| volume.is_attached_to(node)) {
         return Some(format!("it uses volume '{}'", volume.name));
     }
     let Some((_, engine)) = answers.iter().find(|(_, engine)| engine.name == node) else {

@@ -24,6 +24,7 @@ pub(super) struct Settings {
     pub(super) namespace: String,
     pub(super) encryption: Option<Encryption>,
     pub(super) tracing_endpoint: Option<String>,
+    pub(super) iscsi_port: Option<i32>,
 }
 
 pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_memory: Option<&str>) -> Settings {
@@ -40,5 +41,6 @@ pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_mem
         namespace: args.namespace.clone(),
         encryption: spec.encryption,
         tracing_endpoint: spec.tracing_endpoint,
+        iscsi_port: spec.iscsi_port,
     }
 }

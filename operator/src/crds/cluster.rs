@@ -76,6 +76,11 @@ pub(crate) struct StorageClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.startsWith('http://')").message("name the collector as http://HOST:4317"))]
     pub(crate) tracing_endpoint: Option<String>,
+    /// The port on which engines serve iSCSI, usually 3260. iSCSI is off by default. A Volume's `iscsi` field exports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("self >= 1 && self <= 65535 && !(self in [7400, 7401, 7402])")
+        .message("iscsiPort must be 1 to 65535, and none of the engines' ports 7400 to 7402"))]
+    pub(crate) iscsi_port: Option<i32>,
 }
 
 /// The services that wrap the keys of encrypted volumes.
@@ -143,6 +148,7 @@ impl Default for StorageClusterSpec {
             log_level: log_level_default(),
             encryption: None,
             tracing_endpoint: None,
+            iscsi_port: None,
         }
     }
 }

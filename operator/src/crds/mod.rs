@@ -37,7 +37,7 @@ pub(crate) use pool::{ClaimedDevice, DeviceSelector, StoragePool, StoragePoolSta
 #[cfg(test)]
 pub(crate) use schedule::SnapshotScheduleSpec;
 pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
-pub(crate) use volume::{ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
+pub(crate) use volume::{IscsiSpec, IscsiStatus, ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
 fn all() -> [(&'static str, CustomResourceDefinition); 8] {

@@ -54,6 +54,40 @@ pub(crate) struct VolumeSpec {
     #[x_kube(validation = Rule::new("self.matches('^(0|[1-9][0-9]{0,6}(Mi|Gi|M|G))$')")
         .message("write the bandwidth as a whole number with a unit: 200Mi, 1G"))]
     pub(crate) bandwidth: Option<String>,
+    /// Exports the volume over iSCSI. Pods cannot attach it read-write meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) iscsi: Option<IscsiSpec>,
+}
+
+/// An iSCSI export.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct IscsiSpec {
+    /// Whether the volume is exported. Only `false` ends an export; removing the field does not.
+    pub(crate) enabled: bool,
+    /// A Secret in the operator's namespace with the CHAP entries `user` and `secret`, and optionally `mutual_user` and
+    /// `mutual_secret`. The chart's `iscsi.secretNames` must list it.
+    #[schemars(length(min = 1, max = 253))]
+    pub(crate) secret_name: String,
+    /// The iSCSI names of the initiators that may log in. The default is all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub(crate) initiators: Vec<String>,
+    /// Whether several engines offer a path, instead of redirecting logins to one. It cannot change while exported.
+    #[serde(default)]
+    pub(crate) multipath: bool,
+}
+
+/// How to reach an iSCSI export.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct IscsiStatus {
+    /// The target's iSCSI name.
+    pub(crate) target: String,
+    /// The addresses of its portals.
+    pub(crate) portals: Vec<String>,
+    /// A digest of the versions of spec, Secret and engines that were applied.
+    pub(crate) applied: String,
 }
 
 /// The observed state.
@@ -93,6 +127,9 @@ pub(crate) struct VolumeStatus {
     /// The node or client that may write to it.
     #[serde(default)]
     pub(crate) used_by: String,
+    /// The iSCSI export that the spec asks for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) iscsi: Option<IscsiStatus>,
     /// The time since which the volume has had no PVC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) orphaned_since: Option<Time>,

@@ -67,18 +67,26 @@ fn stuck(users: &[User]) -> Vec<&User> {
 }
 
 fn held_by<'a>(seen: &'a ObservedNodes, name: &'a str) -> impl Iterator<Item = String> + 'a {
-    let held = seen.volumes.iter().filter(move |volume| volume.attached_to == name);
+    let held = seen.volumes.iter().filter(move |volume| volume.is_attached_to(name));
     held.map(|volume| volume.name.clone())
 }
 
 /// Takes volumes from a node; returns those for which that failed.
 async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[String]) -> Vec<(String, Error)> {
     let take = async |volume: String| {
-        let request = DetachVolumeRequest {
+        let mut request = DetachVolumeRequest {
             name: volume.clone(),
             force: true,
             ..DetachVolumeRequest::default()
         };
+        // The other node of a live migration keeps the volume.
+        if seen
+            .volumes
+            .iter()
+            .any(|known| known.name == volume && !known.shared_with.is_empty())
+        {
+            (request.client, request.generation) = (name.to_owned(), cairn_api::client::GENERATION_MAX);
+        }
         let doing = format!("volume '{volume}' could not be detached from {name}");
         let engines = context.certificates.engines(seen.heard.engines.clone(), FENCE_TIME_MAX);
         let taken = engines

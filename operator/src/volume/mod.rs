@@ -7,11 +7,12 @@
 //! |---|---|
 //! | [`claims`] | finds a volume's PVC, and marks orphans |
 //! | [`growth`] | expands PVCs whose filesystem is nearly full |
-//! | [`spec`] | applies a `Volume`'s spec |
+//! | [`spec`], [`iscsi`] | apply a `Volume`'s spec |
 //! | [`status`] | computes a `Volume`'s status |
 
 mod claims;
 mod growth;
+mod iscsi;
 mod spec;
 mod status;
 
@@ -129,14 +130,16 @@ async fn look_at(
             Arc::new(mirrors.create(&PostParams::default(), &new).await?)
         }
     };
-    let old: VolumeStatus = mirror.status.clone().unwrap_or_default();
+    let mut old: VolumeStatus = mirror.status.clone().unwrap_or_default();
     if !old.id.is_empty() && old.id != volume.volume_id.to_string() {
         // Its wishes were for an earlier volume of this name.
         return remove(context, &mirror).await;
     }
+    let exported: Result<(), String> =
+        iscsi::apply(context, heard, volume, mirror.spec.iscsi.as_ref(), &mut old.iscsi).await;
     let findings: [Finding; 3] = [
         status::placed(volume, heard.health.as_ref()),
-        spec::apply(context, heard, volume, &mirror.spec).await,
+        spec::apply(context, heard, volume, &mirror.spec, exported.err()).await,
         room,
     ];
     let generation: i64 = mirror.metadata.generation.unwrap_or_default();

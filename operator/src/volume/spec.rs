@@ -16,9 +16,15 @@ enum Change {
     Pool(MoveVolumeRequest),
 }
 
-/// Asks for each change; one that is refused holds up no other.
-pub(super) async fn apply(context: &Context, heard: &Heard, volume: &Volume, spec: &VolumeSpec) -> Finding {
-    let mut refusals: Vec<String> = Vec::new();
+/// Asks for each change; one that is refused holds up no other. `refusal` is that of the iSCSI export.
+pub(super) async fn apply(
+    context: &Context,
+    heard: &Heard,
+    volume: &Volume,
+    spec: &VolumeSpec,
+    refusal: Option<String>,
+) -> Finding {
+    let mut refusals: Vec<String> = Vec::from_iter(refusal);
     for change in changes(volume, spec) {
         let done = heard
             .engines(context)

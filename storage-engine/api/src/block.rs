@@ -26,10 +26,15 @@ pub struct DeviceInfo {
     pub snapshot: Option<SnapshotId>,
     /// Reads of the snapshot give way to other clients.
     pub background: bool,
+    /// Its client is one of several that share the volume, and writes only while it is the volume's current writer.
+    pub shared: bool,
 }
 
 /// The longest payload of one request in bytes: NBD's customary 32 MiB.
 pub const REQUEST_BYTES_MAX: u32 = 32 << 20;
+
+/// The longest table of persistent reservations. It fits into the header of a log entry.
+pub const RESERVATIONS_BYTES_MAX: usize = 1264;
 
 /// A request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,6 +80,35 @@ pub enum BlockOp {
         /// At most this many extents are wanted.
         extents_max: u32,
     },
+    /// Writes the second half of `data` if the range holds the first half. No other write comes in between.
+    CompareAndWrite {
+        /// First byte.
+        offset: u64,
+        /// The expected bytes, and then as many new ones.
+        data: Bytes,
+    },
+    /// Reads or replaces the table of persistent reservations, after all earlier writes and before all later ones. The frontend
+    /// defines and enforces it; the volume only replicates it. A read is answered with [`BlockReply::Read`].
+    Reservations {
+        /// The new table, at most [`RESERVATIONS_BYTES_MAX`] bytes; `None` to read it.
+        replace: Option<Vec<u8>>,
+    },
+}
+
+impl BlockOp {
+    /// Whether only the holder of the volume's attachment may do it.
+    pub const fn needs_attachment(&self) -> bool {
+        !matches!(self, Self::Read { .. } | Self::Flush | Self::Status { .. })
+    }
+
+    /// The bytes that it transfers.
+    pub const fn payload_bytes(&self) -> u64 {
+        match self {
+            Self::Read { length, .. } => *length as u64,
+            Self::Write { data, .. } | Self::CompareAndWrite { data, .. } => data.len() as u64,
+            _ => 0,
+        }
+    }
 }
 
 /// A piece of a read's answer.
@@ -130,6 +164,8 @@ pub enum BlockReply {
     Read(Vec<ReadPiece>),
     /// Extents from the asked offset on, at least one, covering at most what was asked.
     Status(Vec<StatusExtent>),
+    /// [`BlockOp::CompareAndWrite`] wrote nothing: the expected byte with this index is the first that differs.
+    Miscompare(usize),
 }
 
 /// Why a request failed. Failover is not among the reasons: it is a pause.

@@ -52,6 +52,14 @@ impl ClientId {
         Ok(Self { digest, generation })
     }
 
+    /// The holder of a shared volume during one term of its writers. No client can have its name.
+    pub fn of_term(term: u64) -> Self {
+        Self {
+            digest: digest("(shared)"),
+            generation: term.min(GENERATION_MAX),
+        }
+    }
+
     /// The generation.
     pub const fn generation(self) -> u64 {
         self.generation

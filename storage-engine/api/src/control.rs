@@ -8,3 +8,20 @@
 #![allow(clippy::all, clippy::pedantic, reason = "generated from proto/control.proto")]
 
 include!("generated/cairn.control.v1.rs");
+
+impl Volume {
+    /// The nodes or clients that have it attached: its writer, or all that share it.
+    pub fn attached(&self) -> &[String] {
+        match self.shared_with.as_slice() {
+            [] if !self.attached_to.is_empty() && self.iscsi_target.is_empty() => {
+                std::slice::from_ref(&self.attached_to)
+            }
+            sharers => sharers,
+        }
+    }
+
+    /// Whether this is one of them.
+    pub fn is_attached_to(&self, name: &str) -> bool {
+        self.attached().iter().any(|own| own == name)
+    }
+}

@@ -8,6 +8,7 @@ pub mod client;
 #[cfg(feature = "grpc")]
 pub mod control;
 pub mod ids;
+pub mod iscsi;
 pub mod labels;
 pub mod limits;
 pub mod units;

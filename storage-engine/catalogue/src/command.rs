@@ -10,6 +10,7 @@ use crate::member_changes::MoveStep;
 use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{NodeRecord, WrappedKey};
 use crate::remains::Remains;
+use crate::sharing::SharingChange;
 
 /// A command of the catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -107,6 +108,8 @@ pub enum Command {
     Maintenance(MaintenanceCommand),
     /// A volume's stored pool and count, or the cancellation of unfinished work.
     Placement(PlacementCommand),
+    /// Changes who shares a volume, or its iSCSI export.
+    Share(GroupId, SharingChange),
     /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
     ReplaceDisk {
         /// The disk that is given up.

@@ -10,7 +10,7 @@ use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageComma
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
     cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, lost_disks, moves,
-    nodes, policy, replacement, replicas, salvage, settings, snapshots, volumes,
+    nodes, policy, replacement, replicas, salvage, settings, sharing, snapshots, volumes,
 };
 
 /// Decides on `command` in the state `catalogue`.
@@ -55,6 +55,7 @@ pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
         } => deletion::delete(catalogue, *group, *snapshots, *keep_snapshots),
         Command::Snapshot(command) => decide_on_snapshots(catalogue, command),
         Command::Maintenance(command) => decide_on_maintenance(catalogue, command),
+        Command::Share(group, change) => sharing::change(catalogue, *group, change),
         Command::Placement(command) => decide_on_placement(catalogue, command),
         Command::Salvage(SalvageCommand::Begin { group, survivor }) => salvage::begin(catalogue, *group, *survivor),
         Command::Salvage(SalvageCommand::Complete {

@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `records`, `policy`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
+//! | `records`, `policy`, `sharing`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
 //! | `catalogue` | the state: all records |
 //! | `command`, `change` | commands and their results |
 //! | [`names`], [`limits`] | valid names, and limits on counts and sizes |
@@ -51,6 +51,7 @@ mod remains;
 pub mod salvage;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
+mod sharing;
 pub mod steps;
 pub mod vote;
 
@@ -70,6 +71,7 @@ pub use records::{
     VolumePhase, VolumeRecord, WrappedKey,
 };
 pub use remains::Remains;
+pub use sharing::{Sharer, Sharing, SharingChange};
 
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@ use cairn_core::event::{self, Base, GroupSpec, Member};
 use crate::former::FormerNode;
 use crate::member_changes::MemberChanges;
 use crate::policy::{Domain, Drain, VolumePolicy};
+use crate::sharing::Sharing;
 
 /// The cluster's own record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -157,6 +158,8 @@ pub struct VolumeRecord {
     pub hidden: bool,
     /// Where it belongs.
     pub policy: VolumePolicy,
+    /// Its shared attachments or its iSCSI export.
+    pub sharing: Sharing,
 }
 
 /// Where a volume is in its life.
@@ -259,7 +262,7 @@ impl VolumeRecord {
 
     /// Whether anything of it that a gateway must know is not as the gateway assumes.
     pub fn was_changed(&self) -> bool {
-        self.size_bytes != self.created_bytes || self.limits != VolumeLimits::default()
+        self.size_bytes != self.created_bytes || self.limits != VolumeLimits::default() || self.sharing.term > 0
     }
 
     /// What gateways and their clients' connections are told of the volume, on any disk's thread; one that has none ignores it.
@@ -268,6 +271,7 @@ impl VolumeRecord {
             group: self.group,
             size_bytes: self.size_bytes,
             limits: self.limits,
+            writer: self.sharing.for_gateways(),
         }
     }
 

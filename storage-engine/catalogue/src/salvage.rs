@@ -27,6 +27,7 @@ use crate::mutation::mutated;
 use crate::policy::VolumePolicy;
 use crate::records::{CloneOrigin, Cluster, ReplicaRecord, SnapshotRecord, VolumeRecord};
 use crate::remains::Remains;
+use crate::sharing::Sharing;
 
 /// The replica that a volume is to go on from: the most recent one that is left, or the one on `from`. `found` is of all volumes.
 ///
@@ -306,6 +307,7 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
             is_released: false,
         }),
         hidden: false,
+        sharing: Sharing::default(),
         policy: VolumePolicy::default(),
     }
 }

@@ -1,29 +1,31 @@
 //! The engine's lifecycle: start, serve, drain, stop.
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::client::ClientId;
 use cairn_api::control::control_server::ControlServer;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_core::event::Command as CoreCommand;
 use cairn_tls::{Credentials, CredentialsError};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_stream::wrappers::UnixListenerStream;
 
 use crate::access::Gate;
 use crate::audit::AuditLog;
 use crate::config::Config;
-use crate::control::ControlService;
+use crate::control::{ControlService, sharing};
 use crate::disks::{DiskBackend, DiskSet, DiskView, ask, gateway, memory};
 use crate::identity::{self, IdentityError};
 use crate::listen::metrics;
 use crate::listen::nbd_tls::NbdTls;
-use crate::listen::{control, data, nbd};
+use crate::listen::{control, data, iscsi, nbd};
 use crate::meta::group::Meta;
 use crate::meta::store::{Store, StoreError};
 use crate::reconcile::{init, openings, sync};
@@ -90,6 +92,7 @@ struct Listeners {
     control: TcpListener,
     data: TcpListener,
     nbd: Option<TcpListener>,
+    iscsi: Option<TcpListener>,
     nbd_socket: Option<(UnixListener, PathBuf)>,
     control_socket: Option<(UnixListener, PathBuf)>,
     metrics: Option<TcpListener>,
@@ -130,6 +133,7 @@ impl Listeners {
             control: bind(config.control.listen, "the control API").await?,
             data: bind(config.data.listen, "peers").await?,
             nbd: bind_optional(config.nbd.listen, "NBD").await?,
+            iscsi: bind_optional(config.iscsi.listen, "iSCSI").await?,
             metrics: bind_optional(config.metrics, "metrics").await?,
             nbd_tls: NbdTls::load(config.nbd.tls.clone()).map_err(nbd::NbdError::from)?,
             nbd_socket: bind_socket(config.nbd.socket.as_ref())?,
@@ -151,6 +155,7 @@ impl Listeners {
             control: told(Some(&self.control), &config.control.advertise),
             data: told(Some(&self.data), &config.data.advertise),
             nbd: told(self.nbd.as_ref(), &config.nbd.advertise),
+            iscsi: told(self.iscsi.as_ref(), &config.iscsi.advertise),
             nbd_socket: self
                 .nbd_socket
                 .as_ref()
@@ -369,16 +374,11 @@ fn spawn(
     tasks.spawn(async move { keeping.keys.keep_tokens().await });
     let tcp: Option<(TcpListener, NbdTls)> = listeners.nbd.map(|listener| (listener, listeners.nbd_tls));
     let tunnels = nbd::spawn(engine, &mut tasks, tcp, listeners.nbd_socket);
+    let forwarded = iscsi::spawn(engine, &mut tasks, listeners.iscsi);
     if let Some(listener) = listeners.metrics {
-        let routes = metrics::router(engine);
-        let fatal = fatal.clone();
-        tasks.spawn(async move {
-            if let Err(error) = axum::serve(listener, routes).await {
-                let _ = fatal.send(format!("the metrics listener ended: {error}")).await;
-            }
-        });
+        tasks.spawn(serve_metrics(Arc::clone(engine), listener, fatal.clone()));
     }
-    let service = ControlServer::new(ControlService::new(Arc::clone(engine), tunnels))
+    let service = ControlServer::new(ControlService::new(Arc::clone(engine), tunnels, forwarded))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let log = engine
@@ -424,10 +424,23 @@ fn spawn(
     (close, tasks)
 }
 
+async fn serve_metrics(engine: Arc<Engine>, listener: TcpListener, fatal: mpsc::Sender<String>) {
+    if let Err(error) = axum::serve(listener, metrics::router(&engine)).await {
+        let _ = fatal.send(format!("the metrics listener ended: {error}")).await;
+    }
+}
+
 /// Carries out what the disks' threads report.
 async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Sender<String>) {
+    let mut takeovers: HashMap<(GroupId, ClientId), JoinHandle<Option<()>>> = HashMap::new();
     while let Some(event) = events.recv().await {
         match event {
+            DiskEvent::WantsTakeover(disk, group, client) => {
+                let engine: Arc<Engine> = Arc::clone(&engine);
+                let answer = async move { sharing::answer_gateway(&engine, disk, group, client).await };
+                takeovers.retain(|_, task| !task.is_finished());
+                takeovers.entry((group, client)).or_insert_with(|| tokio::spawn(answer));
+            }
             DiskEvent::AsksToOpen(disk, incarnation) => {
                 let engine = Arc::clone(&engine);
                 let fatal = fatal.clone();

@@ -415,6 +415,7 @@ impl DiskThread for FakeThread {
     }
     fn adopt_peer(&self, _socket: OwnedFd, _from: DiskId, _tls: Option<Box<ServerConnection>>) {}
     fn adopt_stream(&self, _socket: OwnedFd, _session: Box<dyn FrontendSession>, _opening: Opening) {}
+    fn wake_streams_of(&self, _group: GroupId) {}
     fn close_streams_of(&self, _group: GroupId, _keeps_snapshots: bool) {}
     fn set_map_memory(&self, _bytes: u64) {}
 

@@ -123,7 +123,7 @@ impl History {
                     self.changes.push((index, blocks));
                 }
             }
-            EntryHeader::SnapshotCreate { .. } | EntryHeader::Command { .. } => {}
+            EntryHeader::SnapshotCreate { .. } | EntryHeader::Command { .. } | EntryHeader::Reservations { .. } => {}
         }
     }
 

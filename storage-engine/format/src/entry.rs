@@ -8,12 +8,13 @@ use cairn_api::units::{BLOCK_SIZE, Lba};
 use crate::checksum::{self, BlockMismatch};
 use crate::error::FormatError;
 use crate::member::MemberChange;
+use crate::reservations;
 use crate::wire::Reader;
 
 /// The longest payload of one entry, in blocks (1 MiB). The gateway splits longer requests.
 pub const ENTRY_BLOCKS_MAX: u32 = 256;
 
-/// The longest encoded header, in bytes. A full write takes 1,044; the rest is room for later fields.
+/// The longest encoded header, in bytes. A full write takes 1,044, and a full table of reservations 1,278.
 pub const HEADER_BYTES_MAX: usize = 1280;
 
 /// The longest [`EntryHeader::Command`], in bytes.
@@ -34,8 +35,9 @@ const OP_RESIZE: u8 = 6;
 const OP_SNAPSHOT_CREATE: u8 = 7;
 const OP_SNAPSHOT_DELETE: u8 = 8;
 const OP_FILL: u8 = 9;
+const OP_RESERVATIONS: u8 = 10;
 const OPS_KNOWN: &str = "1 write, 2 zero, 3 attach, 4 command, 5 members, 6 resize, 7 snapshot, \
-                         8 deletion of a snapshot, 9 fill";
+                         8 deletion of a snapshot, 9 fill, 10 reservations";
 /// Flag of [`OP_ZERO`]: keep the range allocated.
 const FLAG_ALLOCATE: u16 = 1;
 
@@ -117,9 +119,24 @@ pub enum EntryHeader {
         /// nothing is skipped.
         block_crcs: Vec<u32>,
     },
+    /// Replaces the table of persistent reservations. Refused when applied if `epoch` is not the group's. No payload.
+    Reservations {
+        /// The attachment under which it was asked.
+        epoch: Epoch,
+        /// The new table.
+        table: Vec<u8>,
+    },
 }
 
 impl EntryHeader {
+    /// The attachment's epoch, if the entry takes effect only under that one.
+    pub const fn epoch(&self) -> Option<Epoch> {
+        match self {
+            Self::Write { epoch, .. } | Self::Zero { epoch, .. } | Self::Reservations { epoch, .. } => Some(*epoch),
+            _ => None,
+        }
+    }
+
     /// Blocks of payload that travel with the entry.
     #[allow(clippy::cast_possible_truncation, reason = "bounded by ENTRY_BLOCKS_MAX")]
     pub fn payload_blocks(&self) -> u32 {
@@ -131,6 +148,7 @@ impl EntryHeader {
             | Self::Attach { .. }
             | Self::Members { .. }
             | Self::Resize { .. }
+            | Self::Reservations { .. }
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => 0,
         }
@@ -146,6 +164,7 @@ impl EntryHeader {
             | Self::Attach { .. }
             | Self::Members { .. }
             | Self::Resize { .. }
+            | Self::Reservations { .. }
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => &[],
         }
@@ -159,6 +178,7 @@ impl EntryHeader {
             Self::Write { block_crcs, .. } | Self::Fill { block_crcs, .. } => 16 + 4 * block_crcs.len(),
             Self::Zero { .. } | Self::Attach { .. } => 24,
             Self::Command { block_crcs, .. } => 4 + 4 * block_crcs.len(),
+            Self::Reservations { table, .. } => 8 + reservations::encoded_len(table),
             Self::Members { change } => change.encoded_len(),
             Self::Resize { .. } | Self::SnapshotCreate { .. } | Self::SnapshotDelete { .. } => 8,
         }
@@ -235,6 +255,11 @@ impl EntryHeader {
             Self::SnapshotCreate { snapshot } => put_snapshot(buffer, OP_SNAPSHOT_CREATE, *snapshot),
             Self::SnapshotDelete { snapshot } => put_snapshot(buffer, OP_SNAPSHOT_DELETE, *snapshot),
             Self::Fill { lba, skip, block_crcs } => put_fill(buffer, *lba, *skip, block_crcs),
+            Self::Reservations { epoch, table } => {
+                put_op(buffer, OP_RESERVATIONS, 0);
+                buffer.put_u64_le(epoch.0);
+                reservations::put(buffer, table);
+            }
         }
     }
 
@@ -261,6 +286,10 @@ impl EntryHeader {
             View::Command { length, crcs } => Self::Command {
                 length,
                 block_crcs: crcs.iter().collect(),
+            },
+            View::Reservations { epoch, table } => Self::Reservations {
+                epoch,
+                table: table.to_vec(),
             },
             View::Members { change } => Self::Members { change },
             View::Resize { size_blocks } => Self::Resize { size_blocks },
@@ -318,6 +347,10 @@ enum View<'a> {
         skip: u64,
         crcs: BlockCrcs<'a>,
     },
+    Reservations {
+        epoch: Epoch,
+        table: &'a [u8],
+    },
 }
 
 impl<'a> View<'a> {
@@ -359,6 +392,10 @@ impl<'a> View<'a> {
             },
             OP_SNAPSHOT_DELETE => Self::SnapshotDelete {
                 snapshot: take_snapshot(&mut reader)?,
+            },
+            OP_RESERVATIONS => Self::Reservations {
+                epoch: Epoch(reader.u64("epoch")?),
+                table: reservations::take(&mut reader)?,
             },
             OP_FILL => {
                 let lba = Lba(reader.u64("first block")?);
@@ -470,7 +507,7 @@ fn take_op(reader: &mut Reader<'_>) -> Result<(u8, u16), FormatError> {
         });
     }
     let op = reader.u8("operation")?;
-    if !(OP_WRITE..=OP_FILL).contains(&op) {
+    if !(OP_WRITE..=OP_RESERVATIONS).contains(&op) {
         return Err(reader.unknown("operation", u64::from(op), OPS_KNOWN));
     }
     let flags = reader.u16("flags")?;

@@ -20,6 +20,7 @@ pub mod page;
 pub mod patch;
 pub mod peer;
 pub mod portion;
+mod reservations;
 mod sealed_block;
 pub mod segment;
 pub mod superblock;

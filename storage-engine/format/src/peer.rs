@@ -189,6 +189,15 @@ pub enum GatewayOp {
         /// The replica to lead.
         to: ReplicaId,
     },
+    /// Read the table of persistent reservations.
+    ReadReservations,
+    /// Commit a new table of persistent reservations.
+    WriteReservations {
+        /// The attachment's epoch.
+        epoch: Epoch,
+        /// The table.
+        table: Vec<u8>,
+    },
 }
 
 /// In the number of a request to read a snapshot: the read gives way to clients, and a follower may serve it. Releases that do not know
@@ -226,6 +235,8 @@ pub enum GatewayResult {
     Read(Vec<BlockPiece>),
     /// Allocation, lengths in bytes.
     Status(Vec<StatusExtent>),
+    /// The table of persistent reservations.
+    Reservations(Vec<u8>),
     /// Attached under this epoch.
     Attached {
         /// The new epoch.

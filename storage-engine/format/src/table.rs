@@ -13,6 +13,7 @@ use crate::entry::{EntryId, HEADER_BYTES_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBERS_MAX, Member};
 use crate::page::{LeafKey, U48_END};
+use crate::reservations;
 use crate::transfer::{CATCHING_UP_BYTES_MIN, CatchingUp};
 use crate::volume_state::VolumeState;
 use crate::wire::Reader;
@@ -26,6 +27,8 @@ const VERSION_WITH_CUTS: u16 = 2;
 const VERSION_WITH_DIRECTORY: u16 = 3;
 /// In any version: the list of replicas that are [catching up](crate::transfer) follows the flags.
 const FLAG_CATCHING_UP: u16 = 1;
+/// In the place of a group's count of snapshots: its reservations come first.
+const RESERVATIONS_MARKER: [u8; 4] = [0xff; 4];
 /// Bytes of an encoded [`LeafPlace`].
 pub const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
@@ -86,6 +89,8 @@ pub struct TableGroup {
     pub epoch: Epoch,
     /// Its holder.
     pub holder: NodeId,
+    /// The table of persistent reservations; empty if there never was one.
+    pub reservations: Vec<u8>,
     /// The last entry that is applied.
     pub applied: EntryId,
     /// What the replica must not forget.
@@ -449,6 +454,10 @@ impl TableGroup {
         put_members(buffer, &self.created_members);
         put_members(buffer, &self.voters);
         put_members(buffer, &self.learners);
+        if !self.reservations.is_empty() {
+            buffer.put_slice(&RESERVATIONS_MARKER);
+            reservations::put(buffer, &self.reservations);
+        }
         put_count(buffer, self.snapshots.len());
         for snapshot in &self.snapshots {
             for field in [snapshot.at, snapshot.id.0, snapshot.size_blocks] {
@@ -510,6 +519,7 @@ impl TableGroup {
             created_members: take_members(reader)?,
             voters: take_members(reader)?,
             learners: take_members(reader)?,
+            reservations: reservations::take_if(reader.skip_if(&RESERVATIONS_MARKER), reader)?,
             snapshots: take_list(reader, "count of snapshots", 25, take_snapshot)?,
             kept: take_list(reader, "count of kept entries", 28, |reader| take_kept(reader, bytes))?,
             cut: None,

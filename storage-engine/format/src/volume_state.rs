@@ -8,6 +8,7 @@ use crate::entry::EntryId;
 use crate::entry::LBA_END_MAX;
 use crate::error::FormatError;
 use crate::member::{MEMBER_BYTES, MEMBERS_MAX, Member};
+use crate::reservations;
 use crate::wire::Reader;
 
 /// The most snapshots that a volume's state can name: with one block of each under one address a reply still fits a frame of
@@ -17,6 +18,8 @@ pub const STATE_SNAPSHOTS_MAX: usize = 1023;
 /// The fields in front of the members, in bytes.
 const FIXED_BYTES: usize = 84 + BASE_BYTES;
 const SNAPSHOT_BYTES: usize = 24;
+/// In the count of snapshots: reservations follow them.
+const HAS_RESERVATIONS: u16 = 1 << 15;
 
 /// A snapshot that is part of the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +43,8 @@ pub struct VolumeState {
     pub epoch: Epoch,
     /// Who writes; [`NodeId::NIL`] for nobody.
     pub holder: NodeId,
+    /// The table of persistent reservations; empty if there never was one.
+    pub reservations: Vec<u8>,
     /// The size in blocks; 0 for the meta group, of which only the entry and the members count.
     pub size_blocks: u64,
     /// What it shows where it has nothing, if it is a clone that is not whole yet.
@@ -77,7 +82,11 @@ impl VolumeState {
 
     pub(crate) const fn encoded_len(&self) -> usize {
         let members = MEMBER_BYTES * (self.voters.len() + self.learners.len());
-        FIXED_BYTES + members + SNAPSHOT_BYTES * self.snapshots.len()
+        let table: usize = match self.reservations.as_slice() {
+            [] => 0,
+            table => reservations::encoded_len(table),
+        };
+        FIXED_BYTES + members + SNAPSHOT_BYTES * self.snapshots.len() + table
     }
 
     /// # Panics
@@ -108,7 +117,14 @@ impl VolumeState {
             buffer.put_u8(members.len() as u8);
         }
         #[allow(clippy::cast_possible_truncation, reason = "asserted above")]
-        buffer.put_u16_le(self.snapshots.len() as u16);
+        buffer.put_u16_le(
+            self.snapshots.len() as u16
+                | if self.reservations.is_empty() {
+                    0
+                } else {
+                    HAS_RESERVATIONS
+                },
+        );
         for member in self.voters.iter().chain(&self.learners) {
             member.encode_into(buffer);
         }
@@ -116,6 +132,9 @@ impl VolumeState {
             for field in [snapshot.id.0, snapshot.at.0, snapshot.size_blocks] {
                 buffer.put_u64_le(field);
             }
+        }
+        if !self.reservations.is_empty() {
+            reservations::put(buffer, &self.reservations);
         }
     }
 
@@ -147,7 +166,8 @@ impl VolumeState {
         if learners > MEMBERS_MAX {
             return Err(reader.out_of_range("learner count", learners as u64, "at most 16"));
         }
-        let snapshots = usize::from(reader.u16("snapshot count")?);
+        let flagged: u16 = reader.u16("snapshot count")?;
+        let snapshots = usize::from(flagged & !HAS_RESERVATIONS);
         if snapshots > STATE_SNAPSHOTS_MAX {
             return Err(reader.out_of_range("snapshot count", snapshots as u64, "at most 1,023"));
         }
@@ -168,6 +188,7 @@ impl VolumeState {
             voters,
             learners,
             snapshots: (0..snapshots).map(take).collect::<Result<_, _>>()?,
+            reservations: reservations::take_if(flagged & HAS_RESERVATIONS != 0, reader)?,
         };
         if !state.are_snapshots_sound() {
             let expected = "rising indices, none above that of the state";

@@ -67,6 +67,11 @@ impl<'a> Reader<'a> {
         Ok(array)
     }
 
+    /// Consumes `marker` if it comes next.
+    pub(crate) fn skip_if(&mut self, marker: &[u8]) -> bool {
+        self.bytes[self.position()..].starts_with(marker) && self.take("marker", marker.len()).is_ok()
+    }
+
     pub(crate) fn u8(&mut self, field: &'static str) -> Result<u8, FormatError> {
         self.array::<1>(field).map(|[byte]| byte)
     }

@@ -247,6 +247,11 @@ impl ReactorHandle {
         });
     }
 
+    /// Polls the sessions of a group's volume: state that they share has changed.
+    pub fn wake_streams_of(&self, group: GroupId) -> Result<(), HandleError> {
+        self.shared.mailbox.post(Request::WakeStreamsOf(group))
+    }
+
     /// Closes the frontends' connections to a group's volume, and to its snapshots unless `keeps_snapshots`.
     pub fn close_streams_of(&self, group: GroupId, keeps_snapshots: bool) -> Result<(), HandleError> {
         self.shared

@@ -40,6 +40,7 @@ pub(crate) enum Request {
         command: Command,
         reply: Reply,
     },
+    WakeStreamsOf(GroupId),
     CloseStreamsOf {
         group: GroupId,
         keeps_snapshots: bool,
@@ -122,6 +123,9 @@ impl Mailbox {
             let mut queue = self.lock();
             if queue.closed {
                 Some((HandleError::Stopped, request))
+            } else if matches!(request, Request::WakeStreamsOf(_)) && queue.requests.len() >= MAILBOX_LENGTH_MAX / 2 {
+                // They are periodic, and must not crowd out other requests while the thread is blocked.
+                Some((HandleError::Busy, request))
             } else if queue.requests.len() >= MAILBOX_LENGTH_MAX && !request.is_owed() {
                 Some((HandleError::Busy, request))
             } else {

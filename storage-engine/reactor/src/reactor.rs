@@ -301,6 +301,7 @@ impl<'a, M: Machine> Turner<'a, M> {
                     }
                     self.context.events.push(Event::Command { id, command });
                 }
+                Request::WakeStreamsOf(group) => self.streams.wake(group),
                 Request::CloseStreamsOf { group, keeps_snapshots } => {
                     self.streams.close_group(&mut self.context, group, keeps_snapshots);
                 }

@@ -31,7 +31,7 @@ pub(crate) fn prepare_adopted(descriptor: &OwnedFd) -> nix::Result<()> {
 
 /// A connection whose other end has lost power, and which owes us nothing, says nothing for ever: keepalive asks. The longer limit
 /// rules over the number of questions, so that both ways a client is gone after a minute.
-fn notice_the_dead(descriptor: &OwnedFd) -> nix::Result<()> {
+pub fn notice_the_dead(descriptor: &impl AsFd) -> nix::Result<()> {
     setsockopt(descriptor, sockopt::TcpNoDelay, &true)?;
     setsockopt(descriptor, sockopt::TcpUserTimeout, &CLIENT_TIMEOUT_MS)?;
     setsockopt(descriptor, sockopt::KeepAlive, &true)?;

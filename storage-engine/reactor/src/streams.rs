@@ -244,6 +244,12 @@ impl Streams {
         }
     }
 
+    /// Polls a volume's sessions in this turn, although nothing was received or completed for them.
+    pub(crate) fn wake(&mut self, group: GroupId) {
+        let own = self.streams.iter().filter(|(_, stream)| stream.group == group);
+        self.dirty.extend(own.map(|(device, _)| device));
+    }
+
     /// Closes the connections to a volume, and to its snapshots unless `keeps_snapshots`.
     pub(crate) fn close_group(&mut self, context: &mut Context, group: GroupId, keeps_snapshots: bool) {
         self.close_those(context, |stream| {
@@ -529,11 +535,7 @@ impl Stream {
             }
         }
         for (tag, op) in requests.drain(..) {
-            let bytes = match &op {
-                BlockOp::Write { data, .. } => data.len() as u64,
-                BlockOp::Read { length, .. } => u64::from(*length),
-                BlockOp::Flush | BlockOp::Trim { .. } | BlockOp::WriteZeroes { .. } | BlockOp::Status { .. } => 0,
-            };
+            let bytes: u64 = op.payload_bytes();
             if self.in_flight.insert(tag, bytes).is_some() {
                 // The replies could not be told apart; the session is defective, the other connections are not.
                 tracing::error!(

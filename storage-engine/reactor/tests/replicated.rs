@@ -132,6 +132,7 @@ impl Trio {
             read_only: false,
             snapshot: None,
             background: false,
+            shared: false,
         };
         let session = Box::<TinySession>::default();
         let spec = self.spec.clone();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_api::block::{BlockError, BlockReply, Tag};
+use cairn_api::client::ClientId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 use cairn_core::Core;
 use cairn_core::config::CoreConfig;
@@ -81,6 +82,8 @@ pub struct Node {
     pub leaders: BTreeMap<GroupId, (Option<ReplicaId>, bool)>,
     /// Data that it was given of states, being behind a leader's log, in all its lives.
     pub caught_up_bytes: u64,
+    /// The clients for which it has asked to take a shared volume over, unless a test has taken them.
+    pub takeovers: Vec<ClientId>,
     /// Leaves of maps that it has read back in this life, as far as it has told.
     pub pages_read: u64,
     /// It has told in this life how much room its disk has.
@@ -115,6 +118,7 @@ impl Node {
             skipped: BTreeMap::new(),
             leaders: BTreeMap::new(),
             caught_up_bytes: 0,
+            takeovers: Vec::new(),
             pages_read: 0,
             has_told_room: false,
         }

@@ -16,7 +16,8 @@ use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::{
     NODES, alerts, backups, begin, claims, drains, end, faults, getting_started, image_for_nodes, installation, keys,
-    migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, snapshots, upkeep, velero, watch,
+    migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared, snapshots, upkeep, velero,
+    watch,
 };
 use crate::soak;
 
@@ -62,6 +63,9 @@ pub(crate) struct Options {
     /// Only the steps that are timed for the performance page. Pass the `--image` of a release build.
     #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only"])]
     timings_only: bool,
+    /// Only a ReadWriteMany block volume and an iSCSI export. No other run has them.
+    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only"])]
+    shared_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -78,6 +82,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(salvage::NODES, |cluster, _, _| prove_salvage(cluster))]
     } else if options.velero_only {
         vec![(velero::NODES, |cluster, _, _| velero::prove(cluster))]
+    } else if options.shared_only {
+        vec![(3, |cluster, _, _| shared::prove(cluster))]
     } else if options.manual_only {
         vec![(3, prove_manual)]
     } else if options.timings_only {

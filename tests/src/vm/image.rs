@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
+use super::Extras;
 use crate::binaries::caches;
 use crate::command::{Tool, system};
 
@@ -80,7 +81,7 @@ const PROGRAMS: [&str; 13] = [
 
 /// A root that can be changed, as in a container: that of the archive itself cannot.
 const INIT: &str = r#"#!/bin/dash
-export PATH=/usr/local/bin:/usr/sbin:/bin
+export PATH=/usr/local/bin:/usr/sbin:/bin:/sbin:/usr/bin
 if [ "$1" != again ]; then
   mount -t proc proc /proc
   mount --bind / /root
@@ -94,7 +95,7 @@ while :; do nc -ll -p 2000 -e /bin/dash; done
 "#;
 
 /// Both files.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Image {
     pub(super) kernel: PathBuf,
     /// The archive that becomes the guest's memory.
@@ -102,7 +103,7 @@ pub(super) struct Image {
 }
 
 /// Makes the archive in `dir`.
-pub(super) fn build(dir: &Path, programs: &[&Path], which: Kernel) -> Result<Image> {
+pub(super) fn build(dir: &Path, programs: &[&Path], which: Kernel, extras: &Extras<'_>) -> Result<Image> {
     let kernel = kernel(which)?;
     let root = dir.join("guest");
     make_folders(&root)?;
@@ -116,7 +117,14 @@ pub(super) fn build(dir: &Path, programs: &[&Path], which: Kernel) -> Result<Ima
     }
     fs::copy("/etc/mke2fs.conf", root.join("etc/mke2fs.conf"))?;
     symlink("/proc/mounts", root.join("etc/mtab"))?;
-    pack(dir, &root, &kernel, which.modules())
+    if let Some(packages) = extras.packages {
+        // Libraries that the packages do not bring are this machine's.
+        let script: &str = r#"tar -C "$0" --exclude=./usr/share -c . | tar -C "$1" -x &&
+            find "$0" -type f -perm -u+x -o -name '*.so*' | LD_LIBRARY_PATH="$0/lib" xargs ldd 2>/dev/null |
+            awk '$3 ~ "^/(usr/)?lib" { print $3 }' | sort -u | xargs cp -L --parents -t "$1""#;
+        Tool::new("sh").args(["-c", script]).arg(packages).arg(&root).ok()?;
+    }
+    pack(dir, &root, &kernel, &[which.modules(), extras.modules].concat())
 }
 
 /// Of the folders `guest` and `kernel` in `dir`, which somebody has unpacked.

@@ -3,6 +3,8 @@
 //! The host's 127.0.0.1 is [`HOST`] in the guest. Everything lives in memory, and is gone with the machine.
 
 mod image;
+mod migration;
+pub mod writer;
 
 pub use image::Kernel;
 
@@ -30,6 +32,25 @@ const REBOOTS_MAX: usize = 2;
 /// How long a command may run.
 const COMMAND_LIMIT: Duration = Duration::from_secs(120);
 
+const X86: [&str; 5] = [
+    "qemu-system-x86_64",
+    "-cpu",
+    "max",
+    "-append",
+    "console=ttyS0 quiet panic=1",
+];
+
+/// What a guest has beyond the usual.
+#[derive(Debug, Default)]
+pub struct Extras<'a> {
+    /// Kernel modules to load.
+    pub modules: &'a [&'a str],
+    /// A folder of unpacked Debian packages.
+    pub packages: Option<&'a Path>,
+    /// Flags for QEMU, which override the usual ones.
+    pub flags: &'a [&'a str],
+}
+
 /// The machine, while it runs.
 #[derive(Debug)]
 pub struct Machine {
@@ -37,24 +58,24 @@ pub struct Machine {
     console: PathBuf,
     /// Ports of the guest, and those of this machine that lead there.
     forwards: Vec<(u16, u16)>,
+    command: Command,
+    /// The port of QEMU's monitor.
+    monitor: u16,
+    image: image::Image,
 }
 
 impl Machine {
     /// Starts a machine that has these programs in its path, beside those of [`image`], and waits until it can be used. Its files are
     /// in `dir`.
     pub fn start(dir: &Path, kernel: Kernel, programs: &[&Path], guest_ports: &[u16]) -> Result<Self> {
-        Self::boot(
-            dir,
-            &image::build(dir, programs, kernel)?,
-            &[
-                "qemu-system-x86_64",
-                "-cpu",
-                "max",
-                "-append",
-                "console=ttyS0 quiet panic=1",
-            ],
-            guest_ports,
-        )
+        let image: image::Image = image::build(dir, programs, kernel, &Extras::default())?;
+        Self::boot(dir, &image, &X86, guest_ports)
+    }
+
+    /// Starts a machine with the stock kernel and these additions.
+    pub fn start_with(dir: &Path, programs: &[&Path], extras: &Extras<'_>) -> Result<Self> {
+        let image: image::Image = image::build(dir, programs, Kernel::Stock, extras)?;
+        Self::boot(dir, &image, &[&X86, extras.flags].concat(), &[])
     }
 
     /// Starts an arm64 machine from the folders `guest` and `kernel` in `dir`, with further flags for QEMU.
@@ -71,7 +92,8 @@ impl Machine {
         Self::boot(dir, &image::of_unpacked(dir)?, &[&qemu, flags].concat(), guest_ports)
     }
 
-    fn boot(dir: &Path, image: &image::Image, qemu: &[&str], guest_ports: &[u16]) -> Result<Self> {
+    /// Starts QEMU: the program of `qemu`, with the usual flags and then its others.
+    fn spawn(dir: &Path, image: &image::Image, qemu: &[&str], guest_ports: &[u16]) -> Result<Self> {
         let console = dir.join("console.log");
         let mut forwards = Vec::new();
         let mut network = "user,id=n".to_owned();
@@ -84,7 +106,7 @@ impl Machine {
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL", "--"])
-            .args(qemu)
+            .args(qemu.first())
             .args(["-accel", "tcg,thread=multi"]);
         command.args([
             "-smp",
@@ -104,20 +126,30 @@ impl Machine {
             .arg(&image.files);
         command.args(["-netdev", &network]);
         command.args(["-device", "virtio-net-pci,netdev=n,romfile="]);
+        let monitor: u16 = ports::free()?;
+        command.args(["-qmp", &format!("tcp:127.0.0.1:{monitor},server=on,wait=off")]);
+        command.args(qemu.iter().skip(1));
         let log = File::create(dir.join("qemu.log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let mut machine = Self {
+        Ok(Self {
             child: command.spawn().context("cannot run QEMU")?,
             console,
             forwards,
-        };
+            command,
+            monitor,
+            image: image.clone(),
+        })
+    }
+
+    fn boot(dir: &Path, image: &image::Image, qemu: &[&str], guest_ports: &[u16]) -> Result<Self> {
+        let mut machine: Self = Self::spawn(dir, image, qemu, guest_ports)?;
         // A kernel that patches its own code on one emulated CPU now and then traps on the other, before anything of Cairn runs.
         for _ in 0..REBOOTS_MAX {
             if machine.comes_up()? {
                 return Ok(machine);
             }
             eprintln!("the virtual machine has ended while booting: {}", machine.console());
-            machine.child = command.spawn().context("cannot run QEMU")?;
+            machine.child = machine.command.spawn().context("cannot run QEMU")?;
         }
         ensure!(machine.comes_up()?, "QEMU has ended: {}", machine.console());
         Ok(machine)

@@ -153,12 +153,18 @@ impl Kubelet {
         Ok(())
     }
 
-    /// The way back, each step twice, too.
-    pub(crate) fn stop(&self) -> Result<()> {
+    /// Ends the pod, and leaves the volume staged.
+    pub(crate) fn end_pod(&self) -> Result<()> {
         for _ in 0..2 {
             self.ask(|mut driver| async move { driver.node_unpublish_volume(self.unpublish()).await })
                 .context("unpublishing")?;
         }
+        Ok(())
+    }
+
+    /// The way back, each step twice, too.
+    pub(crate) fn stop(&self) -> Result<()> {
+        self.end_pod()?;
         for _ in 0..if self.is_own() { 0 } else { 2 } {
             self.ask(|mut driver| async move { driver.node_unstage_volume(self.unstage()).await })
                 .context("unstaging")?;

@@ -15,5 +15,6 @@ mod room;
 mod sanity;
 mod secrecy;
 mod sectors;
+mod shared;
 mod silence;
 mod traces;

@@ -5,6 +5,7 @@ mod arm64;
 mod guest;
 #[path = "../csi/kubelet.rs"]
 mod kubelet;
+mod migration;
 mod pressure;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;

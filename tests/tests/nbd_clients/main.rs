@@ -13,4 +13,5 @@ mod memory;
 mod paging;
 mod protocol;
 mod qemu;
+mod shared;
 mod tls;

@@ -28,6 +28,7 @@ pub(super) enum Need {
     Clients,
     Valgrind,
     VirtualMachines,
+    Initiators,
     Browser,
     Prometheus,
     Registry,
@@ -62,6 +63,7 @@ impl Need {
             Self::Clients => "clients and tools",
             Self::Valgrind => "Valgrind",
             Self::VirtualMachines => "QEMU and kernels",
+            Self::Initiators => "iSCSI initiators",
             Self::Browser => "a browser",
             Self::Prometheus => "Prometheus",
             Self::Registry => "a registry",
@@ -77,6 +79,7 @@ impl Need {
             Self::Clients => &CLIENTS,
             Self::Valgrind => &[apt::VALGRIND],
             Self::VirtualMachines => &[apt::BUSYBOX, apt::KMOD, apt::QEMU_SYSTEM, apt::SOCAT],
+            Self::Initiators => &[apt::LIBISCSI, apt::QEMU_ISCSI],
             Self::Browser => &[apt::CHROMIUM],
             Self::Registry => &[apt::SKOPEO],
             Self::Kubernetes => &[apt::BUSYBOX, apt::CA_CERTIFICATES, apt::RUNC, apt::SOCAT],
@@ -92,6 +95,7 @@ impl Need {
             Self::VirtualMachines => {
                 progress::during(title, |_| Kernel::Stock.fetch().and(Kernel::Newer.fetch())).map(|()| Vec::new())?
             }
+            Self::Initiators => vec![("CAIRN_INITIATOR", progress::during(title, |_| apt::initiator())?)],
             Self::Browser => vec![("CAIRN_AXE", progress::during(title, |_| apt::axe())?)],
             Self::Prometheus => progress::during(title, |_| {
                 Ok(vec![

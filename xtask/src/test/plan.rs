@@ -55,6 +55,8 @@ pub(super) enum Part {
     Csi,
     /// The same with the kernel's NBD and ublk drivers, in virtual machines
     Kernel,
+    /// libiscsi's test suite, QEMU, and open-iscsi with multipath, while engines are killed
+    Iscsi,
     /// Installed on a real Kubernetes cluster, used by pods, and its nodes cut off from power
     Kubernetes,
     /// Every fault at random, in three rounds, on engines in networks of their own
@@ -197,8 +199,10 @@ pub(super) const CHECKS: &[Check] = &[
     check(Rest, Part::Cost, "the budget of instructions", Program(BENCH, &["cost"]))
         .needs(&[Need::Valgrind]).determined_by(&["cairn-benches", "cairn-system-benches"]),
     suite(Rest, Part::Chaos, "every fault at random, three rounds", "chaos", 1).load(Slots(3)),
-    suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 5)
+    suite(Rest, Part::Kernel, "volumes of pods, by the kernel's drivers", "kernel", 6)
         .load(Slots(3)).needs(&[Need::Clients, Need::VirtualMachines]).starts(WITH_DRIVER),
+    suite(Rest, Part::Iscsi, "iSCSI initiators", "iscsi", 5)
+        .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Initiators]),
     suite(Rest, Part::Watch, "dashboard and alerts", "watch", 5)
         .needs(&[Need::Clients, Need::Browser, Need::Prometheus]).starts(ALL_PROGRAMS),
     suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER),

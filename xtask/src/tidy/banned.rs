@@ -30,11 +30,12 @@ const UNORDERED: [&str; 3] = [
 ];
 
 /// Crates, by their folder, and what each must not name.
-const BANS: [(&str, &[&[&str]]); 5] = [
+const BANS: [(&str, &[&[&str]]); 6] = [
     ("storage-engine/backup/core/src", &[&OUTSIDE_WORLD, &UNORDERED]),
     ("storage-engine/core/src", &[&OUTSIDE_WORLD, &UNORDERED]),
     ("storage-engine/catalogue/src", &[&OUTSIDE_WORLD, &UNORDERED]),
     ("storage-engine/format/src", &[&OUTSIDE_WORLD, &UNORDERED]),
+    ("storage-engine/frontends/iscsi/src", &[&OUTSIDE_WORLD, &UNORDERED]),
     ("storage-engine/frontends/nbd/src", &[&TRANSPORT]),
 ];
 

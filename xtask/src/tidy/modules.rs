@@ -40,6 +40,7 @@ const CATALOGUE_ROWS: Rows = &[
         "names",
         "policy",
         "remains",
+        "sharing",
     ],
     &["records"],
     &["divergence", "group"],
@@ -57,7 +58,7 @@ const CATALOGUE_ROWS: Rows = &[
 const COMMANDS: &str = "storage-engine/catalogue/src/commands";
 const COMMANDS_ROWS: Rows = &[
     &["encryption", "nodes", "settings"],
-    &["deletion", "drains", "policy"],
+    &["deletion", "drains", "policy", "sharing"],
     &["salvage", "snapshots"],
     &["clones", "group_snapshots"],
     &["volumes"],
@@ -139,7 +140,8 @@ const CSI_DRIVER_ROWS: Rows = &[
     &[
         "calls", "crash", "engine", "kind", "loops", "names", "programs", "protocol", "sector",
     ],
-    &["attach", "capability", "condition", "identity", "settings", "topology"],
+    &["capability"],
+    &["attach", "condition", "identity", "settings", "topology"],
     &["controller", "health", "keeper", "kubelet"],
     &["device", "registration"],
     &["node"],

@@ -34,6 +34,16 @@ pub const FIO: Package = Package {
     name: "fio",
     proof: Proof::Program("fio"),
 };
+/// libiscsi's tools and its test suite.
+pub const LIBISCSI: Package = Package {
+    name: "libiscsi-bin",
+    proof: Proof::Program("iscsi-test-cu"),
+};
+/// QEMU's iSCSI initiator.
+pub const QEMU_ISCSI: Package = Package {
+    name: "qemu-block-extra",
+    proof: Proof::File("/var/lib/dpkg/info/qemu-block-extra.md5sums"),
+};
 /// Copies directories.
 pub const RSYNC: Package = Package {
     name: "rsync",
@@ -246,6 +256,36 @@ pub fn of_prometheus(name: &str) -> Result<PathBuf> {
 /// A registry for images and charts.
 pub fn registry() -> Result<PathBuf> {
     unpack("docker-registry", "docker-registry")
+}
+
+/// Linux's iSCSI initiator with multipath, for a guest.
+pub fn initiator() -> Result<PathBuf> {
+    unpack_all(
+        "initiator",
+        &["open-iscsi", "multipath-tools", "udev", "dmsetup", "sg3-utils"],
+    )
+}
+
+/// A folder with packages and the dependencies that this machine lacks. They are not installed, because they would start daemons.
+pub fn unpack_all(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let dir: PathBuf = target_dir().join(name);
+    let root: PathBuf = dir.join("root");
+    if !root.is_dir() {
+        println!("unpacking: {}", packages.join(", "));
+        std::fs::create_dir_all(dir.join("partial"))?;
+        let script: &str = r#"apt-get install -y --download-only --reinstall --no-install-recommends -o Dir::Cache::archives="$PWD" "$@" &&
+            for package in *.deb; do dpkg -x "$package" new || exit; done && rm *.deb && mv new root"#;
+        let unpack = || {
+            Tool::new("sh")
+                .args(["-c", script, "sh"])
+                .args(packages)
+                .dir(&dir)
+                .timeout(Duration::from_secs(600))
+                .ok()
+        };
+        unpack().or_else(|_| apt(&["update"]).and_then(|()| unpack()))?;
+    }
+    Ok(root)
 }
 
 /// A program from the package of its own name, or else from `package`. It is only unpacked: installed, it would start a server.

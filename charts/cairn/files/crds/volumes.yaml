@@ -66,6 +66,32 @@ spec:
                   x-kubernetes-validations:
                     - message: iops must be 10 to 10000000, or 0 for no limit
                       rule: self == 0 || (self >= 10 && self <= 10000000)
+                iscsi:
+                  description: Exports the volume over iSCSI. Pods cannot attach it read-write meanwhile.
+                  nullable: true
+                  properties:
+                    enabled:
+                      description: Whether the volume is exported. Only `false` ends an export; removing the field does not.
+                      type: boolean
+                    initiators:
+                      description: The iSCSI names of the initiators that may log in. The default is all.
+                      items:
+                        type: string
+                      maxItems: 64
+                      type: array
+                    multipath:
+                      default: false
+                      description: Whether several engines offer a path, instead of redirecting logins to one. It cannot change while exported.
+                      type: boolean
+                    secretName:
+                      description: A Secret in the operator's namespace with the CHAP entries `user` and `secret`, and optionally `mutual_user` and `mutual_secret`. The chart's `iscsi.secretNames` must list it.
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                  required:
+                    - enabled
+                    - secretName
+                  type: object
                 pool:
                   description: The volume's StoragePool. Changing it moves the volume online.
                   maxLength: 63
@@ -140,6 +166,26 @@ spec:
                   minimum: 0.0
                   nullable: true
                   type: integer
+                iscsi:
+                  description: The iSCSI export that the spec asks for.
+                  nullable: true
+                  properties:
+                    applied:
+                      description: A digest of the versions of spec, Secret and engines that were applied.
+                      type: string
+                    portals:
+                      description: The addresses of its portals.
+                      items:
+                        type: string
+                      type: array
+                    target:
+                      description: The target's iSCSI name.
+                      type: string
+                  required:
+                    - applied
+                    - portals
+                    - target
+                  type: object
                 keptBySnapshots:
                   default: ""
                   description: The approximate space of overwritten data that snapshots retain.

@@ -162,6 +162,12 @@ rules:
     resources: [secrets]
     resourceNames: [cairn-authority, cairn-engines, cairn-csi-controller, cairn-viewer{{ if include "cairn.changedBlocks" . }}, cairn-snapshot-metadata{{ end }}]
     verbs: [get, patch, delete]
+  {{- with (.Values.iscsi).secretNames }}
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: {{ toJson . }}
+    verbs: [get]
+  {{- end }}
   # An engine gets its certificate as an annotation of its pod.
   - apiGroups: [""]
     resources: [pods]

@@ -715,6 +715,12 @@ pub struct Volume {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// the clients of ShareVolume, the writer first
+    #[prost(string, repeated, tag = "93")]
+    pub shared_with: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// empty unless it is exported over iSCSI
+    #[prost(string, tag = "94")]
+    pub iscsi_target: ::prost::alloc::string::String,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]
@@ -864,6 +870,97 @@ pub struct DetachVolumeReply {
 pub struct NbdBytes {
     #[prost(bytes = "vec", tag = "1")]
     pub data: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// ends the export, with its sessions and persistent reservations
+    #[prost(bool, tag = "2")]
+    pub remove: bool,
+    /// the iSCSI names that may log in; empty for all
+    #[prost(string, repeated, tag = "3")]
+    pub initiators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// without it, only an engine's own machine may log in
+    #[prost(message, optional, tag = "4")]
+    pub chap: ::core::option::Option<ChapCredential>,
+    /// what the target authenticates with
+    #[prost(message, optional, tag = "5")]
+    pub mutual_chap: ::core::option::Option<ChapCredential>,
+    /// several engines accept sessions, instead of redirecting them to one
+    #[prost(bool, tag = "6")]
+    pub multipath: bool,
+    /// an existing export keeps the settings that are empty here
+    #[prost(bool, tag = "7")]
+    pub keep: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChapCredential {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub secret: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IscsiTarget {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    /// HOST:PORT
+    #[prost(string, repeated, tag = "2")]
+    pub portals: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub initiators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub chap_user: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub mutual_chap_user: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub multipath: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeOverRequest {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+    #[prost(string, tag = "2")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// the client is an engine
+    #[prost(bool, tag = "4")]
+    pub iscsi: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeOverReply {
+    /// 0 if another engine keeps serving the iSCSI export
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// that engine's iSCSI address
+    #[prost(string, tag = "2")]
+    pub portal: ::prost::alloc::string::String,
+    /// and its control API
+    #[prost(string, tag = "3")]
+    pub control_address: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPortalRequest {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPortalReply {
+    /// empty if iSCSI is off
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// in which it serves the volume; 0 if it does not
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2514,6 +2611,120 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "AttachVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Attaches a volume to one of two clients that share it, for a live migration. The first one writes. The second reads, and takes the
+        /// volume over with its first write. With `instead_of` equal to `generation`, a former writer becomes the successor again.
+        pub async fn share_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AttachVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ShareVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ShareVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates, replaces or ends a volume's iSCSI export. Repeating it succeeds.
+        pub async fn export_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::IscsiTarget>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ExportVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ExportVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Internal: makes a client of a shared volume its writer, or an engine the one that serves an iSCSI export.
+        pub async fn take_over(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TakeOverRequest>,
+        ) -> std::result::Result<tonic::Response<super::TakeOverReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/TakeOver",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "TakeOver"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Internal: this engine's iSCSI listener, and whether it serves a volume.
+        pub async fn get_portal(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetPortalRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetPortalReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/GetPortal",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetPortal"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Internal: an iSCSI session that has logged in at another engine. The first message describes the login.
+        pub async fn forward_iscsi(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::NbdBytes>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::NbdBytes>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ForwardIscsi",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ForwardIscsi"));
+            self.inner.streaming(req, path, codec).await
+        }
         /// Raises the attachment's epoch, so that whoever writes now is fenced.
         pub async fn detach_volume(
             &mut self,
@@ -3654,6 +3865,41 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::AttachVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status>;
+        /// Attaches a volume to one of two clients that share it, for a live migration. The first one writes. The second reads, and takes the
+        /// volume over with its first write. With `instead_of` equal to `generation`, a former writer becomes the successor again.
+        async fn share_volume(
+            &self,
+            request: tonic::Request<super::AttachVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Attachment>, tonic::Status>;
+        /// Creates, replaces or ends a volume's iSCSI export. Repeating it succeeds.
+        async fn export_volume(
+            &self,
+            request: tonic::Request<super::ExportVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::IscsiTarget>, tonic::Status>;
+        /// Internal: makes a client of a shared volume its writer, or an engine the one that serves an iSCSI export.
+        async fn take_over(
+            &self,
+            request: tonic::Request<super::TakeOverRequest>,
+        ) -> std::result::Result<tonic::Response<super::TakeOverReply>, tonic::Status>;
+        /// Internal: this engine's iSCSI listener, and whether it serves a volume.
+        async fn get_portal(
+            &self,
+            request: tonic::Request<super::GetPortalRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetPortalReply>, tonic::Status>;
+        /// Server streaming response type for the ForwardIscsi method.
+        type ForwardIscsiStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::NbdBytes, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Internal: an iSCSI session that has logged in at another engine. The first message describes the login.
+        async fn forward_iscsi(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ForwardIscsiStream>,
+            tonic::Status,
+        >;
         /// Raises the attachment's epoch, so that whoever writes now is fenced.
         async fn detach_volume(
             &self,
@@ -4602,6 +4848,226 @@ pub mod control_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ShareVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShareVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::AttachVolumeRequest>
+                    for ShareVolumeSvc<T> {
+                        type Response = super::Attachment;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AttachVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::share_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShareVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ExportVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ExportVolumeRequest>
+                    for ExportVolumeSvc<T> {
+                        type Response = super::IscsiTarget;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::export_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/TakeOver" => {
+                    #[allow(non_camel_case_types)]
+                    struct TakeOverSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::TakeOverRequest>
+                    for TakeOverSvc<T> {
+                        type Response = super::TakeOverReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TakeOverRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::take_over(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TakeOverSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/GetPortal" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetPortalSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::GetPortalRequest>
+                    for GetPortalSvc<T> {
+                        type Response = super::GetPortalReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetPortalRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_portal(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetPortalSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ForwardIscsi" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForwardIscsiSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::StreamingService<super::NbdBytes>
+                    for ForwardIscsiSvc<T> {
+                        type Response = super::NbdBytes;
+                        type ResponseStream = T::ForwardIscsiStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::NbdBytes>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::forward_iscsi(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForwardIscsiSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -4,6 +4,7 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use prost::Message;
 
 use super::records::{node_from_wire, node_to_wire};
+use super::wire::command::Kind;
 use super::{
     CodecError, cluster_id, collect, disk_id, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
     maintenance, member_from_wire, members_to_wire, place_from_wire, place_to_wire, placement, set_to_wire, snapshots,
@@ -18,8 +19,7 @@ pub fn encode_command(request: u64, command: &Command) -> Vec<u8> {
     wire::Command { request, kind }.encode_to_vec()
 }
 
-fn command_to_wire(command: Command) -> wire::command::Kind {
-    use wire::command::Kind;
+fn command_to_wire(command: Command) -> Kind {
     match command {
         Command::FoundCluster {
             id,
@@ -75,6 +75,7 @@ fn command_to_wire(command: Command) -> wire::command::Kind {
         Command::Snapshot(command) => snapshots::command_to_wire(command),
         Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
+        Command::Share(group, change) => Kind::Share(super::sharing::command_to_wire(group, change)),
         Command::Placement(command) => Kind::Placement(placement::command_to_wire(command)),
         Command::ReplaceDisk { old, new } => Kind::ReplaceDisk(replace_to_wire(old, new)),
         Command::GiveUpDisk(disk) => Kind::GiveUpDisk(disk_to_wire(disk)),
@@ -91,7 +92,6 @@ fn command_to_wire(command: Command) -> wire::command::Kind {
 
 /// Decodes a command of the log, with the name of its proposal.
 pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
-    use wire::command::Kind;
     let message = wire::Command::decode(data).map_err(|source| CodecError::Malformed {
         what: "a command",
         source,
@@ -151,6 +151,7 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
         },
         Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
         Kind::Salvage(message) => Command::Salvage(super::salvage::command_from_wire(message)?),
+        Kind::Share(message) => super::sharing::command_from_wire(message)?,
         Kind::Placement(message) => placement::command_from_wire(message)?.into(),
         Kind::GiveUpDisk(named) => Command::GiveUpDisk(disk_id(&named.disk)?),
         Kind::KeepDisk(named) => Command::KeepDisk(disk_id(&named.disk)?),

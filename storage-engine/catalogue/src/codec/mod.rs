@@ -8,6 +8,7 @@ mod maintenance;
 mod placement;
 mod records;
 mod salvage;
+mod sharing;
 mod snapshots;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};

@@ -186,6 +186,7 @@ fn volume_to_wire(volume: VolumeRecord) -> wire::Volume {
         encryption: volume.encryption.map(key_to_wire),
         origin: volume.origin.map(origin_to_wire),
         policy: policy_to_wire(volume.policy),
+        sharing: super::sharing::to_wire(volume.sharing),
         hidden: volume.hidden,
     }
 }
@@ -214,6 +215,7 @@ fn volume_from_wire(volume: wire::Volume) -> Result<VolumeRecord, CodecError> {
         encryption: volume.encryption.map(key_from_wire).transpose()?,
         origin: volume.origin.map(origin_from_wire),
         policy: policy_from_wire(volume.policy)?,
+        sharing: super::sharing::from_wire(volume.sharing.unwrap_or_default())?,
         hidden: volume.hidden,
     })
 }

@@ -7,6 +7,7 @@
 //! | [`encryption`] | a volume's keys |
 //! | [`drains`] | drain requests and approvals |
 //! | [`policy`] | a volume's placement policy and labels |
+//! | [`sharing`] | shared attachments and iSCSI exports |
 //! | [`deletion`] | deleting volumes, and retaining what clones still need |
 //! | [`salvage`] | going on from one replica of a volume |
 //! | [`snapshots`] | snapshots of one volume |
@@ -37,5 +38,6 @@ pub(crate) mod replacement;
 pub(crate) mod replicas;
 pub(crate) mod salvage;
 pub(crate) mod settings;
+pub(crate) mod sharing;
 pub(crate) mod snapshots;
 pub mod volumes;

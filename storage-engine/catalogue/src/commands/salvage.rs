@@ -13,6 +13,7 @@ use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
 use crate::commands::deletion;
 use crate::member_changes::{MemberChanges, Replacement};
 use crate::records::{Cluster, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::sharing::Sharing;
 
 fn standing(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
     let volume = catalogue.volumes.get(&group).filter(|volume| !volume.deleting);
@@ -47,6 +48,13 @@ pub(crate) fn begin(catalogue: &Catalogue, group: GroupId, survivor: Member) -> 
         .policy
         .settled_pool
         .get_or_insert_with(|| catalogue.pool_of(volume).to_owned());
+    if volume.sharing.is_active() {
+        // Clients must not go on as if no write had been lost, and iSCSI initiators would log in again automatically.
+        after.sharing = Sharing {
+            term: volume.sharing.term + 1,
+            ..Sharing::default()
+        };
+    }
     after.replicas = vec![ReplicaRecord::made(survivor)];
     after.member_changes = MemberChanges {
         initial: before.initial(&volume.members()),

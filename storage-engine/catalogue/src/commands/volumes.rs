@@ -13,6 +13,7 @@ use crate::limits::{VOLUMES_MAX, check_limits, check_volume};
 use crate::member_changes::MemberChanges;
 use crate::policy::VolumePolicy;
 use crate::records::{Cluster, ReplicaRecord, VolumeRecord};
+use crate::sharing::Sharing;
 
 /// Whether a volume of that name stands already: its number if it is the same, a refusal if it differs.
 pub fn existing_volume(
@@ -157,6 +158,7 @@ pub(crate) fn create(
         encryption: planned.map(|planned| planned.key.clone()),
         origin,
         hidden: false,
+        sharing: Sharing::default(),
         policy: VolumePolicy::default(),
     };
     changes.extend([Change::Cluster(cluster), Change::Volume(volume)]);

@@ -5,6 +5,7 @@ mod encryption;
 mod group_snapshots;
 pub(crate) mod replacement;
 mod salvage;
+mod sharing;
 mod snapshots;
 mod steps;
 

@@ -54,6 +54,7 @@ pub(crate) enum Query {
     },
     /// Everything committed so far has been handed to the external state machine.
     Barrier,
+    Reservations,
 }
 
 /// A read for which the maps of several groups may be needed: of a clone, or one that waits for leaves that are evicted.

@@ -507,6 +507,7 @@ fn command_result(result: GatewayResult) -> Result<CommandReply, CommandError> {
         GatewayResult::Done
         | GatewayResult::Read(_)
         | GatewayResult::Status(_)
+        | GatewayResult::Reservations(_)
         | GatewayResult::Attached { .. }
         | GatewayResult::Members { .. } => Ok(CommandReply::Done),
     }

@@ -4,6 +4,21 @@ use cairn_api::client::ClientId;
 use cairn_api::ids::NodeId;
 use cairn_format::peer::AttachMode;
 
+/// Which of the clients that share a volume may write. The catalogue decides it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Writer {
+    /// Rises with every change of the writer; 0 for a volume that was never shared.
+    pub term: u64,
+    /// The writer, in the generation of its current connections.
+    pub client: Option<ClientId>,
+}
+
+/// The term that a holder stands for, if it is that of a shared volume.
+pub(crate) fn term_of(holder: NodeId) -> Option<u64> {
+    let client: ClientId = ClientId::of_holder(holder)?;
+    (client == ClientId::of_term(client.generation())).then_some(client.generation())
+}
+
 /// From whom to whom a volume passes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Handing {

@@ -29,7 +29,8 @@ use crate::membership::{Membership, replica_last};
 
 pub use self::changes::{ChangesPart, ChangesRequest};
 pub use self::decryption::Decryption;
-pub use self::handing::Handing;
+pub(crate) use self::handing::term_of;
+pub use self::handing::{Handing, Writer};
 pub use self::hold::{HOLD_TIME_MAX, HoldRequest, HoldStep};
 pub use self::report::{RecoverySummary, Report, Stage};
 pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
@@ -148,6 +149,17 @@ pub enum Command {
         size_bytes: u64,
         /// Its limits.
         limits: VolumeLimits,
+        /// Who writes, if it is shared. An earlier term than is known is ignored.
+        writer: Writer,
+    },
+    /// Answers [`Report::WantsTakeover`]: the client cannot become the writer now.
+    RefuseTakeover {
+        /// The volume.
+        group: GroupId,
+        /// The client that asked.
+        client: ClientId,
+        /// What its writes fail with.
+        error: BlockError,
     },
     /// Tell the local gateway of a volume, if there is one, who its members are by now. Gateways hear of changes from
     /// the members themselves; one that was idle while all of them were replaced knows nobody any more.

@@ -1,6 +1,7 @@
 //! What a core reports about itself: to its engine, to the log and to the metrics.
 
 use bytes::Bytes;
+use cairn_api::client::ClientId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId};
 
 use super::{CheckpointReport, CollectionReport, Damage, Rows, SpaceStatus};
@@ -46,6 +47,8 @@ pub enum Report {
         /// Whether it is the local replica.
         is_local: bool,
     },
+    /// A client of a shared volume has writes waiting, and is not its writer. Repeated while they wait.
+    WantsTakeover(GroupId, ClientId),
     /// Damaged blocks were noticed or repaired: for the counters.
     Damage {
         /// The group.

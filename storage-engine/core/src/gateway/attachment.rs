@@ -25,13 +25,13 @@ use cairn_format::peer::{AttachMode, GatewayOp, GatewayResult};
 
 use super::{Device, Gateway, Part, PartKind, SentRequest};
 use crate::disk::Shared;
-use crate::event::{DeviceId, Handing};
+use crate::event::{DeviceId, Handing, term_of};
 use crate::membership::first_epoch;
 use crate::mutation::{Seeded, mutated};
 use crate::time::Timestamp;
 
 /// How long a first write waits for a holder that may be gone, beyond the time after which it counts as gone.
-const BUSY_GRACE: Duration = Duration::from_secs(1);
+pub(super) const BUSY_GRACE: Duration = Duration::from_secs(1);
 /// The pause between attempts to take a volume that another node holds.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
 /// How long giving back is tried: then the others wait until this holder counts as gone.
@@ -84,6 +84,11 @@ impl Attachment {
     /// Whether it was handed to a client, which may come back for it.
     pub(super) fn is_named(&self) -> bool {
         ClientId::of_holder(self.holder).is_some()
+    }
+
+    /// The term that it is held for, if the volume is shared.
+    pub(super) fn term(&self) -> Option<u64> {
+        term_of(self.holder)
     }
 
     pub(super) fn epoch(&self) -> Option<Epoch> {
@@ -204,6 +209,7 @@ impl Gateway {
             | GatewayResult::Done
             | GatewayResult::Read(_)
             | GatewayResult::Status(_)
+            | GatewayResult::Reservations(_)
             | GatewayResult::Members { .. } => self.pause(shared),
         }
     }
@@ -259,6 +265,9 @@ impl Gateway {
 
     /// The control plane has handed the volume over, through this gateway. Whoever had it elsewhere is told by the leader.
     pub(super) fn handed(&mut self, shared: &mut Shared, handing: Handing, epoch: Epoch) {
+        if term_of(handing.holder).is_some_and(|granted| Some(granted) < self.attachment.term()) {
+            return;
+        }
         let is_taken_away = handing.holder != self.attachment.holder;
         if is_taken_away && self.attachment.epoch.is_some_and(|former| former < epoch) {
             self.fence(shared, epoch);
@@ -270,7 +279,7 @@ impl Gateway {
     }
 
     /// The volume is held for `holder` from here on, and what others have under way is given up.
-    fn hold_for(&mut self, shared: &mut Shared, holder: NodeId) {
+    pub(super) fn hold_for(&mut self, shared: &mut Shared, holder: NodeId) {
         if self.attachment.holder != holder {
             let left = BlockError::Busy {
                 holder: holder.to_string(),
@@ -283,18 +292,20 @@ impl Gateway {
     /// A client that named itself is connected. It was let in because the volume is its own; should somebody else have been given it
     /// since, and be here already, then that one keeps it.
     pub(super) fn welcome(&mut self, shared: &mut Shared, holder: NodeId) {
-        if self.attachment.holder == holder || !self.is_in_use() {
+        if self.attachment.holder == holder || !self.keeps_out(holder) {
             self.hold_for(shared, holder);
             self.pump(shared);
         }
     }
 
-    /// Whether somebody is connected for whom the volume is held.
-    fn is_in_use(&self) -> bool {
+    /// Whether somebody is connected for whom the volume is held. Anonymous clients do not keep out the writer of a shared volume.
+    fn keeps_out(&self, other: NodeId) -> bool {
         let holder = self.attachment.holder;
-        self.devices
-            .values()
-            .any(|device| device.may_write() && device.holder == holder)
+        (self.attachment.is_named() || term_of(other).is_none())
+            && self
+                .devices
+                .values()
+                .any(|device| device.may_write() && device.holder == holder)
     }
 
     /// Whether a device may write, as far as this gateway can tell.
@@ -307,7 +318,7 @@ impl Gateway {
         }
         let (holder, is_seated) = (device.holder, device.is_seated);
         if holder != self.attachment.holder {
-            if self.is_in_use() {
+            if self.keeps_out(holder) {
                 let holder = self.attachment.holder.to_string();
                 return Err(BlockError::Busy { holder });
             }

@@ -3,7 +3,7 @@
 
 use cairn_api::block::{BlockError, BlockOp, BlockReply, ReadPiece};
 use cairn_api::units::{BLOCK_BYTES, Lba};
-use cairn_format::peer::GatewayResult;
+use cairn_format::peer::{BlockPiece, GatewayResult};
 
 use super::cipher::Seal;
 use super::plan;
@@ -99,6 +99,9 @@ impl Gateway {
             GatewayResult::Read(pieces) => {
                 operation.pieces.insert(part.position as u64, pieces);
             }
+            GatewayResult::Reservations(table) => {
+                operation.pieces.insert(0, vec![BlockPiece::Data(table.into())]);
+            }
             GatewayResult::Status(extents) => operation.extents = extents,
             GatewayResult::Failed(error) => operation.error = Some(error),
             GatewayResult::Attached { epoch } => {
@@ -185,16 +188,10 @@ impl Gateway {
         error: &BlockError,
         is_doomed: impl Fn(&Operation) -> bool,
     ) {
-        let is_write = |operation: &Operation| {
-            matches!(
-                operation.op,
-                BlockOp::Write { .. } | BlockOp::Trim { .. } | BlockOp::WriteZeroes { .. }
-            )
-        };
         let doomed: Vec<u64> = self
             .operations
             .iter()
-            .filter(|(_, operation)| is_write(operation) && is_doomed(operation))
+            .filter(|(_, operation)| operation.op.needs_attachment() && is_doomed(operation))
             .map(|(number, _)| number)
             .collect();
         let parts: Vec<u64> = self
@@ -244,9 +241,12 @@ impl Operation {
             BlockOp::Status { offset, length, .. } => {
                 BlockReply::Status(plan::trim_extents(self.extents, offset, length))
             }
-            BlockOp::Write { .. } | BlockOp::Flush | BlockOp::Trim { .. } | BlockOp::WriteZeroes { .. } => {
-                BlockReply::Done
-            }
+            BlockOp::Reservations { replace: None } => BlockReply::Read(plan::trim_read(
+                self.pieces.into_values().flatten().collect(),
+                0,
+                BLOCK_BYTES,
+            )),
+            _ => self.miscompare.map_or(BlockReply::Done, BlockReply::Miscompare),
         })
     }
 }

@@ -35,12 +35,8 @@ struct Cost {
 
 impl Cost {
     fn of(op: &BlockOp) -> Self {
-        let bytes = match op {
-            BlockOp::Read { length, .. } => u64::from(*length),
-            BlockOp::Write { data, .. } => data.len() as u64,
-            // What has no payload costs a request, however long its range is.
-            BlockOp::Flush | BlockOp::Trim { .. } | BlockOp::WriteZeroes { .. } | BlockOp::Status { .. } => 0,
-        };
+        // What has no payload costs a request, however long its range is.
+        let bytes: u64 = op.payload_bytes();
         let requests = u64::from(!matches!(op, BlockOp::Flush));
         Self { requests, bytes }
     }
@@ -71,7 +67,7 @@ impl Bucket {
         let nanos = now.since(self.filled_at).as_nanos();
         let gained = u128::from(self.rate) * nanos;
         self.level = self.level.saturating_add(gained).min(self.held_max.max(wanted));
-        self.filled_at = now;
+        self.filled_at = self.filled_at.max(now);
     }
 
     /// Nanoseconds until it holds so much, rounded up; 0 if it does.

@@ -42,6 +42,7 @@ mod probe;
 mod ranges;
 mod retry;
 mod route;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ use cairn_crypto::VolumeCipher;
 use cairn_format::peer::{BACKGROUND_REQUEST, BlockPiece, GatewayReply, GatewayResult};
 
 use crate::disk::Shared;
-use crate::event::{CommandId, DeviceId, Effect, GroupSpec, Handing, Member, Report};
+use crate::event::{CommandId, DeviceId, Effect, GroupSpec, Handing, Member, Report, Writer};
 use crate::group::Group;
 use crate::mutation::{Seeded, mutated};
 use crate::ring::Ring;
@@ -76,6 +77,8 @@ struct Device {
     info: DeviceInfo,
     /// Who uses it, as the holder of the volume: this node for all that did not name themselves.
     holder: NodeId,
+    /// Its client, if that shares the volume with others ([`takeover`]).
+    sharer: Option<ClientId>,
     /// The epoch that fenced it, if it was: it may not write any more.
     fenced: Option<Epoch>,
     /// It may write although the volume was taken away from here before.
@@ -120,6 +123,8 @@ struct Operation {
     extents: Vec<StatusExtent>,
     edges: Vec<u64>,
     error: Option<BlockError>,
+    /// For a compare-and-write: the first byte that differs.
+    miscompare: Option<usize>,
 }
 
 /// A request that was sent: where, and when.
@@ -179,6 +184,7 @@ pub(crate) struct Gateway {
     probe: probe::Probe,
     background: background::Background,
     attachment: Attachment,
+    takeover: takeover::Takeover,
     /// The volume was taken away from here by force: unnamed clients are told apart from then on ([`attachment`]).
     is_guarded: bool,
     seal: Seal,
@@ -208,13 +214,14 @@ impl Gateway {
             probe: probe::Probe::default(),
             background: background::Background::default(),
             attachment: Attachment::of(shared.config.node),
+            takeover: takeover::Takeover::default(),
             is_guarded: false,
             seal: Seal::new(None, shared),
         }
     }
 
     /// The volume is that large by now, or is about to be.
-    pub(crate) fn update_size(&mut self, size_bytes: u64) {
+    fn update_size(&mut self, size_bytes: u64) {
         self.size_bytes = self.size_bytes.max(size_bytes);
     }
 
@@ -233,15 +240,20 @@ impl Gateway {
         if self.seal.is_plain() {
             self.seal = Seal::new(cipher, shared);
         }
-        let holder = client.map_or(shared.config.node, ClientId::to_holder);
+        let sharer: Option<ClientId> = client.filter(|_| info.shared);
+        let holder: NodeId = match sharer {
+            Some(client) => self.takeover.holder_for(client),
+            None => client.map_or(shared.config.node, ClientId::to_holder),
+        };
         let state = Device {
             info,
             holder,
+            sharer,
             fenced: None,
             is_seated: false,
         };
         self.devices.insert(device, state);
-        if client.is_some() {
+        if client.is_some() && !holder.is_nil() {
             self.welcome(shared, holder);
         }
     }
@@ -251,6 +263,7 @@ impl Gateway {
     pub(crate) fn close(&mut self, shared: &mut Shared, device: DeviceId) {
         self.devices.remove(&device);
         self.limiter.forget(device);
+        self.takeover.forget(device);
         if !self.attachment.was_granted() && !mutated!(shared.seeded, WritesOutliveClient) {
             let is_left = |operation: &Operation| matches!(operation.client, Client::Device(of, _) if of == device);
             self.fail_writes_of(shared, &BlockError::ShuttingDown, is_left);
@@ -279,12 +292,18 @@ impl Gateway {
         let mut operations = self.operations.values();
         let oldest =
             operations.find(|operation| matches!(operation.client, Client::Device(..)) && !operation.is_background);
-        oldest.map_or(Duration::ZERO, |operation| now.since(operation.started))
+        let started = oldest
+            .map(|operation| operation.started)
+            .into_iter()
+            .chain(self.takeover.oldest());
+        started.min().map_or(Duration::ZERO, |started| now.since(started))
     }
 
-    /// The volume's limits are these from now on.
-    pub(crate) fn set_limits(&mut self, shared: &mut Shared, limits: VolumeLimits) {
+    /// What the catalogue says of the volume.
+    pub(crate) fn update(&mut self, shared: &mut Shared, size_bytes: u64, limits: VolumeLimits, writer: Writer) {
+        self.update_size(size_bytes);
         self.limiter.set(shared.now, limits);
+        self.set_writer(shared, writer);
         self.release(shared);
     }
 
@@ -321,7 +340,12 @@ impl Gateway {
         op: BlockOp,
     ) {
         let since = shared.now;
-        let Some(request) = self.validate(shared, Held { device, tag, op, since }) else {
+        self.start(shared, local, Held { device, tag, op, since });
+    }
+
+    fn start(&mut self, shared: &mut Shared, local: Option<&Group>, request: Held) {
+        let device: DeviceId = request.device;
+        let Some(request) = self.validate(shared, request) else {
             return;
         };
         if self.limiter.is_limited() && self.devices.get(&device).is_some_and(|device| device.info.background) {
@@ -357,11 +381,13 @@ impl Gateway {
             reply_now(shared, client, Err(error));
             return None;
         }
-        let is_write = matches!(
-            op,
-            BlockOp::Write { .. } | BlockOp::Trim { .. } | BlockOp::WriteZeroes { .. }
-        );
-        if is_write && let Err(error) = self.admit_writer(shared, device) {
+        if op.needs_attachment() && state.needs_takeover() {
+            self.hold(shared, request);
+            return None;
+        }
+        if op.needs_attachment()
+            && let Err(error) = self.admit_writer(shared, device)
+        {
             reply_now(shared, client, Err(error));
             return None;
         }
@@ -422,6 +448,7 @@ impl Gateway {
             extents: Vec::new(),
             edges: Vec::new(),
             error: None,
+            miscompare: None,
         };
         self.operations.insert(self.operation_last, operation);
         self.operation_last
@@ -433,6 +460,11 @@ impl Gateway {
             BlockOp::Write { offset, data } => Some(plan::touched(*offset, data.len() as u64)),
             BlockOp::WriteZeroes { offset, length, .. } => Some(plan::touched(*offset, *length)),
             BlockOp::Trim { offset, length } => Some(plan::inside(*offset, *length)),
+            BlockOp::CompareAndWrite { offset, data } => Some(plan::touched(*offset, data.len() as u64 / 2)),
+            BlockOp::Reservations { .. } => Some(Range {
+                first: 0,
+                end: u64::MAX,
+            }),
             BlockOp::Read { .. } | BlockOp::Flush | BlockOp::Status { .. } => None,
         }
     }
@@ -445,6 +477,10 @@ impl Gateway {
         let edges = match &operation.op {
             BlockOp::Write { offset, data } => plan::partial_blocks(*offset, data.len() as u64),
             BlockOp::WriteZeroes { offset, length, .. } => plan::partial_blocks(*offset, *length),
+            BlockOp::CompareAndWrite { offset, data } => {
+                let compared: Range = plan::touched(*offset, data.len() as u64 / 2);
+                (compared.first..compared.end).collect()
+            }
             _ => Vec::new(),
         };
         if edges.is_empty() {
@@ -479,6 +515,7 @@ impl Gateway {
                 return self.finish(shared, number);
             }
         };
+        operation.compare(&edges);
         let parts: Vec<PartKind> = match (operation.handing, &operation.op) {
             (Some(handing), _) => vec![PartKind::Hand(handing)],
             (None, op) => body(op, &edges, operation.snapshot, &self.seal, shared.seeded)
@@ -549,6 +586,7 @@ impl Gateway {
         self.probe_leader(shared);
         self.check_timeouts(shared);
         self.check_background(shared);
+        self.check_takeover(shared);
         self.keep_alive(shared);
         self.prefer_local_leader(shared);
         self.pump(shared);
@@ -557,6 +595,23 @@ impl Gateway {
 }
 
 impl Operation {
+    /// Turns a compare-and-write into a write if its blocks hold what it expects. They were read under its lock and its attachment.
+    fn compare(&mut self, blocks: &[EdgeBlock]) {
+        let BlockOp::CompareAndWrite { offset, data } = &self.op else {
+            return;
+        };
+        let half: usize = data.len() / 2;
+        let skipped: usize = usize::try_from(offset % BLOCK_BYTES).unwrap_or_default();
+        let found = blocks.iter().flat_map(|block| &block.data).skip(skipped);
+        self.miscompare = found.zip(&data[..half]).position(|(found, expected)| found != expected);
+        if self.miscompare.is_none() {
+            self.op = BlockOp::Write {
+                offset: *offset,
+                data: data.slice(half..),
+            };
+        }
+    }
+
     /// The partial blocks that were read before the body.
     fn take_edges(&mut self, seal: &Seal) -> Result<Vec<EdgeBlock>, BlockError> {
         let pieces = std::mem::take(&mut self.pieces);
@@ -617,7 +672,8 @@ fn body(
             length,
             extents_max,
         } => plan::status(*offset, *length, *extents_max, snapshot),
-        BlockOp::Flush => Vec::new(),
+        BlockOp::Reservations { replace } => vec![RequestPiece::Reservations(replace.clone())],
+        BlockOp::Flush | BlockOp::CompareAndWrite { .. } => Vec::new(),
     }
 }
 

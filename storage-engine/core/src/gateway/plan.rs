@@ -1,7 +1,7 @@
 //! Turning a request in bytes into pieces in blocks.
 
 use bytes::{Bytes, BytesMut};
-use cairn_api::block::{BlockError, BlockOp, REQUEST_BYTES_MAX, ReadPiece, StatusExtent};
+use cairn_api::block::{BlockError, BlockOp, REQUEST_BYTES_MAX, RESERVATIONS_BYTES_MAX, ReadPiece, StatusExtent};
 use cairn_api::ids::SnapshotId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_format::checksum::block_crcs;
@@ -48,12 +48,14 @@ pub(crate) enum RequestPiece {
         extents_max: u32,
         snapshot: Option<SnapshotId>,
     },
+    /// Replaces the table, or reads it. A read needs the attachment too, so that no former holder can change the table after it.
+    Reservations(Option<Vec<u8>>),
 }
 
 impl RequestPiece {
     /// Whether it changes the volume, and so needs the attachment.
     pub(crate) fn is_write(&self) -> bool {
-        matches!(self, Self::Write { .. } | Self::Zero { .. })
+        matches!(self, Self::Write { .. } | Self::Zero { .. } | Self::Reservations(_))
     }
 }
 
@@ -63,6 +65,16 @@ pub(crate) fn check(op: &BlockOp, size_bytes: u64, is_read_only: bool) -> Result
         BlockOp::Read { offset, length } => (*offset, u64::from(*length), false),
         BlockOp::Write { offset, data } => (*offset, data.len() as u64, true),
         BlockOp::Flush => return Ok(()),
+        BlockOp::CompareAndWrite { data, .. } if !(2..=1 << 20).contains(&data.len()) || data.len() % 2 == 1 => {
+            return Err(BlockError::Invalid(
+                "a compare-and-write has two halves of 1 byte to 512 KiB",
+            ));
+        }
+        BlockOp::CompareAndWrite { offset, data } => (*offset, data.len() as u64 / 2, true),
+        BlockOp::Reservations { replace: Some(table) } if table.len() > RESERVATIONS_BYTES_MAX => {
+            return Err(BlockError::Invalid("a table of reservations of more than 1,264 bytes"));
+        }
+        BlockOp::Reservations { .. } => (0, 0, true),
         BlockOp::Trim { offset, length } | BlockOp::WriteZeroes { offset, length, .. } => (*offset, *length, true),
         BlockOp::Status { offset, length, .. } => (*offset, *length, false),
     };

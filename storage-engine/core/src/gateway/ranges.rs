@@ -47,8 +47,8 @@ impl RangeLocks {
         let mut earlier: Vec<Range> = Vec::new();
         for (waiting, range) in &self.waiting {
             let is_candidate = range.overlaps(freed);
-            let is_blocked = self.held.values().chain(&earlier).any(|other| other.overlaps(*range));
-            if is_candidate && !is_blocked {
+            let is_blocked = || self.held.values().chain(&earlier).any(|other| other.overlaps(*range));
+            if is_candidate && !is_blocked() {
                 granted.push(*waiting);
             }
             earlier.push(*range);

@@ -167,7 +167,11 @@ impl Gateway {
     pub(super) fn note_answer(&mut self, shared: &Shared, sent: SentRequest, result: &GatewayResult) {
         let is_done = matches!(
             result,
-            GatewayResult::Done | GatewayResult::Read(_) | GatewayResult::Status(_) | GatewayResult::Attached { .. }
+            GatewayResult::Done
+                | GatewayResult::Read(_)
+                | GatewayResult::Status(_)
+                | GatewayResult::Reservations(_)
+                | GatewayResult::Attached { .. }
         );
         if is_done {
             self.note_leader(sent.to);
@@ -416,6 +420,8 @@ fn operation_for(piece: &PartKind, epoch: Epoch) -> GatewayOp {
             extents_max,
             snapshot,
         },
+        PartKind::Blocks(RequestPiece::Reservations(None)) => GatewayOp::ReadReservations,
+        PartKind::Blocks(RequestPiece::Reservations(Some(table))) => GatewayOp::WriteReservations { epoch, table },
         PartKind::Hand(Handing {
             holder,
             mode,

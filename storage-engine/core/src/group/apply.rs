@@ -52,17 +52,18 @@ pub(crate) fn apply_header(
     index: LogIndex,
     payload_block: u64,
     map: &mut BlockMap,
-    epoch: &mut Epoch,
-    holder: &mut NodeId,
+    (epoch, holder): (&mut Epoch, &mut NodeId),
+    reservations: &mut Vec<u8>,
     seeded: Seeded,
 ) -> ApplyOutcome {
+    if header.epoch().is_some_and(|own| own != *epoch) && !mutated!(seeded, EpochUnchecked) {
+        return ApplyOutcome::Fenced(*epoch);
+    }
     match header {
-        EntryHeader::Write {
-            epoch: written_under, ..
+        EntryHeader::Reservations { table, .. } => {
+            reservations.clone_from(table);
+            ApplyOutcome::Done
         }
-        | EntryHeader::Zero {
-            epoch: written_under, ..
-        } if written_under != epoch && !mutated!(seeded, EpochUnchecked) => ApplyOutcome::Fenced(*epoch),
         EntryHeader::Write { lba, block_crcs, .. } => {
             let left_out = usize::from(block_crcs.len() > 1 && mutated!(seeded, LastBlockUnmapped));
             let mapped = &block_crcs[..block_crcs.len() - left_out];
@@ -292,8 +293,8 @@ impl Group {
             LogIndex(entry.index),
             payload_block,
             &mut self.map,
-            &mut self.epoch,
-            &mut self.holder,
+            (&mut self.epoch, &mut self.holder),
+            &mut self.reservations,
             shared.seeded,
         );
         if outcome == ApplyOutcome::Done && header.payload_blocks() > 0 {

@@ -69,6 +69,7 @@ impl Group {
             learners: members.learners,
             epoch: Epoch(0),
             holder: NodeId::NIL,
+            reservations: Vec::new(),
             size_blocks: 0,
             base: None,
             filled_blocks: 0,

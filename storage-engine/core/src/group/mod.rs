@@ -179,6 +179,8 @@ pub(crate) struct Group {
     floor: Option<EntryId>,
     epoch: Epoch,
     holder: NodeId,
+    /// The table of persistent reservations, which only frontends interpret.
+    reservations: Vec<u8>,
     holder_heard: Timestamp,
     /// The gateway through which the holder uses the volume, if it was heard from since this replica leads.
     holder_at: Option<Origin>,
@@ -243,6 +245,7 @@ pub(crate) struct Recovered {
     pub(crate) floor: Option<EntryId>,
     pub(crate) epoch: Epoch,
     pub(crate) holder: NodeId,
+    pub(crate) reservations: Vec<u8>,
     pub(crate) applied: u64,
     pub(crate) applied_term: u64,
     /// The last index that the checkpoint at which recovery began had applied; the base without one.
@@ -254,6 +257,11 @@ pub(crate) struct Recovered {
 }
 
 impl Recovered {
+    /// Whether it is one of the replicas that the group was created with.
+    fn is_founder(&self) -> bool {
+        self.spec.members.iter().any(|member| member.replica == self.replica)
+    }
+
     /// A replica that has nothing yet.
     pub(crate) fn empty(spec: GroupSpec, replica: ReplicaId) -> Self {
         Self {
@@ -269,6 +277,7 @@ impl Recovered {
             replica,
             epoch: Epoch(0),
             holder: NodeId::NIL,
+            reservations: Vec::new(),
             applied: BASE,
             applied_term: BASE,
             checkpointed: BASE,
@@ -310,11 +319,10 @@ impl Group {
     pub(crate) fn start(mut found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
         let (replica, counted_to, members) = (found.replica, found.kept_to(), found.membership.clone());
         found.map.set_seeded(shared.seeded);
-        let is_first = is_new && found.spec.members.iter().any(|member| member.replica == replica);
         Ok(Self {
             replica,
-            is_new: is_first,
-            fresh: is_first,
+            is_new: is_new && found.is_founder(),
+            fresh: is_new && found.is_founder(),
             membership: found.membership,
             members_changed: false,
             durable_revision: members.revision,
@@ -342,6 +350,7 @@ impl Group {
             floor: found.floor,
             epoch: found.epoch,
             holder: found.holder,
+            reservations: found.reservations,
             holder_heard: shared.now,
             holder_at: None,
             applied: found.applied,

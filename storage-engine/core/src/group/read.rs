@@ -182,6 +182,10 @@ impl Group {
     fn answer(&mut self, shared: &mut Shared, origin: Origin, query: Query, index: u64) {
         match query {
             Query::Barrier => self.external_barrier(shared, index, origin),
+            Query::Reservations => {
+                let table: Vec<u8> = self.reservations.clone();
+                shared.reply(self.spec.group, origin, GatewayResult::Reservations(table));
+            }
             // A gateway that waits in vain asks again: its answers would pile up before a link that is slow.
             Query::Blocks { .. } if matches!(origin, Origin::Peer(disk, _) if shared.is_link_full(disk)) => {
                 shared.reply(self.spec.group, origin, GatewayResult::Retry);
@@ -219,7 +223,7 @@ impl Group {
         let home = self.spec.group;
         let refused = |error| Unseen::Refused(GatewayResult::Failed(error));
         match query {
-            Query::Barrier => Err(Unseen::Refused(GatewayResult::Retry)),
+            Query::Barrier | Query::Reservations => Err(Unseen::Refused(GatewayResult::Retry)),
             Query::Blocks { lba, blocks, snapshot } => {
                 let blocks = u64::from(blocks);
                 let view = self.view(snapshot, lba, blocks).map_err(refused)?;

@@ -15,7 +15,7 @@ use super::{Group, Proposal};
 use crate::disk::base::Query;
 use crate::disk::postponed::Postponed;
 use crate::disk::{Origin, Shared};
-use crate::event::{CommandError, CommandId, CommandReply};
+use crate::event::{CommandError, CommandId, CommandReply, term_of};
 use crate::mutation::mutated;
 
 /// Blocks of one status request, so that its answer and the time it takes are bounded: 32 GiB.
@@ -69,15 +69,7 @@ impl Group {
                 lba,
                 block_crcs,
                 payload,
-            } => {
-                self.write(
-                    shared,
-                    origin,
-                    epoch,
-                    &EntryHeader::Write { epoch, lba, block_crcs },
-                    payload,
-                );
-            }
+            } => self.write(shared, origin, &EntryHeader::Write { epoch, lba, block_crcs }, payload),
             GatewayOp::Zero {
                 epoch,
                 lba,
@@ -90,7 +82,16 @@ impl Group {
                     blocks,
                     allocate,
                 };
-                self.write(shared, origin, epoch, &header, Bytes::new());
+                self.write(shared, origin, &header, Bytes::new());
+            }
+            GatewayOp::ReadReservations => self.query(shared, origin, Query::Reservations),
+            GatewayOp::WriteReservations { epoch, table } => {
+                self.write(
+                    shared,
+                    origin,
+                    &EntryHeader::Reservations { epoch, table },
+                    Bytes::new(),
+                );
             }
             GatewayOp::Attach {
                 holder,
@@ -98,13 +99,15 @@ impl Group {
                 requester,
             } => self.attach(shared, origin, holder, mode, requester),
             GatewayOp::Detach { epoch } => self.detach(shared, origin, epoch),
-            GatewayOp::KeepAlive { epoch } => {
-                if self.is_leader() && epoch == self.epoch {
-                    self.holder_heard = shared.now;
-                    self.holder_at = Some(origin.unasked());
-                }
-            }
+            GatewayOp::KeepAlive { epoch } => self.keep_alive(shared, origin, epoch),
             GatewayOp::TransferLeader { to } => self.prefer(shared, origin, to),
+        }
+    }
+
+    fn keep_alive(&mut self, shared: &Shared, origin: Origin, epoch: Epoch) {
+        if self.is_leader() && epoch == self.epoch {
+            self.holder_heard = shared.now;
+            self.holder_at = Some(origin.unasked());
         }
     }
 
@@ -150,6 +153,8 @@ impl Group {
             GatewayOp::Attach { .. }
             | GatewayOp::Detach { .. }
             | GatewayOp::KeepAlive { .. }
+            | GatewayOp::ReadReservations
+            | GatewayOp::WriteReservations { .. }
             | GatewayOp::TransferLeader { .. } => return Ok(()),
         };
         let size_blocks = match op {
@@ -168,7 +173,8 @@ impl Group {
         Ok(())
     }
 
-    fn write(&mut self, shared: &mut Shared, origin: Origin, epoch: Epoch, header: &EntryHeader, payload: Bytes) {
+    fn write(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
+        let epoch: Epoch = header.epoch().unwrap_or_default();
         if !self.may_propose(shared, origin) {
             return;
         }
@@ -332,7 +338,8 @@ impl Group {
     }
 
     fn is_holder_alive(&self, shared: &Shared) -> bool {
-        shared.now.since(self.holder_heard) < shared.config.timing.holder_timeout
+        // Only the catalogue ends a shared attachment, which may have no connection for days.
+        term_of(self.holder).is_some() || shared.now.since(self.holder_heard) < shared.config.timing.holder_timeout
     }
 
     fn detach(&mut self, shared: &mut Shared, origin: Origin, epoch: Epoch) {

@@ -41,6 +41,7 @@ impl Group {
             replica_last: self.membership.replica_last,
             epoch: self.epoch,
             holder: self.holder,
+            reservations: self.reservations.clone(),
             applied: EntryId {
                 index: LogIndex(self.applied),
                 term: Term(self.applied_term),
@@ -260,6 +261,7 @@ impl Recovered {
             map,
             epoch: table.epoch,
             holder: table.holder,
+            reservations: table.reservations.clone(),
             applied: table.applied.index.get(),
             applied_term: table.applied.term.get(),
             checkpointed: table.applied.index.get(),

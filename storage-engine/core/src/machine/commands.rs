@@ -19,6 +19,20 @@ use crate::map::BlockMap;
 /// Groups that one disk may hold: what the memory of their bookkeeping is sized for.
 const GROUPS_MAX: usize = 100_000;
 
+fn tell_gateway(gateway: &mut Gateway, shared: &mut Shared, command: Command) {
+    match command {
+        Command::UpdateVolume {
+            size_bytes,
+            limits,
+            writer,
+            ..
+        } => gateway.update(shared, size_bytes, limits, writer),
+        Command::RefuseTakeover { client, error, .. } => gateway.refuse_takeover(shared, client, &error),
+        Command::UpdateMembers { revision, voters, .. } => gateway.update_members(shared, revision, &voters),
+        _ => {}
+    }
+}
+
 impl Running {
     /// Tells the volume's gateway something, if there is one here.
     fn for_gateway(&mut self, id: CommandId, group: GroupId, tell: impl FnOnce(&mut Gateway, &mut Shared)) {
@@ -60,21 +74,11 @@ impl Running {
             Command::Resize { group, size_blocks } => {
                 self.for_group(id, group, |group, shared| group.resize(shared, id, size_blocks));
             }
-            Command::UpdateVolume {
-                group,
-                size_bytes,
-                limits,
-            } => self.for_gateway(id, group, |gateway, shared| {
-                gateway.update_size(size_bytes);
-                gateway.set_limits(shared, limits);
-            }),
-            Command::UpdateMembers {
-                group,
-                revision,
-                voters,
-            } => self.for_gateway(id, group, |gateway, shared| {
-                gateway.update_members(shared, revision, &voters);
-            }),
+            Command::UpdateVolume { group, .. }
+            | Command::RefuseTakeover { group, .. }
+            | Command::UpdateMembers { group, .. } => {
+                self.for_gateway(id, group, |gateway, shared| tell_gateway(gateway, shared, command));
+            }
             Command::CreateSnapshot { group, snapshot } => {
                 self.for_group(id, group, |group, shared| group.create_snapshot(shared, id, snapshot));
             }

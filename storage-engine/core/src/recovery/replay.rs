@@ -411,6 +411,7 @@ impl Replay {
         let (index, term) = (state.index.get(), state.term.get());
         found.membership = membership_of(state);
         (found.epoch, found.holder) = (state.epoch, state.holder);
+        found.reservations.clone_from(&state.reservations);
         (found.applied, found.applied_term) = (index, term);
         found.log.restore_to(state);
         let mut hard_state = found.log.hard_state().clone();
@@ -567,8 +568,8 @@ fn apply_to(
                 LogIndex(index + late),
                 payload_block,
                 &mut found.map,
-                &mut found.epoch,
-                &mut found.holder,
+                (&mut found.epoch, &mut found.holder),
+                &mut found.reservations,
                 seeded,
             );
             if outcome == ApplyOutcome::Done && header.payload_blocks() > 0 {

@@ -19,10 +19,10 @@ use Role::{CsiController, CsiNode, Operator};
 /// The call of which a worker has some for each volume, for hours. It holds one short answer at a time.
 pub(crate) const RESTORE: &str = "RestoreVolume";
 /// The calls whose requests have no end.
-pub(crate) const STREAMS: [&str; 2] = ["OpenNbd", RESTORE];
+pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 57] = [
+pub(crate) const CALLS: [(&str, Nature); 62] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -36,12 +36,15 @@ pub(crate) const CALLS: [(&str, Nature); 57] = [
     ("DiffSnapshots", Reads),
     ("DrainNode", Changes(&[Operator])),
     ("ExplainVolume", Reads),
+    ("ExportVolume", Changes(&[Operator])),
+    ("ForwardIscsi", Internal),
     ("GetActivity", Reads),
     ("GetCatalogue", Reads),
     ("GetCluster", Reads),
     ("GetHealth", Reads),
     ("GetKeyStatus", Reads),
     ("GetNode", Reads),
+    ("GetPortal", Internal),
     ("GetRemains", Internal),
     ("GetReplacement", Reads),
     ("GetSnapshot", Reads),
@@ -78,6 +81,8 @@ pub(crate) const CALLS: [(&str, Nature); 57] = [
     ("SalvageVolume", Changes(&[])),
     ("ScrubDisk", Changes(&[])),
     ("SetReplicas", Changes(&[Operator, CsiController])),
+    ("ShareVolume", Changes(&[CsiController, CsiNode])),
+    ("TakeOver", Internal),
     ("UpdateVolume", Changes(&[Operator, CsiController])),
     ("WhatIf", Reads),
 ];

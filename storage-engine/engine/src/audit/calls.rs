@@ -9,7 +9,7 @@ use serde_json::Value;
 pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
     match call {
         "AddDisk" => told::<api::AddDiskRequest>(message),
-        "AttachVolume" => told::<api::AttachVolumeRequest>(message),
+        "AttachVolume" | "ShareVolume" => told::<api::AttachVolumeRequest>(message),
         "CreateJoinToken" => told::<api::CreateJoinTokenRequest>(message),
         "CreateSnapshot" => told::<api::CreateSnapshotRequest>(message),
         "CreateSnapshotsTogether" => told::<api::CreateSnapshotsTogetherRequest>(message),
@@ -18,6 +18,15 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "DeleteVolume" => told::<api::DeleteVolumeRequest>(message),
         "DetachVolume" => told::<api::DetachVolumeRequest>(message),
         "DrainNode" => told::<api::DrainNodeRequest>(message),
+        "ExportVolume" => {
+            let mut request: api::ExportVolumeRequest = Message::decode(message).ok()?;
+            request
+                .chap
+                .iter_mut()
+                .chain(&mut request.mutual_chap)
+                .for_each(|chap| chap.secret.clear());
+            told::<api::ExportVolumeRequest>(&request.encode_to_vec())
+        }
         "InitCluster" => told::<api::InitClusterRequest>(message),
         "JoinCluster" => told::<api::JoinClusterRequest>(message),
         "LimitVolume" => told::<api::LimitVolumeRequest>(message),
@@ -71,6 +80,21 @@ mod tests {
                 "{call}"
             );
         }
+    }
+
+    #[test]
+    fn chap_secrets_stay_out_of_the_log() {
+        let chap: Option<api::ChapCredential> = Some(api::ChapCredential {
+            user: "host".to_owned(),
+            secret: "twelve-bytes".to_owned(),
+        });
+        let request = api::ExportVolumeRequest {
+            chap: chap.clone(),
+            mutual_chap: chap,
+            ..api::ExportVolumeRequest::default()
+        };
+        let told: String = asked("ExportVolume", &request.encode_to_vec()).unwrap().to_string();
+        assert!(told.contains("host") && !told.contains("twelve"), "{told}");
     }
 
     #[test]

@@ -9,10 +9,13 @@ use cairn_catalogue::names::{DEFAULT_POOL, NODE_RULE, POOL_RULE, is_node_name, i
 use cairn_tls::Paths;
 
 use super::address::{is_host, split};
-use super::file::{FileConfig, FileCredentials, FileDisk, FileNbd};
+use super::file::{FileConfig, FileCredentials, FileDisk, FileIscsi, FileNbd};
 use super::network::{check_ports, unprotected};
 use super::value::{invalid, size};
-use super::{ClusterTls, Config, ConfigError, ControlConfig, DataConfig, DiskConfig, LogConfig, NbdConfig, TlsConfig};
+use super::{
+    ClusterTls, Config, ConfigError, ControlConfig, DataConfig, DiskConfig, IscsiConfig, LogConfig, NbdConfig,
+    TlsConfig,
+};
 use crate::config::Thresholds;
 
 /// Disks of one engine. Each has a thread and its own registered memory; more belong in a second engine.
@@ -98,6 +101,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
             advertise: optional_told("data.advertise", file.data.advertise)?,
         },
         nbd: nbd(file.nbd)?,
+        iscsi: iscsi(file.iscsi)?,
         metrics: optional_address("metrics.listen", file.metrics.listen.as_deref())?,
         disks: disks(file.disk)?,
         log: LogConfig {
@@ -190,6 +194,13 @@ fn socket(key: &'static str, path: Option<PathBuf>) -> Result<Option<PathBuf>, C
         }
         path => Ok(path),
     }
+}
+
+fn iscsi(file: FileIscsi) -> Result<IscsiConfig, ConfigError> {
+    Ok(IscsiConfig {
+        listen: optional_address("iscsi.listen", file.listen.as_deref())?,
+        advertise: optional_told("iscsi.advertise", file.advertise)?,
+    })
 }
 
 fn nbd(file: FileNbd) -> Result<NbdConfig, ConfigError> {

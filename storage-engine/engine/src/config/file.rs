@@ -27,6 +27,9 @@ pub struct FileConfig {
     /// The NBD listeners.
     #[serde(default)]
     pub nbd: FileNbd,
+    /// The iSCSI listener.
+    #[serde(default)]
+    pub iscsi: FileIscsi,
     /// Metrics and probes.
     #[serde(default)]
     pub metrics: FileMetrics,
@@ -89,7 +92,7 @@ fn one_or_several<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<File
 pub enum Allowed {
     /// All of them, or none.
     Whether(bool),
-    /// These: `control`, `data`, `nbd`, `metrics`.
+    /// These: `control`, `data`, `nbd`, `iscsi`, `metrics`.
     These(Vec<String>),
 }
 
@@ -138,6 +141,16 @@ pub struct FileData {
     /// Where peers' links are accepted; `127.0.0.1:7401` if absent.
     pub listen: Option<String>,
     /// The address that other engines are told; `listen` if absent.
+    pub advertise: Option<String>,
+}
+
+/// `[iscsi]`
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileIscsi {
+    /// Where iSCSI is served; off if absent.
+    pub listen: Option<String>,
+    /// The address that initiators are told; `listen` if absent.
     pub advertise: Option<String>,
 }
 

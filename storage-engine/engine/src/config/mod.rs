@@ -28,8 +28,8 @@ use crate::keys::EncryptionConfig;
 pub(crate) use check::usual_disk;
 pub use check::{DISKS_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NBD_CONNECTIONS_MAX};
 pub use file::{
-    Allowed, FileAudit, FileConfig, FileControl, FileCredentials, FileData, FileDisk, FileEncryption, FileKeys,
-    FileLog, FileMetrics, FileNbd, FileTls, FileVault,
+    Allowed, FileAudit, FileConfig, FileControl, FileCredentials, FileData, FileDisk, FileEncryption, FileIscsi,
+    FileKeys, FileLog, FileMetrics, FileNbd, FileTls, FileVault,
 };
 pub use network::Listener;
 
@@ -51,6 +51,8 @@ pub struct Config {
     pub data: DataConfig,
     /// The NBD listeners.
     pub nbd: NbdConfig,
+    /// The iSCSI listener.
+    pub iscsi: IscsiConfig,
     /// The metrics and probes listener; none if off.
     pub metrics: Option<SocketAddr>,
     /// The disks that are configured; others are added while the engine runs.
@@ -135,6 +137,15 @@ pub struct NbdConfig {
     pub move_leadership: bool,
     /// TLS on TCP connections.
     pub tls: Option<TlsConfig>,
+}
+
+/// The iSCSI listener.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IscsiConfig {
+    /// Where to listen; none if off.
+    pub listen: Option<SocketAddr>,
+    /// What initiators are told; the bound address if none.
+    pub advertise: Option<String>,
 }
 
 /// TLS of the NBD server.
@@ -288,6 +299,7 @@ impl Config {
             (Listener::Control, Some(self.control.listen)),
             (Listener::Data, Some(self.data.listen)),
             (Listener::Nbd, self.nbd.listen),
+            (Listener::Iscsi, self.iscsi.listen),
             (Listener::Metrics, self.metrics),
         ];
         all.into_iter()

@@ -15,12 +15,14 @@ pub enum Listener {
     Data,
     /// NBD clients.
     Nbd,
+    /// iSCSI initiators.
+    Iscsi,
     /// Metrics and probes.
     Metrics,
 }
 
 impl Listener {
-    const ALL: [Self; 4] = [Self::Control, Self::Data, Self::Nbd, Self::Metrics];
+    const ALL: [Self; 5] = [Self::Control, Self::Data, Self::Nbd, Self::Iscsi, Self::Metrics];
 
     /// Its section in the file, and its name in `allow_insecure_network`.
     pub(crate) const fn name(self) -> &'static str {
@@ -28,6 +30,7 @@ impl Listener {
             Self::Control => "control",
             Self::Data => "data",
             Self::Nbd => "nbd",
+            Self::Iscsi => "iscsi",
             Self::Metrics => "metrics",
         }
     }
@@ -44,7 +47,7 @@ impl Listener {
                 "give the engine a certificate (`cairn-engine --new-authority NAME` on the first machine, `--join TOKEN` on the others), "
             }
             Self::Nbd => "ask clients for certificates with `client_ca` and `required` in [nbd.tls], ",
-            Self::Metrics => "",
+            Self::Iscsi | Self::Metrics => "",
         }
     }
 
@@ -54,6 +57,8 @@ impl Listener {
         match self {
             Self::Control | Self::Data => config.tls.is_some(),
             Self::Nbd => config.nbd.tls.as_ref().is_some_and(asks_clients),
+            // An export without CHAP refuses other machines.
+            Self::Iscsi => true,
             Self::Metrics => false,
         }
     }
@@ -65,6 +70,7 @@ impl Listener {
                 Self::Control => config.control.advertise.is_some(),
                 Self::Data => config.data.advertise.is_some(),
                 Self::Nbd => config.nbd.advertise.is_some(),
+                Self::Iscsi => config.iscsi.advertise.is_some(),
                 Self::Metrics => true,
             }
     }
@@ -79,7 +85,7 @@ pub(super) fn unprotected(allowed: Allowed) -> Result<Vec<Listener>, ConfigError
     };
     let named = |name: String| {
         let known = Listener::ALL.into_iter().find(|listener| listener.name() == name);
-        let rule = "write true, false, or a list of \"control\", \"data\", \"nbd\" and \"metrics\"";
+        let rule = "write true, false, or a list of \"control\", \"data\", \"nbd\", \"iscsi\" and \"metrics\"";
         known.ok_or_else(|| invalid("allow_insecure_network", name, rule))
     };
     names.into_iter().map(named).collect()

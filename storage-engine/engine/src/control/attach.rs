@@ -1,7 +1,7 @@
 //! Attaches volumes to named clients, and detaches them from their current holder.
 //!
 //! A client gets an export name that is valid as long as it has the attachment: `VOLUME,client=NAME,generation=NUMBER`. A read-only client
-//! displaces no holder and needs no name: `VOLUME,access=read`.
+//! displaces no holder and needs no name: `VOLUME,access=read`. A [shared attachment](super::sharing) has `shared=` for `client=`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +28,8 @@ pub(crate) enum Opener {
     Anybody,
     /// A client that does.
     Client(ClientId),
+    /// One of those that share the volume.
+    Sharer(ClientId),
     /// One that reads, and can do nothing else.
     Reader,
     /// One that reads a snapshot, and gives way to other clients.
@@ -47,6 +49,7 @@ pub(crate) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
     }
     let parts = rest
         .strip_prefix("client=")
+        .or_else(|| rest.strip_prefix("shared="))
         .and_then(|rest| rest.split_once(",generation="));
     let Some((client, generation)) = parts else {
         return Err(format!(
@@ -57,7 +60,15 @@ pub(crate) fn parse_export(export: &str) -> Result<(&str, Opener), String> {
         .parse()
         .map_err(|_| format!("'{generation}' is not a valid generation: it must be a number"))?;
     let client = ClientId::new(client, generation).map_err(|error| error.to_string())?;
-    Ok((volume, Opener::Client(client)))
+    let is_shared: bool = rest.starts_with("shared=");
+    Ok((
+        volume,
+        if is_shared {
+            Opener::Sharer(client)
+        } else {
+            Opener::Client(client)
+        },
+    ))
 }
 
 /// The name of the client in the name of an export.
@@ -85,6 +96,9 @@ pub(super) async fn attach(
     engine.clients.note(&request.client);
     let catalogue = route::catalogue_with_volume(engine, &request.name).await?;
     let volume = lookup::volume(&catalogue, &request.name)?;
+    if before.is_none() {
+        super::sharing::require_unshared(engine, volume).await?;
+    }
     let handing = before.map_or_else(
         || Handing::take(client, request.force),
         |before| Handing::resume(client, before),
@@ -123,7 +137,7 @@ async fn successor(
     ClientId::of_holder(newest.holder.parse().ok()?).filter(|holder| client.precedes(*holder))
 }
 
-fn outdated(request: &api::AttachVolumeRequest, held: u64) -> Status {
+pub(super) fn outdated(request: &api::AttachVolumeRequest, held: u64) -> Status {
     let mut refusal: Status = Status::failed_precondition(format!(
         "volume '{}' was not attached: client '{}' has it under generation {held}, which is later than {}; give a higher \
          generation, or none",
@@ -148,10 +162,11 @@ pub(crate) async fn renew(
 }
 
 /// Takes a volume away: from whoever has it, or from one client only.
-pub(super) async fn detach(engine: &Arc<Engine>, request: &api::DetachVolumeRequest) -> Result<u64, Status> {
-    route::require_cluster(engine)?;
-    let catalogue = route::catalogue_with_volume(engine, &request.name).await?;
-    let volume = lookup::volume(&catalogue, &request.name)?;
+pub(super) async fn detach(
+    engine: &Arc<Engine>,
+    volume: &VolumeRecord,
+    request: &api::DetachVolumeRequest,
+) -> Result<u64, Status> {
     if request.client.is_empty() {
         let epoch = hand(engine, volume, Handing::detach(request.force)).await?;
         return Ok(epoch.get());

@@ -14,6 +14,7 @@ mod drains;
 pub mod encryption;
 mod health;
 mod hung;
+pub(crate) mod iscsi;
 mod moves;
 mod new_volume;
 mod removal;
@@ -23,6 +24,7 @@ mod restore;
 mod salvage;
 mod scrub;
 mod settings;
+pub(crate) mod sharing;
 pub mod snapshots;
 mod tokens;
 mod tunnel;
@@ -32,6 +34,7 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::control::control_server::Control;
+use cairn_api::ids::GroupId;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
@@ -40,21 +43,24 @@ use crate::access;
 use crate::peers::{node, on_leader, pools, remains, report, route, rules, survey};
 use crate::reconcile::{group_snapshots, hold, init, join, openings};
 use crate::state::Engine;
+pub use tunnel::Forwarded;
 
 /// The service.
 #[derive(Clone)]
 pub struct ControlService {
     engine: Arc<Engine>,
     tunnels: mpsc::Sender<UnixStream>,
+    forwarded: mpsc::Sender<Forwarded>,
     restorers: restore::Restorers,
 }
 
 impl ControlService {
-    /// Of `engine`. NBD connections that come as calls go to `tunnels`.
-    pub fn new(engine: Arc<Engine>, tunnels: mpsc::Sender<UnixStream>) -> Self {
+    /// Of `engine`. NBD connections that come as calls go to `tunnels`, and iSCSI sessions to `forwarded`.
+    pub fn new(engine: Arc<Engine>, tunnels: mpsc::Sender<UnixStream>, forwarded: mpsc::Sender<Forwarded>) -> Self {
         Self {
             engine,
             tunnels,
+            forwarded,
             restorers: restore::Restorers::default(),
         }
     }
@@ -163,8 +169,40 @@ impl Control for ControlService {
 
     async fn detach_volume(&self, request: Request<api::DetachVolumeRequest>) -> Reply<api::DetachVolumeReply> {
         access::check_client(&request, &request.get_ref().client)?;
-        let epoch = attach::detach(&self.engine, request.get_ref()).await?;
-        Ok(Response::new(api::DetachVolumeReply { epoch }))
+        sharing::detach(&self.engine, request).await
+    }
+
+    async fn share_volume(&self, request: Request<api::AttachVolumeRequest>) -> Reply<api::Attachment> {
+        access::check_client(&request, &request.get_ref().client)?;
+        on_leader!(&self.engine, request, share_volume, |engine, request| sharing::share(
+            &engine, request
+        ))
+    }
+
+    async fn export_volume(&self, request: Request<api::ExportVolumeRequest>) -> Reply<api::IscsiTarget> {
+        on_leader!(&self.engine, request, export_volume, |engine, request| iscsi::export(
+            &engine, request
+        ))
+    }
+
+    async fn take_over(&self, request: Request<api::TakeOverRequest>) -> Reply<api::TakeOverReply> {
+        sharing::take_over(&self.engine, request).await
+    }
+
+    async fn get_portal(&self, request: Request<api::GetPortalRequest>) -> Reply<api::GetPortalReply> {
+        let serving = self.engine.targets.get(GroupId(request.get_ref().volume_id));
+        Ok(Response::new(api::GetPortalReply {
+            address: self.engine.addresses.iscsi.clone(),
+            generation: serving.map_or(0, |(_, service)| service.generation),
+        }))
+    }
+
+    type ForwardIscsiStream = tunnel::Outgoing;
+
+    async fn forward_iscsi(&self, request: Request<Streaming<api::NbdBytes>>) -> Reply<tunnel::Outgoing> {
+        tunnel::open_iscsi(&self.forwarded, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn rewrap_volume(&self, request: Request<api::RewrapVolumeRequest>) -> Reply<api::RewrapVolumeReply> {

@@ -1,12 +1,13 @@
-//! NBD tunnelled through a gRPC call, for another node's relay and for backups.
+//! Connections tunnelled through a gRPC call: NBD for another node's relay and for backups, and iSCSI for multipath.
 
 use std::pin::Pin;
 
 use cairn_api::control::NbdBytes;
 use cairn_client::tunnel;
+use cairn_iscsi::Established;
 use cairn_tls::Peer;
 use tokio::net::UnixStream;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Status, Streaming};
 
@@ -32,9 +33,40 @@ pub(super) async fn open(
         .send(far)
         .await
         .map_err(|_| Status::unavailable("this engine is about to stop"))?;
-    let (reading, writing) = near.into_split();
-    tokio::spawn(tunnel::deliver(request.into_inner(), writing));
-    Ok(Box::pin(tunnel::messages(reading).map(Ok)))
+    Ok(connect(near, request.into_inner()))
+}
+
+/// An iSCSI session that has logged in at another engine.
+pub struct Forwarded {
+    pub(crate) login: Established,
+    pub(crate) socket: UnixStream,
+    /// Gets whether it is served, or why not.
+    pub(crate) verdict: oneshot::Sender<Result<(), Status>>,
+}
+
+/// Makes a session of the call, and gives it to `listener`.
+pub(super) async fn open_iscsi(
+    listener: &mpsc::Sender<Forwarded>,
+    mut incoming: Streaming<NbdBytes>,
+) -> Result<Outgoing, Status> {
+    let first: Option<Established> = incoming
+        .message()
+        .await?
+        .and_then(|first| Established::decode(&first.data));
+    let login: Established = first.ok_or_else(|| Status::invalid_argument("the first message describes no login"))?;
+    let ((near, socket), (verdict, answer)) = (UnixStream::pair()?, oneshot::channel());
+    // If it is not taken, the sender of its verdict is dropped.
+    drop(listener.send(Forwarded { login, socket, verdict }).await);
+    answer
+        .await
+        .map_err(|_| Status::unavailable("this engine does not serve iSCSI"))??;
+    Ok(connect(near, incoming))
+}
+
+fn connect(socket: UnixStream, incoming: Streaming<NbdBytes>) -> Outgoing {
+    let (reading, writing) = socket.into_split();
+    tokio::spawn(tunnel::deliver(incoming, writing));
+    Box::pin(tunnel::messages(reading).map(Ok))
 }
 
 /// A control API that is open to a whole network does not open the data to it. Callers of the unix socket are no `peer`.

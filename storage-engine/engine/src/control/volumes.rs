@@ -102,6 +102,7 @@ pub(super) async fn delete(engine: &Arc<Engine>, request: api::DeleteVolumeReque
 /// A volume that somebody writes is not deleted by accident, nor one of which nobody can tell.
 async fn refuse_if_attached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Status> {
     let name = &volume.name;
+    super::sharing::require_unshared(engine, volume).await?;
     // Nobody has been let in yet.
     if !volume.has_majority() {
         return Ok(());

@@ -167,6 +167,8 @@ pub trait DiskThread: Send + Sync {
     fn adopt_stream(&self, socket: OwnedFd, session: Box<dyn FrontendSession>, opening: Opening);
     /// Closes the frontends' connections to a volume, and to its snapshots unless `keeps_snapshots`.
     fn close_streams_of(&self, group: GroupId, keeps_snapshots: bool);
+    /// Polls the sessions of a volume's connections.
+    fn wake_streams_of(&self, group: GroupId);
     /// A control command; the callback is dropped uncalled if the thread ends first.
     fn command(&self, command: Command, callback: CommandCallback);
     /// Asks it to resize its block map cache. [`Self::stats`] shows the new size once it has.

@@ -212,6 +212,11 @@ impl DiskThread for ReactorThread {
         );
     }
 
+    fn wake_streams_of(&self, group: GroupId) {
+        // The next tick repeats it.
+        let _ = self.handle.wake_streams_of(group);
+    }
+
     fn close_streams_of(&self, group: GroupId, keeps_snapshots: bool) {
         self.note(
             "the closing of a volume's connections",

@@ -1,15 +1,16 @@
-//! The exports that NBD clients ask for: looked up in the catalogue, and opened on a disk's thread.
+//! What every frontend needs: which volume a name means, who may use it, its key, and the disk's thread that serves it.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::block::DeviceInfo;
+use cairn_api::block::{DeviceInfo, FrontendSession};
 use cairn_api::client::ClientId;
+use cairn_api::ids::GroupId;
 use cairn_api::units::ByteSize;
 use cairn_catalogue::{Catalogue, SnapshotPhase, SnapshotRecord, VolumeRecord};
+use cairn_core::event::Command;
 use cairn_crypto::VolumeCipher;
-use cairn_nbd::{ListedExport, LookupRefusal, Session};
 use cairn_reactor::Opening;
 use cairn_tls::{Identity, Role};
 use tokio::time::Instant;
@@ -18,6 +19,7 @@ use tonic::{Code, Status};
 use super::successor;
 use crate::control::attach::{self, Opener};
 use crate::control::encryption;
+use crate::disks::DiskThread;
 use crate::peers::route;
 use crate::state::Engine;
 
@@ -45,18 +47,29 @@ struct LookedUp {
     portable: Option<String>,
 }
 
+/// Why a client is turned away.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("there is no such export")]
+    Unknown,
+    #[error("this engine is about to stop")]
+    ShuttingDown,
+    #[error("{0}")]
+    Refused(String),
+}
+
 /// Why an export cannot be entered.
 enum Miss {
     /// It cannot be had, whatever the client waits for.
-    Final(LookupRefusal),
+    Final(Refusal),
     /// The group's leader, or the catalogue's, is not known yet.
     NoLeader(String),
     /// This engine still reads its disks.
     Starting,
 }
 
-impl From<LookupRefusal> for Miss {
-    fn from(refusal: LookupRefusal) -> Self {
+impl From<Refusal> for Miss {
+    fn from(refusal: Refusal) -> Self {
         Self::Final(refusal)
     }
 }
@@ -66,7 +79,7 @@ impl From<Status> for Miss {
         let reason = status.message().to_owned();
         match status.code() {
             Code::Unavailable | Code::DeadlineExceeded => Self::NoLeader(reason),
-            _ => Self::Final(LookupRefusal::Refused(reason)),
+            _ => Self::Final(Refusal::Refused(reason)),
         }
     }
 }
@@ -90,7 +103,13 @@ impl<'a> Lookups<'a> {
     }
 
     /// Gives a connection that has entered the last export to a disk's thread.
-    pub(super) fn serve(self, socket: OwnedFd, session: Session, info: DeviceInfo, remote: &str) -> Result<(), String> {
+    pub(super) fn serve(
+        self,
+        socket: OwnedFd,
+        session: Box<dyn FrontendSession>,
+        info: DeviceInfo,
+        remote: &str,
+    ) -> Result<(), String> {
         let engine: &Arc<Engine> = self.engine;
         let LookedUp {
             volume,
@@ -104,7 +123,7 @@ impl<'a> Lookups<'a> {
             .ok_or_else(|| format!("export '{}' was entered without having been looked up", info.name))?;
         let disk = engine.disk_for(&volume).ok_or("no disk of this engine serves")?;
         let thread = engine.disks.thread_of(disk).ok_or("the disk's thread has just ended")?;
-        tracing::info!(remote, export = info.name, %disk, tls = session.is_encrypted(), "an NBD client");
+        tracing::info!(remote, export = info.name, %disk, "a client");
         let opening = Opening {
             info,
             spec: volume.present_spec(),
@@ -114,15 +133,17 @@ impl<'a> Lookups<'a> {
                 .filter(|_| remote == LOCAL)
                 .map(|export| successor::relay(engine, volume.group, export)),
         };
-        thread.adopt_stream(socket, Box::new(session), opening);
-        // What changed while the client negotiated: whatever changes from here on everybody is told who is there by now.
-        if let Some(volume) = engine.meta.view().volumes.get(&volume.group) {
-            thread.command(volume.update(), Box::new(|_| {}));
-        }
+        adopt(engine, &*thread, socket, session, opening, volume.update());
         Ok(())
     }
 
-    pub(super) async fn list(&self) -> Vec<ListedExport> {
+    /// The volume that was looked up last, and its cipher.
+    pub(super) fn into_volume(self) -> Option<(VolumeRecord, Option<Arc<VolumeCipher>>)> {
+        self.last.map(|last| (last.volume, last.cipher))
+    }
+
+    /// The names and descriptions of the exports that the client may use.
+    pub(super) async fn list(&self) -> Vec<(String, String)> {
         let begun = Instant::now();
         let catalogue = loop {
             match route::catalogue_soon(self.engine).await {
@@ -138,22 +159,17 @@ impl<'a> Lookups<'a> {
             .filter(|volume| !volume.deleting && may_use(self.identity.as_ref(), &volume.name));
         let mut exports = Vec::new();
         for volume in volumes {
-            exports.push(ListedExport {
-                name: volume.name.clone(),
-                description: describe(volume),
-            });
+            exports.push((volume.name.clone(), describe(volume)));
             let snapshots = catalogue.snapshots_of(volume.group);
             let ready = snapshots.filter(|snapshot| snapshot.phase == SnapshotPhase::Ready && !snapshot.hidden);
-            exports.extend(ready.map(|snapshot| ListedExport {
-                name: format!("{}{SNAPSHOT_MARK}{}", volume.name, snapshot.name),
-                description: describe_snapshot(snapshot),
-            }));
+            let name = |snapshot: &SnapshotRecord| format!("{}{SNAPSHOT_MARK}{}", volume.name, snapshot.name);
+            exports.extend(ready.map(|snapshot| (name(snapshot), describe_snapshot(snapshot))));
         }
         exports
     }
 
     /// Looks an export up, and waits for what is not there yet: an engine that has just started listens before it can serve.
-    pub(super) async fn lookup(&mut self, export: &str) -> Result<DeviceInfo, LookupRefusal> {
+    pub(super) async fn lookup(&mut self, export: &str) -> Result<DeviceInfo, Refusal> {
         let begun = Instant::now();
         loop {
             let (patience, reason) = match self.look(export).await {
@@ -163,7 +179,7 @@ impl<'a> Lookups<'a> {
                 Err(Miss::Starting) => (START_PATIENCE, "this engine still reads its disks".to_owned()),
             };
             if begun.elapsed() >= patience {
-                return Err(LookupRefusal::Refused(reason));
+                return Err(Refusal::Refused(reason));
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -171,34 +187,42 @@ impl<'a> Lookups<'a> {
 
     async fn look(&mut self, export: &str) -> Result<DeviceInfo, Miss> {
         self.last = None;
-        let (name, opener) = attach::parse_export(export).map_err(LookupRefusal::Refused)?;
+        let (name, opener) = attach::parse_export(export).map_err(Refusal::Refused)?;
         if self.engine.is_draining() {
-            return Err(LookupRefusal::ShuttingDown.into());
+            return Err(Refusal::ShuttingDown.into());
         }
         if self.engine.cluster().is_none() {
-            return Err(LookupRefusal::Refused("this engine is in no cluster yet".to_owned()).into());
+            return Err(Refusal::Refused("this engine is in no cluster yet".to_owned()).into());
         }
         if self.engine.disks.is_starting() {
             return Err(Miss::Starting);
         }
-        let catalogue = route::catalogue_with(self.engine, |known| find(known, name, None).is_ok()).await?;
+        let is_admitted =
+            |volume: &VolumeRecord| !matches!(opener, Opener::Sharer(id) if volume.sharing.client(id).is_none());
+        let has = |known: &Catalogue| find(known, name, None).is_ok_and(|(volume, _)| is_admitted(volume));
+        let catalogue = route::catalogue_with(self.engine, has).await?;
         let (volume, snapshot) = find(&catalogue, name, self.identity.as_ref())?;
+        if !is_admitted(volume) {
+            return Err(Refusal::Refused(format!("'{export}' was detached, or attached again")).into());
+        }
         if self.engine.disk_for(volume).is_none() {
-            return Err(LookupRefusal::Refused("no disk of this engine serves now".to_owned()).into());
+            return Err(Refusal::Refused("no disk of this engine serves now".to_owned()).into());
         }
         let cipher = current_cipher(self.engine, &catalogue, volume).await?;
         if opener == Opener::Background && snapshot.is_none() {
             let reason: String =
                 format!("'priority=background' is for snapshots, and '{name}' is a volume: read '{name}@SNAPSHOT'");
-            return Err(LookupRefusal::Refused(reason).into());
+            return Err(Refusal::Refused(reason).into());
         }
         let mut client = None;
-        if let Opener::Client(named) = opener {
+        if let Opener::Client(named) | Opener::Sharer(named) = opener {
             client = Some(named);
             if snapshot.is_some() {
                 let reason = "a snapshot is read without naming oneself";
-                return Err(LookupRefusal::Refused(reason.to_owned()).into());
+                return Err(Refusal::Refused(reason.to_owned()).into());
             }
+        }
+        if let Opener::Client(named) = opener {
             attach::renew(self.engine, volume, named, export).await?;
         }
         self.last = Some(LookedUp {
@@ -206,26 +230,37 @@ impl<'a> Lookups<'a> {
             volume: volume.clone(),
             cipher,
             client,
-            portable: matches!(opener, Opener::Client(_) | Opener::Reader).then(|| export.to_owned()),
+            portable: (client.is_some() || opener == Opener::Reader).then(|| export.to_owned()),
         });
-        Ok(match snapshot {
-            Some(snapshot) => DeviceInfo {
-                name: name.to_owned(),
-                description: describe_snapshot(snapshot),
-                size_bytes: snapshot.size_bytes,
-                read_only: true,
-                snapshot: Some(snapshot.id),
-                background: opener == Opener::Background,
-            },
-            None => DeviceInfo {
-                name: volume.name.clone(),
-                description: describe(volume),
-                size_bytes: volume.size_bytes,
-                read_only: opener == Opener::Reader,
-                snapshot: None,
-                background: false,
-            },
+        Ok(DeviceInfo {
+            name: name.to_owned(),
+            description: snapshot.map_or_else(|| describe(volume), describe_snapshot),
+            size_bytes: snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes),
+            read_only: snapshot.is_some()
+                || opener == Opener::Reader
+                || (client.is_none() && volume.sharing.is_active()),
+            snapshot: snapshot.map(|snapshot| snapshot.id),
+            background: opener == Opener::Background,
+            shared: matches!(opener, Opener::Sharer(_)),
         })
+    }
+}
+
+/// Gives a connection to a disk's thread, with the `update` that was current when its volume was looked up.
+pub(super) fn adopt(
+    engine: &Engine,
+    thread: &dyn DiskThread,
+    socket: OwnedFd,
+    session: Box<dyn FrontendSession>,
+    opening: Opening,
+    update: Command,
+) {
+    let (group, is_shared): (GroupId, bool) = (opening.spec.group, opening.info.shared);
+    thread.adopt_stream(socket, session, opening);
+    // What changed while the client negotiated: whatever changes from here on everybody is told who is there by now.
+    let current: Option<Command> = engine.meta.view().volumes.get(&group).map(VolumeRecord::update);
+    for update in is_shared.then_some(update).into_iter().chain(current) {
+        thread.command(update, Box::new(|_| {}));
     }
 }
 
@@ -234,24 +269,18 @@ fn find<'a>(
     catalogue: &'a Catalogue,
     export: &str,
     identity: Option<&Identity>,
-) -> Result<(&'a VolumeRecord, Option<&'a SnapshotRecord>), LookupRefusal> {
+) -> Result<(&'a VolumeRecord, Option<&'a SnapshotRecord>), Refusal> {
     let (volume, of): (Option<&VolumeRecord>, Option<&str>) = match export.split_once(SNAPSHOT_MARK) {
         None => (catalogue.volume_by_name(export), None),
         Some((volume, snapshot)) => (catalogue.volume_or_kept(volume), Some(snapshot)),
     };
-    let volume: &VolumeRecord = volume.ok_or(LookupRefusal::Unknown)?;
+    let volume: &VolumeRecord = volume.ok_or(Refusal::Unknown)?;
     if !may_use(identity, &volume.name) {
         let who: String = identity.map(ToString::to_string).unwrap_or_default();
-        return Err(LookupRefusal::Refused(format!(
-            "{who} may not use volume '{}'",
-            volume.name
-        )));
+        return Err(Refusal::Refused(format!("{who} may not use volume '{}'", volume.name)));
     }
     if volume.deleting {
-        return Err(LookupRefusal::Refused(format!(
-            "volume '{}' is being deleted",
-            volume.name
-        )));
+        return Err(Refusal::Refused(format!("volume '{}' is being deleted", volume.name)));
     }
     Ok((volume, of.map(|of| find_snapshot(catalogue, volume, of)).transpose()?))
 }
@@ -288,10 +317,9 @@ async fn cipher_of(
     engine: &Engine,
     catalogue: &Catalogue,
     volume: &VolumeRecord,
-) -> Result<Option<Arc<VolumeCipher>>, LookupRefusal> {
+) -> Result<Option<Arc<VolumeCipher>>, Refusal> {
     let Some(key) = &volume.encryption else { return Ok(None) };
-    let refuse =
-        |reason: String| LookupRefusal::Refused(format!("volume '{}' cannot be decrypted: {reason}", volume.name));
+    let refuse = |reason: String| Refusal::Refused(format!("volume '{}' cannot be decrypted: {reason}", volume.name));
     let owner = encryption::owner(catalogue, volume.group).map_err(|status| refuse(status.message().to_owned()))?;
     match engine.keys.open(owner, key).await {
         Ok(cipher) => Ok(Some(cipher)),
@@ -307,13 +335,11 @@ fn find_snapshot<'a>(
     catalogue: &'a Catalogue,
     volume: &VolumeRecord,
     name: &str,
-) -> Result<&'a SnapshotRecord, LookupRefusal> {
-    let snapshot = catalogue
-        .snapshot_by_name(volume.group, name)
-        .ok_or(LookupRefusal::Unknown)?;
+) -> Result<&'a SnapshotRecord, Refusal> {
+    let snapshot = catalogue.snapshot_by_name(volume.group, name).ok_or(Refusal::Unknown)?;
     let refuse = |how: &str| {
         let words = format!("snapshot '{name}' of volume '{}' is {how}", volume.name);
-        Err(LookupRefusal::Refused(words))
+        Err(Refusal::Refused(words))
     };
     match snapshot.phase {
         SnapshotPhase::Ready => Ok(snapshot),

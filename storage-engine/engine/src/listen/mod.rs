@@ -1,10 +1,11 @@
-//! The engine's listeners: the control API ([`control`]), peers' links ([`data`]) and NBD clients ([`nbd`]). The last two run their
+//! The engine's listeners: the control API ([`control`]), peers' links ([`data`]), [`nbd`] and [`iscsi`]. The last three run their
 //! handshake on tokio, and then hand the connection to a disk's thread.
 
 pub mod control;
 pub mod data;
 mod exports;
 mod greetings;
+pub mod iscsi;
 pub mod metrics;
 pub mod nbd;
 pub mod nbd_tls;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::block::{FrontendSession as _, Want};
-use cairn_nbd::{Question, Session, TlsPolicy};
+use cairn_nbd::{ListedExport, LookupRefusal, Question, Session, TlsPolicy};
 use cairn_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::exports::{LOCAL, Lookups};
+use super::exports::{LOCAL, Lookups, Refusal};
 use super::nbd_tls::NbdTls;
 use super::{RateLimit, resume};
 use crate::sockets;
@@ -203,7 +203,8 @@ async fn serve_one<S: AsyncRead + AsyncWrite + Unpin>(
         };
     };
     let socket: OwnedFd = hand_over(stream).map_err(|error| error.to_string())?;
-    lookups.serve(socket, session, info, remote)
+    let span = tracing::info_span!("nbd", tls = session.is_encrypted());
+    span.in_scope(|| lookups.serve(socket, Box::new(session), info, remote))
 }
 
 async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
@@ -223,11 +224,14 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
         match session.question().cloned() {
             Some(Question::List) => {
                 let exports = while_there(stream, &mut ahead, lookups.list()).await?;
-                session.answer_list(&exports);
+                let listed = exports
+                    .into_iter()
+                    .map(|(name, description)| ListedExport { name, description });
+                session.answer_list(&Vec::from_iter(listed));
             }
             Some(Question::Lookup(name)) => {
                 let found = while_there(stream, &mut ahead, lookups.lookup(&name)).await?;
-                session.answer_lookup(found);
+                session.answer_lookup(found.map_err(in_nbd_terms));
             }
             None => {}
         }
@@ -273,6 +277,14 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
                 ));
             }
         }
+    }
+}
+
+fn in_nbd_terms(refusal: Refusal) -> LookupRefusal {
+    match refusal {
+        Refusal::Unknown => LookupRefusal::Unknown,
+        Refusal::ShuttingDown => LookupRefusal::ShuttingDown,
+        Refusal::Refused(reason) => LookupRefusal::Refused(reason),
     }
 }
 

@@ -164,6 +164,13 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         }),
         pool: catalogue.pool_of(volume).to_owned(),
         moving_to_pool: volume.policy.pool.clone().unwrap_or_default(),
+        shared_with: volume.sharing.clients().map(|client| client.name.clone()).collect(),
+        iscsi_target: volume
+            .sharing
+            .iscsi
+            .as_ref()
+            .map(|export| export.target.clone())
+            .unwrap_or_default(),
         strict_spread: volume.policy.is_strict,
         labels: volume.policy.labels.clone().into_iter().collect(),
     }

@@ -352,7 +352,12 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         if let Some(origin) = message.origin.as_mut().filter(|origin| !origin.whole) {
             origin.filled_bytes = status.filled_bytes.min(origin.size_bytes);
         }
-        message.attached_to = holder_name(catalogue, survey, &status.holder);
+        message.attached_to = match (&volume.sharing.iscsi, &volume.sharing.writer) {
+            (Some(_), Some(serving)) => format!("iSCSI on {}", serving.name),
+            (Some(_), None) => "iSCSI".to_owned(),
+            (None, Some(writer)) => writer.name.clone(),
+            (None, None) => holder_name(catalogue, survey, &status.holder),
+        };
     }
     if volume.phase() != VolumePhase::Deleting && volume.has_majority() {
         let leader_committed = leader.as_ref().map_or(0, |(_, status)| status.committed);

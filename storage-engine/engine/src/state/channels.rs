@@ -38,6 +38,11 @@ impl Channels {
         }
     }
 
+    /// A client with a connection of its own, for bulk data whose flow control must not delay other calls.
+    pub fn dedicated(&self, address: &str) -> Result<Client, Status> {
+        Self::new(self.connector.clone()).client(address)
+    }
+
     /// A client of the engine at `address` (`host:port`).
     pub fn client(&self, address: &str) -> Result<Client, Status> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);

@@ -8,6 +8,7 @@ pub mod openings;
 mod planning;
 mod probation;
 pub(crate) mod rules;
+pub(crate) mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -55,6 +56,8 @@ pub struct Addresses {
     pub nbd: String,
     /// NBD's unix socket; empty if off.
     pub nbd_socket: String,
+    /// iSCSI; empty if off.
+    pub iscsi: String,
 }
 
 /// Where the engine is in its life.
@@ -94,6 +97,8 @@ pub struct Engine {
     pub(crate) planning: Planning,
     /// Clients that have named themselves here.
     pub(crate) clients: KnownClients,
+    /// The iSCSI exports that it serves.
+    pub(crate) targets: targets::Targets,
     /// Who has which disk open.
     pub openings: Openings,
     /// The keys of encrypted volumes.
@@ -153,6 +158,7 @@ impl Engine {
             rules: KnownRules::default(),
             planning: Planning::new(config.planner),
             clients: KnownClients::default(),
+            targets: targets::Targets::default(),
             channels: Channels::new(Connector::new(
                 credentials.clone(),
                 config.unprotected.contains(&Listener::Control),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_api::client::ClientId;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_core::event::{RecoverySummary, Report, Stage};
 use tokio::sync::mpsc;
@@ -25,6 +26,8 @@ pub enum DiskEvent {
         /// Whether it is the replica on that disk.
         is_local: bool,
     },
+    /// A gateway holds writes of this client of a shared volume.
+    WantsTakeover(DiskId, GroupId, ClientId),
     /// The disk serves no more.
     Failed(DiskId, String),
 }
@@ -70,6 +73,7 @@ impl DiskReporter {
         match report {
             Report::AsksToOpen { incarnation } => self.tell(DiskEvent::AsksToOpen(disk, incarnation)),
             Report::Recovered(summary) => self.tell(DiskEvent::Recovered(disk, summary)),
+            Report::WantsTakeover(group, client) => self.tell(DiskEvent::WantsTakeover(disk, group, client)),
             Report::DiskFailed(reason) => self.tell(DiskEvent::Failed(disk, reason)),
             Report::Apply { group, index, data } if group == GroupId::META => {
                 self.apply.apply(self.apply.revision(disk, index), data);

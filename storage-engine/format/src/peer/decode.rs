@@ -19,6 +19,7 @@ use crate::checksum::{BlockMismatch, crc32c, verify};
 use crate::entry::{BlockCrcs, ENTRY_BLOCKS_MAX, HEADER_BYTES_MAX, LBA_END_MAX};
 use crate::error::FormatError;
 use crate::member::{MEMBERS_MAX, Member};
+use crate::reservations;
 use crate::wire::Reader;
 
 const STRUCTURE: &str = "peer frame";
@@ -272,15 +273,7 @@ impl Decoder<'_> {
             5 => GatewayOp::Attach {
                 holder: self.reader.node("holder")?,
                 requester: self.reader.node("requester")?,
-                mode: match self.reader.u8("attach mode")? {
-                    1 => AttachMode::Take,
-                    2 => AttachMode::Resume,
-                    3 => AttachMode::Force,
-                    found => {
-                        let known = "1 take, 2 resume, 3 force";
-                        return Err(self.reader.unknown("attach mode", u64::from(found), known));
-                    }
-                },
+                mode: self.attach_mode()?,
             },
             6 => GatewayOp::KeepAlive {
                 epoch: Epoch(self.reader.u64("epoch")?),
@@ -291,7 +284,12 @@ impl Decoder<'_> {
             8 => GatewayOp::Detach {
                 epoch: Epoch(self.reader.u64("epoch")?),
             },
-            found => return Err(self.reader.unknown("gateway operation", u64::from(found), "1 to 8")),
+            9 => GatewayOp::ReadReservations,
+            10 => GatewayOp::WriteReservations {
+                epoch: Epoch(self.reader.u64("epoch")?),
+                table: reservations::take(&mut self.reader)?.to_vec(),
+            },
+            found => return Err(self.reader.unknown("gateway operation", u64::from(found), "1 to 10")),
         };
         Ok(GatewayRequest {
             group,
@@ -374,9 +372,21 @@ impl Decoder<'_> {
                 revision: LogIndex(self.reader.u64("revision of the members")?),
                 voters: self.members()?,
             },
-            found => return Err(self.reader.unknown("gateway result", u64::from(found), "1 to 8")),
+            9 => GatewayResult::Reservations(reservations::take(&mut self.reader)?.to_vec()),
+            found => return Err(self.reader.unknown("gateway result", u64::from(found), "1 to 9")),
         };
         Ok(GatewayReply { group, request, result })
+    }
+
+    fn attach_mode(&mut self) -> Result<AttachMode, FormatError> {
+        match self.reader.u8("attach mode")? {
+            1 => Ok(AttachMode::Take),
+            2 => Ok(AttachMode::Resume),
+            3 => Ok(AttachMode::Force),
+            found => Err(self
+                .reader
+                .unknown("attach mode", u64::from(found), "1 take, 2 resume, 3 force")),
+        }
     }
 
     fn members(&mut self) -> Result<Vec<Member>, FormatError> {

@@ -13,6 +13,7 @@ use super::{
 use crate::checksum::crc32c;
 use crate::entry::{BlockCrcs, ENTRY_BLOCKS_MAX, HEADER_BYTES_MAX};
 use crate::member::{MEMBER_BYTES, MEMBERS_MAX};
+use crate::reservations;
 
 pub(super) const MESSAGE_RAFT: u8 = 1;
 pub(super) const MESSAGE_REQUEST: u8 = 2;
@@ -62,6 +63,10 @@ pub fn body_bytes_estimate(message: &PeerMessage) -> usize {
             RAFT_FIXED_BYTES + raft.context.len() + entries
         }
         PeerMessage::Request(GatewayRequest {
+            op: GatewayOp::WriteReservations { table, .. },
+            ..
+        }) => GATEWAY_FIXED_BYTES + 8 + reservations::encoded_len(table),
+        PeerMessage::Request(GatewayRequest {
             op: GatewayOp::Write { block_crcs, .. },
             ..
         }) => GATEWAY_FIXED_BYTES + 18 + 4 * block_crcs.len(),
@@ -77,6 +82,7 @@ pub fn body_bytes_estimate(message: &PeerMessage) -> usize {
                     // Five bytes a piece, four a block of data.
                     GatewayResult::Read(pieces) => 2 + 5 * pieces.len() + 4 * ENTRY_BLOCKS_MAX as usize,
                     GatewayResult::Status(extents) => 4 + 9 * extents.len(),
+                    GatewayResult::Reservations(table) => reservations::encoded_len(table),
                     GatewayResult::Members { voters, .. } => 10 + MEMBER_BYTES * voters.len(),
                     _ => 32 + TEXT_BYTES_MAX,
                 }
@@ -260,19 +266,20 @@ impl Encoder {
                 self.body.put_slice(&requester.to_bytes());
                 self.body.put_u8(attach_mode(*mode));
             }
-            GatewayOp::KeepAlive { epoch } => {
-                self.body.put_u8(6);
-                self.body.put_u64_le(epoch.0);
+            GatewayOp::ReadReservations => self.body.put_u8(9),
+            GatewayOp::WriteReservations { epoch, table } => {
+                self.tagged(10, epoch.0);
+                reservations::put(&mut self.body, table);
             }
-            GatewayOp::Detach { epoch } => {
-                self.body.put_u8(8);
-                self.body.put_u64_le(epoch.0);
-            }
-            GatewayOp::TransferLeader { to } => {
-                self.body.put_u8(7);
-                self.body.put_u64_le(to.0);
-            }
+            GatewayOp::KeepAlive { epoch } => self.tagged(6, epoch.0),
+            GatewayOp::Detach { epoch } => self.tagged(8, epoch.0),
+            GatewayOp::TransferLeader { to } => self.tagged(7, to.0),
         }
+    }
+
+    fn tagged(&mut self, kind: u8, value: u64) {
+        self.body.put_u8(kind);
+        self.body.put_u64_le(value);
     }
 
     /// A write's payload and the checksums of its blocks.
@@ -306,6 +313,10 @@ impl Encoder {
             GatewayResult::NotLeader { leader } => {
                 self.body.put_u8(5);
                 self.body.put_u64_le(leader.map_or(0, |leader| leader.0));
+            }
+            GatewayResult::Reservations(table) => {
+                self.body.put_u8(9);
+                reservations::put(&mut self.body, table);
             }
             GatewayResult::Retry => self.body.put_u8(6),
             GatewayResult::Failed(error) => {

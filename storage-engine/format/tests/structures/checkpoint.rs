@@ -419,10 +419,13 @@ fn absurd_counts_within_a_group_are_refused_by_name() {
     ];
     for (number, field) in counts.into_iter().enumerate() {
         let place = 16 + group_bytes + 4 * number;
-        let found = words(Table::decode(&replaced(&bytes, place, &u32::MAX.to_le_bytes()).into()));
+        // The highest count of snapshots marks reservations.
+        let found = words(Table::decode(
+            &replaced(&bytes, place, &(u32::MAX - 1).to_le_bytes()).into(),
+        ));
         assert_eq!(
             found,
-            format!("checkpoint table: {field} is 4294967295, expected no more than fit")
+            format!("checkpoint table: {field} is 4294967294, expected no more than fit")
         );
     }
 }

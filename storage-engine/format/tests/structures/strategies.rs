@@ -110,6 +110,10 @@ pub(crate) fn entry_header() -> impl Strategy<Value = EntryHeader> {
                 allocate,
             }
         }),
+        (any::<u64>(), reservations()).prop_map(|(epoch, table)| EntryHeader::Reservations {
+            epoch: Epoch(epoch),
+            table
+        }),
         (any::<u64>(), node()).prop_map(|(epoch, holder)| EntryHeader::Attach {
             epoch: Epoch(epoch),
             holder
@@ -334,6 +338,11 @@ fn table_snapshot() -> impl Strategy<Value = TableSnapshot> {
     })
 }
 
+fn reservations() -> impl Strategy<Value = Vec<u8>> {
+    let longest: Vec<u8> = vec![0xff; cairn_api::block::RESERVATIONS_BYTES_MAX];
+    prop_oneof![6 => Just(Vec::new()), 3 => vec(any::<u8>(), 1..40), 1 => Just(longest)]
+}
+
 fn kept_entry() -> impl Strategy<Value = KeptEntry> {
     (any::<[u64; 3]>(), proptest::option::of(entry_header())).prop_map(|([index, term, payload_block], header)| {
         KeptEntry {
@@ -353,40 +362,48 @@ fn table_group() -> impl Strategy<Value = TableGroup> {
         vec(kept_entry(), 0..4),
         proptest::option::weighted(0.2, volume_state()),
     );
-    (numbers, members, lists).prop_map(
-        |((n, holder, created_base, base), (created_members, voters, learners), (snapshots, kept, cut))| TableGroup {
-            group: GroupId(n[0]),
-            created_blocks: n[1],
-            created_members,
-            replica: ReplicaId(n[2]),
-            voters,
-            learners,
-            revision: LogIndex(n[3]),
-            replica_last: ReplicaId(n[4]),
-            epoch: Epoch(n[5]),
-            holder,
-            applied: EntryId {
-                index: LogIndex(n[6]),
-                term: Term(n[7]),
-            },
-            hard_state: TableHardState {
-                term: Term(n[8]),
-                vote: ReplicaId(n[9]),
-                commit: LogIndex(n[10]),
-            },
-            begins_behind: EntryId {
-                index: LogIndex(n[11]),
-                term: Term(n[12]),
-            },
-            size_blocks: n[13],
-            base,
-            filled_blocks: n[14],
-            created_base,
-            snapshots,
-            snapshot_last: SnapshotId(n[15]),
-            created_sequence: n[16],
-            kept,
-            cut,
+    (numbers, members, lists, reservations()).prop_map(
+        |(
+            (n, holder, created_base, base),
+            (created_members, voters, learners),
+            (snapshots, kept, cut),
+            reservations,
+        )| {
+            TableGroup {
+                reservations,
+                group: GroupId(n[0]),
+                created_blocks: n[1],
+                created_members,
+                replica: ReplicaId(n[2]),
+                voters,
+                learners,
+                revision: LogIndex(n[3]),
+                replica_last: ReplicaId(n[4]),
+                epoch: Epoch(n[5]),
+                holder,
+                applied: EntryId {
+                    index: LogIndex(n[6]),
+                    term: Term(n[7]),
+                },
+                hard_state: TableHardState {
+                    term: Term(n[8]),
+                    vote: ReplicaId(n[9]),
+                    commit: LogIndex(n[10]),
+                },
+                begins_behind: EntryId {
+                    index: LogIndex(n[11]),
+                    term: Term(n[12]),
+                },
+                size_blocks: n[13],
+                base,
+                filled_blocks: n[14],
+                created_base,
+                snapshots,
+                snapshot_last: SnapshotId(n[15]),
+                created_sequence: n[16],
+                kept,
+                cut,
+            }
         },
     )
 }
@@ -519,30 +536,39 @@ fn volume_state() -> impl Strategy<Value = VolumeState> {
         at: LogIndex(at),
         size_blocks,
     };
-    (numbers, vec(member(), 1..=16), vec(member(), 0..=16), snapshots).prop_map(
-        move |(
-            ([filled_blocks, spent, term, epoch, revision, last], size_blocks, holder, base),
-            voters,
-            learners,
-            snapshots,
-        )| {
-            VolumeState {
-                index: LogIndex(1 << 48),
-                base,
-                filled_blocks,
-                snapshot_last: SnapshotId(spent),
-                snapshots: snapshots.into_iter().map(snapshot).collect(),
-                term: Term(term),
-                epoch: Epoch(epoch),
-                holder,
-                size_blocks,
-                revision: LogIndex(revision),
-                replica_last: ReplicaId(last),
+    (
+        numbers,
+        vec(member(), 1..=16),
+        vec(member(), 0..=16),
+        snapshots,
+        reservations(),
+    )
+        .prop_map(
+            move |(
+                ([filled_blocks, spent, term, epoch, revision, last], size_blocks, holder, base),
                 voters,
                 learners,
-            }
-        },
-    )
+                snapshots,
+                reservations,
+            )| {
+                VolumeState {
+                    reservations,
+                    index: LogIndex(1 << 48),
+                    base,
+                    filled_blocks,
+                    snapshot_last: SnapshotId(spent),
+                    snapshots: snapshots.into_iter().map(snapshot).collect(),
+                    term: Term(term),
+                    epoch: Epoch(epoch),
+                    holder,
+                    size_blocks,
+                    revision: LogIndex(revision),
+                    replica_last: ReplicaId(last),
+                    voters,
+                    learners,
+                }
+            },
+        )
 }
 
 fn catch_up() -> impl Strategy<Value = PeerMessage> {
@@ -786,6 +812,11 @@ fn gateway_op() -> impl Strategy<Value = GatewayOp> {
             mode,
             requester
         }),
+        Just(GatewayOp::ReadReservations),
+        (any::<u64>(), reservations()).prop_map(|(epoch, table)| GatewayOp::WriteReservations {
+            epoch: Epoch(epoch),
+            table
+        }),
         any::<u64>().prop_map(|epoch| GatewayOp::KeepAlive { epoch: Epoch(epoch) }),
         any::<u64>().prop_map(|epoch| GatewayOp::Detach { epoch: Epoch(epoch) }),
         any::<u64>().prop_map(|to| GatewayOp::TransferLeader { to: ReplicaId(to) }),
@@ -825,6 +856,7 @@ fn gateway_result() -> impl Strategy<Value = GatewayResult> {
             leader: leader.map(ReplicaId)
         }),
         Just(GatewayResult::Retry),
+        reservations().prop_map(GatewayResult::Reservations),
         block_error().prop_map(GatewayResult::Failed),
         (any::<u64>(), vec(member(), 1..=5)).prop_map(|(revision, voters)| GatewayResult::Members {
             revision: LogIndex(revision),

@@ -154,6 +154,7 @@ pub fn info() -> DeviceInfo {
         read_only: false,
         snapshot: None,
         background: false,
+        shared: false,
     }
 }
 

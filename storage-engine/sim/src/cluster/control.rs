@@ -24,6 +24,7 @@ const FIT_AFTER: usize = 300;
 enum Opener {
     Anybody,
     Client(ClientId),
+    Sharer(ClientId),
     Background,
 }
 
@@ -172,6 +173,11 @@ impl Cluster {
         self.open_for(number, spec, spec.size_blocks, None, Opener::Client(client))
     }
 
+    /// Opens a volume for one of the clients that share it.
+    pub fn open_shared(&mut self, number: usize, spec: &GroupSpec, client: ClientId) -> DeviceId {
+        self.open_for(number, spec, spec.size_blocks, None, Opener::Sharer(client))
+    }
+
     /// Opens a snapshot of a volume, or the volume as it is, of so many blocks.
     pub fn open_as(
         &mut self,
@@ -203,7 +209,7 @@ impl Cluster {
         opener: Opener,
     ) -> DeviceId {
         let client: Option<ClientId> = match opener {
-            Opener::Client(client) => Some(client),
+            Opener::Client(client) | Opener::Sharer(client) => Some(client),
             Opener::Anybody | Opener::Background => None,
         };
         let device = DeviceId(self.next_name());
@@ -214,6 +220,7 @@ impl Cluster {
             read_only: snapshot.is_some(),
             snapshot,
             background: matches!(opener, Opener::Background),
+            shared: matches!(opener, Opener::Sharer(_)),
         };
         let cipher = self.cipher_of(spec.group);
         self.nodes[number].open_devices.insert(device);

@@ -502,6 +502,7 @@ impl Cluster {
                 self.nodes[number].disk.was_harmed,
                 "[disk] node {number} finds damage on a disk that nothing was done to"
             ),
+            Report::WantsTakeover(_, client) => self.nodes[number].takeovers.push(client),
             Report::CaughtUp { bytes } => self.nodes[number].caught_up_bytes += bytes,
             Report::Throttled { nanos, .. } => {
                 let throttled = &mut self.nodes[number].throttled;

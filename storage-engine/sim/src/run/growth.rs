@@ -36,6 +36,7 @@ impl ScenarioRun<'_> {
             ..VolumeLimits::default()
         };
         let update = Command::UpdateVolume {
+            writer: cairn_core::event::Writer::default(),
             group: group_of(volume),
             size_bytes: size_blocks * BLOCK_BYTES,
             limits,

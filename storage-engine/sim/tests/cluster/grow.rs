@@ -44,6 +44,7 @@ fn resize(cluster: &mut Cluster, size_blocks: u64) -> Result<CommandReply, Comma
 
 fn tell(cluster: &mut Cluster, node: usize, size_blocks: u64) {
     let update = Command::UpdateVolume {
+        writer: cairn_core::event::Writer::default(),
         group: VOLUME,
         size_bytes: size_blocks * BLOCK_BYTES,
         limits: VolumeLimits::default(),

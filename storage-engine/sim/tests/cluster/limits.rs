@@ -43,6 +43,7 @@ impl Bench {
 
     fn limit(&mut self, limits: VolumeLimits) {
         let update = Command::UpdateVolume {
+            writer: cairn_core::event::Writer::default(),
             group: VOLUME,
             size_bytes: BLOCKS * 4096,
             limits,

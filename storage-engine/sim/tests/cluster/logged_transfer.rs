@@ -65,6 +65,7 @@ fn records(spec: &GroupSpec) -> Vec<Record> {
         term: TERM,
         epoch: Epoch(0),
         holder: NodeId::NIL,
+        reservations: Vec::new(),
         size_blocks: spec.size_blocks,
         base: None,
         filled_blocks: 0,

@@ -38,3 +38,10 @@ kind: VolumeAttributesClass
 metadata: {name: cairn-suite}
 driverName: csi.cairn.storage
 parameters: {iops: "4000", bandwidth: 400MiB}
+---
+# For the specs that ask for ReadWriteMany.
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: cairn-suite-shared}
+provisioner: csi.cairn.storage
+volumeBindingMode: Immediate

@@ -10,6 +10,7 @@ DriverInfo:
   SupportedSizeRange: {Min: 1Gi}
   SupportedFsType: {"": {}, ext4: {}, xfs: {}}
   SupportedMountOption: {noatime: {}}
+  RequiredAccessModes: [MODES]
   TopologyKeys: [KEYS]
   StressTestOptions: {NumPods: 6, NumRestarts: 3}
   VolumeSnapshotStressTestOptions: {NumPods: 4, NumSnapshots: 3}
@@ -22,6 +23,7 @@ DriverInfo:
     block: true
     fsGroup: true
     exec: true
+    RWX: SHARED
     multipods: true
     capReadOnlyMany: true
     topology: LOCAL

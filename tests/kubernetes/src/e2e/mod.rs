@@ -39,8 +39,9 @@ const VALUES: [&str; 3] = [
 ];
 
 /// Storage classes that the suite makes volumes with, and what the names of specs say that use each. The first is for all others.
-const CLASSES: [(&str, &[&str]); 4] = [
+const CLASSES: [(&str, &[&str]); 5] = [
     ("cairn-suite", &[]),
+    ("cairn-suite-shared", &["(block volmode)] multiVolume"]),
     ("cairn-suite-local", &["] topology "]),
     ("cairn-suite-late-local", &["] capacity "]),
     ("cairn-suite-growing", &["expand", "expansion", "larger size", "resize"]),
@@ -148,6 +149,10 @@ fn write_drivers(dir: &Path) -> Result<()> {
         let keys = if is_local { "csi.cairn.storage/node" } else { "" };
         let driver = include_str!("driver.yaml").replace("CLASS", class);
         let driver = driver.replace("KEYS", keys).replace("LOCAL", &is_local.to_string());
+        let is_shared: bool = class.ends_with("shared");
+        let driver: String = driver
+            .replace("SHARED", &is_shared.to_string())
+            .replace("MODES", if is_shared { "ReadWriteMany" } else { "" });
         fs::write(dir.join(class), driver)?;
     }
     Ok(())

@@ -26,6 +26,7 @@ pub(crate) mod report;
 pub(crate) mod requests;
 mod restores;
 pub(crate) mod salvage;
+pub(crate) mod shared;
 pub(crate) mod shutdown;
 pub(crate) mod snapshots;
 pub(crate) mod stall;

@@ -10,6 +10,7 @@ mod core;
 mod csi;
 mod encryption;
 mod expand;
+mod iscsi;
 mod large;
 mod limits;
 mod links;
@@ -46,7 +47,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 16] = [
+const SECTIONS: [Section; 17] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -111,6 +112,11 @@ const SECTIONS: [Section; 16] = [
         name: "links",
         about: "a load on a cluster with TLS between its engines beside the same on one without",
         run: links::run,
+    },
+    Section {
+        name: "iscsi",
+        about: "durable 4 KiB writes over iSCSI, beside NBD and beside tgt on a file",
+        run: iscsi::run,
     },
     Section {
         name: "regions",

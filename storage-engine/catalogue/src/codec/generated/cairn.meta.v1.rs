@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91, 92"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -65,6 +65,8 @@ pub mod command {
         Maintenance(super::Maintenance),
         #[prost(message, tag = "91")]
         Salvage(super::Salvage),
+        #[prost(message, tag = "92")]
+        Share(super::Share),
     }
 }
 /// An entry of the log that is no command. An engine that does not know it takes it for a command of an unknown kind, and stops.
@@ -703,6 +705,89 @@ pub struct Volume {
     /// if it is not the default
     #[prost(message, optional, tag = "90")]
     pub policy: ::core::option::Option<Policy>,
+    /// if it was ever shared or exported
+    #[prost(message, optional, tag = "91")]
+    pub sharing: ::core::option::Option<Sharing>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Sharing {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(message, optional, tag = "2")]
+    pub writer: ::core::option::Option<Sharer>,
+    #[prost(message, optional, tag = "3")]
+    pub other: ::core::option::Option<Sharer>,
+    #[prost(bool, tag = "4")]
+    pub has_successor: bool,
+    #[prost(message, optional, tag = "5")]
+    pub iscsi: ::core::option::Option<IscsiExport>,
+    #[prost(bool, tag = "6")]
+    pub writer_returns: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sharer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IscsiExport {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub initiators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "4")]
+    pub chap: ::core::option::Option<Credential>,
+    #[prost(message, optional, tag = "5")]
+    pub mutual_chap: ::core::option::Option<Credential>,
+    #[prost(message, repeated, tag = "6")]
+    pub portals: ::prost::alloc::vec::Vec<Portal>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Credential {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub secret: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Portal {
+    #[prost(uint32, tag = "1")]
+    pub port: u32,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Share {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub client: ::core::option::Option<Sharer>,
+    #[prost(oneof = "share::Kind", tags = "3, 4, 5, 6, 7, 8")]
+    pub kind: ::core::option::Option<share::Kind>,
+}
+/// Nested message and enum types in `Share`.
+pub mod share {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(uint64, tag = "3")]
+        AttachInsteadOf(u64),
+        #[prost(bool, tag = "4")]
+        Detach(bool),
+        #[prost(bool, tag = "5")]
+        TakeOver(bool),
+        #[prost(message, tag = "6")]
+        Export(super::IscsiExport),
+        #[prost(bool, tag = "7")]
+        Unexport(bool),
+        #[prost(uint64, tag = "8")]
+        ServeAfterTerm(u64),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {

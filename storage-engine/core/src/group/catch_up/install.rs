@@ -86,6 +86,7 @@ impl Group {
         self.membership = membership_of(&state);
         self.members_changed = true;
         (self.epoch, self.holder) = (state.epoch, state.holder);
+        self.reservations.clone_from(&state.reservations);
         (self.applied, self.applied_term) = (index, state.term.get());
         self.uncount_kept(shared, index);
         self.node.mut_store().restore_to(&state);

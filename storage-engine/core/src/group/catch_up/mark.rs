@@ -36,6 +36,7 @@ impl Group {
             term: Term(self.applied_term),
             epoch: self.epoch,
             holder: self.holder,
+            reservations: self.reservations.clone(),
             size_blocks: self.map.size_blocks(),
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),

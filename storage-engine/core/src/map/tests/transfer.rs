@@ -97,6 +97,7 @@ impl Replica {
             term: Term(1),
             epoch: Epoch(0),
             holder: NodeId::NIL,
+            reservations: Vec::new(),
             size_blocks: self.map.size_blocks(),
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),

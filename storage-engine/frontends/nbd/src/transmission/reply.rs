@@ -64,7 +64,8 @@ pub(super) fn completed(
         (command::BLOCK_STATUS, Ok(BlockReply::Status(extents))) if extents.iter().any(|e| e.length > 0) => {
             status(output, dialect, work, &extents);
         }
-        (command::READ | command::BLOCK_STATUS, Ok(_)) | (_, Ok(BlockReply::Read(_) | BlockReply::Status(_))) => {
+        (command::READ | command::BLOCK_STATUS, Ok(_))
+        | (_, Ok(BlockReply::Read(_) | BlockReply::Status(_) | BlockReply::Miscompare(_))) => {
             tracing::error!(
                 command = request.command,
                 "the device's answer does not fit the request"

@@ -31,6 +31,7 @@ impl MemoryDevice {
             read_only: false,
             snapshot: None,
             background: false,
+            shared: false,
         };
         let length = usize::try_from(size_bytes).unwrap();
         Self {
@@ -129,6 +130,7 @@ impl MemoryDevice {
                 }
                 BlockReply::Done
             }
+            BlockOp::CompareAndWrite { .. } | BlockOp::Reservations { .. } => unreachable!("NBD has no such command"),
             BlockOp::Status {
                 offset,
                 length,

@@ -1,0 +1,92 @@
+//! Applies the `iscsi` field of a `Volume`. The engines are called only if the spec, its Secret or the engines have changed.
+
+use cairn_api::control::{ChapCredential, ExportVolumeRequest, IscsiTarget, Volume};
+use k8s_openapi::api::core::v1::Secret;
+use kube::{Api, ResourceExt as _};
+
+use crate::context::Context;
+use crate::crds::{IscsiSpec, IscsiStatus};
+use crate::engines;
+use crate::hash::hash;
+use crate::health::Heard;
+
+/// Brings `status` up to date, or says why the spec cannot be applied.
+pub(super) async fn apply(
+    context: &Context,
+    heard: &Heard,
+    volume: &Volume,
+    spec: Option<&IscsiSpec>,
+    status: &mut Option<IscsiStatus>,
+) -> Result<(), String> {
+    let is_exported: bool = !volume.iscsi_target.is_empty();
+    let Some(spec) = spec.filter(|spec| spec.enabled || is_exported) else {
+        status.take_if(|_| !is_exported);
+        return Ok(());
+    };
+    if !is_exported && status.is_some() {
+        // Initiators would go on with what they have cached, although a salvage may have lost writes.
+        return Err("a salvage or a command ended the iSCSI export: log its initiators out, then set iscsi.enabled to false and back".to_owned());
+    }
+    if let [node, ..] = volume.attached() {
+        return Err(format!(
+            "the volume cannot be exported over iSCSI while it is attached to {node}: stop its pods"
+        ));
+    }
+    let mut request: ExportVolumeRequest = ExportVolumeRequest {
+        name: volume.name.clone(),
+        remove: !spec.enabled,
+        initiators: spec.initiators.clone(),
+        multipath: spec.multipath,
+        ..ExportVolumeRequest::default()
+    };
+    let mut applied: String = String::new();
+    if spec.enabled {
+        let name: &str = &spec.secret_name;
+        let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
+        let secret: Secret = secrets.get(name).await.map_err(|error| {
+            format!("cannot read Secret {name}: create it in Cairn's namespace, and list it in the chart's iscsi.secretNames ({error})")
+        })?;
+        request.chap =
+            Some(credential(&secret, "").ok_or_else(|| format!("Secret {name} lacks the entries user and secret"))?);
+        request.mutual_chap = credential(&secret, "mutual_");
+        let nodes: Vec<&String> = volume.replicas.iter().map(|replica| &replica.node).collect();
+        applied = hash(&format!(
+            "{:?}",
+            (spec, secret.resource_version(), nodes, engines::pods(context))
+        ));
+        if status.as_ref().is_some_and(|status| status.applied == applied) {
+            return Ok(());
+        }
+    }
+    let exported = heard
+        .engines(context)
+        .call_once("the iSCSI export was not changed", async |client| {
+            client.export_volume(request.clone()).await
+        })
+        .await;
+    let IscsiTarget { target, portals, .. } = exported.map_err(|failure| failure.what)?.into_inner();
+    *status = spec.enabled.then_some(IscsiStatus {
+        target,
+        portals,
+        applied,
+    });
+    Ok(())
+}
+
+/// Entries that were made from files end with a line break, which is not part of the value.
+fn credential(secret: &Secret, prefix: &str) -> Option<ChapCredential> {
+    let [user, secret] = ["user", "secret"].map(|key| -> Option<String> {
+        let bytes: &[u8] = &secret.data.as_ref()?.get(&format!("{prefix}{key}"))?.0;
+        Some(
+            std::str::from_utf8(bytes)
+                .ok()?
+                .trim_start_matches('\u{feff}')
+                .trim_end_matches(['\r', '\n'])
+                .to_owned(),
+        )
+    });
+    (user.is_some() || secret.is_some()).then(|| ChapCredential {
+        user: user.unwrap_or_default(),
+        secret: secret.unwrap_or_default(),
+    })
+}

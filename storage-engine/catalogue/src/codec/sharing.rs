@@ -1,0 +1,103 @@
+//! Protobuf encoding of [`Sharing`] and [`SharingChange`].
+
+use cairn_api::ids::GroupId;
+use cairn_api::iscsi::{Credential, Export, Portal};
+
+use super::wire::share::Kind;
+use super::{CodecError, collect, wire};
+use crate::command::Command;
+use crate::sharing::{Sharer, Sharing, SharingChange};
+
+fn sharer_to_wire(Sharer { name, generation }: Sharer) -> wire::Sharer {
+    wire::Sharer { name, generation }
+}
+
+fn sharer_from_wire(wire::Sharer { name, generation }: wire::Sharer) -> Sharer {
+    Sharer { name, generation }
+}
+
+fn export_to_wire(export: Export) -> wire::IscsiExport {
+    let credential = |Credential { user, secret }| wire::Credential { user, secret };
+    let portal = |Portal { port, node, address }| wire::Portal {
+        port: port.into(),
+        node,
+        address,
+    };
+    wire::IscsiExport {
+        id: export.id,
+        target: export.target,
+        initiators: export.initiators,
+        chap: export.chap.map(credential),
+        mutual_chap: export.mutual_chap.map(credential),
+        portals: export.portals.into_iter().map(portal).collect(),
+    }
+}
+
+fn export_from_wire(export: wire::IscsiExport) -> Result<Box<Export>, CodecError> {
+    let credential = |wire::Credential { user, secret }| Credential { user, secret };
+    Ok(Box::new(Export {
+        id: export.id,
+        target: export.target,
+        initiators: export.initiators,
+        chap: export.chap.map(credential),
+        mutual_chap: export.mutual_chap.map(credential),
+        portals: collect(export.portals, |wire::Portal { port, node, address }| {
+            let port: u8 = port.try_into().map_err(|_| CodecError::Field("port"))?;
+            Ok(Portal { port, node, address })
+        })?,
+    }))
+}
+
+pub(super) fn to_wire(sharing: Sharing) -> Option<wire::Sharing> {
+    (sharing.term > 0).then(|| wire::Sharing {
+        term: sharing.term,
+        writer: sharing.writer.map(sharer_to_wire),
+        other: sharing.other.map(sharer_to_wire),
+        has_successor: sharing.has_successor,
+        writer_returns: sharing.writer_returns,
+        iscsi: sharing.iscsi.map(|export| export_to_wire(*export)),
+    })
+}
+
+pub(super) fn from_wire(sharing: wire::Sharing) -> Result<Sharing, CodecError> {
+    Ok(Sharing {
+        term: sharing.term,
+        writer: sharing.writer.map(sharer_from_wire),
+        other: sharing.other.map(sharer_from_wire),
+        has_successor: sharing.has_successor,
+        writer_returns: sharing.writer_returns,
+        iscsi: sharing.iscsi.map(export_from_wire).transpose()?,
+    })
+}
+
+pub(super) fn command_to_wire(group: GroupId, change: SharingChange) -> wire::Share {
+    let (kind, client): (Kind, Option<Sharer>) = match change {
+        SharingChange::Attach { client, instead_of } => (Kind::AttachInsteadOf(instead_of), Some(client)),
+        SharingChange::Detach(client) => (Kind::Detach(true), client),
+        SharingChange::TakeOver(client) => (Kind::TakeOver(true), Some(client)),
+        SharingChange::Export(Some(export)) => (Kind::Export(export_to_wire(*export)), None),
+        SharingChange::Export(None) => (Kind::Unexport(true), None),
+        SharingChange::Serve { engine, term } => (Kind::ServeAfterTerm(term), Some(engine)),
+    };
+    wire::Share {
+        group: group.get(),
+        client: client.map(sharer_to_wire),
+        kind: Some(kind),
+    }
+}
+
+pub(super) fn command_from_wire(message: wire::Share) -> Result<Command, CodecError> {
+    let client: Result<Sharer, CodecError> = message.client.map(sharer_from_wire).ok_or(CodecError::Field("client"));
+    let change: SharingChange = match message.kind.ok_or(CodecError::UnknownKind)? {
+        Kind::AttachInsteadOf(instead_of) => SharingChange::Attach {
+            client: client?,
+            instead_of,
+        },
+        Kind::Detach(_) => SharingChange::Detach(client.ok()),
+        Kind::TakeOver(_) => SharingChange::TakeOver(client?),
+        Kind::Export(export) => SharingChange::Export(Some(export_from_wire(export)?)),
+        Kind::Unexport(_) => SharingChange::Export(None),
+        Kind::ServeAfterTerm(term) => SharingChange::Serve { engine: client?, term },
+    };
+    Ok(Command::Share(GroupId(message.group), change))
+}

@@ -1,0 +1,114 @@
+//! Volumes that several machines use: who is attached, and which one of them writes (RFC 0009).
+
+use cairn_api::client::ClientId;
+use cairn_api::iscsi::Export;
+use cairn_core::event::{Handing, Writer};
+
+/// A client of a shared volume, or the engine that serves an iSCSI export.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Sharer {
+    /// Its name.
+    pub name: String,
+    /// The generation of its current connections.
+    pub generation: u64,
+}
+
+impl Sharer {
+    /// As gateways know it; `None` if the name or the generation is invalid.
+    pub fn id(&self) -> Option<ClientId> {
+        ClientId::new(&self.name, self.generation).ok()
+    }
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Sharing {
+    /// Rises whenever the writer or its generation changes, and never falls.
+    pub term: u64,
+    /// Who may write.
+    pub writer: Option<Sharer>,
+    /// The second client, which reads.
+    pub other: Option<Sharer>,
+    /// Whether that one is the successor, which takes over with its first write. Otherwise it is the former writer.
+    pub has_successor: bool,
+    /// The writer was attached again after its successor, so it succeeds that one in turn. A guest can start to migrate back before its
+    /// first write.
+    pub writer_returns: bool,
+    /// The iSCSI export. While there is one, the writer is an engine and there is no second client.
+    pub iscsi: Option<Box<Export>>,
+}
+
+impl Sharing {
+    /// Whether the volume is closed to ordinary writers.
+    pub const fn is_active(&self) -> bool {
+        self.writer.is_some() || self.iscsi.is_some()
+    }
+
+    /// The attached clients, the writer first. An iSCSI export has none.
+    pub fn clients(&self) -> impl Iterator<Item = &Sharer> {
+        self.writer.iter().chain(&self.other).filter(|_| self.iscsi.is_none())
+    }
+
+    /// The attached client that gateways know by this id.
+    pub fn client(&self, id: ClientId) -> Option<&Sharer> {
+        self.clients().find(|client| client.id() == Some(id))
+    }
+
+    /// What gateways are told.
+    pub fn for_gateways(&self) -> Writer {
+        Writer {
+            term: self.term,
+            client: self.writer.as_ref().and_then(Sharer::id),
+        }
+    }
+
+    /// Fences the writers of all earlier terms, and nobody else.
+    pub fn fence(&self) -> Handing {
+        let holder: ClientId = ClientId::of_term(self.term);
+        if self.is_active() {
+            Handing::resume(holder, holder)
+        } else {
+            Handing::give_back(holder)
+        }
+    }
+
+    /// Why an ordinary client cannot attach the volume of this name, and what would help.
+    pub fn obstacle(&self, volume: &str) -> String {
+        let names: Vec<&str> = self.clients().map(|client| client.name.as_str()).collect();
+        match self.iscsi {
+            Some(_) => {
+                format!("volume '{volume}' is exported over iSCSI: end that with `cairn volume unexport {volume}`")
+            }
+            None => format!(
+                "volume '{volume}' has a shared attachment to '{}': detach a client with `cairn volume detach {volume} --client NAME`",
+                names.join("' and '")
+            ),
+        }
+    }
+}
+
+/// Commands of version 7 of the rules. Every engine must know them before the first one is proposed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SharingChange {
+    /// Attaches a client: the first as the writer, the second as its successor.
+    Attach {
+        /// The client.
+        client: Sharer,
+        /// If not 0, only a client that is still attached in this generation. A lower one than the client's is a reconnection, which
+        /// keeps its role. Otherwise a former writer becomes the successor.
+        instead_of: u64,
+    },
+    /// Detaches a client in this or an earlier generation, or all. The remaining one becomes the writer.
+    Detach(Option<Sharer>),
+    /// Makes the successor the writer.
+    TakeOver(Sharer),
+    /// Creates, changes or ends the iSCSI export. Its id is assigned here.
+    Export(Option<Box<Export>>),
+    /// Lets an engine serve the iSCSI export, unless the term has changed since this was decided.
+    Serve {
+        /// The engine.
+        engine: Sharer,
+        /// The term that it is to end.
+        term: u64,
+    },
+}

@@ -1,0 +1,85 @@
+//! What holds after any changes of a volume's sharing.
+
+use cairn_api::ids::GroupId;
+use cairn_api::iscsi::{Credential, Export, Portal};
+use proptest::prelude::*;
+
+use crate::samples::{add_volume, run, sample};
+use crate::{Catalogue, Command, Sharer, Sharing, SharingChange, codec};
+
+fn export(initiator: &str, secret: &str, mutual: &str) -> SharingChange {
+    let credential = |secret: &str| {
+        Some(Credential {
+            user: "host".to_owned(),
+            secret: secret.to_owned(),
+        })
+    };
+    SharingChange::Export(Some(Box::new(Export {
+        id: 0,
+        target: "iqn.2026-12.test:disk".to_owned(),
+        initiators: vec![initiator.to_owned()],
+        chap: credential(secret),
+        mutual_chap: credential(mutual),
+        portals: vec![Portal {
+            port: 2,
+            node: "n1".to_owned(),
+            address: "[::1]:3260".to_owned(),
+        }],
+    })))
+}
+
+fn change() -> impl Strategy<Value = SharingChange> {
+    (0..12, "[abc]", 1..3_u64, 0..12_u64).prop_map(|(kind, name, generation, term)| {
+        let client: Sharer = Sharer { name, generation };
+        match kind {
+            0..4 => SharingChange::Attach {
+                client,
+                instead_of: term % (generation + 1),
+            },
+            4..7 => SharingChange::TakeOver(client),
+            7 => SharingChange::Detach((term > 2).then_some(client)),
+            8 => export("eui.01", "twelve bytes", "twelve others"),
+            9 => SharingChange::Serve { engine: client, term },
+            _ => SharingChange::Export(None),
+        }
+    })
+}
+
+proptest! {
+    #[test]
+    fn each_writer_has_its_own_term_and_every_change_is_idempotent(changes in proptest::collection::vec(change(), 0..60)) {
+        let mut catalogue: Catalogue = sample(3);
+        let group: GroupId = add_volume(&mut catalogue, "vm", 4096, &[1, 2, 3]);
+        for change in changes {
+            let (before, command): (Sharing, Command) = (catalogue.volumes[&group].sharing.clone(), Command::Share(group, change.clone()));
+            prop_assert_eq!(&codec::decode_command(&codec::encode_command(1, &command)).unwrap().1, &command);
+            let is_done: bool = run(&mut catalogue, &command).is_ok();
+            let after: Sharing = codec::decode_volume(&codec::encode_volume(&catalogue.volumes[&group])).unwrap().sharing;
+            prop_assert_eq!(run(&mut catalogue, &command).is_ok(), is_done);
+            prop_assert_eq!(&catalogue.volumes[&group].sharing, &after);
+            prop_assert!(after.term >= before.term + u64::from(after.writer != before.writer));
+            prop_assert!(after.other.is_none() || (after.writer.is_some() && after.iscsi.is_none()));
+            if matches!(change, SharingChange::TakeOver(_)) && after.writer != before.writer {
+                prop_assert!(before.has_successor && after.has_successor == before.writer_returns && after.writer == before.other);
+            }
+        }
+    }
+}
+
+#[test]
+fn bad_names_and_weak_secrets_are_refused_without_showing_a_secret() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "vm", 4096, &[1, 2, 3]);
+    for (change, words) in [
+        (export("host-1", "hidden value 1", "hidden value 2"), "begins with iqn."),
+        (export("iqn.a,iqn.b", "hidden value 1", "hidden value 2"), "commas"),
+        (export("iqn.a", "hidden", "hidden value 2"), "'6 bytes'"),
+        (export("iqn.a", "hidden value 1", "hidden value 1"), "a different one"),
+    ] {
+        let refusal: String = format!("{change:?}")
+            + &run(&mut catalogue, &Command::Share(group, change))
+                .unwrap_err()
+                .to_string();
+        assert!(refusal.contains(words) && !refusal.contains("hidden"), "{refusal}");
+    }
+}

@@ -1,0 +1,120 @@
+//! Takeover of a shared volume: holds a client's first write until the control plane has made that client the writer.
+//!
+//! The catalogue names one [`Writer`] for each term, and the volume's holder during that term is [`ClientId::of_term`]. The leader lets
+//! a holder be succeeded by its own later generations only. So the ordinary renewal of the attachment takes the volume from every
+//! earlier term, waits for nobody, and is refused if it comes after a later term has begun. A gateway that has missed a change can
+//! therefore do no harm. RFC 0009 has the whole argument.
+//!
+//! A held write has no lock and has read nothing. Writes that were started under an earlier term fail, and are never resent.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_api::block::BlockError;
+use cairn_api::client::ClientId;
+use cairn_api::ids::NodeId;
+
+use super::attachment::BUSY_GRACE;
+use super::limit::Held;
+use super::{Client, Device, Gateway, reply_now};
+use crate::disk::Shared;
+use crate::event::{DeviceId, Report, Writer};
+use crate::time::Timestamp;
+
+/// The pause between two requests to the control plane.
+const ASK_PAUSE: Duration = Duration::from_millis(500);
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Takeover {
+    writer: Writer,
+    held: Vec<Held>,
+    asked_at: Timestamp,
+}
+
+impl Takeover {
+    pub(super) fn forget(&mut self, device: DeviceId) {
+        self.held.retain(|held| held.device != device);
+    }
+
+    /// When the oldest held write arrived.
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        self.held.first().map(|held| held.since)
+    }
+
+    /// As whom a client holds the volume; nil unless it is the writer.
+    pub(super) fn holder_for(&self, client: ClientId) -> NodeId {
+        match self.writer.client == Some(client) {
+            true => ClientId::of_term(self.writer.term).to_holder(),
+            false => NodeId::NIL,
+        }
+    }
+}
+
+impl Device {
+    pub(super) fn needs_takeover(&self) -> bool {
+        self.sharer.is_some() && (self.holder.is_nil() || self.fenced.is_some())
+    }
+}
+
+impl Gateway {
+    /// Keeps a write until its client is the writer, or is refused.
+    pub(super) fn hold(&mut self, shared: &mut Shared, request: Held) {
+        self.takeover.held.push(request);
+        if self.takeover.held.len() == 1 {
+            self.ask_for_takeover(shared);
+        }
+    }
+
+    pub(super) fn check_takeover(&mut self, shared: &mut Shared) {
+        if !self.takeover.held.is_empty() && shared.now.since(self.takeover.asked_at) >= ASK_PAUSE {
+            self.ask_for_takeover(shared);
+        }
+    }
+
+    fn ask_for_takeover(&mut self, shared: &mut Shared) {
+        self.takeover.asked_at = shared.now;
+        let waiting: BTreeSet<DeviceId> = self.takeover.held.iter().map(|held| held.device).collect();
+        for client in waiting.iter().filter_map(|device| self.devices.get(device)?.sharer) {
+            shared.report(Report::WantsTakeover(self.spec.group, client));
+        }
+    }
+
+    pub(super) fn set_writer(&mut self, shared: &mut Shared, writer: Writer) {
+        if writer.term <= self.takeover.writer.term {
+            return;
+        }
+        self.takeover.writer = writer;
+        for device in self.devices.values_mut() {
+            if let Some(client) = device.sharer {
+                (device.holder, device.fenced) = (self.takeover.holder_for(client), None);
+            }
+        }
+        if self.attachment.term().is_some_and(|held| held < writer.term) {
+            self.hold_for(shared, shared.config.node);
+        }
+        let holder: NodeId = ClientId::of_term(writer.term).to_holder();
+        if self.devices.values().any(|device| device.holder == holder) {
+            self.welcome(shared, holder);
+        }
+        for held in std::mem::take(&mut self.takeover.held) {
+            self.start(shared, None, held);
+        }
+    }
+
+    /// Fails a client's held writes. Unless it is fenced they wait for a while first, because the other client may be detaching.
+    pub(crate) fn refuse_takeover(&mut self, shared: &mut Shared, client: ClientId, error: &BlockError) {
+        let patience: Duration = match error {
+            BlockError::Fenced { .. } => Duration::ZERO,
+            _ => shared.config.timing.holder_timeout + BUSY_GRACE,
+        };
+        self.takeover.held.retain(|held| {
+            let sharer: Option<ClientId> = self.devices.get(&held.device).and_then(|device| device.sharer);
+            let fails: bool = sharer == Some(client) && shared.now.since(held.since) >= patience;
+            if fails {
+                reply_now(shared, Client::Device(held.device, held.tag), Err(error.clone()));
+            }
+            !fails
+        });
+    }
+}

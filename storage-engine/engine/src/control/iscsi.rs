@@ -1,0 +1,179 @@
+//! iSCSI exports on the meta leader: their settings and portals, and which engine serves each one (RFC 0009).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::ids::GroupId;
+use cairn_api::iscsi::{Credential, Export, PORTALS_MAX, Portal};
+use cairn_catalogue::{Catalogue, NodeRecord, Sharer, SharingChange, VolumeRecord};
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use super::sharing::{acquire, by_id, commit, fence, granted};
+use crate::peers::{lookup, rules};
+use crate::state::Engine;
+
+/// An engine that does not answer for so long no longer serves its exports.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Engines without a replica become portals until a target has so many.
+const PORTALS_WANTED: usize = 3;
+
+/// Asks an engine for its listener, and whether it serves the volume.
+pub(crate) async fn probe(engine: &Engine, control_address: &str, group: GroupId) -> Option<api::GetPortalReply> {
+    let mut client = engine.channels.client(control_address).ok()?;
+    let call = client.get_portal(api::GetPortalRequest { volume_id: group.get() });
+    Some(tokio::time::timeout(PROBE_TIMEOUT, call).await.ok()?.ok()?.into_inner())
+}
+
+/// Lets `asking` serve the export, unless another engine still does.
+pub(super) async fn choose_engine(
+    engine: &Arc<Engine>,
+    group: GroupId,
+    asking: Sharer,
+) -> Result<api::TakeOverReply, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let before: VolumeRecord = by_id(&catalogue, group)?;
+    if let Some(serving) = before.sharing.writer.as_ref().filter(|serving| **serving != asking)
+        && let Some(node) = catalogue.node_by_name(&serving.name)
+        && let Some(portal) = probe(engine, &node.control_address, group).await
+        && portal.generation == serving.generation
+    {
+        return Ok(api::TakeOverReply {
+            term: 0,
+            portal: portal.address,
+            control_address: node.control_address.clone(),
+        });
+    }
+    let change: SharingChange = SharingChange::Serve {
+        engine: asking.clone(),
+        term: before.sharing.term,
+    };
+    let volume: VolumeRecord = commit(engine, group, change).await?;
+    let reply: api::TakeOverReply = granted(&volume, &asking)?;
+    // The call that created the export may have stopped before it attached the volume.
+    acquire(engine, &volume, None).await.map(|_| reply)
+}
+
+/// `ExportVolume`.
+pub(super) async fn export(
+    engine: &Arc<Engine>,
+    request: api::ExportVolumeRequest,
+) -> Result<api::IscsiTarget, Status> {
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::SHARING).await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    if request.remove {
+        fence(
+            engine,
+            &commit(engine, volume.group, SharingChange::Export(None)).await?,
+        )
+        .await?;
+        return Ok(api::IscsiTarget::default());
+    }
+    let before: Option<&Export> = volume.sharing.iscsi.as_deref();
+    let multipath: bool = before.map_or(request.multipath, |before| !before.portals.is_empty());
+    if multipath != request.multipath && (request.multipath || !request.keep) {
+        return Err(Status::failed_precondition(format!(
+            "volume '{0}' is exported {1} multipath, and that cannot change under its initiators: keep it, or run `cairn volume unexport {0}` first",
+            volume.name,
+            if multipath { "with" } else { "without" },
+        )));
+    }
+    let portals: Vec<Portal> = portals(engine, &catalogue, volume).await?;
+    let addresses: Vec<String> = portals.iter().map(|portal| portal.address.clone()).collect();
+    let mut export: Export = settings(&catalogue, volume, request);
+    if multipath {
+        export.portals = portals;
+    }
+    let exported: VolumeRecord = commit(
+        engine,
+        volume.group,
+        SharingChange::Export(Some(Box::new(export.clone()))),
+    )
+    .await?;
+    acquire(
+        engine,
+        &exported,
+        before.is_none().then_some(SharingChange::Export(None)),
+    )
+    .await?;
+    Ok(api::IscsiTarget {
+        target: export.target,
+        portals: addresses,
+        initiators: export.initiators,
+        chap_user: export.chap.map(|chap| chap.user).unwrap_or_default(),
+        mutual_chap_user: export.mutual_chap.map(|chap| chap.user).unwrap_or_default(),
+        multipath,
+    })
+}
+
+fn settings(catalogue: &Catalogue, volume: &VolumeRecord, request: api::ExportVolumeRequest) -> Export {
+    let cluster: String = catalogue
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.id.to_string())
+        .unwrap_or_default();
+    let credential = |api::ChapCredential { user, secret }| Credential { user, secret };
+    let kept: Option<&Export> = volume.sharing.iscsi.as_deref().filter(|_| request.keep);
+    let mut export: Export = kept.cloned().unwrap_or_default();
+    // An initiator that logs in again must never reach another volume of the same name.
+    export.target = format!(
+        "iqn.2026-12.storage.cairn:{}.{cluster:.8}-{}",
+        volume.name, volume.group
+    );
+    if !request.initiators.is_empty() {
+        export.initiators = request.initiators.iter().map(|name| name.to_lowercase()).collect();
+    }
+    if request.chap.is_some() || request.mutual_chap.is_some() {
+        (export.chap, export.mutual_chap) = (request.chap.map(credential), request.mutual_chap.map(credential));
+    }
+    export
+}
+
+/// The portals that the export has, unless their nodes are gone or no longer listen; then the replicas' engines; then others.
+async fn portals(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<Vec<Portal>, Status> {
+    let before: &[Portal] = volume.sharing.iscsi.as_ref().map_or(&[], |export| &export.portals);
+    let mut probes: JoinSet<(NodeRecord, Option<String>)> = JoinSet::new();
+    for node in catalogue.present_nodes().cloned() {
+        let (engine, group): (Arc<Engine>, GroupId) = (Arc::clone(engine), volume.group);
+        probes.spawn(async move {
+            let reply: Option<api::GetPortalReply> = probe(&engine, &node.control_address, group).await;
+            (node, reply.map(|reply| reply.address))
+        });
+    }
+    let known = |node: &NodeRecord| before.iter().find(|portal| portal.node == node.name);
+    let has_replica = |node: &NodeRecord| volume.replicas.iter().any(|replica| replica.node == node.id);
+    let mut nodes: Vec<(NodeRecord, Option<String>)> = probes.join_all().await;
+    nodes.sort_by_key(|(node, _)| (known(node).is_none(), !has_replica(node), node.name.clone()));
+    // A removed portal's registrations may still name its port, so low numbers are reused last.
+    let highest: u8 = before.iter().map(|portal| portal.port).max().unwrap_or(1);
+    let mut free_ports = (highest..=u8::MAX)
+        .chain(1..highest)
+        .filter(|port| before.iter().all(|portal| portal.port != *port));
+    let mut portals: Vec<Portal> = Vec::new();
+    for (node, address) in nodes {
+        let known: Option<&Portal> = known(&node);
+        let address: String = address.or_else(|| Some(known?.address.clone())).unwrap_or_default();
+        let limit: usize = if known.is_some() || has_replica(&node) {
+            PORTALS_MAX
+        } else {
+            PORTALS_WANTED
+        };
+        if !address.is_empty()
+            && portals.len() < limit
+            && let Some(port) = known.map(|known| known.port).or_else(|| free_ports.next())
+        {
+            portals.push(Portal {
+                port,
+                node: node.name,
+                address,
+            });
+        }
+    }
+    if portals.is_empty() {
+        return Err(Status::failed_precondition(
+            "no engine listens for iSCSI: set `listen` in the [iscsi] section of their configuration, or iscsiPort in the StorageCluster",
+        ));
+    }
+    Ok(portals)
+}

@@ -1,0 +1,246 @@
+//! Shared attachments (RFC 0009). The catalogue decides who writes, and the volume's attachment follows it.
+
+use std::sync::Arc;
+
+use cairn_api::block::BlockError;
+use cairn_api::client::ClientId;
+use cairn_api::control as api;
+use cairn_api::ids::{DiskId, Epoch, GroupId};
+use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
+use cairn_core::event::{Command as CoreCommand, Handing};
+use tonic::{Code, Request, Response, Status};
+
+use super::attach::{self, hand};
+use crate::peers::{lookup, on_leader, route, rules};
+use crate::state::Engine;
+
+/// On the meta leader: commits a change, and returns the volume after it.
+pub(super) async fn commit(engine: &Engine, group: GroupId, change: SharingChange) -> Result<VolumeRecord, Status> {
+    engine.meta.execute(&Command::Share(group, change)).await?;
+    by_id(&*engine.meta.barrier().await?, group)
+}
+
+pub(super) fn by_id(catalogue: &Catalogue, group: GroupId) -> Result<VolumeRecord, Status> {
+    let volume: Option<&VolumeRecord> = catalogue.volumes.get(&group);
+    volume
+        .cloned()
+        .ok_or_else(|| Status::not_found("the volume was deleted meanwhile"))
+}
+
+/// On the meta leader: attaches the volume for its current term. If an ordinary client has it, `undo` is committed.
+pub(super) async fn acquire(
+    engine: &Arc<Engine>,
+    volume: &VolumeRecord,
+    undo: Option<SharingChange>,
+) -> Result<Epoch, Status> {
+    let taken: Result<Epoch, Status> = hand(
+        engine,
+        volume,
+        Handing::take(ClientId::of_term(volume.sharing.term), false),
+    )
+    .await;
+    require_term(engine, volume).await?;
+    if let Some(undo) = undo.filter(|_| {
+        taken
+            .as_ref()
+            .is_err_and(|refusal| refusal.code() == Code::FailedPrecondition)
+    }) {
+        commit(engine, volume.group, undo).await?;
+    }
+    taken
+}
+
+/// If the term has ended meanwhile, neither a refusal nor a grant for it counts.
+async fn require_term(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<(), Status> {
+    let current: VolumeRecord = by_id(&*engine.meta.barrier().await?, volume.group)?;
+    if current.sharing.term == volume.sharing.term {
+        return Ok(());
+    }
+    fence(engine, &current).await?;
+    Err(Status::unavailable(format!(
+        "the writer of volume '{}' has just changed: try again",
+        volume.name
+    )))
+}
+
+/// Fails while a volume is shared. Otherwise completes a detachment that may have stopped between the catalogue and the volume.
+pub(super) async fn require_unshared(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<(), Status> {
+    if volume.sharing.is_active() && !volume.deleting {
+        return Err(Status::failed_precondition(volume.sharing.obstacle(&volume.name)));
+    }
+    if volume.sharing.term > 0 {
+        fence(engine, volume).await?;
+    }
+    Ok(())
+}
+
+/// Returns once no writer of an earlier term can change the volume.
+pub(super) async fn fence(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<u64, Status> {
+    match hand(engine, volume, volume.sharing.fence()).await {
+        // None of them has it.
+        Err(refusal) if refusal.code() == Code::FailedPrecondition => Ok(0),
+        fenced => fenced.map(Epoch::get),
+    }
+}
+
+/// On the meta leader: `ShareVolume`.
+pub(super) async fn share(engine: &Arc<Engine>, request: api::AttachVolumeRequest) -> Result<api::Attachment, Status> {
+    let (generation, instead_of): (u64, u64) = (request.generation, request.instead_of);
+    ClientId::new(&request.client, generation).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if request.force || instead_of > generation {
+        return Err(Status::invalid_argument(
+            "a shared attachment cannot be forced, and instead_of cannot exceed its generation",
+        ));
+    }
+    let catalogue: Arc<Catalogue> =
+        rules::catalogue_with(engine, if instead_of == 0 { rules::SHARING } else { 0 }).await?;
+    let before: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let own: Option<&Sharer> = before.sharing.clients().find(|own| own.name == request.client);
+    if let Some(own) = own.filter(|own| instead_of == 0 && own.generation > generation) {
+        return Err(attach::outdated(&request, own.generation));
+    }
+    let client: Sharer = Sharer {
+        name: request.client.clone(),
+        generation,
+    };
+    let undo: SharingChange = SharingChange::Detach(Some(client.clone()));
+    let volume: VolumeRecord = commit(engine, before.group, SharingChange::Attach { client, instead_of }).await?;
+    let epoch: u64 = match instead_of {
+        0 => acquire(engine, &volume, Some(undo)).await?.get(),
+        _ if instead_of == generation => 0,
+        _ => match hand(engine, &volume, volume.sharing.fence()).await {
+            Ok(epoch) => epoch.get(),
+            Err(refusal) => return require_term(engine, &volume).await.and(Err(refusal)),
+        },
+    };
+    Ok(api::Attachment {
+        export: format!("{},shared={},generation={generation}", volume.name, request.client),
+        generation,
+        epoch,
+        size_bytes: volume.size_bytes,
+    })
+}
+
+/// `DetachVolume`, for a volume that may be shared.
+pub(super) async fn detach(
+    engine: &Arc<Engine>,
+    request: Request<api::DetachVolumeRequest>,
+) -> Result<Response<api::DetachVolumeReply>, Status> {
+    route::require_cluster(engine)?;
+    let asked: &api::DetachVolumeRequest = request.get_ref();
+    let catalogue: Arc<Catalogue> = route::catalogue_with_volume(engine, &asked.name).await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &asked.name)?;
+    if volume.sharing.is_active() && !volume.deleting {
+        return on_leader!(engine, request, detach_volume, |engine, request| withdraw(
+            &engine, request
+        ));
+    }
+    require_unshared(engine, volume).await?;
+    let epoch: u64 = attach::detach(engine, volume, asked).await?;
+    Ok(Response::new(api::DetachVolumeReply { epoch }))
+}
+
+async fn withdraw(engine: &Arc<Engine>, request: api::DetachVolumeRequest) -> Result<api::DetachVolumeReply, Status> {
+    let mut volume: VolumeRecord = lookup::volume(&*engine.meta.barrier().await?, &request.name)?.clone();
+    let client: Option<Sharer> = (!request.client.is_empty()).then(|| Sharer {
+        name: request.client.clone(),
+        generation: request.generation,
+    });
+    if client.is_none() && !request.force {
+        return Err(Status::failed_precondition(volume.sharing.obstacle(&volume.name)));
+    }
+    if client.is_none() || volume.sharing.iscsi.is_none() {
+        volume = commit(engine, volume.group, SharingChange::Detach(client)).await?;
+    }
+    let epoch: u64 = match fence(engine, &volume).await? {
+        // An ordinary client may still have it.
+        0 => {
+            require_term(engine, &volume).await?;
+            attach::detach(engine, &volume, &request).await?
+        }
+        epoch => epoch,
+    };
+    Ok(api::DetachVolumeReply { epoch })
+}
+
+/// `TakeOver`, on the meta leader wherever that is.
+pub(crate) async fn take_over(
+    engine: &Arc<Engine>,
+    request: Request<api::TakeOverRequest>,
+) -> Result<Response<api::TakeOverReply>, Status> {
+    on_leader!(engine, request, take_over, |engine, request| grant(&engine, request))
+}
+
+async fn grant(engine: &Arc<Engine>, request: api::TakeOverRequest) -> Result<api::TakeOverReply, Status> {
+    let group: GroupId = GroupId(request.volume_id);
+    let client: Sharer = Sharer {
+        name: request.client,
+        generation: request.generation,
+    };
+    if request.iscsi {
+        return super::iscsi::choose_engine(engine, group, client).await;
+    }
+    granted(
+        &commit(engine, group, SharingChange::TakeOver(client.clone())).await?,
+        &client,
+    )
+}
+
+/// The reply to `client`, unless another change has overtaken its own.
+pub(super) fn granted(volume: &VolumeRecord, client: &Sharer) -> Result<api::TakeOverReply, Status> {
+    match volume.sharing.writer.as_ref() == Some(client) {
+        true => Ok(api::TakeOverReply {
+            term: volume.sharing.term,
+            ..api::TakeOverReply::default()
+        }),
+        false => Err(Status::unavailable(format!(
+            "the writer of volume '{}' has just changed",
+            volume.name
+        ))),
+    }
+}
+
+/// What a gateway is told once a takeover was granted. This engine's copy of the catalogue may not have it yet.
+pub(crate) fn update(volume: &VolumeRecord, writer: Sharer, term: u64) -> CoreCommand {
+    let sharing: Sharing = Sharing {
+        term,
+        writer: Some(writer),
+        ..Sharing::default()
+    };
+    VolumeRecord {
+        sharing,
+        ..volume.clone()
+    }
+    .update()
+}
+
+/// Answers a gateway that holds a client's writes. Without a quorum there is no answer, and it asks again.
+pub(crate) async fn answer_gateway(engine: &Arc<Engine>, disk: DiskId, group: GroupId, client: ClientId) -> Option<()> {
+    let volume: VolumeRecord = match by_id(&engine.meta.view(), group) {
+        Ok(volume) if volume.sharing.client(client).is_some() => volume,
+        _ => by_id(&*route::current_catalogue(engine).await.ok()?, group).ok()?,
+    };
+    let thread = engine.disks.thread_of(disk)?;
+    let mut error: BlockError = BlockError::Fenced {
+        current: volume.sharing.term,
+    };
+    if let Some(sharer) = volume.sharing.client(client) {
+        let request: api::TakeOverRequest = api::TakeOverRequest {
+            volume_id: group.get(),
+            client: sharer.name.clone(),
+            generation: sharer.generation,
+            iscsi: false,
+        };
+        match take_over(engine, Request::new(request)).await {
+            // This starts the writes, unless the volume itself has fenced that term.
+            Ok(reply) => thread.command(update(&volume, sharer.clone(), reply.get_ref().term), Box::new(|_| {})),
+            Err(refusal) if refusal.code() == Code::FailedPrecondition => {
+                tracing::warn!(reason = refusal.message(), "a write to a shared volume is refused");
+                error = BlockError::Io(refusal.message().to_owned());
+            }
+            Err(_) => return None,
+        }
+    }
+    thread.command(CoreCommand::RefuseTakeover { group, client, error }, Box::new(|_| {}));
+    Some(())
+}

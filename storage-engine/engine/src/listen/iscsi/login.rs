@@ -1,0 +1,208 @@
+//! Drives an initiator's login and its discovery sessions, and decides who may log in.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_api::block::Want;
+use cairn_api::iscsi::Export;
+use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_iscsi::limits::{LOGIN_TIME_MAX, SEGMENT_BYTES_MAX};
+use cairn_iscsi::wire::{Digests, Pdu, Reader};
+use cairn_iscsi::{Access, Discovery, Established, ListedTarget, Login, Next, Refusal};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::Failure;
+use super::forward::Tunnel;
+use super::serve::{self, Local, Place};
+use crate::config::Listener;
+use crate::peers::route;
+use crate::state::Engine;
+
+/// What becomes of a connection after its login.
+enum Admission {
+    Discovery(Vec<ListedTarget>),
+    Local(Box<Local>),
+    Forward(Box<Tunnel>),
+    Redirect(String),
+}
+
+pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(), Failure> {
+    cairn_reactor::notice_the_dead(&stream).map_err(Failure::unavailable)?;
+    let mut random: [u8; 17] = [0; 17];
+    getrandom::fill(&mut random).map_err(Failure::unavailable)?;
+    let mut login: Login = Login::new(random);
+    let late = |_| Failure::unavailable(format!("it took more than {} s", LOGIN_TIME_MAX.as_secs()));
+    let admission: Result<Admission, Failure> =
+        timeout(LOGIN_TIME_MAX, Box::pin(negotiate(engine, &mut stream, &mut login)))
+            .await
+            .map_err(late)
+            .flatten();
+    match &admission {
+        Ok(Admission::Redirect(address)) => login.redirect(address),
+        Ok(_) => login.accept(),
+        Err(Failure(refusal, _)) => login.refuse(*refusal),
+    }
+    let sent = timeout(LOGIN_TIME_MAX, send(&mut stream, &mut login)).await;
+    let admission: Admission = admission?;
+    sent.map_err(late)??;
+    match admission {
+        // Some initiators end a discovery session without a logout.
+        Admission::Discovery(targets) => {
+            drop(timeout(LOGIN_TIME_MAX, discover(stream, login.established(), targets)).await);
+        }
+        Admission::Local(local) => local.adopt(engine, crate::listen::hand_over_tcp(stream)?),
+        Admission::Forward(tunnel) => drop(tokio::spawn(tunnel.carry(Arc::clone(engine), stream))),
+        Admission::Redirect(_) => {}
+    }
+    Ok(())
+}
+
+async fn negotiate(engine: &Arc<Engine>, stream: &mut TcpStream, login: &mut Login) -> Result<Admission, Failure> {
+    let is_trusted: bool =
+        stream.peer_addr()?.ip().to_canonical().is_loopback() || engine.config.unprotected.contains(&Listener::Iscsi);
+    let mut reader: Reader = Reader::new(Digests::default(), SEGMENT_BYTES_MAX);
+    let (mut next, mut exports): (Next, Vec<Export>) = (Next::Receive, Vec::new());
+    loop {
+        next = match next {
+            Next::Receive => {
+                send(stream, login).await?;
+                login.receive(&receive(stream, &mut reader).await?)
+            }
+            Next::Lookup => {
+                exports = permitted(engine, login.established(), is_trusted).await?;
+                login.grant(access(engine, login.established(), &exports)?)
+            }
+            Next::Refuse(refusal, reason) => return Err(Failure(refusal, reason.to_owned())),
+            Next::Admit => break,
+        };
+    }
+    let login: &Established = login.established();
+    if login.target.is_empty() {
+        return Ok(Admission::Discovery(exports.into_iter().map(listed).collect()));
+    }
+    match serve::place(engine, login).await? {
+        Place::Here(local) => Ok(Admission::Local(local)),
+        Place::Elsewhere(_, serving) if exports.iter().all(|export| export.portals.is_empty()) => {
+            Ok(Admission::Redirect(serving.portal))
+        }
+        Place::Elsewhere(group, serving) => Ok(Admission::Forward(Box::new(
+            Tunnel::open(engine, serving.control_address, group, login).await?,
+        ))),
+    }
+}
+
+/// The exported volumes. A target's name selects one, and the empty name all.
+pub(super) fn exported<'a>(
+    catalogue: &'a Catalogue,
+    target: &'a str,
+) -> impl Iterator<Item = (&'a VolumeRecord, &'a Export)> {
+    let all = catalogue
+        .visible_volumes()
+        .filter_map(|volume| Some((volume, volume.sharing.iscsi.as_deref()?)));
+    all.filter(move |(volume, export)| !volume.deleting && (target.is_empty() || export.target == target))
+}
+
+/// The export that a login names, or all that a discovery session may see.
+async fn permitted(engine: &Arc<Engine>, login: &Established, is_trusted: bool) -> Result<Vec<Export>, Failure> {
+    let Established { initiator, target, .. } = login;
+    let catalogue: Arc<Catalogue> =
+        route::catalogue_with(engine, |known| exported(known, target).next().is_some()).await?;
+    let mut failure: Failure = Failure(Refusal::NotFound, format!("there is no target {target:?}"));
+    let mut exports: Vec<Export> = Vec::new();
+    for (volume, export) in exported(&catalogue, target) {
+        let reason: &str = match (export.admits(initiator), export.chap.is_some() || is_trusted) {
+            (false, _) => "the export does not name it",
+            (_, false) => "the export has no CHAP secret, so only an engine's own machine may",
+            _ => {
+                exports.push(export.clone());
+                continue;
+            }
+        };
+        failure = Failure(
+            Refusal::AuthorizationFailure,
+            format!("{initiator:?} may not log in to volume '{}': {reason}", volume.name),
+        );
+    }
+    if exports.is_empty() && !target.is_empty() {
+        Err(failure)
+    } else {
+        Ok(exports)
+    }
+}
+
+fn access(engine: &Engine, login: &Established, exports: &[Export]) -> Result<Access, Failure> {
+    let named: Option<&Export> = exports.first().filter(|_| !login.target.is_empty());
+    let port: Option<u8> = named.map_or(Some(1), |export| export.port_of(&engine.config.name));
+    Ok(Access {
+        port: port.ok_or_else(|| {
+            Failure(
+                Refusal::NotFound,
+                format!("this engine is not a portal of {}", login.target),
+            )
+        })?,
+        credentials: exports
+            .iter()
+            .filter_map(|export| Some((export.chap.clone()?, export.mutual_chap.clone())))
+            .collect(),
+        requires_chap: named.is_some_and(|export| export.chap.is_some()),
+    })
+}
+
+fn listed(export: Export) -> ListedTarget {
+    ListedTarget {
+        name: export.target,
+        portals: export
+            .portals
+            .into_iter()
+            .map(|portal| (portal.address, portal.port))
+            .collect(),
+    }
+}
+
+async fn discover(mut stream: TcpStream, login: &Established, mut targets: Vec<ListedTarget>) -> io::Result<()> {
+    // The address that was dialled may be a floating one, which outlives this engine.
+    let mut dialled: std::net::SocketAddr = stream.local_addr()?;
+    dialled.set_ip(dialled.ip().to_canonical());
+    for target in targets.iter_mut().filter(|target| target.portals.is_empty()) {
+        target.portals.push((dialled.to_string(), 1));
+    }
+    let mut reader: Reader = Reader::new(login.digests, SEGMENT_BYTES_MAX);
+    let mut discovery: Discovery = Discovery::new(login, targets);
+    loop {
+        let mut output: Vec<Bytes> = Vec::new();
+        let goes_on: bool = discovery.receive(&receive(&mut stream, &mut reader).await?, &mut output);
+        stream.write_all(&output.concat()).await?;
+        if !goes_on {
+            return Ok(());
+        }
+    }
+}
+
+async fn send(stream: &mut TcpStream, login: &mut Login) -> io::Result<()> {
+    let mut output: Vec<Bytes> = Vec::new();
+    login.take_output(&mut output);
+    stream.write_all(&output.concat()).await
+}
+
+/// Reads exactly one PDU, so that the socket can be handed on after it.
+async fn receive(stream: &mut TcpStream, reader: &mut Reader) -> io::Result<Pdu> {
+    loop {
+        let want: Want = reader.want();
+        let (Want::Bytes(length) | Want::Payload { length, .. }) = want else {
+            return Err(io::ErrorKind::InvalidData.into());
+        };
+        let mut bytes: Vec<u8> = vec![0; length];
+        stream.read_exact(&mut bytes).await?;
+        let read = if want == Want::Bytes(length) {
+            reader.received(&bytes)
+        } else {
+            reader.received_payload(bytes.into())
+        };
+        if let Some(pdu) = read.map_err(io::Error::other)? {
+            return Ok(pdu);
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The iSCSI exports that this engine serves, or is about to.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use cairn_api::ids::GroupId;
+use cairn_iscsi::Unit;
+use tokio::sync::OnceCell;
+
+use crate::disks::DiskThread;
+
+/// One period of serving a volume. It ends with its last session, or when another engine takes over, and never begins again.
+#[derive(Clone)]
+pub(crate) struct Service {
+    pub(crate) unit: Weak<Unit>,
+    /// Distinguishes it from all other periods of this engine.
+    pub(crate) generation: u64,
+    /// All its sessions run here.
+    pub(crate) thread: Arc<dyn DiskThread>,
+    /// The term that the catalogue has granted it.
+    pub(crate) term: Arc<OnceCell<u64>>,
+}
+
+impl Service {
+    fn live(&self) -> Option<(Arc<Unit>, Self)> {
+        Some((self.unit.upgrade().filter(|unit| !unit.is_retired())?, self.clone()))
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Targets(Mutex<BTreeMap<GroupId, Service>>);
+
+impl Targets {
+    fn services(&self) -> MutexGuard<'_, BTreeMap<GroupId, Service>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn get(&self, group: GroupId) -> Option<(Arc<Unit>, Service)> {
+        self.services().get(&group)?.live()
+    }
+
+    /// The volume's current period, or a new one with this unit and thread.
+    pub(crate) fn get_or_begin(
+        &self,
+        group: GroupId,
+        unit: Arc<Unit>,
+        thread: Arc<dyn DiskThread>,
+    ) -> (Arc<Unit>, Service) {
+        let mut services = self.services();
+        services.get(&group).and_then(Service::live).unwrap_or_else(|| {
+            let service: Service = Service {
+                unit: Arc::downgrade(&unit),
+                generation: uuid::Uuid::new_v4().as_u64_pair().1 % cairn_api::client::GENERATION_MAX + 1,
+                thread,
+                term: Arc::default(),
+            };
+            services.insert(group, service.clone());
+            (unit, service)
+        })
+    }
+
+    /// The current periods. Those that have ended are forgotten.
+    pub(crate) fn all(&self) -> Vec<(GroupId, Arc<Unit>, Service)> {
+        let mut all: Vec<(GroupId, Arc<Unit>, Service)> = Vec::new();
+        self.services().retain(|group, service| {
+            service
+                .live()
+                .map(|(unit, service)| all.push((*group, unit, service)))
+                .is_some()
+        });
+        all
+    }
+}

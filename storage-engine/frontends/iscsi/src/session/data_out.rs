@@ -1,0 +1,193 @@
+//! The initiator's data: immediate, unsolicited, and solicited by one R2T at a time (RFC 7143, section 4.2.5).
+//!
+//! A write goes to the volume while its data arrives, in the buffers that it was received into. Segments that are short, or end inside
+//! a page, are gathered first. So a broken connection never leaves half of a database's page, and a write is few operations.
+
+use bytes::{Bytes, BytesMut};
+use cairn_api::block::BlockOp;
+
+use super::{Session, TaskId, WRITES};
+use crate::limits::SEGMENT_BYTES_MAX;
+use crate::scsi::{Outcome, Sense, Step, Then};
+use crate::wire::{FINAL, Header, NO_TAG, Pdu, at, opcode};
+
+const SECTOR: usize = 512;
+/// A write is cut only at multiples of this in the volume, and into pieces of at least that.
+const PAGE_BYTES: u64 = 16 << 10;
+const PIECE_BYTES_MIN: usize = 48 << 10;
+
+/// Where the data goes.
+enum Sink {
+    Nowhere,
+    Buffer(Then<Bytes>),
+    /// To this offset of the volume.
+    Volume(u64),
+}
+
+/// A sequence of Data-Out PDUs that has not ended.
+struct Sequence {
+    transfer_tag: u32,
+    end: u32,
+    data_sn: u32,
+}
+
+/// The data of one task.
+pub(super) struct DataOut {
+    /// What the initiator is prepared to send, and what the CDB asks for.
+    pub(super) offered: u32,
+    pub(super) needed: u32,
+    received: u32,
+    sequence: Option<Sequence>,
+    r2t_sn: u32,
+    sink: Sink,
+    buffer: BytesMut,
+}
+
+impl DataOut {
+    pub(super) fn new(command: &Header) -> Self {
+        let offered: u32 = if command.flags() & WRITES == 0 {
+            0
+        } else {
+            command.get(at::EXPECTED_LENGTH)
+        };
+        Self {
+            offered,
+            needed: 0,
+            received: 0,
+            sequence: Some(Sequence {
+                transfer_tag: NO_TAG,
+                end: offered.min(SEGMENT_BYTES_MAX),
+                data_sn: 0,
+            }),
+            r2t_sn: 0,
+            sink: Sink::Nowhere,
+            buffer: BytesMut::new(),
+        }
+    }
+
+    /// Takes a command's first step, and returns it unless it waits for data.
+    pub(super) fn begin(&mut self, step: Step) -> Option<Step> {
+        (self.needed, self.sink) = match step {
+            Step::Receive(length, then) => (length, Sink::Buffer(then)),
+            Step::Stream { offset, length } => (length, Sink::Volume(offset)),
+            step => return Some(step),
+        };
+        None
+    }
+
+    fn missing(&self) -> u32 {
+        self.needed.min(self.offered).saturating_sub(self.received)
+    }
+
+    /// Takes a segment, and returns the step that it makes possible.
+    fn absorb(&mut self, flags: u8, mut data: Bytes) -> Result<Option<Step>, &'static str> {
+        let end: u32 = self.sequence.as_ref().map_or(self.received, |sequence| sequence.end);
+        let length: Option<u32> = u32::try_from(data.len())
+            .ok()
+            .filter(|length| *length <= end - self.received);
+        data.truncate(self.missing() as usize);
+        self.received += length.ok_or("the initiator sent more data than it was allowed to")?;
+        if flags & FINAL != 0 || self.received == end {
+            self.sequence = None;
+        }
+        let is_complete: bool = self.missing() == 0;
+        if let Sink::Volume(next) = &mut self.sink {
+            let gathered: usize = self.buffer.len() + data.len();
+            let beyond_page: usize = usize::try_from((*next + gathered as u64) % PAGE_BYTES).unwrap_or(0);
+            let ready: usize = match gathered.saturating_sub(beyond_page) {
+                _ if is_complete => gathered / SECTOR * SECTOR,
+                ..PIECE_BYTES_MIN => 0,
+                ready => ready,
+            };
+            if self.buffer.is_empty() {
+                self.buffer.extend_from_slice(&data.split_off(ready));
+            } else {
+                self.buffer.extend_from_slice(&data);
+                data = self.buffer.split_to(ready).freeze();
+            }
+            let offset: u64 = std::mem::replace(next, *next + data.len() as u64);
+            return Ok((!data.is_empty()).then(|| Step::last(BlockOp::Write { offset, data })));
+        }
+        self.buffer.extend_from_slice(&data);
+        if is_complete && let Sink::Buffer(then) = std::mem::replace(&mut self.sink, Sink::Nowhere) {
+            return Ok(Some(
+                then(self.buffer.split().freeze()).unwrap_or_else(|sense| Step::Done(sense.into())),
+            ));
+        }
+        Ok(None)
+    }
+}
+
+impl Session {
+    pub(super) fn data_out(&mut self, Pdu { header, data }: Pdu) -> Result<(), &'static str> {
+        let tag: u32 = header.tag();
+        // Data may still arrive for a task that was aborted or refused.
+        let Some(task) = self.tasks.get_mut(&tag) else {
+            return Ok(());
+        };
+        let is_next = |sequence: &&mut Sequence| {
+            [at::TRANSFER_TAG, at::BUFFER_OFFSET].map(|field| header.get(field))
+                == [sequence.transfer_tag, task.data.received]
+        };
+        let sequence: &mut Sequence = task
+            .data
+            .sequence
+            .as_mut()
+            .filter(is_next)
+            .ok_or("a Data-Out PDU is out of sequence")?;
+        if header.get(at::DATA_SN) != sequence.data_sn {
+            // A sequence error (RFC 7143, section 7.9).
+            task.outcome = Sense::DATA_LOST.into();
+        }
+        sequence.data_sn = sequence.data_sn.wrapping_add(1);
+        let serial: u64 = task.serial;
+        self.absorb(TaskId { tag, serial }, header.flags(), data)
+    }
+
+    pub(super) fn absorb(&mut self, id: TaskId, flags: u8, data: Bytes) -> Result<(), &'static str> {
+        // Data that has to wait must not hold receive buffers, which all volumes of the thread share.
+        let data: Bytes = if self.queue.is_empty() {
+            data
+        } else {
+            Bytes::copy_from_slice(&data)
+        };
+        if let Some(task) = self.task(id)
+            && let Some(step) = task.data.absorb(flags, data)?
+        {
+            task.steps += 1;
+            self.queue.push_back((id, step));
+        }
+        self.advance(id.tag);
+        Ok(())
+    }
+
+    /// Asks for more data, or answers a task that has nothing left to do. No status is sent while a sequence of data is open.
+    pub(super) fn advance(&mut self, tag: u32) {
+        let Some(task) = self.tasks.get_mut(&tag).filter(|task| task.data.sequence.is_none()) else {
+            return;
+        };
+        let data: &mut DataOut = &mut task.data;
+        let length: u32 = data.missing().min(self.login.burst_bytes);
+        if length > 0 && matches!(task.outcome, Outcome::Good(_)) {
+            self.serial_last += 1;
+            let transfer_tag: u32 = u32::try_from(self.serial_last % u64::from(NO_TAG)).unwrap_or(0);
+            let r2t: Header = Header::new(opcode::R2T, FINAL, tag)
+                .with_bytes(8, &task.command.bytes::<8>(8))
+                .with(at::TRANSFER_TAG, transfer_tag)
+                .with(at::DATA_SN, data.r2t_sn)
+                .with(at::BUFFER_OFFSET, data.received)
+                .with(at::DESIRED_LENGTH, length);
+            data.r2t_sn = data.r2t_sn.wrapping_add(1);
+            data.sequence = Some(Sequence {
+                transfer_tag,
+                end: data.received + length,
+                data_sn: 0,
+            });
+            self.writer.send(r2t, [], false);
+        } else if task.steps == 0
+            && let Some(task) = self.remove(tag)
+        {
+            self.respond(task);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Runs the tasks' steps. Each is checked against the reservations right before it goes to the volume; [`crate::unit`] says why.
+
+use std::sync::Arc;
+
+use cairn_api::block::{BlockError, BlockOp, BlockReply, Tag};
+
+use super::management::Response;
+use super::{Session, Task, TaskId};
+use crate::Unit;
+use crate::scsi::reservations::{Change, Notice, Table};
+use crate::scsi::{Class, Outcome, Sense, Step, Then, bytes_of};
+use crate::unit::{Reservations, State};
+use crate::wire::Header;
+
+/// A queue that was blocked does not go to the volume all at once.
+const PENDING_BYTES_MAX: u64 = 16 << 20;
+
+/// What an operation in flight is for.
+pub(super) enum Pending {
+    Step(TaskId, Then<BlockReply>),
+    LoadTable,
+    StoreTable(TaskId, Table, Vec<Notice>),
+    /// All writes before this task management request have ended.
+    Barrier(Header, Response),
+}
+
+impl Session {
+    pub(super) fn submit(&mut self, op: BlockOp, pending: Pending) {
+        self.serial_last += 1;
+        self.pending_bytes += op.payload_bytes();
+        self.pending
+            .insert(Tag(self.serial_last), (pending, op.payload_bytes()));
+        self.requests.push((Tag(self.serial_last), op));
+    }
+
+    pub(super) fn run_queue(&mut self) {
+        if self.queue.is_empty() {
+            return;
+        }
+        let unit: Arc<Unit> = Arc::clone(&self.unit);
+        let state: &mut State = &mut unit.state();
+        if !state.members.contains_key(&self.number) {
+            return;
+        }
+        // A task that ends may release an ordered one that is earlier in the queue.
+        let mut before: usize = usize::MAX;
+        while (1..before).contains(&self.queue.len()) {
+            before = self.queue.len();
+            for _ in 0..before {
+                if let Some((id, step)) = self.queue.pop_front() {
+                    self.run(state, id, step);
+                }
+            }
+        }
+        if !self.queue.is_empty() && matches!(state.reservations, Reservations::Unknown) {
+            state.reservations = Reservations::InTransit(self.number);
+            self.submit(BlockOp::Reservations { replace: None }, Pending::LoadTable);
+        }
+    }
+
+    /// Whether the ORDERED attribute of this task or of an earlier one makes it wait.
+    fn is_dormant(&self, task: &Task) -> bool {
+        let blocks = |other: &Task| other.serial < task.serial && (other.is_ordered() || task.is_ordered());
+        self.ordered_tasks > 0 && self.tasks.values().any(blocks)
+    }
+
+    fn run(&mut self, state: &mut State, id: TaskId, step: Step) {
+        let Some(task) = self.tasks.get(&id.tag).filter(|task| task.serial == id.serial) else {
+            return;
+        };
+        let changes: bool = task.class == Class::Write || matches!(step, Step::Change(_) | Step::Reserve(_));
+        let waits: bool = self.is_dormant(task)
+            || self.pending_bytes >= PENDING_BYTES_MAX
+            || (changes && !self.lease.permits(state.ticks, &mut self.writer));
+        let Some(is_admitted) = state.admits(self.nexus, task.class).filter(|_| !waits) else {
+            return self.queue.push_back((id, step));
+        };
+        let outcome: Outcome = match step {
+            _ if !matches!(task.outcome, Outcome::Good(_)) => task.outcome.clone(),
+            _ if !is_admitted => Outcome::ReservationConflict,
+            Step::Io(op, then) => return self.submit(op, Pending::Step(id, then)),
+            Step::Change(change) => match self.store(state, id, change) {
+                Ok(()) => return,
+                Err(outcome) => outcome,
+            },
+            Step::Reserve(is_reserving) => state.reserve(self.number, is_reserving),
+            Step::Done(outcome) => outcome,
+            Step::Receive(..) | Step::Stream { .. } => Sense::INTERNAL_FAILURE.into(),
+        };
+        self.end_step(id, outcome);
+    }
+
+    fn store(&mut self, state: &mut State, id: TaskId, change: Change) -> Result<(), Outcome> {
+        let is_reserved: bool = state.members.values().any(|member| member.is_reserving);
+        let (Reservations::Known(before), false) = (&state.reservations, is_reserved) else {
+            return Err(Outcome::ReservationConflict);
+        };
+        let (table, notices) = change.apply(before, self.nexus)?;
+        state.reservations = Reservations::InTransit(self.number);
+        let replace: Option<Vec<u8>> = Some(table.encode(self.export.id));
+        self.submit(
+            BlockOp::Reservations { replace },
+            Pending::StoreTable(id, table, notices),
+        );
+        Ok(())
+    }
+
+    fn end_step(&mut self, id: TaskId, outcome: Outcome) {
+        let Some(task) = self.task(id) else { return };
+        task.steps -= 1;
+        if matches!(task.outcome, Outcome::Good(_)) {
+            task.outcome = outcome;
+        }
+        self.advance(id.tag);
+    }
+
+    pub(super) fn completed(&mut self, pending: Pending, result: Result<BlockReply, BlockError>) {
+        match (pending, result) {
+            (_, Err(error @ (BlockError::Fenced { .. } | BlockError::Busy { .. } | BlockError::ShuttingDown))) => {
+                self.unit.retire();
+                self.close(&error.to_string());
+            }
+            (Pending::Step(id, then), Ok(reply)) => match then(reply) {
+                Ok(Step::Done(outcome)) => self.end_step(id, outcome),
+                Ok(step) => self.queue.push_back((id, step)),
+                Err(sense) => self.end_step(id, sense.into()),
+            },
+            (Pending::Step(id, _), Err(error)) => {
+                let sense: Sense = match (error, self.task(id).map(|task| task.class)) {
+                    (BlockError::NoSpace, _) => Sense::NO_SPACE,
+                    (BlockError::Io(_), Some(Class::Write)) => Sense::WRITE_ERROR,
+                    (BlockError::Io(_), _) => Sense::READ_ERROR,
+                    _ => Sense::INTERNAL_FAILURE,
+                };
+                self.end_step(id, sense.into());
+            }
+            (Pending::LoadTable, Ok(reply)) => match Table::decode(&bytes_of(&reply), self.export.id) {
+                Some(table) => self.publish(table, &[]),
+                None => self.close("the volume's reservations were stored by a later release: upgrade this engine"),
+            },
+            (Pending::StoreTable(id, table, notices), Ok(_)) => {
+                self.publish(table, &notices);
+                self.end_step(id, Outcome::Good(Vec::new()));
+            }
+            (Pending::Barrier(request, response), Ok(_)) => self.managed(&request, response),
+            (_, Err(error)) => self.close(&error.to_string()),
+        }
+    }
+
+    fn publish(&self, table: Table, notices: &[Notice]) {
+        self.unit.change(|state| {
+            state.reservations = Reservations::Known(table);
+            for member in state.members.values_mut() {
+                if let Some(notice) = notices.iter().find(|notice| notice.nexus == member.nexus) {
+                    member.notify(notice.sense);
+                    member.is_aborted |= notice.aborts;
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,324 @@
+//! A session in its full feature phase, as a disk's thread drives it.
+//!
+//! A command becomes a [`Task`]. Its data arrives through [`data_out`], its steps wait in a queue until [`execute`] runs them, and
+//! [`respond`] sends its data and status.
+//!
+//! A lost attachment is never an I/O error: the session closes, and the initiator repeats its commands after the next login.
+
+mod data_out;
+mod execute;
+mod lease;
+mod management;
+mod respond;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_api::block::{BlockError, BlockOp, BlockReply, FrontendSession, Tag, Want};
+use cairn_api::iscsi::Export;
+
+use crate::limits::{COMMANDS_MAX, SEGMENT_BYTES_MAX, SESSION_BYTES_MAX, TRANSFER_BYTES_MAX};
+use crate::login::Housekeeping;
+use crate::scsi::reservations::Nexus;
+use crate::scsi::{self, Class, Outcome, Request, Sense, Step};
+use crate::wire::{Header, Pdu, Reader, Writer, at, opcode};
+use crate::{Established, ListedTarget, Unit};
+use data_out::DataOut;
+use execute::Pending;
+use lease::Lease;
+
+/// Flags of a command.
+const READS: u8 = 0x40;
+const WRITES: u8 = 0x20;
+const ORDERED: u8 = 2;
+
+/// Names a task. The initiator may reuse the tag of an aborted one, whose operations are still in flight.
+#[derive(Clone, Copy, Debug)]
+struct TaskId {
+    tag: u32,
+    /// Rises in order of arrival.
+    serial: u64,
+}
+
+/// A command that has not been answered.
+struct Task {
+    command: Header,
+    serial: u64,
+    class: Class,
+    data: DataOut,
+    /// Its steps in the queue or in flight.
+    steps: usize,
+    /// The first failure, or else the last success.
+    outcome: Outcome,
+}
+
+impl Task {
+    const fn is_ordered(&self) -> bool {
+        self.command.flags() & 7 == ORDERED
+    }
+
+    /// What it counts against [`SESSION_BYTES_MAX`].
+    fn bytes(&self) -> usize {
+        self.command.get(at::EXPECTED_LENGTH).min(TRANSFER_BYTES_MAX) as usize
+    }
+}
+
+/// See the module.
+pub struct Session {
+    unit: Arc<Unit>,
+    /// Its number in the unit.
+    number: u64,
+    nexus: Nexus,
+    login: Established,
+    export: Arc<Export>,
+    size_bytes: u64,
+    reader: Reader,
+    writer: Writer,
+    housekeeping: Housekeeping,
+    /// By the initiator's tag.
+    tasks: BTreeMap<u32, Task>,
+    task_bytes: usize,
+    ordered_tasks: usize,
+    /// Numbers tasks and operations.
+    serial_last: u64,
+    queue: VecDeque<(TaskId, Step)>,
+    requests: Vec<(Tag, BlockOp)>,
+    /// Each with the bytes that it transfers.
+    pending: BTreeMap<Tag, (Pending, u64)>,
+    pending_bytes: u64,
+    lease: Lease,
+    /// The unit's version and ticks, when it was last looked at.
+    version: u64,
+    ticks: u64,
+    /// Ticks since the initiator was heard, and since the volume was.
+    silent_ticks: u64,
+    stalled_ticks: u64,
+    is_closed: bool,
+}
+
+impl Session {
+    /// `None` if the unit has too many sessions, or is retired.
+    pub fn new(unit: &Arc<Unit>, login: &Established, size_bytes: u64) -> Option<Self> {
+        let nexus: Nexus = Nexus::new(&login.initiator, login.isid, login.port);
+        let number: u64 = unit.join(login, nexus)?;
+        let export: Arc<Export> = Arc::clone(&unit.state().export);
+        let ticks: u64 = unit.state().ticks;
+        let own: ListedTarget = ListedTarget {
+            name: export.target.clone(),
+            portals: export
+                .portals
+                .iter()
+                .map(|portal| (portal.address.clone(), portal.port))
+                .collect(),
+        };
+        Some(Self {
+            unit: Arc::clone(unit),
+            number,
+            nexus,
+            login: login.clone(),
+            export,
+            size_bytes,
+            reader: Reader::new(login.digests, SEGMENT_BYTES_MAX),
+            writer: login.writer(),
+            housekeeping: Housekeeping::new(login, vec![own]),
+            tasks: BTreeMap::new(),
+            task_bytes: 0,
+            ordered_tasks: 0,
+            serial_last: 0,
+            queue: VecDeque::new(),
+            requests: Vec::new(),
+            pending: BTreeMap::new(),
+            version: 0,
+            ticks,
+            pending_bytes: 0,
+            lease: Lease::new(ticks),
+            silent_ticks: 0,
+            stalled_ticks: 0,
+            is_closed: false,
+        })
+    }
+
+    fn close(&mut self, reason: &str) {
+        if !std::mem::replace(&mut self.is_closed, true) {
+            tracing::info!(
+                initiator = self.login.initiator,
+                target = self.export.target,
+                reason,
+                "an iSCSI session ends"
+            );
+            self.tasks.clear();
+            self.queue.clear();
+            self.requests.clear();
+            self.pending.clear();
+            self.unit.leave(self.number);
+        }
+    }
+
+    fn take(&mut self, read: Result<Option<Pdu>, &'static str>) {
+        self.silent_ticks = 0;
+        self.follow_unit();
+        if !self.is_closed
+            && let Err(reason) = read.and_then(|pdu| pdu.map_or(Ok(()), |pdu| self.dispatch(pdu)))
+        {
+            self.close(reason);
+        }
+    }
+
+    fn dispatch(&mut self, pdu: Pdu) -> Result<(), &'static str> {
+        match pdu.header.opcode() {
+            opcode::DATA_OUT => self.data_out(pdu),
+            ..=opcode::LOGOUT_REQUEST if !self.writer.admit(&pdu.header) => Ok(()),
+            opcode::COMMAND => self.command(pdu),
+            opcode::TASK_REQUEST => {
+                self.manage(&pdu.header);
+                Ok(())
+            }
+            other => {
+                if other == opcode::NOP_OUT {
+                    self.lease.echoed(&pdu.header);
+                }
+                self.writer.open_window(self.tasks.len());
+                let goes_on: bool = self.housekeeping.receive(&pdu, &mut self.writer);
+                goes_on.then_some(()).ok_or("the initiator logged out")
+            }
+        }
+    }
+
+    fn command(&mut self, Pdu { header, data }: Pdu) -> Result<(), &'static str> {
+        if self.tasks.contains_key(&header.tag()) {
+            return Err("two commands have the same task tag");
+        }
+        self.serial_last += 1;
+        let id: TaskId = TaskId {
+            tag: header.tag(),
+            serial: self.serial_last,
+        };
+        let mut task: Task = Task {
+            command: header,
+            serial: id.serial,
+            class: Class::Always,
+            data: DataOut::new(&header),
+            steps: 0,
+            outcome: Outcome::Good(Vec::new()),
+        };
+        if self.tasks.len() >= COMMANDS_MAX as usize || self.task_bytes + task.bytes() > SESSION_BYTES_MAX {
+            task.outcome = Outcome::TaskSetFull;
+            self.respond(task);
+            return Ok(());
+        }
+        let (class, first) = scsi::decode(&Request {
+            cdb: header.bytes(32),
+            is_for_the_disk: header.is_for_the_disk(),
+            offered: task.data.offered,
+            size_bytes: self.size_bytes,
+            export: &self.export,
+            port: self.login.port,
+            active_port: self.unit.active_port,
+            initiators: &|| {
+                self.unit
+                    .state()
+                    .members
+                    .values()
+                    .map(|member| member.initiator.clone())
+                    .collect()
+            },
+        });
+        match self.attention(class).map_or(first, Err) {
+            Ok(first) => {
+                task.class = class;
+                if let Some(step) = task.data.begin(first) {
+                    task.steps += 1;
+                    self.queue.push_back((id, step));
+                }
+            }
+            Err(sense) => task.outcome = sense.into(),
+        }
+        self.task_bytes += task.bytes();
+        self.ordered_tasks += usize::from(task.is_ordered());
+        self.tasks.insert(id.tag, task);
+        self.absorb(id, header.flags(), data)
+    }
+
+    /// The unit attention that a command of this class reports and clears.
+    fn attention(&self, class: Class) -> Option<Sense> {
+        let mut state = (class > Class::Always).then(|| self.unit.state())?;
+        state.members.get_mut(&self.number)?.attentions.pop_front()
+    }
+
+    fn task(&mut self, id: TaskId) -> Option<&mut Task> {
+        self.tasks.get_mut(&id.tag).filter(|task| task.serial == id.serial)
+    }
+
+    fn remove(&mut self, tag: u32) -> Option<Task> {
+        let task: Task = self.tasks.remove(&tag)?;
+        self.task_bytes -= task.bytes();
+        self.ordered_tasks -= usize::from(task.is_ordered());
+        Some(task)
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.close("its connection was closed");
+    }
+}
+
+impl FrontendSession for Session {
+    fn want(&self) -> Want {
+        if self.is_closed {
+            Want::Nothing
+        } else {
+            self.reader.want()
+        }
+    }
+
+    fn received(&mut self, bytes: &[u8]) {
+        let read = self.reader.received(bytes);
+        self.take(read);
+    }
+
+    fn received_payload(&mut self, payload: Bytes) {
+        let read = self.reader.received_payload(payload);
+        self.take(read);
+    }
+
+    fn received_end(&mut self) {
+        self.close("the initiator disconnected");
+    }
+
+    fn has_taken_leave(&self) -> bool {
+        false
+    }
+
+    fn take_requests(&mut self, requests: &mut Vec<(Tag, BlockOp)>) {
+        self.follow_unit();
+        self.run_queue();
+        requests.append(&mut self.requests);
+    }
+
+    fn resized(&mut self, size_bytes: u64) {
+        if size_bytes > self.size_bytes
+            && let Some(member) = self.unit.state().members.get_mut(&self.number)
+        {
+            self.size_bytes = size_bytes;
+            member.notify(Sense::CAPACITY_CHANGED);
+        }
+    }
+
+    fn complete(&mut self, tag: Tag, result: Result<BlockReply, BlockError>) {
+        self.stalled_ticks = 0;
+        if let Some((pending, bytes)) = self.pending.remove(&tag) {
+            self.pending_bytes -= bytes;
+            self.completed(pending, result);
+        }
+    }
+
+    fn take_output(&mut self, output: &mut Vec<Bytes>) {
+        self.writer.take(output);
+    }
+
+    fn is_finished(&self) -> bool {
+        self.is_closed
+    }
+}

@@ -1,0 +1,212 @@
+//! The logical unit: what all sessions of one volume share, for as long as this engine serves it without a break.
+//!
+//! # Why a preempted initiator cannot write
+//! All sessions run on one disk's thread. Each checks the reservations at the moment that it hands an operation to the gateway. While a
+//! new table is being stored, no session hands over any. The gateway orders the table behind all earlier writes, also those that
+//! wait for a QoS limit. So a write either completes before PERSISTENT RESERVE OUT does, or is checked against the new table.
+//!
+//! The same order makes a read of the table a barrier. It is read again when a session begins or ends and after RESERVE, so that no command
+//! overtakes the writes that were in flight then.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cairn_api::iscsi::Export;
+
+use crate::Established;
+use crate::limits::SESSIONS_MAX;
+use crate::scsi::reservations::{Nexus, Table};
+use crate::scsi::{Class, Outcome, Sense};
+
+/// The copy of the volume's persistent reservations.
+pub(crate) enum Reservations {
+    Unknown,
+    /// The session with this number is reading or replacing them.
+    InTransit(u64),
+    Known(Table),
+}
+
+/// One session. It closes when its entry is gone.
+pub(crate) struct Member {
+    pub(crate) nexus: Nexus,
+    pub(crate) initiator: String,
+    pub(crate) attentions: VecDeque<Sense>,
+    /// Another session has aborted its tasks.
+    pub(crate) is_aborted: bool,
+    /// It has sent RESERVE, and no RELEASE.
+    pub(crate) is_reserving: bool,
+    /// For how long it has waited for the volume without any reply.
+    pub(crate) stalled_ticks: u64,
+}
+
+impl Member {
+    pub(crate) fn notify(&mut self, sense: Sense) {
+        if !self.attentions.contains(&sense) {
+            self.attentions.push_back(sense);
+        }
+    }
+}
+
+pub(crate) struct State {
+    pub(crate) export: Arc<Export>,
+    pub(crate) reservations: Reservations,
+    pub(crate) members: BTreeMap<u64, Member>,
+    pub(crate) ticks: u64,
+    member_last: u64,
+    is_retired: bool,
+}
+
+impl State {
+    /// Later commands wait for all writes in flight. A table that is in transit has that effect already.
+    fn barrier(&mut self) {
+        if matches!(self.reservations, Reservations::Known(_)) {
+            self.reservations = Reservations::Unknown;
+        }
+    }
+
+    /// Whether the reservations let a session run a command. `None` while they are not known.
+    pub(crate) fn admits(&self, nexus: Nexus, class: Class) -> Option<bool> {
+        let is_excluded = || {
+            self.members
+                .values()
+                .any(|member| member.is_reserving && member.nexus != nexus)
+        };
+        match &self.reservations {
+            _ if class == Class::Always => Some(true),
+            Reservations::Known(table) => {
+                Some(class == Class::Release || (table.admits(nexus, class) && !is_excluded()))
+            }
+            Reservations::Unknown | Reservations::InTransit(_) => None,
+        }
+    }
+
+    /// RESERVE and RELEASE, which give way to persistent reservations (SPC-4, section 5.12.3).
+    pub(crate) fn reserve(&mut self, session: u64, is_reserving: bool) -> Outcome {
+        match (&self.reservations, self.members.get_mut(&session)) {
+            (Reservations::Known(table), Some(member)) if !table.has_registrations() => {
+                member.is_reserving = is_reserving;
+            }
+            (Reservations::Known(table), Some(member)) if table.is_reserved_for(member.nexus) => {}
+            _ => return Outcome::ReservationConflict,
+        }
+        self.barrier();
+        Outcome::Good(Vec::new())
+    }
+}
+
+/// See the module.
+pub struct Unit {
+    pub(crate) active_port: u8,
+    state: Mutex<State>,
+    /// Rises whenever sessions have to look at the state, so that they need not lock it to find out.
+    version: AtomicU64,
+    wake: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Unit {
+    /// `active_port` is this engine's. `wake` must have every session's `take_requests` called soon, and must not call it itself.
+    pub fn new(export: Export, active_port: u8, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
+        let state: State = State {
+            export: Arc::new(export),
+            reservations: Reservations::Unknown,
+            members: BTreeMap::new(),
+            ticks: 0,
+            member_last: 0,
+            is_retired: false,
+        };
+        Arc::new(Self {
+            active_port,
+            state: Mutex::new(state),
+            version: AtomicU64::new(1),
+            wake: Box::new(wake),
+        })
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Changes the state, and wakes the sessions.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state: MutexGuard<'_, State> = self.state();
+        let result: T = change(&mut state);
+        self.version.fetch_add(1, Ordering::Release);
+        drop(state);
+        (self.wake)();
+        result
+    }
+
+    /// Adds a session. It replaces an earlier one of the same nexus (session reinstatement).
+    pub(crate) fn join(&self, login: &Established, nexus: Nexus) -> Option<u64> {
+        self.change(|state| {
+            state.members.retain(|_, member| member.nexus != nexus);
+            state.barrier();
+            if state.is_retired || state.members.len() >= SESSIONS_MAX {
+                return None;
+            }
+            let member: Member = Member {
+                nexus,
+                initiator: login.initiator.clone(),
+                // It also makes the initiator read the ALUA states again.
+                attentions: [Sense::POWER_ON].into(),
+                is_aborted: false,
+                is_reserving: false,
+                stalled_ticks: 0,
+            };
+            state.member_last += 1;
+            state.members.insert(state.member_last, member);
+            Some(state.member_last)
+        })
+    }
+
+    pub(crate) fn leave(&self, session: u64) {
+        self.change(|state| {
+            state.members.remove(&session);
+            state.barrier();
+            if matches!(state.reservations, Reservations::InTransit(owner) if owner == session) {
+                state.reservations = Reservations::Unknown;
+            }
+        });
+    }
+
+    /// [`crate::limits::TICK`] has passed. Returns the ticks for which the volume has left a session without any reply.
+    pub fn tick(&self) -> u64 {
+        self.change(|state| {
+            state.ticks += 1;
+            state
+                .members
+                .values()
+                .map(|member| member.stalled_ticks)
+                .max()
+                .unwrap_or(0)
+        })
+    }
+
+    /// Takes the export's current settings, and closes the sessions of initiators that it no longer admits.
+    pub fn update(&self, export: &Export) {
+        if *self.state().export != *export {
+            self.change(|state| {
+                state.export = Arc::new(export.clone());
+                state.members.retain(|_, member| export.admits(&member.initiator));
+            });
+        }
+    }
+
+    /// Closes all sessions, and admits no more: this engine no longer serves the volume.
+    pub fn retire(&self) {
+        self.change(|state| {
+            state.is_retired = true;
+            state.members.clear();
+        });
+    }
+
+    /// Whether [`Self::retire`] was called, or a session found the volume taken away.
+    pub fn is_retired(&self) -> bool {
+        self.state().is_retired
+    }
+}

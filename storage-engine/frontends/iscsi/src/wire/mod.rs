@@ -1,0 +1,10 @@
+//! The bytes of a connection (RFC 7143, section 11).
+
+mod header;
+mod reader;
+pub mod text;
+mod writer;
+
+pub use header::{FINAL, HEADER_BYTES, Header, NO_TAG, at, opcode};
+pub use reader::{Digests, Pdu, Reader};
+pub use writer::Writer;

@@ -1,0 +1,110 @@
+//! A ReadWriteMany block volume that moves between nodes, also when one of them fails; then the same volume over iSCSI.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_support::{apt, progress};
+use serde_json::{Value, json};
+
+use super::typing::{apply, await_fields, get, kubectl, patiently, typed, wish};
+use super::{installation, printed, volumes};
+use crate::cluster::Cluster;
+use crate::cluster::faults::Fault;
+
+const KUBEVIRT: &str = include_str!("../../../../docs/kubernetes/kubevirt.md");
+const ISCSI: &str = include_str!("../../../../docs/operations/iscsi.md");
+const SECRET: &str = "initiator-secret";
+
+/// Creates a pod that has its node's name.
+fn start(cluster: &Cluster, node: &str) -> Result<()> {
+    let pod: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": node}, "spec": {
+        "nodeName": node,
+        "terminationGracePeriodSeconds": 1,
+        "containers": [{"name": "guest", "image": "busybox:stable", "command": ["sleep", "3600"], "volumeDevices": [{"name": "disk", "devicePath": "/dev/disk"}]}],
+        "volumes": [{"name": "disk", "persistentVolumeClaim": {"claimName": "vm-disk"}}],
+    }});
+    apply(cluster, node, &pod.to_string())
+}
+
+/// Checks who wrote the first sector last, and writes the pod's name there.
+fn write(cluster: &Cluster, pod: &str, last: &str) -> Result<()> {
+    await_fields(cluster, &format!("pod/{pod}"), "{.status.phase}", "Running")?;
+    let found: String = typed(cluster, &format!("exec {pod} -- dd if=/dev/disk count=1 iflag=direct"))?;
+    ensure!(found.trim_end_matches('\0') == last, "{pod} reads {found:?}");
+    let script: String = format!("printf {pod} | dd of=/dev/disk bs=512 conv=sync,fsync");
+    kubectl(cluster, &["exec", pod, "--", "sh", "-c", &script]).map(drop)
+}
+
+fn await_sharers(cluster: &Cluster, volume: &str, sharers: &Value) -> Result<()> {
+    patiently(&format!("the volume is shared by {sharers}"), || {
+        let shown: Value = volumes::cairn(cluster, &format!("volume show {volume}"))?;
+        ensure!(shown["shared_with"] == *sharers, "{shown}");
+        Ok(())
+    })
+}
+
+fn migrate(cluster: &Cluster, volume: &str) -> Result<()> {
+    for (node, last) in [("node1", ""), ("node2", "node1")] {
+        start(cluster, node)?;
+        write(cluster, node, last)?;
+    }
+    await_sharers(cluster, volume, &json!(["node2", "node1"]))?;
+    typed(cluster, "delete pod node2")?;
+    write(cluster, "node1", "node2")?;
+    start(cluster, "node3")?;
+    write(cluster, "node3", "node1")?;
+    cluster.inflict(Fault::PowerOff, "node1")?;
+    await_sharers(cluster, volume, &json!(["node3"]))?;
+    write(cluster, "node3", "node3")?;
+    cluster.inflict(Fault::PowerOn, "node1")?;
+    typed(cluster, "delete pod node3")?;
+    await_sharers(cluster, volume, &Value::Null)
+}
+
+fn export(cluster: &Cluster, volume: &str) -> Result<()> {
+    for line in ISCSI.lines().filter(|line| line.starts_with("    kubectl")) {
+        printed::run(
+            cluster,
+            &line.trim().replace("$SECRET", SECRET).replace("$VOLUME", volume),
+        )?;
+    }
+    let object: &str = &format!("cvol/{volume}");
+    for index in 0..3 {
+        patiently("a portal serves the pods' data", || {
+            let place: String = get(
+                cluster,
+                object,
+                &format!("{{.status.iscsi.portals[{index}]}}/{{.status.iscsi.target}}"),
+            )?;
+            let url: String = format!("iscsi://host%{SECRET}@{place}/0");
+            cluster
+                .tool(Path::new("qemu-io"))?
+                .args(["-f", "raw", "-c", "read -P 0x33 4 1", "-c", "write 1M 4k", &url])
+                .ok()
+        })?;
+    }
+    wish(cluster, object, r#"{"iscsi": {"enabled": false}}"#)?;
+    await_fields(cluster, object, "{.status.iscsi}", "")?;
+    start(cluster, "node2")?;
+    write(cluster, "node2", "node3")
+}
+
+pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
+    apt::ensure(&[apt::QEMU, apt::QEMU_ISCSI])?;
+    progress::during("helm install", |_| {
+        installation::install(cluster, &["iscsi.secretNames={chap}"])
+    })?;
+    let claim: &str = KUBEVIRT
+        .split("\n\n")
+        .find(|block| block.contains("vm-disk"))
+        .context("the page has no PVC")?;
+    apply(
+        cluster,
+        "vm-disk",
+        &claim.trim().replace("\n    ", "\n").replace("20Gi", "1Gi"),
+    )?;
+    await_fields(cluster, "pvc/vm-disk", "{.status.phase}", "Bound")?;
+    let volume: String = get(cluster, "pvc/vm-disk", "{.spec.volumeName}")?;
+    progress::during("a ReadWriteMany block volume", |_| migrate(cluster, &volume))?;
+    progress::during("the same volume over iSCSI", |_| export(cluster, &volume))
+}

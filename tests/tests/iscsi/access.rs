@@ -1,0 +1,74 @@
+//! Who may discover a target and log in, and what an export excludes.
+
+use anyhow::{Result, ensure};
+use cairn_tests::Tool;
+use cairn_tests::command::Ran;
+use cairn_tests::nbd::Client;
+
+use crate::target::{MUTUAL_SECRET, SECRET, chap_file, export, with_portals};
+
+const NAMED: &str = "iqn.2026-12.test:named";
+const OTHER: &str = "iqn.2026-12.test:other";
+
+#[test]
+fn only_a_named_initiator_with_the_secret_logs_in_until_the_export_ends() -> Result<()> {
+    with_portals("127.0.0.1", |cluster| {
+        let target: String = export(
+            cluster,
+            "disk",
+            &[
+                "--initiator",
+                &NAMED.to_uppercase(),
+                "--chap-file",
+                &chap_file(cluster)?,
+            ],
+        )?;
+        let inquire = |initiator: &str, credential: &str, mutual: &str| -> Result<String> {
+            let url: String = cluster.engines[0].iscsi_url(credential, &target);
+            let url: String = format!("{url}?header_digest=crc32c&target_user=cairn&target_password={mutual}");
+            Ok(Tool::new("iscsi-inq").args(["-i", initiator, &url]).run()?.text())
+        };
+        // Exporting again keeps the settings, and shows no secret.
+        let again: Ran = cluster.cairn().args(["volume", "export", "disk", "--iscsi"]).ok()?;
+        ensure!(
+            again.stdout.contains("mutual as cairn") && !again.stdout.contains(SECRET),
+            "{again:?}"
+        );
+        let right: &str = &format!("host%{SECRET}@");
+        for (initiator, credential, mutual, words) in [
+            (NAMED, right, MUTUAL_SECRET, "Vendor:CAIRN"),
+            (NAMED, right, "another-secret", "Invalid CHAP_R"),
+            (NAMED, "host%another-secret@", MUTUAL_SECRET, "Authentication failure"),
+            (NAMED, "", MUTUAL_SECRET, "Authentication failure"),
+            (OTHER, right, MUTUAL_SECRET, "Authorization failure"),
+        ] {
+            let said: String = inquire(initiator, credential, mutual)?;
+            ensure!(said.contains(words), "expected {words}: {said}");
+        }
+        let portal: String = cluster.engines[1].iscsi_url("", "").replace("//0", "");
+        for initiator in [NAMED, OTHER] {
+            let listed: String = Tool::new("iscsi-ls").args(["-i", initiator, &portal]).ok()?.stdout;
+            ensure!(
+                listed.contains(&target) == (initiator == NAMED),
+                "{initiator} sees {listed:?}"
+            );
+        }
+        for command in [
+            "attach disk --client db",
+            "attach disk --client db --shared",
+            "delete disk",
+            "export disk --iscsi --multipath",
+        ] {
+            let ran: Ran = cluster.cairn().arg("volume").args(command.split(' ')).run()?;
+            ensure!(
+                ran.code != Some(0) && ran.stderr.contains("cairn volume unexport disk"),
+                "{ran:?}"
+            );
+        }
+        cluster.json(&["volume", "unexport", "disk"])?;
+        let said: String = inquire(NAMED, right, MUTUAL_SECRET)?;
+        ensure!(said.contains("Target not found"), "{said}");
+        ensure!(cluster.engines.iter().all(|engine| !engine.log().contains(SECRET)));
+        Client::connect(&cluster.engines[0].nbd_tcp(), "disk")?.write(0, &[1; 4096])
+    })
+}

@@ -1,0 +1,8 @@
+//! iSCSI initiators that nobody here wrote, on real clusters.
+#![forbid(unsafe_code)]
+
+mod access;
+mod conformance;
+mod linux;
+mod qemu;
+mod target;
