@@ -1,5 +1,7 @@
 //! CSI volume capabilities: the access modes, volume modes and filesystems that a PVC can request.
 
+use std::collections::HashMap;
+
 use tonic::Status;
 
 use crate::protocol::csi::VolumeCapability;
@@ -12,6 +14,16 @@ pub(crate) const MKFS_OPTIONS: &str = "mkfsOptions";
 /// The key by which a node is told that it may only read, and what stands there then.
 pub(crate) const ACCESS: &str = "access";
 pub(crate) const READ: &str = "read";
+
+/// The key that marks a shared filesystem in a volume's context. Nodes are told only the first of a PersistentVolume's access modes.
+pub(crate) const SHARED_FILESYSTEM: &str = "sharedFilesystem";
+
+pub(crate) fn sharing_disabled() -> Status {
+    Status::invalid_argument(
+        "shared filesystems are disabled: install the chart with sharedFilesystems.enabled, or ask for ReadWriteOnce, \
+         ReadWriteOncePod, ReadOnlyMany, or ReadWriteMany with volumeMode: Block",
+    )
+}
 
 /// A filesystem that volumes can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,6 +157,11 @@ impl Use {
         }
     }
 
+    /// Whether it is served over NFS, for a volume with this context.
+    pub(crate) fn is_shared_filesystem(&self, context: &HashMap<String, String>) -> bool {
+        self.access != Access::Block && (self.is_shared || context.contains_key(SHARED_FILESYSTEM))
+    }
+
     /// Reads what is asked for.
     ///
     /// # Errors
@@ -173,19 +190,18 @@ impl Use {
         let is_read_only = match mode {
             Some(Mode::SingleNodeWriter | Mode::SingleNodeSingleWriter | Mode::SingleNodeMultiWriter) => false,
             Some(Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly) => true,
-            Some(Mode::MultiNodeMultiWriter) if access == Access::Block => false,
-            Some(Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter) => {
+            Some(Mode::MultiNodeSingleWriter) if access == Access::Block => {
                 return Err(Status::invalid_argument(
-                    "a volume is written by one node at a time: ask for ReadWriteOnce, ReadWriteOncePod or ReadOnlyMany, \
-                     or for ReadWriteMany with volumeMode: Block",
+                    "a block volume cannot have readers beside its writer: ask for ReadWriteMany",
                 ));
             }
+            Some(Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter) => false,
             Some(Mode::Unknown) | None => return Err(Status::invalid_argument("the access mode is missing")),
         };
         Ok(Self {
             access,
             is_read_only,
-            is_shared: mode == Some(Mode::MultiNodeMultiWriter),
+            is_shared: matches!(mode, Some(Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter)),
             is_exclusive: mode == Some(Mode::SingleNodeSingleWriter),
         })
     }
@@ -270,7 +286,7 @@ mod tests {
             refused(capability(Mode::SingleNodeWriter, Some("btrfs"))),
             "unsupported filesystem 'btrfs': supported are ext4 and xfs"
         );
-        assert!(refused(capability(Mode::MultiNodeMultiWriter, Some(""))).contains("volumeMode: Block"));
+        assert!(refused(capability(Mode::MultiNodeSingleWriter, None)).contains("ReadWriteMany"));
         assert!(refused(VolumeCapability::default()).contains("neither"));
         assert!(Use::read_all(&[]).is_err());
     }

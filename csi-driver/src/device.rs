@@ -107,6 +107,7 @@ pub(crate) struct Devices {
     /// This node.
     client: String,
     pub(crate) kind: Kind,
+    holder_patience: Duration,
 }
 
 impl Devices {
@@ -125,7 +126,16 @@ impl Devices {
             nbd_socket,
             client: client.to_owned(),
             kind,
+            holder_patience: HOLDER_PATIENCE,
         })
+    }
+
+    /// Fails at once for a volume that another client has.
+    pub(crate) fn without_waiting(self) -> Self {
+        Self {
+            holder_patience: Duration::ZERO,
+            ..self
+        }
     }
 
     fn folder(&self, volume: &str) -> PathBuf {
@@ -250,7 +260,7 @@ impl Devices {
             attach::as_reader(&self.engines, volume).await?
         } else {
             let claim = Claim::new(&self.engines, volume, &self.client).with_role(role);
-            claim.take_when_free(HOLDER_PATIENCE).await?
+            claim.take_when_free(self.holder_patience).await?
         };
         crash::point("taken");
         let plan = Plan {

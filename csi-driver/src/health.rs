@@ -47,7 +47,7 @@ pub(crate) async fn serve(address: SocketAddr, engines: Engines, calls: Calls) -
 const BACKLOG: u32 = 128;
 
 /// Listens on `address`. `[::]` takes IPv4 as well, whatever the machine's default is, and stands for `0.0.0.0` where the kernel has no IPv6.
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let is_all = address.is_ipv6() && address.ip().is_unspecified();
     let open = |address: SocketAddr| {
         let socket = match address {

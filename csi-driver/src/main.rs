@@ -5,6 +5,7 @@
 //! | `controller` | beside the CSI sidecars | creates, expands, fences and deletes volumes ([`controller`]) |
 //! | `node` | beside the kubelet | attaches and mounts them ([`node`]) |
 //! | `keep` | started by `node` | keeps one volume's block device open ([`keeper`]) |
+//! | `file-server` | started by `node` | becomes a shared filesystem's NFS server ([`node::share`]) |
 #![forbid(unsafe_code)]
 
 mod attach;
@@ -30,11 +31,13 @@ mod sector;
 mod settings;
 mod topology;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use cairn_api::client::FILE_SERVER_PREFIX;
 use cairn_telemetry::Traces;
 use cairn_tls::{Credentials, Paths};
 use clap::Parser;
@@ -53,6 +56,8 @@ use device::Devices;
 use engine::Engines;
 use identity::IdentityService;
 use kind::Kind;
+use node::NodeService;
+use node::share::Shares;
 use protocol::csi::controller_server::ControllerServer;
 use protocol::csi::group_controller_server::GroupControllerServer;
 use protocol::csi::identity_server::IdentityServer;
@@ -79,7 +84,7 @@ fn main() -> ExitCode {
     let mode = Arguments::parse().mode;
     // A keeper answers nobody's calls, and must not have threads yet.
     let traces = match mode {
-        Mode::Keep { .. } => Ok(None),
+        Mode::Keep { .. } | Mode::FileServer(_) | Mode::Abort { .. } => Ok(None),
         Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
     };
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
@@ -97,8 +102,10 @@ fn main() -> ExitCode {
     let result = match mode {
         Mode::Controller(settings) => run(run_controller(settings)),
         Mode::Node(settings) => run(run_node(settings)),
+        Mode::Abort { volume, kubelet_dir } => node::share::abort(&kubelet::plugin_dir(&kubelet_dir), &volume),
         // Before there are threads: it leaves the container.
         Mode::Keep { dir } => keeper::run(&dir),
+        Mode::FileServer(settings) => node::share::ganesha::exec(&settings).context("cannot start NFS-Ganesha"),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -124,7 +131,8 @@ async fn run_controller(settings: settings::Controller) -> Result<()> {
         .map(|dir| Credentials::load(Paths::in_folder(dir)));
     let engines = Engines::new(&settings.engines, PATIENCE).known_by(credentials.transpose()?);
     tracing::info!(engines = ?engines.addresses(), "controller");
-    let controller = controller::ControllerService::new(engines.clone(), settings.volumes_max, settings.backup_targets);
+    let controller = controller::ControllerService::new(engines.clone(), settings.volumes_max, settings.backup_targets)
+        .with_shared_filesystems(settings.shared_filesystems);
     let calls = Calls::default();
     let router = Server::builder()
         .add_service(calls.of(IdentityServer::new(IdentityService::new(&engines))))
@@ -148,42 +156,60 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     tracing::info!(node = %settings.name, devices = %kind, engines = ?settings.engines, "node");
     let engines = Engines::new(&settings.engines, PATIENCE);
     let dir = kubelet::plugin_dir(&settings.kubelet_dir);
-    let devices = Devices::new(
-        dir.join("volumes"),
-        engines.clone(),
-        settings.nbd_socket,
-        &settings.name,
-        kind,
-    );
-    let devices = devices.with_context(|| format!("cannot keep volumes below {}", dir.display()))?;
-    let inline = dir.join("inline");
-    let node = node::NodeService::new(
-        &settings.name,
-        engines.clone(),
-        devices,
-        inline,
-        settings.inline_volumes,
-    )
-    .with_at_most(settings.volumes_max);
-    tokio::spawn(node.clone().look_after());
-    tokio::spawn(node.clone().watch_room());
-    if settings.trim_interval_s > 0 {
-        tokio::spawn(
-            node.clone()
-                .trim_every(Duration::from_secs(settings.trim_interval_s.into())),
+    let devices = |dir: &Path, client: &str| {
+        Devices::new(
+            dir.join("volumes"),
+            engines.clone(),
+            settings.nbd_socket.clone(),
+            client,
+            kind,
+        )
+        .with_context(|| format!("cannot keep volumes below {}", dir.display()))
+    };
+    let service = |dir: &Path, devices: Devices| {
+        let node: NodeService = NodeService::new(
+            &settings.name,
+            engines.clone(),
+            devices,
+            dir.join("inline"),
+            settings.inline_volumes,
         );
-    }
+        tokio::spawn(node.clone().look_after());
+        tokio::spawn(node.clone().watch_room());
+        if settings.trim_interval_s > 0 {
+            tokio::spawn(
+                node.clone()
+                    .trim_every(Duration::from_secs(settings.trim_interval_s.into())),
+            );
+        }
+        node
+    };
+    let shares: Option<Arc<Shares>> = if settings.sharing.shared_filesystems {
+        let dir: PathBuf = dir.join(node::share::DIR);
+        let served: Devices = devices(&dir, &format!("{FILE_SERVER_PREFIX}{}", settings.name))?;
+        let backing: NodeService = service(&dir, served.without_waiting());
+        Some(Shares::start(dir, settings.sharing, backing).await?)
+    } else {
+        None
+    };
+    let node: NodeService = service(&dir, devices(&dir, &settings.name)?)
+        .with_at_most(settings.volumes_max)
+        .with_shares(shares.clone());
     let endpoint = dir.join("csi.sock");
     let calls = Calls::default();
     let router = Server::builder()
         .add_service(calls.of(IdentityServer::new(IdentityService::new(&engines))))
         .add_service(calls.of(NodeServer::new(node)));
     let registration_socket = kubelet::registration_socket(&settings.kubelet_dir);
-    tokio::select! {
+    let served: Result<()> = tokio::select! {
         served = serve(&endpoint, router) => served,
         served = registration::serve(&registration_socket, &endpoint) => served,
         served = health::serve(settings.health, engines.with_patience(Duration::ZERO), calls) => served,
+    };
+    if let Some(shares) = shares {
+        shares.close().await;
     }
+    served
 }
 
 /// Serves on a unix socket until the program is told to end.

@@ -21,12 +21,54 @@ pub(crate) enum Mode {
     Controller(Controller),
     /// Run the node plugin, which attaches and mounts volumes on each node.
     Node(Node),
+    /// Fail all I/O of this node on a shared filesystem that has no server, so that its pods can end. Unflushed data is lost.
+    Abort {
+        /// The volume's name.
+        volume: String,
+        /// The kubelet's root directory.
+        #[arg(long, default_value = "/var/lib/kubelet", value_name = "DIR")]
+        kubelet_dir: PathBuf,
+    },
     /// Run the keeper of one attached volume. The node plugin starts it automatically.
     #[command(hide = true)]
     Keep {
         /// The volume's directory.
         dir: PathBuf,
     },
+    /// Become the NFS server of one shared filesystem. The node plugin starts it automatically.
+    #[command(hide = true)]
+    FileServer(FileServer),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FileServer {
+    /// NFS-Ganesha's root directory.
+    pub(crate) ganesha: PathBuf,
+    /// An empty directory.
+    pub(crate) scratch: PathBuf,
+    /// Where the volume is mounted.
+    pub(crate) volume: PathBuf,
+    /// A number that is higher at each start.
+    pub(crate) epoch: u64,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Sharing {
+    /// Mount and serve ReadWriteMany filesystems over NFS. Needs the host's network.
+    #[arg(long)]
+    pub(crate) shared_filesystems: bool,
+    /// Listen address for other node plugins. All nodes use the same port.
+    #[arg(long, default_value = "[::]:7413", value_name = "ADDRESS")]
+    pub(crate) share_listen: SocketAddr,
+    /// The address of a node's plugin, if it is not on its engine's host.
+    #[arg(long, hide = true, value_name = "NODE=ADDRESS")]
+    pub(crate) share_peer: Vec<String>,
+    /// The directory with this node's engine certificate.
+    #[arg(long, default_value = "/var/lib/cairn/certificates", value_name = "DIR")]
+    pub(crate) certificates: PathBuf,
+    /// The root directory of NFS-Ganesha and its libraries.
+    #[arg(long, default_value = "/opt/ganesha", value_name = "DIR")]
+    pub(crate) ganesha: PathBuf,
 }
 
 #[derive(Debug, Args)]
@@ -56,6 +98,9 @@ pub(crate) struct Controller {
     /// Maximum number of attached volumes per node; 0 for no limit.
     #[arg(long, env = "CAIRN_VOLUMES_MAX", default_value_t = 0, value_name = "COUNT")]
     pub(crate) volumes_max: u32,
+    /// Create ReadWriteMany filesystems. The node plugins need the same flag.
+    #[arg(long)]
+    pub(crate) shared_filesystems: bool,
     /// Listen address for /healthz, /readyz and /metrics.
     #[arg(long, default_value = "[::]:7410", value_name = "ADDRESS")]
     pub(crate) health: SocketAddr,
@@ -97,6 +142,8 @@ pub(crate) struct Node {
     /// The block device type: the kernel's NBD client, ublk or FUSE. The default is the best that the kernel supports.
     #[arg(long, value_enum)]
     pub(crate) device: Option<Kind>,
+    #[command(flatten)]
+    pub(crate) sharing: Sharing,
     /// Listen address for /healthz, /readyz and /metrics.
     #[arg(long, default_value = "[::]:7411", value_name = "ADDRESS")]
     pub(crate) health: SocketAddr,

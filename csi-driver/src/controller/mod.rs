@@ -29,7 +29,7 @@ use cairn_api::units::ByteSize;
 use tonic::{Code, Request, Response, Status};
 
 use crate::attach;
-use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, Use};
+use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, SHARED_FILESYSTEM, Use, sharing_disabled};
 use crate::condition;
 use crate::engine::Engines;
 use crate::names;
@@ -56,6 +56,7 @@ pub(crate) struct ControllerService {
     volumes_max: u32,
     readers: Readers,
     backups: Backups,
+    has_shared_filesystems: bool,
 }
 
 impl ControllerService {
@@ -66,13 +67,31 @@ impl ControllerService {
             engines,
             volumes_max,
             readers: Readers::default(),
+            has_shared_filesystems: false,
         }
+    }
+
+    pub(crate) fn with_shared_filesystems(self, has_shared_filesystems: bool) -> Self {
+        Self {
+            has_shared_filesystems,
+            ..self
+        }
+    }
+
+    /// Reads the capabilities, and returns whether they need a file server.
+    fn uses(&self, capabilities: &[csi::VolumeCapability]) -> Result<(Vec<Use>, bool), Status> {
+        let uses: Vec<Use> = Use::read_all(capabilities)?;
+        let is_shared: bool = uses.iter().any(|wanted| wanted.is_shared_filesystem(&HashMap::new()));
+        if is_shared && !self.has_shared_filesystems {
+            return Err(sharing_disabled());
+        }
+        Ok((uses, is_shared))
     }
 
     async fn create(&self, request: &csi::CreateVolumeRequest) -> Result<csi::Volume, Status> {
         let given = (!request.name.is_empty()).then_some(&request.name);
         let given = given.ok_or_else(|| Status::invalid_argument("the volume's name is missing"))?;
-        let uses = Use::read_all(&request.volume_capabilities)?;
+        let (uses, is_shared): (Vec<Use>, bool) = self.uses(&request.volume_capabilities)?;
         let mut parameters = Parameters::read(&request.parameters)?;
         parameters.change(&request.mutable_parameters)?;
         for wanted in &uses {
@@ -119,7 +138,7 @@ impl ControllerService {
             accessible_topology: place::accessible(&volume, is_local, request.accessibility_requirements.as_ref()),
             volume_id: volume.name,
             content_source: request.volume_content_source.clone(),
-            volume_context: context(&parameters),
+            volume_context: context(&parameters, is_shared),
         })
     }
 
@@ -216,6 +235,7 @@ impl ControllerService {
         let id = required("volume id", &request.volume_id)?;
         let node = required("node id", &request.node_id)?;
         let wanted: Use = Use::read(request.volume_capability.as_ref())?;
+        let is_shared: bool = wanted.is_shared_filesystem(&request.volume_context);
         let is_reader = request.readonly | wanted.is_read_only;
         let there = self.engines.volume(id).await?;
         let request = api::GetClusterRequest { nodes_only: true };
@@ -224,6 +244,14 @@ impl ControllerService {
         let is_named = |status: &api::NodeStatus| status.spec.as_ref().is_some_and(|spec| spec.name == node);
         if !cluster.nodes.iter().any(is_named) {
             return Err(Status::not_found(format!("the cluster has no node '{node}'")));
+        }
+        if is_shared {
+            // Only the file server attaches it.
+            self.readers.add(id, node);
+            return Ok(is_reader
+                .then(|| (ACCESS.to_owned(), READ.to_owned()))
+                .into_iter()
+                .collect());
         }
         if is_reader {
             if there.is_attached_to(node) {
@@ -298,7 +326,7 @@ impl ControllerService {
 }
 
 /// What the node has to know of a volume when it is staged, and the operator when it fills up.
-fn context(parameters: &Parameters) -> HashMap<String, String> {
+fn context(parameters: &Parameters, is_shared: bool) -> HashMap<String, String> {
     let options = (MKFS_OPTIONS.to_owned(), parameters.mkfs_options.clone());
     let growth = parameters
         .grow_bytes_max
@@ -309,6 +337,7 @@ fn context(parameters: &Parameters) -> HashMap<String, String> {
     ]
     .into_iter()
     .chain(growth)
+    .chain(is_shared.then(|| (SHARED_FILESYSTEM.to_owned(), "true".to_owned())))
     .filter(|(_, value)| !value.is_empty())
     .collect()
 }
@@ -423,7 +452,7 @@ impl Controller for ControllerService {
             return Err(Status::invalid_argument("the volume capabilities are missing"));
         }
         self.engines.volume(id).await?;
-        let unconfirmed = Use::read_all(&request.volume_capabilities).err();
+        let unconfirmed = self.uses(&request.volume_capabilities).err();
         let message = unconfirmed
             .map(|status| status.message().to_owned())
             .unwrap_or_default();

@@ -7,7 +7,6 @@ use super::ControllerService;
 use super::content::Source;
 use super::parameters::Parameters;
 use super::size::signed;
-use crate::capability::Use;
 use crate::protocol::csi;
 use crate::topology;
 
@@ -68,7 +67,7 @@ impl ControllerService {
         let can = request
             .volume_capabilities
             .iter()
-            .all(|wanted| Use::read(Some(wanted)).is_ok());
+            .all(|wanted| self.uses(std::slice::from_ref(wanted)).is_ok());
         let replicas = parameters.replicas;
         let node = request.accessible_topology.as_ref().and_then(topology::node);
         let near = node.filter(|_| parameters.is_local).cloned().unwrap_or_default();

@@ -82,7 +82,7 @@ pub(super) fn stand_firm() {
 
 /// Folders of its own for this process, which nobody else sees, with `kept` at their usual places. Must be called before there are
 /// threads. Until [`Root::enter`] everything else is there, too.
-pub(super) fn new_root(at: &Path, kept: &[&Path]) -> io::Result<Root> {
+pub(crate) fn new_root(at: &Path, kept: &[&Path]) -> io::Result<Root> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none: Option<&str> = None;
     // What is unmounted outside is to vanish here, and what is mounted here is not to appear outside.
@@ -106,18 +106,18 @@ pub(super) fn new_root(at: &Path, kept: &[&Path]) -> io::Result<Root> {
 
 /// Folders that are ready.
 #[derive(Debug)]
-pub(super) struct Root(PathBuf);
+pub(crate) struct Root(PathBuf);
 
 impl Root {
     /// Makes a folder, and says where it is before [`Self::enter`].
-    pub(super) fn folder(&self, name: &str) -> io::Result<PathBuf> {
+    pub(crate) fn folder(&self, name: &str) -> io::Result<PathBuf> {
         let path = self.0.join(name);
         fs::create_dir_all(&path)?;
         Ok(path)
     }
 
     /// Lets go of everything else, for all threads.
-    pub(super) fn enter(&self) -> io::Result<()> {
+    pub(crate) fn enter(&self) -> io::Result<()> {
         pivot_root(&self.0, &self.0.join(OLD))?;
         std::env::set_current_dir("/")?;
         umount2(&Path::new("/").join(OLD), MntFlags::MNT_DETACH)?;

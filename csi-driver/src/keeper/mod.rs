@@ -11,7 +11,7 @@
 mod fuse;
 mod growth;
 mod handshake;
-mod isolate;
+pub(crate) mod isolate;
 mod link;
 mod loop_device;
 mod nbd;

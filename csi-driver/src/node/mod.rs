@@ -7,6 +7,7 @@ mod mounts;
 mod options;
 mod read_only;
 mod room;
+pub(crate) mod share;
 mod trim;
 mod volume;
 
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
-use crate::capability::{ACCESS, MKFS_OPTIONS, READ, Use};
+use crate::capability::{ACCESS, MKFS_OPTIONS, READ, Use, sharing_disabled};
 use crate::condition;
 use crate::controller::required;
 use crate::controller::size::signed;
@@ -33,6 +34,7 @@ use crate::sector::SectorSize;
 use crate::topology;
 use busy::Busy;
 use ephemeral::Inline;
+use share::Shares;
 
 /// How often keepers are looked after.
 const ROUND: Duration = Duration::from_secs(30);
@@ -49,6 +51,7 @@ pub(crate) struct NodeService {
     has_inline: bool,
     /// How many volumes this node may have at a time; 0 for any number.
     volumes_max: u32,
+    shares: Option<Arc<Shares>>,
 }
 
 impl NodeService {
@@ -61,6 +64,7 @@ impl NodeService {
             inline: Inline::new(inline, engines.clone(), Arc::clone(&devices)),
             has_inline,
             volumes_max: 0,
+            shares: None,
             engines,
             devices,
             busy: Busy::default(),
@@ -70,6 +74,15 @@ impl NodeService {
     /// The same, with at most so many volumes at a time.
     pub(crate) fn with_at_most(self, volumes_max: u32) -> Self {
         Self { volumes_max, ..self }
+    }
+
+    pub(crate) fn with_shares(self, shares: Option<Arc<Shares>>) -> Self {
+        Self { shares, ..self }
+    }
+
+    /// Present if the volume is staged as a shared filesystem.
+    fn shares_of(&self, volume: &str) -> Option<Arc<Shares>> {
+        self.shares.clone().filter(|shares| shares.has(volume))
     }
 
     /// Whether one more volume may be staged, or this one is already.
@@ -161,6 +174,16 @@ impl Node for NodeService {
         let mut wanted = Use::read(request.volume_capability.as_ref())?;
         wanted.is_read_only |= request.publish_context.get(ACCESS).is_some_and(|access| access == READ);
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
+        if wanted.is_shared_filesystem(&request.volume_context) {
+            let shares: Arc<Shares> = self.shares.clone().ok_or_else(sharing_disabled)?;
+            self.busy
+                .run(
+                    &id,
+                    shares.stage(request.volume_id, staging, wanted, request.volume_context),
+                )
+                .await?;
+            return Ok(Response::new(csi::NodeStageVolumeResponse {}));
+        }
         let sector_size: SectorSize = SectorSize::of_context(&request.volume_context)?;
         self.check_room(&id)?;
         let work = async move {
@@ -178,8 +201,12 @@ impl Node for NodeService {
         let request = request.into_inner();
         required("volume id", &request.volume_id)?;
         let staging = path("staging target path", &request.staging_target_path)?;
-        // A volume that cannot exist was never staged.
-        if let Ok(id) = volume_id(&request.volume_id) {
+        if let Some(shares) = self.shares_of(&request.volume_id) {
+            self.busy
+                .run(&request.volume_id, shares.unstage(request.volume_id.clone(), staging))
+                .await?;
+        } else if let Ok(id) = volume_id(&request.volume_id) {
+            // A volume that cannot exist was never staged.
             let devices = Arc::clone(&self.devices);
             let work = async move { volume::unstage(&devices, &request.volume_id, &staging).await };
             self.busy.run(&id, work).await?;
@@ -208,7 +235,17 @@ impl Node for NodeService {
         }
         let staging = path("staging target path", &request.staging_target_path)?;
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
-        let work = async move { volume::publish(&devices, &request.volume_id, &staging, &target, &wanted).await };
+        let shares: Option<Arc<Shares>> = self.shares_of(&id);
+        let work = async move {
+            match shares {
+                Some(shares) => {
+                    shares
+                        .publish(request.volume_id, staging, target, wanted.is_read_only)
+                        .await
+                }
+                None => volume::publish(&devices, &request.volume_id, &staging, &target, &wanted).await,
+            }
+        };
         self.busy.run(&id, work).await?;
         Ok(Response::new(csi::NodePublishVolumeResponse {}))
     }
@@ -237,6 +274,9 @@ impl Node for NodeService {
         let request = request.into_inner();
         required("volume id", &request.volume_id)?;
         let path = PathBuf::from(required("volume path", &request.volume_path)?);
+        if let Some(shares) = self.shares_of(&request.volume_id) {
+            shares.check_connected(&request.volume_id)?;
+        }
         let usage = volume::usage(path).await?;
         Ok(Response::new(csi::NodeGetVolumeStatsResponse { usage }))
     }
@@ -277,6 +317,10 @@ impl Node for NodeService {
         required("volume id", &request.volume_id)?;
         let path = PathBuf::from(required("volume path", &request.volume_path)?);
         let id = volume_id(&request.volume_id)?;
+        if let Some(shares) = self.shares_of(&id) {
+            let capacity_bytes: i64 = signed(shares.expand(&id).await?);
+            return Ok(Response::new(csi::NodeExpandVolumeResponse { capacity_bytes }));
+        }
         let (devices, engines) = (Arc::clone(&self.devices), self.engines.clone());
         let work = async move { volume::expand(&devices, &engines, &request.volume_id, &path).await };
         let capacity_bytes = signed(self.busy.run(&id, work).await?);

@@ -27,6 +27,12 @@ pub(crate) struct Mount {
     pub(crate) filesystem_options: Vec<String>,
 }
 
+impl Mount {
+    pub(super) fn is_read_only(&self) -> bool {
+        self.options.iter().any(|option| option == "ro")
+    }
+}
+
 /// What is mounted at `path`, on top.
 pub(crate) fn at(path: &Path) -> io::Result<Option<Mount>> {
     Ok(all()?.into_iter().rev().find(|mount| mount.point == path))

@@ -57,7 +57,7 @@ pub(super) async fn mount_with(
 ) -> Result<(), Status> {
     let joined = options.join(",");
     let options = split(&joined);
-    let has_labels = fs::read_to_string("/proc/filesystems").is_ok_and(|known| known.contains("selinuxfs"));
+    let has_labels: bool = has_selinux();
     let place = path.to_string_lossy();
     if has_labels && options.iter().any(|option| is_label(option)) {
         let (device, path, joined) = (device.to_owned(), path.to_owned(), joined.clone());
@@ -95,7 +95,7 @@ pub(super) async fn mount_with(
 }
 
 /// The single options of a list. A comma within quotation marks is part of a value.
-fn split(options: &str) -> Vec<&str> {
+pub(super) fn split(options: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let is_end = move |letter: char| {
         is_quoted ^= letter == '"';
@@ -104,13 +104,22 @@ fn split(options: &str) -> Vec<&str> {
     options.split(is_end).filter(|option| !option.is_empty()).collect()
 }
 
-fn is_label(option: &str) -> bool {
+pub(super) fn has_selinux() -> bool {
+    fs::read_to_string("/proc/filesystems").is_ok_and(|known| known.contains("selinuxfs"))
+}
+
+/// Whether every filesystem has this option.
+pub(super) fn is_generic(option: &str) -> bool {
+    is_label(option) || FLAGS.iter().any(|(name, _)| *name == option)
+}
+
+pub(super) fn is_label(option: &str) -> bool {
     let key = option.split_once('=').map(|(key, _)| key);
     key.is_some_and(|key| LABELS.contains(&key))
 }
 
 /// What the kernel is told: its own options as flags, and the filesystem's as text.
-fn for_kernel(options: &[&str]) -> (MsFlags, String) {
+pub(super) fn for_kernel(options: &[&str]) -> (MsFlags, String) {
     let (mut flags, mut others) = (MsFlags::empty(), Vec::new());
     for option in options {
         if let Some((_, flag)) = FLAGS.iter().find(|(name, _)| name == option) {

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::filesystem::MountOptions;
+use super::share::layout;
 use super::{filesystem, mounts, read_only};
 use crate::capability::{Access, Filesystem, Role, Use};
 use crate::controller::size::signed;
@@ -233,8 +234,7 @@ pub(super) async fn publish(
         } else {
             mounted.device
         };
-        let is_read_only = mounted.options.iter().any(|option| option == "ro");
-        if shown == numbers && (is_block || is_read_only == wanted.is_read_only) {
+        if shown == numbers && (is_block || mounted.is_read_only() == wanted.is_read_only) {
             return Ok(());
         }
         unmount(target).await?;
@@ -262,7 +262,8 @@ pub(super) async fn publish(
         device.path
     } else {
         fs::create_dir_all(target).map_err(failed(target))?;
-        staging.to_owned()
+        let root: PathBuf = staging.to_owned();
+        wait(move || layout::visible(&root).map_err(failed(&root))).await?
     };
     mounts::bind(&source, target, wanted.is_read_only && !is_block).map_err(failed(target))?;
     crash::point("shown");
@@ -308,7 +309,7 @@ pub(super) async fn expand(devices: &Devices, engines: &Engines, volume: &str, p
     read_only::grow(&device).await?;
     if path.is_dir()
         && let Some(mounted) = mounts::at(path).map_err(failed(path))?
-        && !mounted.options.iter().any(|option| option == "ro")
+        && !mounted.is_read_only()
     {
         filesystem::grow(&device, path, &mounted.filesystem).await?;
     }

@@ -15,6 +15,9 @@ pub const HELD_GENERATION: &str = "cairn-held-generation";
 /// The longest name, in bytes: that of a Kubernetes node.
 pub const CLIENT_NAME_BYTES_MAX: usize = 253;
 
+/// Before its node's name, the client name of a shared filesystem's file server.
+pub const FILE_SERVER_PREFIX: &str = "file-server.";
+
 const DIGEST_BITS: u32 = 60;
 const VERSION: u8 = 0x80;
 const VARIANT: u64 = 1 << 63;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::client::ClientId;
+use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, REGIONS_MAX, SnapshotId};
 use cairn_core::event::Member;
 
@@ -106,12 +106,18 @@ impl Catalogue {
             .is_some_and(|known| known.is_done() && !known.is_spread())
     }
 
-    /// Who holds a volume: a node, or a client that is called like one. Others are known by their number only.
+    /// Who holds a volume: a node, a client that is called like one, or its file server. Others are known by their number only.
     pub fn holder_name(&self, holder: NodeId) -> String {
         let client = ClientId::of_holder(holder);
         let is_called = |name: &str| client.is_some_and(|client| client.is_called(name));
         let node = self.nodes.values().find(|node| is_called(&node.name));
-        node.map_or_else(|| self.node_name(holder), |node| node.name.clone())
+        let mut file_servers = self
+            .nodes
+            .values()
+            .map(|node| format!("{FILE_SERVER_PREFIX}{}", node.name));
+        node.map(|node| node.name.clone())
+            .or_else(|| client.and_then(|_| file_servers.find(|name| is_called(name))))
+            .unwrap_or_else(|| self.node_name(holder))
     }
 
     /// Whether the node is a member of the meta group.

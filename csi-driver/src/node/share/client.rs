@@ -1,0 +1,210 @@
+//! This node's NFS mounts. Each has a directory with its plan and its pinned network namespace, from which a restarted plugin resumes it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::forwarder::Forwarder;
+use super::network::{NFS, Network, on_thread};
+use super::peers::Peers;
+use super::route::Route;
+use super::spec::Spec;
+use crate::node::{mounts, options};
+
+const PLAN: &str = "plan.json";
+/// The file by which an administrator ends a mount.
+const ABORT: &str = "abort";
+const NETWORK: &str = "network";
+/// How long each step of a request waits for a file server. The kubelet waits two minutes.
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Plan {
+    pub(super) spec: Spec,
+    pub(super) staging: PathBuf,
+    pub(super) hostname: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Clients {
+    dir: PathBuf,
+    peers: Arc<Peers>,
+    forwarders: Mutex<BTreeMap<String, Arc<Forwarder>>>,
+}
+
+impl Clients {
+    /// Resumes the mounts that an earlier plugin has left, and removes what a reboot or an interrupted request has.
+    pub(super) async fn resume(dir: PathBuf, peers: Arc<Peers>) -> io::Result<Self> {
+        fs::create_dir_all(&dir)?;
+        let clients: Self = Self {
+            dir,
+            peers,
+            forwarders: Mutex::default(),
+        };
+        for entry in fs::read_dir(&clients.dir)? {
+            let dir: PathBuf = entry?.path();
+            if let Err(error) = clients.resume_one(&dir).await {
+                tracing::error!(dir = %dir.display(), %error, "a shared filesystem cannot be resumed");
+            }
+        }
+        Ok(clients)
+    }
+
+    async fn resume_one(&self, dir: &Path) -> io::Result<()> {
+        if mounts::at(&dir.join(NETWORK))?.is_none() {
+            return fs::remove_dir_all(dir);
+        }
+        let plan: Plan = serde_json::from_slice(&fs::read(dir.join(PLAN))?)?;
+        self.forward(Network::open(&dir.join(NETWORK))?, &plan).await?;
+        match mounts::at(&plan.staging)? {
+            Some(_) => Ok(()),
+            None => self.remove(&plan.spec.volume),
+        }
+    }
+
+    fn forwarders(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Forwarder>>> {
+        self.forwarders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn find(&self, volume: &str) -> Option<Arc<Forwarder>> {
+        self.forwarders().get(volume).cloned()
+    }
+
+    async fn forward(&self, network: Network, plan: &Plan) -> io::Result<Arc<Forwarder>> {
+        let route: Route = Route::new(Arc::clone(&self.peers), plan.spec.clone());
+        let forwarder: Arc<Forwarder> =
+            Forwarder::start(network, route, plan, self.dir.join(&plan.spec.volume).join(ABORT)).await?;
+        self.forwarders()
+            .insert(plan.spec.volume.clone(), Arc::clone(&forwarder));
+        Ok(forwarder)
+    }
+
+    /// An error leaves nothing behind.
+    pub(super) async fn stage(&self, plan: Plan, flags: Vec<String>) -> Result<(), Status> {
+        let volume: &str = &plan.spec.volume;
+        if self.find(volume).is_some() && mounts::at(&plan.staging)?.is_some() {
+            return Ok(());
+        }
+        self.peers.engines.volume(volume).await?;
+        self.unstage(volume, &plan.staging).await?;
+        let mounted: Result<(), Status> = self.mount(&plan, flags).await;
+        if mounted.is_err() {
+            self.unstage(volume, &plan.staging).await?;
+        }
+        mounted
+    }
+
+    async fn mount(&self, plan: &Plan, flags: Vec<String>) -> Result<(), Status> {
+        let dir: PathBuf = self.dir.join(&plan.spec.volume);
+        fs::create_dir_all(&plan.staging)?;
+        fs::create_dir_all(&dir)?;
+        fs::write(dir.join(PLAN), serde_json::to_vec(plan).map_err(io::Error::other)?)?;
+        let network: Network = Network::create().await?;
+        network.pin(&dir.join(NETWORK))?;
+        let forwarder: Arc<Forwarder> = self.forward(network, plan).await?;
+        let _connection = timeout(PATIENCE, forwarder.route.connect())
+            .await
+            .map_err(|_| forwarder.route.unavailable())?;
+        let (hostname, staging): (String, PathBuf) = (plan.hostname.clone(), plan.staging.clone());
+        let mut mounting = pin!(forwarder.network.run(move || mount_nfs(&hostname, &staging, &flags)));
+        if let Ok(mounted) = timeout(PATIENCE, &mut mounting).await {
+            return mounted.map_err(|error| Status::failed_precondition(error.to_string()));
+        }
+        forwarder.abort();
+        let _ = mounting.await;
+        Err(forwarder.route.unavailable())
+    }
+
+    /// Without a file server, what no pod has flushed or closed is dropped after [`PATIENCE`].
+    pub(super) async fn unstage(&self, volume: &str, staging: &Path) -> io::Result<()> {
+        if mounts::at(staging)?.is_some() {
+            let path: PathBuf = staging.to_owned();
+            let mut unmounting = pin!(on_thread(move || {
+                let _ = fs::File::open(&path).map(|root| nix::unistd::syncfs(&root));
+                // A request for statistics may be under way.
+                mounts::unmount(&path).or_else(|_| Ok(umount2(&path, MntFlags::MNT_DETACH)?))
+            }));
+            if let Ok(unmounted) = timeout(PATIENCE, &mut unmounting).await {
+                unmounted?;
+            } else {
+                tracing::warn!(volume, "unmounting without a file server");
+                self.find(volume).inspect(|forwarder| forwarder.abort());
+                unmounting.await?;
+            }
+        }
+        self.remove(volume)
+    }
+
+    fn remove(&self, volume: &str) -> io::Result<()> {
+        let dir: PathBuf = self.dir.join(volume);
+        if mounts::at(&dir.join(NETWORK))?.is_some() {
+            umount2(&dir.join(NETWORK), MntFlags::MNT_DETACH)?;
+        }
+        self.forwarders().remove(volume).inspect(|forwarder| forwarder.abort());
+        if dir.try_exists()? {
+            fs::remove_dir_all(dir)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Makes all I/O on a mount below `dir` fail. A process with unwritten data cannot end otherwise while there is no server.
+pub(super) fn abort(dir: &Path, volume: &str) -> io::Result<()> {
+    if !crate::names::is_valid(volume) || !dir.join(volume).exists() {
+        return Err(io::Error::other(format!(
+            "{} has no shared filesystem '{volume}': check the node and --kubelet-dir",
+            dir.display()
+        )));
+    }
+    fs::write(dir.join(volume).join(ABORT), "")
+}
+
+/// The kernel names itself to the server by the hostname of the thread that mounts.
+fn mount_nfs(hostname: &str, staging: &Path, flags: &[String]) -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWUTS)?;
+    nix::unistd::sethostname(hostname)?;
+    let fixed: String = format!(
+        "vers=4.1,hard,sec=sys,addr={0},clientaddr={0},port={1}",
+        NFS.ip(),
+        NFS.port()
+    );
+    let chosen = flags
+        .iter()
+        .map(String::as_str)
+        .filter(|flag| options::has_selinux() || !options::is_label(flag));
+    let (generic, data): (MsFlags, String) = options::for_kernel(&Vec::from_iter(chosen.chain([fixed.as_str()])));
+    mount(Some("cairn:/"), staging, Some("nfs4"), generic, Some(data.as_str())).map_err(|errno| {
+        io::Error::other(match errno {
+            Errno::ENODEV | Errno::EPROTONOSUPPORT => {
+                "this node's kernel has no NFS 4.1 client: `modprobe nfsv4` loads it, where there is one".to_owned()
+            }
+            _ => format!("cannot mount NFS with the options {data}: {errno}"),
+        })
+    })
+}
+
+/// Shows the staged filesystem to a pod.
+pub(super) fn publish(staging: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
+    let staged: mounts::Mount =
+        mounts::at(staging)?.ok_or_else(|| io::Error::other(format!("nothing is staged at {}", staging.display())))?;
+    let is_right = |shown: mounts::Mount| {
+        shown.device == staged.device && shown.is_read_only() == (is_read_only || staged.is_read_only())
+    };
+    if mounts::at(target)?.is_some_and(is_right) {
+        return Ok(());
+    }
+    mounts::unmount(target)?;
+    fs::create_dir_all(target)?;
+    mounts::bind(staging, target, is_read_only)
+}

@@ -1,0 +1,178 @@
+//! Shared filesystems (ReadWriteMany): NFS 4.1 from one node plugin to the others. RFC 0010 has the argument.
+//!
+//! ```text
+//! kernel's NFS client -> forwarder == mutual TLS ==> listener -> NFS-Ganesha -> ext4 or XFS -> volume
+//! ```
+//!
+//! It all runs on a runtime of its own, because the plugin's other threads may wait for these mounts.
+
+mod client;
+mod forwarder;
+pub(crate) mod ganesha;
+pub(super) mod layout;
+mod lease;
+mod listener;
+mod network;
+mod peers;
+mod recovery;
+mod route;
+mod rpc;
+mod server;
+mod spec;
+mod tunnel;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::NodeService;
+use crate::capability::Use;
+use crate::settings::Sharing;
+use client::{Clients, PATIENCE, Plan};
+use forwarder::Forwarder;
+use peers::Peers;
+use server::Servers;
+use spec::Spec;
+
+/// Below the plugin's directory.
+pub(crate) const DIR: &str = "shares";
+const CLIENTS: &str = "clients";
+/// Within the 30 s that Kubernetes gives a pod to end.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// `cairn-csi abort`.
+pub(crate) fn abort(plugin_dir: &Path, volume: &str) -> anyhow::Result<()> {
+    Ok(client::abort(&plugin_dir.join(DIR).join(CLIENTS), volume)?)
+}
+
+/// This node as a client and as a server.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    node: String,
+    runtime: Handle,
+    peers: Arc<Peers>,
+    clients: Clients,
+    servers: Arc<Servers>,
+}
+
+impl Shares {
+    /// Keeps its state in `dir`, and stages the volumes that it serves with `backing`.
+    pub(crate) async fn start(dir: PathBuf, settings: Sharing, backing: NodeService) -> anyhow::Result<Arc<Self>> {
+        let program: PathBuf = settings.ganesha.join(ganesha::PROGRAM);
+        ensure!(
+            program.exists(),
+            "there is no {}: shared filesystems need the image whose tag ends in -nfs",
+            program.display()
+        );
+        // Memory reclaim may wait for these threads to write, so they must not wait for it.
+        let protect = || _ = rustix::process::configure_io_flusher_behavior(true);
+        let runtime: &Runtime = Box::leak(Box::new(
+            Builder::new_multi_thread()
+                .on_thread_start(protect)
+                .enable_all()
+                .build()?,
+        ));
+        let start = async move {
+            let listener = crate::health::listen(settings.share_listen)
+                .with_context(|| format!("cannot listen on {}", settings.share_listen))?;
+            let peers: Arc<Peers> = Peers::new(&backing.name, backing.engines.clone(), &settings);
+            let shares: Arc<Self> = Arc::new(Self {
+                node: backing.name.clone(),
+                runtime: Handle::current(),
+                clients: Clients::resume(dir.join(CLIENTS), Arc::clone(&peers)).await?,
+                servers: Servers::new(dir, settings.ganesha, backing, Arc::clone(&peers)),
+                peers,
+            });
+            // The kubelet's requests may delay the plugin's end, and must not delay the failovers.
+            let (mut terminate, servers) = (signal(SignalKind::terminate())?, Arc::clone(&shares.servers));
+            tokio::spawn(async move {
+                terminate.recv().await;
+                servers.close().await;
+            });
+            tokio::spawn(listener::listen(Arc::clone(&shares), listener));
+            Ok(shares)
+        };
+        runtime.spawn(start).await?
+    }
+
+    /// Lets other nodes take this node's file servers over.
+    pub(crate) async fn close(&self) {
+        let _ = timeout(CLOSE_TIME_MAX, self.servers.close()).await;
+    }
+
+    /// Whether this node mounts the volume.
+    pub(super) fn has(&self, volume: &str) -> bool {
+        self.clients.find(volume).is_some()
+    }
+
+    /// Refuses what would hang.
+    fn connected(&self, volume: &str) -> Result<Arc<Forwarder>, Status> {
+        match self.clients.find(volume) {
+            Some(forwarder) if forwarder.is_aborted() => Err(Status::failed_precondition(format!(
+                "the mount of volume {volume} was aborted: remove all its pods from this node"
+            ))),
+            Some(forwarder) if forwarder.route.is_searching() => Err(forwarder.route.unavailable()),
+            Some(forwarder) => Ok(forwarder),
+            None => Err(Status::failed_precondition(format!("volume {volume} is not staged"))),
+        }
+    }
+
+    pub(super) fn check_connected(&self, volume: &str) -> Result<(), Status> {
+        self.connected(volume).map(drop)
+    }
+
+    pub(super) async fn stage(
+        self: Arc<Self>,
+        volume: String,
+        staging: PathBuf,
+        wanted: Use,
+        context: HashMap<String, String>,
+    ) -> Result<(), Status> {
+        let (spec, mut flags): (Spec, Vec<String>) = Spec::new(&volume, &wanted.access, &context)?;
+        flags.extend(wanted.is_read_only.then(|| "ro".to_owned()));
+        let (runtime, hostname): (Handle, String) = (self.runtime.clone(), recovery::new_hostname(&self.node));
+        let staging = runtime.spawn(async move {
+            self.clients
+                .stage(
+                    Plan {
+                        spec,
+                        staging,
+                        hostname,
+                    },
+                    flags,
+                )
+                .await
+        });
+        staging.await.map_err(std::io::Error::from)?
+    }
+
+    pub(super) async fn unstage(self: Arc<Self>, volume: String, staging: PathBuf) -> Result<(), Status> {
+        Ok(self.clients.unstage(&volume, &staging).await?)
+    }
+
+    pub(super) async fn publish(
+        self: Arc<Self>,
+        volume: String,
+        staging: PathBuf,
+        target: PathBuf,
+        is_read_only: bool,
+    ) -> Result<(), Status> {
+        let forwarder: Arc<Forwarder> = self.connected(&volume)?;
+        let publishing = network::on_thread(move || client::publish(&staging, &target, is_read_only));
+        Ok(timeout(PATIENCE, publishing)
+            .await
+            .map_err(|_| forwarder.route.unavailable())??)
+    }
+
+    /// Returns the volume's size in bytes.
+    pub(super) async fn expand(&self, volume: &str) -> Result<u64, Status> {
+        self.connected(volume)?.route.expand().await
+    }
+}

@@ -1,0 +1,186 @@
+//! Connections between node plugins: mutual TLS with the engines' certificates, one request and one answer in JSON, and then NFS.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use cairn_api::control::{ClusterStatus, GetClusterRequest};
+use cairn_tls::{Accepted, Credentials, Paths, PlainFrom, Role};
+use nix::sys::socket::{setsockopt, sockopt};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::spec::Spec;
+use crate::engine::{Client, Engines};
+use crate::settings::Sharing;
+
+/// Enough for one lost SYN.
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(1500);
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
+/// A connection ends after this much silence of its other end. A needless end costs one reconnection.
+const SILENCE_MS_MAX: u32 = 3000;
+pub(super) const SILENCE_MAX: Duration = Duration::from_millis(SILENCE_MS_MAX as u64);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Serve the volume over this connection. The plugins in `refusing` have just refused connections.
+    Serve { spec: Spec, refusing: Vec<Peer> },
+    /// Expand the filesystem to its volume's size.
+    Expand { volume: String },
+    /// Under which hostname, if any, does your node mount the volume?
+    IsMounted { volume: String },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Answer {
+    Serving,
+    Expanded { size_bytes: u64 },
+    Mounted(Option<String>),
+    Refused(String),
+}
+
+/// Another node's plugin.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Peer {
+    pub(super) name: String,
+    /// As in its engine's address.
+    host: String,
+    pub(super) is_engine_up: bool,
+}
+
+pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+#[derive(Debug)]
+pub(super) struct Peers {
+    pub(super) engines: Engines,
+    port: u16,
+    /// Addresses by node, where they do not follow from the engine's.
+    overrides: BTreeMap<String, String>,
+    paths: Paths,
+    /// On a new node the files appear after this program has started.
+    credentials: OnceLock<Credentials>,
+}
+
+impl Peers {
+    pub(super) fn new(node: &str, engines: Engines, settings: &Sharing) -> Arc<Self> {
+        let overrides = settings.share_peer.iter().filter_map(|pair| pair.split_once('='));
+        Arc::new(Self {
+            engines,
+            port: settings.share_listen.port(),
+            overrides: overrides
+                .map(|(name, address)| (name.to_owned(), address.to_owned()))
+                .collect(),
+            paths: Paths {
+                certificate: settings.certificates.join(format!("{node}.certificate.pem")),
+                key: settings.certificates.join(format!("{node}.key.pem")),
+                authority: settings.certificates.join("authority.pem"),
+            },
+            credentials: OnceLock::new(),
+        })
+    }
+
+    fn credentials(&self) -> io::Result<&Credentials> {
+        if let Some(loaded) = self.credentials.get() {
+            return Ok(loaded);
+        }
+        let loaded: Credentials = Credentials::load(self.paths.clone()).map_err(io::Error::other)?;
+        Ok(self.credentials.get_or_init(|| loaded))
+    }
+
+    /// The cluster's nodes.
+    pub(super) async fn all(&self) -> Result<Vec<Peer>, Status> {
+        let ask = |mut client: Client, request| async move { client.get_cluster(request).await };
+        let cluster: ClusterStatus = self.engines.call(GetClusterRequest { nodes_only: true }, ask).await?;
+        let members = cluster.nodes.into_iter().filter_map(|node| {
+            let host: String = node.spec.as_ref()?.control_address.rsplit_once(':')?.0.to_owned();
+            Some(Peer {
+                name: node.spec?.name,
+                host,
+                is_engine_up: node.reachable,
+            })
+        });
+        let others = self.overrides.keys().map(|name| Peer {
+            name: name.clone(),
+            host: String::new(),
+            is_engine_up: false,
+        });
+        Ok(members.chain(others).collect())
+    }
+
+    pub(super) fn address(&self, peer: &Peer) -> String {
+        self.overrides
+            .get(&peer.name)
+            .cloned()
+            .unwrap_or_else(|| format!("{}:{}", peer.host, self.port))
+    }
+
+    /// `ConnectionRefused` means that the node runs and its plugin does not.
+    pub(super) async fn dial(&self, peer: &Peer) -> io::Result<TcpStream> {
+        timeout(CONNECT_TIME_MAX, TcpStream::connect(self.address(peer))).await?
+    }
+
+    /// Waits for the answer for as long as the peer's kernel lives: it may have to check a filesystem first.
+    pub(super) async fn ask(&self, peer: &Peer, request: &Request) -> io::Result<(Answer, Box<dyn Stream>)> {
+        let socket: TcpStream = tuned(self.dial(peer).await?)?;
+        let linked = timeout(
+            HANDSHAKE_TIME_MAX,
+            self.credentials()?.current().link(&peer.name, socket),
+        )
+        .await;
+        let mut stream: Box<dyn Stream> =
+            Box::new(linked.map_err(|_| io::Error::other("the TLS handshake timed out"))??);
+        send(&mut stream, request).await?;
+        match receive(&mut stream).await? {
+            Answer::Refused(reason) => Err(io::Error::other(reason)),
+            answer => Ok((answer, stream)),
+        }
+    }
+
+    /// Admits only who has an engine's certificate, and could therefore use every volume anyway.
+    pub(super) async fn admit(&self, socket: TcpStream) -> io::Result<(Request, Accepted)> {
+        let admit = async {
+            let mut stream: Accepted =
+                cairn_tls::accept_link(tuned(socket)?, Some(self.credentials()?), PlainFrom::Nobody).await?;
+            if stream
+                .peer()
+                .identity
+                .as_ref()
+                .is_none_or(|identity| identity.role != Role::Engine)
+            {
+                return Err(io::Error::other("its certificate is not an engine's"));
+            }
+            Ok((receive(&mut stream).await?, stream))
+        };
+        timeout(HANDSHAKE_TIME_MAX, admit).await?
+    }
+}
+
+fn tuned(socket: TcpStream) -> io::Result<TcpStream> {
+    socket.set_nodelay(true)?;
+    setsockopt(&socket, sockopt::KeepAlive, &true)?;
+    setsockopt(&socket, sockopt::TcpKeepIdle, &1)?;
+    setsockopt(&socket, sockopt::TcpKeepInterval, &1)?;
+    setsockopt(&socket, sockopt::TcpUserTimeout, &SILENCE_MS_MAX)?;
+    Ok(socket)
+}
+
+pub(super) async fn send(stream: &mut impl Stream, message: &(impl Serialize + Sync)) -> io::Result<()> {
+    let json: Vec<u8> = serde_json::to_vec(message)?;
+    stream
+        .write_u16(u16::try_from(json.len()).map_err(io::Error::other)?)
+        .await?;
+    stream.write_all(&json).await?;
+    stream.flush().await
+}
+
+async fn receive<T: DeserializeOwned>(stream: &mut impl Stream) -> io::Result<T> {
+    let mut json: Vec<u8> = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
+}

@@ -1,0 +1,157 @@
+//! Finds a volume's file server, or a node that becomes it.
+//!
+//! The last server is asked first, then the volume's holder, its leader and its other replicas. That list is refreshed in the
+//! background, so a failover waits neither for this node's engine nor for its survey of a dead node.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::client::FILE_SERVER_PREFIX;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::peers::{Answer, Peer, Peers, Request, Stream};
+use super::spec::Spec;
+
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// How long a node that has not accepted a connection is left out.
+const SKIP: Duration = Duration::from_secs(4);
+
+#[derive(Debug)]
+pub(super) struct Route {
+    peers: Arc<Peers>,
+    spec: Spec,
+    /// Locked during a search.
+    known: Mutex<Known>,
+    /// Why each node has failed in the current search.
+    problems: watch::Sender<BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    server: Option<Peer>,
+    candidates: Vec<Peer>,
+    refresh: JoinSet<Result<Vec<Peer>, Status>>,
+}
+
+impl Route {
+    pub(super) fn new(peers: Arc<Peers>, spec: Spec) -> Self {
+        Self {
+            peers,
+            spec,
+            known: Mutex::default(),
+            problems: watch::Sender::default(),
+        }
+    }
+
+    pub(super) fn is_searching(&self) -> bool {
+        self.known.try_lock().is_err()
+    }
+
+    /// What a caller is told that cannot wait for the search.
+    pub(super) fn unavailable(&self) -> Status {
+        let problems: String = self
+            .problems
+            .borrow()
+            .iter()
+            .flat_map(|(who, why)| ["; ", who, ": ", why])
+            .collect();
+        Status::unavailable(format!("volume {} has no file server yet{problems}", self.spec.volume))
+    }
+
+    fn note(&self, who: String, why: String) {
+        if self.problems.borrow().get(&who) != Some(&why) {
+            tracing::info!(volume = self.spec.volume, who, why, "looking for a file server");
+            self.problems.send_modify(|problems| _ = problems.insert(who, why));
+        }
+    }
+
+    /// Searches until a node serves the volume.
+    pub(super) async fn connect(&self) -> (Peer, Box<dyn Stream>) {
+        let (mut known, start) = (self.known.lock().await, Instant::now());
+        let mut silent: BTreeMap<String, Instant> = BTreeMap::new();
+        loop {
+            match known.refresh.try_join_next() {
+                Some(Ok(Ok(candidates))) => known.candidates = candidates,
+                Some(Ok(Err(status))) => self.note("the engine".to_owned(), status.message().to_owned()),
+                _ => {}
+            }
+            if known.refresh.is_empty() {
+                known
+                    .refresh
+                    .spawn(candidates(Arc::clone(&self.peers), self.spec.volume.clone()));
+            }
+            let (mut asked, mut refusing): (Vec<String>, Vec<Peer>) = Default::default();
+            for peer in Vec::from_iter(known.server.iter().chain(&known.candidates).cloned()) {
+                let who: String = format!("{} ({})", peer.name, self.peers.address(&peer));
+                if asked.contains(&who) || silent.get(&who).is_some_and(|since| since.elapsed() < SKIP) {
+                    continue;
+                }
+                asked.push(who.clone());
+                let request: Request = Request::Serve {
+                    spec: self.spec.clone(),
+                    refusing: refusing.clone(),
+                };
+                match self.peers.ask(&peer, &request).await {
+                    Ok((_, stream)) => {
+                        tracing::info!(
+                            volume = self.spec.volume,
+                            node = peer.name,
+                            "connected to the file server"
+                        );
+                        self.problems.send_modify(BTreeMap::clear);
+                        known.server = Some(peer.clone());
+                        return (peer, stream);
+                    }
+                    Err(error) => {
+                        match error.kind() {
+                            ErrorKind::TimedOut => _ = silent.insert(who.clone(), Instant::now()),
+                            ErrorKind::ConnectionRefused => refusing.push(peer),
+                            _ => {}
+                        }
+                        self.note(who, error.to_string());
+                    }
+                }
+            }
+            sleep((start.elapsed() / 20).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+    }
+
+    /// Has the file server expand the filesystem, and returns the volume's size in bytes.
+    pub(super) async fn expand(&self) -> Result<u64, Status> {
+        let (server, _connection): (Peer, Box<dyn Stream>) = self.connect().await;
+        match self
+            .peers
+            .ask(
+                &server,
+                &Request::Expand {
+                    volume: self.spec.volume.clone(),
+                },
+            )
+            .await
+        {
+            Ok((Answer::Expanded { size_bytes }, _)) => Ok(size_bytes),
+            Ok((other, _)) => Err(Status::internal(format!("{} answered {other:?}", server.name))),
+            Err(error) => Err(Status::unavailable(format!(
+                "the file server on {}: {error}",
+                server.name
+            ))),
+        }
+    }
+}
+
+async fn candidates(peers: Arc<Peers>, volume: String) -> Result<Vec<Peer>, Status> {
+    let (volume, nodes) = tokio::try_join!(peers.engines.volume(&volume), peers.all())?;
+    let holder: &str = volume.attached_to.strip_prefix(FILE_SERVER_PREFIX).unwrap_or_default();
+    let names = [holder, &volume.leader]
+        .into_iter()
+        .chain(volume.replicas.iter().map(|replica| replica.node.as_str()));
+    Ok(names
+        .filter_map(|name| nodes.iter().find(|node| node.name == name).cloned())
+        .collect())
+}

@@ -1,0 +1,125 @@
+//! The two ends of an NFS connection between node plugins.
+//!
+//! Calls pass unchanged. Every reply waits for the [lease](super::lease), and one that reports an I/O error waits for a new write. So a
+//! server that has lost its volume falls silent, and its clients resend to the next one instead of failing.
+//!
+//! Between replies the server sends heartbeats. TCP's own would be answered for a frozen process, or by a proxy.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::pin::pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, split};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use super::lease::Lease;
+use super::peers::{SILENCE_MAX, Stream};
+use super::rpc::{EMPTY, Record};
+
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Ganesha hangs if it answers nothing on a connection for so long. Beside a long flush it answers the forwarder's renewals.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// What Ganesha owes a connection.
+#[derive(Default)]
+struct Pending {
+    /// When the first call after the last reply arrived.
+    since: Option<Instant>,
+    /// By xid.
+    stable_writes: BTreeSet<u32>,
+}
+
+/// Returns when either connection ends, or the server is silent.
+pub(super) async fn client(mut kernel: TcpStream, server: impl Stream) -> io::Result<()> {
+    let ((from_kernel, mut to_kernel), (mut from_server, mut to_server)) = (kernel.split(), split(server));
+    let replies = async {
+        let mut reply: Record = Record::default();
+        loop {
+            reply.read_within(&mut from_server, SILENCE_MAX).await?;
+            if reply.bytes() != EMPTY {
+                to_kernel.write_all(reply.bytes()).await?;
+            }
+        }
+    };
+    tokio::select! {
+        ended = calls(from_kernel, &mut to_server, |_| {}) => ended,
+        ended = replies => ended,
+    }
+}
+
+/// Returns when either connection ends.
+pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &Lease) -> io::Result<()> {
+    let ((from_client, mut to_client), (from_ganesha, mut to_ganesha)) = (split(client), ganesha.split());
+    let pending: Mutex<Pending> = Mutex::default();
+    let pending = || -> MutexGuard<'_, Pending> { pending.lock().unwrap_or_else(PoisonError::into_inner) };
+    let note = |call: &Record| {
+        pending().since.get_or_insert_with(Instant::now);
+        pending()
+            .stable_writes
+            .extend(call.is_stable_write().then(|| call.xid()));
+    };
+    let replies = async {
+        let (mut from_ganesha, mut reply) = (BufReader::new(from_ganesha), Record::default());
+        loop {
+            let mut next = pin!(async {
+                reply.read(&mut from_ganesha).await?;
+                if reply.is_reply() {
+                    pending().since = None;
+                    if pending().stable_writes.remove(&reply.xid()) {
+                        reply.require_stable();
+                    }
+                    hold(&reply, lease).await;
+                }
+                io::Result::Ok(reply.bytes())
+            });
+            loop {
+                if let Ok(bytes) = timeout(HEARTBEAT, &mut next).await {
+                    break send(&mut to_client, bytes?).await?;
+                }
+                send(&mut to_client, &EMPTY).await?;
+                match pending().since {
+                    Some(since) if since.elapsed() > ANSWER_TIME_MAX => lease.surrender(),
+                    Some(_) => lease.request_renewal(),
+                    None => {}
+                }
+            }
+        }
+    };
+    tokio::select! {
+        ended = calls(from_client, &mut to_ganesha, note) => ended,
+        ended = replies => ended,
+    }
+}
+
+async fn hold(reply: &Record, lease: &Lease) {
+    if reply.needs_commit() {
+        lease.commit().await;
+    } else if reply.changes_directory() {
+        lease.check_journal().await;
+    } else {
+        lease.confirm().await;
+    }
+}
+
+async fn calls(
+    from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
+    note: impl Fn(&Record),
+) -> io::Result<()> {
+    let (mut from, mut call) = (BufReader::new(from), Record::default());
+    loop {
+        call.read(&mut from).await?;
+        if !call.is_reply() {
+            note(&call);
+        }
+        send(to, call.bytes()).await?;
+    }
+}
+
+async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    to.write_all(bytes).await?;
+    to.flush().await
+}
