@@ -1,10 +1,12 @@
 //! Executes failover decisions in the order that keeps data safe: fence the volumes, taint the Node, then force-delete the pods.
+//!
+//! A client of a shared filesystem cannot be fenced, so a pod that has no other volume is left to Kubernetes.
 
 use std::time::Duration;
 
 use cairn_api::control::DetachVolumeRequest;
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Taint};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
@@ -53,7 +55,7 @@ pub(super) async fn release(context: &Context, seen: &ObservedNodes, name: &str)
 /// The pods that wait for none of the volumes that could not be taken.
 fn free<'a>(users: impl Iterator<Item = &'a User>, failures: &[(String, Error)]) -> Vec<&'a User> {
     let waits = |user: &User| failures.iter().any(|(volume, _)| user.volumes.contains(volume));
-    users.filter(|user| !waits(user)).collect()
+    users.filter(|user| !user.volumes.is_empty() && !waits(user)).collect()
 }
 
 /// The pods that are to end and share no volume with one that is not.
@@ -167,7 +169,7 @@ async fn forget_attachments(context: &Context, name: &str) -> Result<(), Error> 
 /// A pod that uses volumes of ours.
 pub(crate) struct User {
     pub(crate) pod: Pod,
-    /// Their names.
+    /// The names of those that can be fenced.
     volumes: Vec<String>,
 }
 
@@ -179,7 +181,10 @@ pub(crate) async fn users(context: &Context, node: &str) -> Result<Vec<User>, Er
     for pod in all.list(&there).await? {
         let volumes = our_volumes(context, &pod).await?;
         if !volumes.is_empty() {
-            users.push(User { pod, volumes });
+            users.push(User {
+                pod,
+                volumes: volumes.into_iter().filter_map(fenceable).collect(),
+            });
         }
     }
     Ok(users)
@@ -202,8 +207,14 @@ async fn delete(context: &Context, node: &str, pod: &Pod) -> Result<(), Error> {
     Ok(())
 }
 
-/// The names of our volumes that a pod uses.
-async fn our_volumes(context: &Context, pod: &Pod) -> Result<Vec<String>, Error> {
+/// The name of a volume that is not a shared filesystem.
+fn fenceable(volume: PersistentVolumeSpec) -> Option<String> {
+    let is_shared: bool = volume.access_modes.iter().flatten().any(|mode| mode == "ReadWriteMany");
+    (!is_shared || volume.volume_mode.as_deref() == Some("Block")).then_some(volume.csi?.volume_handle)
+}
+
+/// Our volumes that a pod uses.
+async fn our_volumes(context: &Context, pod: &Pod) -> Result<Vec<PersistentVolumeSpec>, Error> {
     let claims: Api<PersistentVolumeClaim> =
         Api::namespaced(context.client.clone(), &pod.namespace().unwrap_or_default());
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
@@ -216,12 +227,8 @@ async fn our_volumes(context: &Context, pod: &Pod) -> Result<Vec<String>, Error>
             continue;
         };
         let volume = volumes.get_opt(&volume).await?;
-        let source = volume.and_then(|volume| volume.spec?.csi);
-        ours.extend(
-            source
-                .filter(|source| source.driver == DRIVER)
-                .map(|source| source.volume_handle),
-        );
+        let is_ours = |spec: &PersistentVolumeSpec| spec.csi.as_ref().is_some_and(|source| source.driver == DRIVER);
+        ours.extend(volume.and_then(|volume| volume.spec).filter(is_ours));
     }
     Ok(ours)
 }
@@ -276,6 +283,23 @@ mod tests {
         assert_eq!(names(stuck(&users)), ["a"]);
         let failures = [("w".to_owned(), Error::Uninstalled)];
         assert_eq!(names(free(users.iter(), &failures)), ["a"], "others wait for w");
+    }
+
+    #[test]
+    fn a_pod_with_only_a_shared_filesystem_is_not_deleted() {
+        for (access, mode, deleted) in [
+            ("ReadWriteMany", "Filesystem", 0),
+            ("ReadWriteMany", "Block", 1),
+            ("ReadWriteOnce", "Filesystem", 1),
+        ] {
+            let spec =
+                json!({"accessModes": [access], "volumeMode": mode, "csi": {"driver": DRIVER, "volumeHandle": "v"}});
+            let user: User = User {
+                pod: Pod::default(),
+                volumes: Vec::from_iter(fenceable(serde_json::from_value(spec).unwrap())),
+            };
+            assert_eq!(free([&user].into_iter(), &[]).len(), deleted, "{access} {mode}");
+        }
     }
 
     #[tokio::test]
