@@ -66,7 +66,13 @@ fn drivers(read: Files<'_>) -> Check {
     ));
     let is_loaded = |name: &str| loaded.split_whitespace().any(|word| word == name);
     let has = |name: &str| is_loaded(name) || modules.contains(&format!("/{name}.ko"));
-    let found = |text: &str| Check::new("modules", text);
+    let has_nfs: bool = has("nfsv4") || read("/proc/filesystems").contains("nfs4");
+    let nfs: &str = if has_nfs {
+        ""
+    } else {
+        "; no nfsv4 for shared filesystems"
+    };
+    let found = |text: &str| Check::new("modules", format!("{text}{nfs}"));
     if is_loaded("nbd") {
         found("nbd is loaded")
     } else if has("nbd") {

@@ -134,7 +134,8 @@ fn used_on(scene: &Scene<'_>, node: &str) -> Vec<FindingView> {
         claim: None,
         text: String::new(),
     };
-    all.filter(|volume| volume.attached_to.as_deref() == Some(node))
+    let is_here = |holder: &str| holder.trim_start_matches(cairn_api::client::FILE_SERVER_PREFIX) == node;
+    all.filter(|volume| volume.attached_to.as_deref().is_some_and(is_here))
         .map(finding)
         .collect()
 }

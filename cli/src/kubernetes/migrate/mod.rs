@@ -235,7 +235,8 @@ fn copy_and_commit(
             copier
         }
     };
-    copier.pass(if session.args.compare_all {
+    // The times of a shared filesystem come from another machine's clock.
+    copier.pass(if session.args.compare_all || plan::has_mode(claim, "ReadWriteMany") {
         Pass::LastOfAll
     } else {
         Pass::Last

@@ -15,7 +15,7 @@ pub(super) fn temporary_name(claim: &Value) -> String {
     format!("{MIGRATION_PREFIX}{}", text(&claim["metadata"]["uid"]))
 }
 
-fn has_mode(claim: &Value, mode: &str) -> bool {
+pub(super) fn has_mode(claim: &Value, mode: &str) -> bool {
     items(&claim["spec"]["accessModes"]).iter().any(|one| one == mode)
 }
 
@@ -68,10 +68,13 @@ pub(super) fn check(claim: &Value, class: &Value, users: &[Value]) -> Result<(),
             "recreate it with a Cairn StorageClass",
         );
     }
-    if has_mode(claim, "ReadWriteMany") || (can_be_shared(claim) && !has_mode(claim, "ReadWriteOnce")) {
+    if can_be_shared(claim) && !has_mode(claim, "ReadWriteOnce") && !has_mode(claim, "ReadWriteMany") {
+        return refuse("is read-only", "only PVCs with a ReadWrite access mode can be migrated");
+    }
+    if is_block(claim) && has_mode(claim, "ReadWriteMany") {
         return refuse(
-            "is for many nodes at once",
-            "only ReadWriteOnce and ReadWriteOncePod PVCs can be migrated",
+            "is a raw device that several nodes may write at once",
+            "copy it to a new PVC, if one writer at a time will do",
         );
     }
     if items(&claim["metadata"]["ownerReferences"])
@@ -144,7 +147,7 @@ mod tests {
 
     #[test]
     fn what_would_be_lost_or_stuck_is_refused() {
-        let good: Value = json!({"spec": {"accessModes": ["ReadWriteOnce"]}, "status": {"phase": "Bound"}});
+        let good: Value = json!({"spec": {"accessModes": ["ReadWriteMany"]}, "status": {"phase": "Bound"}});
         let class: Value = json!({"provisioner": DRIVER});
         assert!(check(&good, &class, &[]).is_ok());
         assert!(
@@ -152,7 +155,7 @@ mod tests {
         );
         for (part, field, value) in [
             ("status", "phase", json!("Pending")),
-            ("spec", "accessModes", json!(["ReadWriteOnce", "ReadWriteMany"])),
+            ("spec", "volumeMode", json!("Block")),
             ("spec", "accessModes", json!(["ReadOnlyMany"])),
             ("metadata", "ownerReferences", json!([{"kind": "Pod"}])),
             ("metadata", "finalizers", json!(["example.org/mine"])),

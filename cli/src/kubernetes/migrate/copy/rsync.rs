@@ -11,6 +11,10 @@ fn rsync(source: &Path, target: &Path) -> Command {
     command.args(["-aHAXS", "--numeric-ids", "--delete-before", "--modify-window=-1"]);
     // The runtime labels a volume for each pod anew.
     command.args(["--filter=-x security.selinux", "--filter=-x system.*"]);
+    // The file server of a shared filesystem ignores the times of symbolic links.
+    if rustix::fs::statfs(target).is_ok_and(|found| found.f_type == rustix::fs::NFS_SUPER_MAGIC) {
+        command.arg("--omit-link-times");
+    }
     command.arg(source.join("")).arg(target).stdin(Stdio::null());
     command
 }

@@ -12,6 +12,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
 use super::content::Pair;
 use super::{Pass, Progress, rsync};
 
@@ -61,6 +63,7 @@ impl<'a> Tree<'a> {
         self.unsettled_from = (pass == Pass::Live).then_some(now_s.saturating_sub(SETTLED_AFTER_S).cast_signed());
         if pass == Pass::LastOfAll {
             self.equal.clear();
+            revalidate(self.source)?;
         }
         flush(self.source)?;
         flush(self.target)?;
@@ -142,6 +145,25 @@ impl<'a> Tree<'a> {
         }
         Ok(())
     }
+}
+
+/// Replaces the attributes that this node has cached of a network filesystem, which lack other nodes' last changes.
+fn revalidate(root: &Path) -> io::Result<()> {
+    let mut paths: Vec<PathBuf> = vec![root.to_owned()];
+    while let Some(path) = paths.pop() {
+        statx(
+            CWD,
+            &path,
+            AtFlags::STATX_FORCE_SYNC | AtFlags::SYMLINK_NOFOLLOW,
+            StatxFlags::BASIC_STATS,
+        )?;
+        if path.symlink_metadata()?.is_dir() {
+            for entry in fs::read_dir(path)? {
+                paths.push(entry?.path());
+            }
+        }
+    }
+    Ok(())
 }
 
 fn update(pair: &Pair, copy: &Path, bytes: u64, progress: &dyn Fn(u64)) -> io::Result<bool> {
