@@ -27,6 +27,13 @@ cluster:
   # disks (`kubectl explain storagecluster.spec`).
   spec: {}
 
+sharedFilesystems:
+  # Serve ReadWriteMany filesystems over NFS. The node plugins then use the host's network (ports 7411 and 7413) and
+  # their engine's certificate. Do not disable it while a pod uses one.
+  enabled: false
+  # The node plugins' image, with NFS-Ganesha. The default is `image`, with -nfs appended to its tag.
+  image: ""
+
 iscsi:
   # The Secrets with CHAP credentials that Volumes name. The operator may read only these.
   secretNames: []

@@ -121,6 +121,10 @@ fn values_that_cannot_be_are_refused_by_name() {
         ("kubeletDir=var/lib/kubelet", "kubeletDir"),
         ("csi.device=iscsi", "device"),
         ("replicas=3", "replicas"),
+        (
+            "sharedFilesystems.enabled=true,image.tag=1@sha256:0",
+            "sharedFilesystems.image",
+        ),
         ("pools[0].name=Fast", "name"),
     ] {
         let Some(output) = template(&["--set", value]) else {

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod command;
 pub mod config;
 pub mod controller;
+pub mod debian;
 pub mod engine;
 pub mod fio;
 pub mod freezer;

@@ -24,6 +24,8 @@ pub struct Node {
     program: PathBuf,
     engine: String,
     nbd_socket: PathBuf,
+    /// The engine's network namespace, if it has one.
+    network: Option<PathBuf>,
     /// Holds the mounts.
     holder: Child,
     driver: Option<Child>,
@@ -39,6 +41,7 @@ impl Node {
         let mut holder = Command::new("unshare");
         holder.args([
             "--mount",
+            "--uts",
             "--propagation",
             "private",
             "setpriv",
@@ -54,6 +57,7 @@ impl Node {
             program: binaries.csi.clone(),
             engine: engine.control_address(),
             nbd_socket: engine.config.socket.clone(),
+            network: engine.config.namespace.clone(),
             holder,
             driver: None,
         };
@@ -64,6 +68,15 @@ impl Node {
             ensure!(program.trim() == "sleep", "{program}");
             Ok(())
         })?;
+        Tool::new("nsenter")
+            .args([
+                &format!("--uts={}/ns/uts", node.process().display()),
+                "sh",
+                "-c",
+                "echo \"$0\" >/proc/sys/kernel/hostname",
+                name,
+            ])
+            .ok()?;
         Ok(node)
     }
 
@@ -105,6 +118,8 @@ impl Node {
         let mut command = Command::new("nsenter");
         command
             .arg(format!("--mount={}/ns/mnt", self.process().display()))
+            .arg(format!("--uts={}/ns/uts", self.process().display()))
+            .args(self.network.iter().map(|path| format!("--net={}", path.display())))
             .arg("--");
         command
             .arg(&self.program)
@@ -147,24 +162,45 @@ impl Node {
         Ok(())
     }
 
+    /// SIGTERM to the driver. Waits for its end.
+    pub fn stop_driver(&mut self) -> Result<()> {
+        let mut driver: Child = self.driver.take().context("no driver")?;
+        kill(Pid::from_raw(driver.id().try_into()?), Signal::SIGTERM)?;
+        ensure!(driver.wait()?.success(), "the driver has failed");
+        Ok(())
+    }
+
+    /// SIGKILL to the driver and its keepers. The driver may not end before its devices have.
+    pub fn kill_driver_and_keepers(&mut self) -> Result<()> {
+        self.driver.iter_mut().try_for_each(Child::kill)?;
+        for id in self.volumes().filter_map(|volume| Self::keeper_in(&volume.path())) {
+            let _ = kill(Pid::from_raw(id.try_into()?), Signal::SIGKILL);
+        }
+        self.kill_driver()
+    }
+
     /// What the driver and the keepers of its volumes have said.
     pub fn log(&self) -> String {
         let mut log = fs::read_to_string(self.dir.join("driver.log")).unwrap_or_default();
-        let volumes = fs::read_dir(self.volumes()).into_iter().flatten().flatten();
-        for volume in volumes {
+        for volume in self.volumes() {
             log.push_str(&format!("--- keeper of {}\n", volume.file_name().display()));
             log.push_str(&fs::read_to_string(volume.path().join("keeper.log")).unwrap_or_default());
         }
         log
     }
 
-    fn volumes(&self) -> PathBuf {
-        self.dir.join("plugins/csi.cairn.storage/volumes")
+    /// The directories of the volumes that pods use, and of those that file servers do.
+    fn volumes(&self) -> impl Iterator<Item = fs::DirEntry> {
+        let lists = ["volumes", "shares/volumes"].map(|dir| fs::read_dir(self.socket().with_file_name(dir)));
+        lists.into_iter().flatten().flatten().flatten()
     }
 
     /// The process that keeps the volume.
     pub fn keeper(&self, volume: &str) -> Option<u32> {
-        let dir = self.volumes().join(volume);
+        Self::keeper_in(&self.socket().with_file_name("volumes").join(volume))
+    }
+
+    fn keeper_in(dir: &Path) -> Option<u32> {
         let wanted = format!("\0keep\0{}\0", dir.display());
         let processes = fs::read_dir("/proc").ok()?.flatten();
         let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -173,8 +209,9 @@ impl Node {
 
     /// The loop devices that the node's volumes have.
     pub fn loop_devices(&self) -> Vec<String> {
-        let volumes = fs::read_dir(self.volumes()).into_iter().flatten().flatten();
-        let plans = volumes.filter_map(|volume| fs::read_to_string(volume.path().join("plan.json")).ok());
+        let plans = self
+            .volumes()
+            .filter_map(|volume| fs::read_to_string(volume.path().join("plan.json")).ok());
         let instances: Vec<String> = plans
             .filter_map(|plan| {
                 let plan: serde_json::Value = serde_json::from_str(&plan).ok()?;
@@ -199,17 +236,12 @@ impl Node {
 impl Drop for Node {
     /// Ends what a failed test has left. Where nothing is left there is nothing to end.
     fn drop(&mut self) {
-        let _ = self.kill_driver();
+        let _ = self.driver.as_mut().map(Child::kill);
         let _ = self.holder.kill();
         let _ = self.holder.wait();
         for device in self.loop_devices() {
             let _ = Tool::new("losetup").args(["--detach", &device]).run();
         }
-        for volume in fs::read_dir(self.volumes()).into_iter().flatten().flatten() {
-            let keeper = self.keeper(&volume.file_name().display().to_string());
-            if let Some(id) = keeper.and_then(|id| i32::try_from(id).ok()) {
-                let _ = kill(Pid::from_raw(id), Signal::SIGKILL);
-            }
-        }
+        let _ = self.kill_driver_and_keepers();
     }
 }

@@ -2,7 +2,7 @@
 # Pushes to a registry with skopeo. It is a script so that a job with a token that can write needs no compiler.
 #
 #   push.sh archive ARCHIVE HOST/NAME:TAG    an archive in OCI layout with one image, index or chart
-#   push.sh release DIR VERSION REGISTRY     the image and the chart of a release
+#   push.sh release DIR VERSION REGISTRY     the images and the chart of a release
 #   push.sh is_local HOST[:PORT]             succeeds if that registry may be used without TLS
 #
 # CAIRN_REGISTRY_USER and CAIRN_REGISTRY_PASSWORD are the credentials. SSL_CERT_FILE names a private CA.
@@ -71,18 +71,20 @@ archive() {
 }
 
 release() {
-    local dir=$1 version=$2 registry=$3 digest pinned repository
-    local image=$dir/cairn_${version}_image.tar chart=$dir/cairn_${version}_chart.tar package=$dir/cairn-$version.tgz
+    local dir=$1 version=$2 registry=$3 digest pinned repository variant
+    local image=$dir/cairn_${version}_image chart=$dir/cairn_${version}_chart.tar package=$dir/cairn-$version.tgz
     (cd "$dir" && sha256sum --check --strict --quiet SHA256SUMS) || fail "the files in $dir do not match their checksums"
     tar -tf "$chart" "blobs/sha256/$(sha256 <"$package")" >/dev/null || fail "$chart does not contain $package"
     repository=$(tar -xOf "$package" cairn/values.yaml | sed -n '/^  repository: /{s///p;:rest;n;b rest}')
     [[ $repository == "$registry/cairn" ]] || fail "the chart names the image $repository, not $registry/cairn"
     # `archive` compares the registry's digest with the archive's, and therefore with the pinned one.
-    digest=$(digest_of "$image")
-    pinned=$(tar -xOf "$package" cairn/Chart.yaml | sed -n 's,^  cairn.storage/image-digest: ,,p')
-    [[ $pinned == "$digest" ]] || fail "the chart pins $pinned, but the image is $digest"
-    # The image goes first, so that no published chart names a missing one.
-    archive "$image" "$registry/cairn:$version"
+    for variant in "" -nfs; do
+        digest=$(digest_of "$image$variant.tar")
+        pinned=$(tar -xOf "$package" cairn/Chart.yaml | sed -n "s,^  cairn.storage/image$variant-digest: ,,p")
+        [[ $pinned == "$digest" ]] || fail "the chart pins $pinned, but the image is $digest"
+    done
+    # The images go first, so that no published chart names a missing one.
+    for variant in "" -nfs; do archive "$image$variant.tar" "$registry/cairn:$version$variant"; done
     archive "$chart" "$registry/charts/cairn:$version"
 }
 

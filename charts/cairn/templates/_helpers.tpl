@@ -3,6 +3,15 @@
 {{- if not .Values.image.tag }}{{ with index .Chart.Annotations "cairn.storage/image-digest" }}@{{ . }}{{ end }}{{ end }}
 {{- end }}
 
+{{/* The same with NFS-Ganesha. */}}
+{{- define "cairn.nfsImage" -}}
+{{- if and (contains "@" (toString .Values.image.tag)) (not .Values.sharedFilesystems.image) }}
+{{- fail "image.tag has a digest: pin sharedFilesystems.image, too" }}
+{{- end -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}-nfs
+{{- if not .Values.image.tag }}{{ with index .Chart.Annotations "cairn.storage/image-nfs-digest" }}@{{ . }}{{ end }}{{ end }}
+{{- end }}
+
 {{/* Labels that select: they never change. Takes (list $ "component"). */}}
 {{- define "cairn.selector" -}}
 app.kubernetes.io/name: cairn

@@ -15,9 +15,9 @@ use crate::scenarios::node_pool::{MACHINES, NodePool, SIZE};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
 use crate::scenarios::{
-    NODES, alerts, backups, begin, claims, drains, end, faults, getting_started, image_for_nodes, installation, keys,
-    migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared, snapshots, upkeep, velero,
-    watch,
+    NODES, alerts, backups, begin_with, claims, drains, end, faults, getting_started, image_for_nodes, installation,
+    keys, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared, shared_filesystem,
+    snapshots, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -63,7 +63,7 @@ pub(crate) struct Options {
     /// Only the steps that are timed for the performance page. Pass the `--image` of a release build.
     #[arg(long, conflicts_with_all = ["upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only"])]
     timings_only: bool,
-    /// Only a ReadWriteMany block volume and an iSCSI export. No other run has them.
+    /// Only ReadWriteMany volumes and an iSCSI export. No other run has them.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only"])]
     shared_only: bool,
     /// Leaves the last cluster up.
@@ -99,11 +99,12 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
 
 /// Runs everything on clusters of its own in `dir`, one after the other.
 pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
-    let image: PathBuf = image_for_nodes(options.image.as_deref())?;
+    let mut images: Vec<PathBuf> = vec![image_for_nodes(options.image.as_deref())?];
+    images.extend(options.shared_only.then(shared_filesystem::image).transpose()?);
     let mut report = Report::default();
     let parts: Vec<(u8, Part)> = parts(options);
     for (number, (nodes, part)) in (1..).zip(&parts) {
-        let cluster: Cluster = begin(dir, *nodes, image.clone())?;
+        let cluster: Cluster = begin_with(dir, *nodes, images.clone())?;
         let result: Result<()> = part(&cluster, options, &mut report);
         report.failure = result.as_ref().err().map(|error| format!("{error:#}"));
         let is_last: bool = number == parts.len() || result.is_err() || !report.is_clean();

@@ -20,7 +20,12 @@ pub struct Relay {
 impl Relay {
     /// A relay to `engine`, which need not listen yet.
     pub fn start(engine: SocketAddr) -> Result<Self> {
-        let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::LOCALHOST), 0))?;
+        Self::start_on(Ipv4Addr::LOCALHOST.into(), engine)
+    }
+
+    /// The same on an address of the test's own network.
+    pub fn start_on(address: IpAddr, engine: SocketAddr) -> Result<Self> {
+        let listener = TcpListener::bind((address, 0))?;
         let relay = Self {
             address: listener.local_addr()?,
             heard: Arc::default(),

@@ -15,9 +15,10 @@ use crate::command::{Tool, system};
 const MODULES: [&str; 5] = ["virtio_pci", "virtio_net", "loop", "nbd", "xfs"];
 
 /// Which of Debian's kernels a guest has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Kernel {
     /// That of the release.
+    #[default]
     Stock,
     /// Linux 6.12, with the ublk driver.
     Newer,
@@ -117,6 +118,9 @@ pub(super) fn build(dir: &Path, programs: &[&Path], which: Kernel, extras: &Extr
     }
     fs::copy("/etc/mke2fs.conf", root.join("etc/mke2fs.conf"))?;
     symlink("/proc/mounts", root.join("etc/mtab"))?;
+    if let Some(files) = extras.files {
+        Tool::new("cp").arg("-rT").arg(files).arg(&root).ok()?;
+    }
     if let Some(packages) = extras.packages {
         // Libraries that the packages do not bring are this machine's.
         let script: &str = r#"tar -C "$0" --exclude=./usr/share -c . | tar -C "$1" -x &&

@@ -47,6 +47,12 @@ pub struct Extras<'a> {
     pub modules: &'a [&'a str],
     /// A folder of unpacked Debian packages.
     pub packages: Option<&'a Path>,
+    /// A folder whose content is copied to its root.
+    pub files: Option<&'a Path>,
+    /// Which of Debian's kernels it runs.
+    pub kernel: Kernel,
+    /// Its ports that are forwarded.
+    pub ports: &'a [u16],
     /// Flags for QEMU, which override the usual ones.
     pub flags: &'a [&'a str],
 }
@@ -72,10 +78,10 @@ impl Machine {
         Self::boot(dir, &image, &X86, guest_ports)
     }
 
-    /// Starts a machine with the stock kernel and these additions.
+    /// Starts a machine with these additions.
     pub fn start_with(dir: &Path, programs: &[&Path], extras: &Extras<'_>) -> Result<Self> {
-        let image: image::Image = image::build(dir, programs, Kernel::Stock, extras)?;
-        Self::boot(dir, &image, &[&X86, extras.flags].concat(), &[])
+        let image: image::Image = image::build(dir, programs, extras.kernel, extras)?;
+        Self::boot(dir, &image, &[&X86, extras.flags].concat(), extras.ports)
     }
 
     /// Starts an arm64 machine from the folders `guest` and `kernel` in `dir`, with further flags for QEMU.

@@ -117,6 +117,7 @@ fn multipath_and_reservations_survive_failovers_under_a_verified_load() -> Resul
             modules: &["iscsi_tcp", "sd_mod", "dm_multipath", "dm_service_time"],
             packages: Some(&packages),
             flags: &["-smp", "1"],
+            ..Extras::default()
         };
         let guest: Machine = Machine::start_with(
             cluster.dir(),

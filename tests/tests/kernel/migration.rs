@@ -25,8 +25,9 @@ fn attach(cluster: &Cluster, round: usize) -> Result<String> {
     ))
 }
 
+/// Without KVM, QEMU 7 can miss pages that the guest dirties during a migration, if its memory is a multiple of 256 KiB.
 const fn flags(drive: &str) -> [&str; 6] {
-    ["-smp", "1", "-m", "192", "-drive", drive]
+    ["-smp", "1", "-m", "196616k", "-drive", drive]
 }
 
 #[test]
@@ -37,8 +38,8 @@ fn a_guest_migrates_under_a_verified_load() -> Result<()> {
         let drive: String = attach(cluster, 0)?;
         let extras: Extras<'_> = Extras {
             modules: &["virtio_blk"],
-            packages: None,
             flags: &flags(&drive),
+            ..Extras::default()
         };
         let program: &Path = Path::new(env!("CARGO_BIN_EXE_cairn-verified-writer"));
         let mut guest: Machine = Machine::start_with(cluster.dir(), &[program], &extras)?;

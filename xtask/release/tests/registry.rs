@@ -93,14 +93,18 @@ fn release(dir: &Path, registry: &str, pinned: Option<&str>) -> (Folder, String)
         dir: dir.to_owned(),
         version: VERSION.to_owned(),
     };
-    let mut layout: Layout = Layout::default();
-    let manifests: [Value; 2] = ["amd64", "arm64"].map(|architecture| layout.image(&image(), architecture).unwrap());
-    let index: Value = layout.index(&manifests);
-    let digest: String = index["digest"].as_str().unwrap().to_owned();
-    layout
-        .write(index, &format!("{registry}/cairn"), VERSION, &folder.image())
-        .unwrap();
-    chart::write(&folder, root(), registry, pinned.unwrap_or(&digest)).unwrap();
+    let [digest, nfs_digest]: [String; 2] = folder.images().map(|(archive, tag)| {
+        let (mut layout, mut image): (Layout, Image) = (Layout::default(), image());
+        image.labels.push(("tag", tag.clone()));
+        let manifests: [Value; 2] = ["amd64", "arm64"].map(|architecture| layout.image(&image, architecture).unwrap());
+        let index: Value = layout.index(&manifests);
+        let digest: String = index["digest"].as_str().unwrap().to_owned();
+        layout
+            .write(index, &format!("{registry}/cairn"), &tag, &archive)
+            .unwrap();
+        digest
+    });
+    chart::write(&folder, root(), registry, [pinned.unwrap_or(&digest), &nfs_digest]).unwrap();
     folder.seal().unwrap();
     (folder, digest)
 }

@@ -29,6 +29,7 @@ pub(super) enum Need {
     Valgrind,
     VirtualMachines,
     Initiators,
+    Ganesha,
     Browser,
     Prometheus,
     Registry,
@@ -64,6 +65,7 @@ impl Need {
             Self::Valgrind => "Valgrind",
             Self::VirtualMachines => "QEMU and kernels",
             Self::Initiators => "iSCSI initiators",
+            Self::Ganesha => "NFS-Ganesha",
             Self::Browser => "a browser",
             Self::Prometheus => "Prometheus",
             Self::Registry => "a registry",
@@ -80,6 +82,7 @@ impl Need {
             Self::Valgrind => &[apt::VALGRIND],
             Self::VirtualMachines => &[apt::BUSYBOX, apt::KMOD, apt::QEMU_SYSTEM, apt::SOCAT],
             Self::Initiators => &[apt::LIBISCSI, apt::QEMU_ISCSI],
+            Self::Ganesha => &[apt::RSYNC],
             Self::Browser => &[apt::CHROMIUM],
             Self::Registry => &[apt::SKOPEO],
             Self::Kubernetes => &[apt::BUSYBOX, apt::CA_CERTIFICATES, apt::RUNC, apt::SOCAT],
@@ -96,6 +99,7 @@ impl Need {
                 progress::during(title, |_| Kernel::Stock.fetch().and(Kernel::Newer.fetch())).map(|()| Vec::new())?
             }
             Self::Initiators => vec![("CAIRN_INITIATOR", progress::during(title, |_| apt::initiator())?)],
+            Self::Ganesha => progress::during(title, |_| cairn_tests::debian::ganesha()).map(|_| Vec::new())?,
             Self::Browser => vec![("CAIRN_AXE", progress::during(title, |_| apt::axe())?)],
             Self::Prometheus => progress::during(title, |_| {
                 Ok(vec![

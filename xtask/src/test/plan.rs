@@ -57,6 +57,8 @@ pub(super) enum Part {
     Kernel,
     /// libiscsi's test suite, QEMU, and open-iscsi with multipath, while engines are killed
     Iscsi,
+    /// Shared filesystems with the kernel's NFS client, while file servers fail
+    Nfs,
     /// Installed on a real Kubernetes cluster, used by pods, and its nodes cut off from power
     Kubernetes,
     /// Every fault at random, in three rounds, on engines in networks of their own
@@ -203,6 +205,8 @@ pub(super) const CHECKS: &[Check] = &[
         .load(Slots(3)).needs(&[Need::Clients, Need::VirtualMachines]).starts(WITH_DRIVER),
     suite(Rest, Part::Iscsi, "iSCSI initiators", "iscsi", 5)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Initiators]),
+    suite(Rest, Part::Nfs, "shared filesystems", "nfs", 3)
+        .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Ganesha]).starts(WITH_DRIVER),
     suite(Rest, Part::Watch, "dashboard and alerts", "watch", 5)
         .needs(&[Need::Clients, Need::Browser, Need::Prometheus]).starts(ALL_PROGRAMS),
     suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER),

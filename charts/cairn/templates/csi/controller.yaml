@@ -47,6 +47,9 @@ spec:
             - /usr/local/bin/cairn-csi
             - controller
             - --endpoint=/csi/csi.sock
+            {{- if (.Values.sharedFilesystems).enabled }}
+            - --shared-filesystems
+            {{- end }}
             {{- with .Values.csi.volumesPerNode }}
             - --volumes-max={{ . }}
             {{- end }}

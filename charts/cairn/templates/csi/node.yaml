@@ -1,4 +1,5 @@
 {{- $this := list . "csi-node" }}
+{{- $shares := (.Values.sharedFilesystems).enabled }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -29,9 +30,18 @@ spec:
         - operator: Exists
       # What serves a mounted volume has to outlive this pod.
       hostPID: true
+      {{- if $shares }}
+      # Other node plugins reach it at its engine's address.
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       containers:
         - name: driver
+          {{- if $shares }}
+          image: {{ .Values.sharedFilesystems.image | default (include "cairn.nfsImage" .) }}
+          {{- else }}
           image: {{ include "cairn.image" . }}
+          {{- end }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command:
             - /usr/local/bin/cairn-csi
@@ -45,6 +55,9 @@ spec:
             {{- end }}
             {{- with .Values.csi.device }}
             - --device={{ . }}
+            {{- end }}
+            {{- if $shares }}
+            - --shared-filesystems
             {{- end }}
           env:
             - {name: CAIRN_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -63,12 +76,23 @@ spec:
           livenessProbe: {httpGet: {path: /healthz, port: health}, periodSeconds: 10, timeoutSeconds: 3}
           readinessProbe: {httpGet: {path: /readyz, port: health}, periodSeconds: 5, timeoutSeconds: 3}
           resources:
+            {{- if and $shares (not .Values.csi.node.resources) }}
+            requests: {cpu: 100m, memory: 128Mi}
+            {{- else }}
             {{- toYaml .Values.csi.node.resources | nindent 12 }}
+            {{- end }}
           volumeMounts:
             - {name: kubelet, mountPath: {{ .Values.kubeletDir }}, mountPropagation: Bidirectional}
             - {name: dev, mountPath: /dev}
             - {name: sockets, mountPath: /run/cairn}
+            {{- if $shares }}
+            - {name: certificates, mountPath: /var/lib/cairn/certificates, readOnly: true}
+            {{- end }}
       volumes:
+        {{- if $shares }}
+        - name: certificates
+          hostPath: {path: /var/lib/cairn/certificates, type: DirectoryOrCreate}
+        {{- end }}
         - name: kubelet
           hostPath: {path: {{ .Values.kubeletDir }}, type: Directory}
         - name: dev

@@ -20,7 +20,7 @@ use clap::Args;
 
 use crate::cluster::{Cluster, Wishes};
 use crate::cluster::{folder, images};
-use crate::scenarios::installation;
+use crate::scenarios::{installation, shared_filesystem};
 use results::Results;
 use specs::Outcome;
 
@@ -41,7 +41,10 @@ const VALUES: [&str; 3] = [
 /// Storage classes that the suite makes volumes with, and what the names of specs say that use each. The first is for all others.
 const CLASSES: [(&str, &[&str]); 5] = [
     ("cairn-suite", &[]),
-    ("cairn-suite-shared", &["(block volmode)] multiVolume"]),
+    (
+        "cairn-suite-shared",
+        &["(block volmode)] multiVolume", "(filesystem volmode)] multiVolume"],
+    ),
     ("cairn-suite-local", &["] topology "]),
     ("cairn-suite-late-local", &["] capacity "]),
     ("cairn-suite-growing", &["expand", "expansion", "larger size", "resize"]),
@@ -84,7 +87,11 @@ pub(super) fn run(dir: &Path, options: &Options) -> Result<()> {
     write_drivers(&results_dir)?;
     let suite = |tool: Tool, name: &str| {
         let is_for = |(_, marks): &&(&str, &[&str])| marks.iter().any(|words| name.contains(words));
-        let (class, _) = CLASSES.iter().find(is_for).unwrap_or(&CLASSES[0]);
+        let has_filesystem: bool = name.contains("(filesystem volmode)") || name.contains("different volume mode");
+        let can_mount = |(class, _): &&(&str, &[&str])| {
+            !class.ends_with("shared") || !has_filesystem || shared_filesystem::has_nfs_client()
+        };
+        let (class, _) = CLASSES.iter().filter(can_mount).find(is_for).unwrap_or(&CLASSES[0]);
         let driver = results_dir.join(class);
         tool.args(["-provider", "local", "-storage.testdriver"]).arg(driver)
     };
@@ -253,6 +260,13 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
         }
     };
     let [pods, gnu] = images::write_suite(&target_dir(), &suites.join("agnhost"))?;
+    let (mut images, mut values): (Vec<PathBuf>, Vec<&str>) = (vec![archive, pods, gnu], VALUES.into());
+    if shared_filesystem::has_nfs_client() {
+        images.push(shared_filesystem::image()?);
+        values.push(shared_filesystem::ENABLED);
+    } else {
+        println!("this kernel has no NFS client (`modprobe nfsv4`): filesystems are tested as ReadWriteOnce only");
+    }
     let cluster = crate::cluster::up_from(
         Origin::Modules,
         &Wishes {
@@ -260,11 +274,11 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
             nodes: NODES,
             disks: DISKS,
             disk_bytes: DISK_BYTES,
-            images: vec![archive, pods, gnu],
+            images,
         },
     )?;
     progress::during("helm install, until the pool is ready", |_| {
-        installation::install(&cluster, &VALUES)
+        installation::install(&cluster, &values)
     })?;
     Ok(cluster)
 }

@@ -27,6 +27,7 @@ pub(crate) mod requests;
 mod restores;
 pub(crate) mod salvage;
 pub(crate) mod shared;
+pub(crate) mod shared_filesystem;
 pub(crate) mod shutdown;
 pub(crate) mod snapshots;
 pub(crate) mod stall;
@@ -61,12 +62,16 @@ pub(crate) fn image_for_nodes(named: Option<&Path>) -> Result<PathBuf> {
 
 /// Starts a cluster whose nodes have the image and spare disks.
 pub(crate) fn begin(dir: &Path, nodes: u8, image: PathBuf) -> Result<Cluster> {
+    begin_with(dir, nodes, vec![image])
+}
+
+pub(crate) fn begin_with(dir: &Path, nodes: u8, images: Vec<PathBuf>) -> Result<Cluster> {
     crate::cluster::up(&Wishes {
         dir: dir.to_owned(),
         nodes,
         disks: DISKS,
         disk_bytes: DISK_BYTES,
-        images: vec![image],
+        images,
     })
 }
 

@@ -7,7 +7,7 @@ use cairn_support::{apt, progress};
 use serde_json::{Value, json};
 
 use super::typing::{apply, await_fields, get, kubectl, patiently, typed, wish};
-use super::{installation, printed, volumes};
+use super::{installation, printed, shared_filesystem, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::faults::Fault;
 
@@ -29,7 +29,11 @@ fn start(cluster: &Cluster, node: &str) -> Result<()> {
 /// Checks who wrote the first sector last, and writes the pod's name there.
 fn write(cluster: &Cluster, pod: &str, last: &str) -> Result<()> {
     await_fields(cluster, &format!("pod/{pod}"), "{.status.phase}", "Running")?;
-    let found: String = typed(cluster, &format!("exec {pod} -- dd if=/dev/disk count=1 iflag=direct"))?;
+    // BusyBox aligns only buffers of a page or more, and silently reads the cache with others.
+    let found: String = typed(
+        cluster,
+        &format!("exec {pod} -- dd if=/dev/disk bs=4096 count=1 iflag=direct"),
+    )?;
     ensure!(found.trim_end_matches('\0') == last, "{pod} reads {found:?}");
     let script: String = format!("printf {pod} | dd of=/dev/disk bs=512 conv=sync,fsync");
     kubectl(cluster, &["exec", pod, "--", "sh", "-c", &script]).map(drop)
@@ -92,8 +96,9 @@ fn export(cluster: &Cluster, volume: &str) -> Result<()> {
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     apt::ensure(&[apt::QEMU, apt::QEMU_ISCSI])?;
     progress::during("helm install", |_| {
-        installation::install(cluster, &["iscsi.secretNames={chap}"])
+        installation::install(cluster, &["iscsi.secretNames={chap}", shared_filesystem::ENABLED])
     })?;
+    progress::during("a ReadWriteMany filesystem", |_| shared_filesystem::prove(cluster))?;
     let claim: &str = KUBEVIRT
         .split("\n\n")
         .find(|block| block.contains("vm-disk"))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use elf::ElfBytes;
 use elf::abi::{DT_NEEDED, DT_RPATH, DT_RUNPATH, PT_INTERP};
 use elf::endian::AnyEndian;
@@ -18,6 +18,8 @@ struct Wants {
     /// The loader itself; a static program has none.
     loader: Option<String>,
     libraries: Vec<String>,
+    /// Where it looks for them first.
+    dirs: Vec<String>,
 }
 
 /// The system's libraries, each added to an image once.
@@ -57,7 +59,7 @@ impl<'a> Libraries<'a> {
             let wants = read(&file).with_context(|| format!("{} cannot be read as a program", file.display()))?;
             for name in wants.libraries.iter().chain(&wants.loader) {
                 let found = self
-                    .locate(name)
+                    .locate(name, &wants.dirs)
                     .with_context(|| format!("{} needs it", file.display()))?;
                 // The name that is asked for may be a link to one with a version, and usually lies below a link as well.
                 let dir = found.parent().context("a library in no folder")?.canonicalize()?;
@@ -72,11 +74,12 @@ impl<'a> Libraries<'a> {
         Ok(new)
     }
 
-    fn locate(&self, name: &str) -> Result<PathBuf> {
+    pub(super) fn locate(&self, name: &str, own_dirs: &[String]) -> Result<PathBuf> {
         if name.starts_with('/') {
             return Ok(self.system.file(name));
         }
-        let mut places = self.dirs.iter().map(|dir| dir.join(name));
+        let own_dirs = own_dirs.iter().map(|dir| self.system.file(dir));
+        let mut places = own_dirs.chain(self.dirs.iter().cloned()).map(|dir| dir.join(name));
         places
             .find(|path| path.exists())
             .with_context(|| format!("there is no library {name}"))
@@ -111,8 +114,12 @@ fn parse(bytes: &[u8]) -> Result<Wants> {
             DT_NEEDED => wants
                 .libraries
                 .push(strings.get(usize::try_from(entry.d_val())?)?.to_owned()),
-            // None of Debian's tools has one, and the image has no such folder.
-            DT_RPATH | DT_RUNPATH => bail!("it looks for libraries in a folder of its own"),
+            DT_RPATH | DT_RUNPATH => wants.dirs.extend(
+                strings
+                    .get(usize::try_from(entry.d_val())?)?
+                    .split(':')
+                    .map(str::to_owned),
+            ),
             _ => {}
         }
     }

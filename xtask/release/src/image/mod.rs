@@ -1,10 +1,11 @@
-//! `cargo xtask image`: Cairn's one container image, written without a container engine.
+//! `cargo xtask image`: Cairn's container image, written without a container engine.
 //!
 //! It holds Cairn's programs, Kubernetes' storage sidecars, and Debian's tools for filesystems and mounts with the libraries that they
-//! load. Every pod of Cairn runs from it, so a node fetches it once.
+//! load. Every pod of Cairn runs from it, so a node fetches it once. The image for shared filesystems has one more layer.
 
 mod debian;
 mod elf;
+pub mod ganesha;
 mod inventory;
 mod system;
 
@@ -70,6 +71,9 @@ pub struct Options {
     /// Pushes the image to a registry as well. CAIRN_REGISTRY_USER and CAIRN_REGISTRY_PASSWORD say as whom.
     #[arg(long, value_name = "HOST/NAME:TAG", value_parser = push::parse_destination)]
     push: Option<String>,
+    /// Writes the image for shared filesystems, which also has NFS-Ganesha. Its tag ends in -nfs.
+    #[arg(long)]
+    nfs: bool,
     /// Prints the packages that the image holds parts of, with their versions and licences.
     #[arg(long)]
     list: bool,
@@ -86,14 +90,17 @@ pub enum Profile {
 
 /// Writes the image and says how it is called.
 pub fn run(options: &Options) -> Result<()> {
-    let output = options
-        .output
-        .clone()
-        .unwrap_or_else(|| target_dir().join("cairn-image.tar"));
+    let output = options.output.clone().unwrap_or_else(|| {
+        target_dir().join(if options.nfs {
+            "cairn-image-nfs.tar"
+        } else {
+            "cairn-image.tar"
+        })
+    });
     if options.push.is_some() {
         push::install()?;
     }
-    let inventory = build(options.profile, &output)?;
+    let inventory = build_variant(options.profile, options.nfs, &output)?;
     if options.list {
         inventory.print();
     }
@@ -105,11 +112,17 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// Builds everything that belongs into the image and writes it to `output`.
 pub fn build(profile: Profile, output: &Path) -> Result<Inventory> {
+    build_variant(profile, false, output)
+}
+
+/// The same, or the image for shared filesystems.
+pub fn build_variant(profile: Profile, has_nfs: bool, output: &Path) -> Result<Inventory> {
     apt::ensure(&[&PACKAGES[..], &[GCC]].concat())?;
     let sidecars = go::ensure_built(&[Group::Sidecars], go::Origin::Modules)?;
     let own = build_own(profile)?;
-    progress::during(&format!("{NAME} in {}", output.display()), |activity| {
-        let (image, inventory) = assemble(&Parts {
+    let suffix: &str = if has_nfs { ganesha::SUFFIX } else { "" };
+    progress::during(&format!("{NAME}{suffix} in {}", output.display()), |activity| {
+        let (mut image, mut inventory) = assemble(&Parts {
             system: &System::host(),
             sidecars: &sidecars,
             own: &own,
@@ -117,6 +130,12 @@ pub fn build(profile: Profile, output: &Path) -> Result<Inventory> {
             target: &format!("{}-unknown-linux-gnu", std::env::consts::ARCH),
             version: env!("CARGO_PKG_VERSION"),
         })?;
+        if has_nfs {
+            inventory.merge(ganesha::add(
+                &mut image,
+                &System::open(&cairn_tests::debian::ganesha()?)?,
+            )?);
+        }
         let digest = image.write(output)?;
         activity.say(&digest);
         Ok(inventory)

@@ -1,10 +1,9 @@
 //! The Debian that files are taken from: this machine's, or packages of any architecture that were unpacked into a folder.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Result;
-use cairn_tests::Tool;
+use cairn_tests::{Tool, debian};
 
 /// Its root.
 #[derive(Debug)]
@@ -17,14 +16,12 @@ impl System {
 
     /// Of the newest versions that this machine's release of Debian has.
     pub fn unpack(root: &Path, architecture: &str, packages: &[&str]) -> Result<Self> {
-        println!("unpacking for {architecture}: {}", packages.join(", "));
-        Tool::new("bash")
-            .args(["-euo", "pipefail", "-c", include_str!("unpack.sh"), "unpack"])
-            .arg(root)
-            .arg(architecture)
-            .args(packages)
-            .timeout(Duration::from_secs(1800))
-            .ok()?;
+        debian::unpack(root, architecture, "", packages)?;
+        Self::open(root)
+    }
+
+    /// Of packages that are unpacked already.
+    pub(crate) fn open(root: &Path) -> Result<Self> {
         Ok(Self(root.canonicalize()?))
     }
 

@@ -50,6 +50,15 @@ impl Layer {
         self.insert(path.as_ref(), Entry::Link { target });
     }
 
+    /// The same files below `dir`.
+    pub fn below(self, dir: &str) -> Self {
+        let mut moved: Self = Self::default();
+        for (path, entry) in self.entries {
+            moved.insert(&Path::new(dir).join(path), entry);
+        }
+        moved
+    }
+
     fn insert(&mut self, path: &Path, entry: Entry) {
         let path = path.strip_prefix("/").unwrap_or(path);
         for parent in path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty()) {

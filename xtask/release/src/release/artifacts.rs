@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cairn_support::apt::{self, RSYNC, ZIP};
 use cairn_support::{go, progress, root};
-use cairn_tests::{Binaries, Tool};
+use cairn_tests::{Binaries, Tool, debian};
 use serde_json::Value;
 
 use super::chart;
@@ -29,8 +29,9 @@ pub(super) fn write(folder: &Folder, work: &Path, registry: &str) -> Result<()> 
         .into_iter()
         .map(|platform| Ok((platform, toolchain.build(&source.dir, work, platform)?)))
         .collect::<Result<_>>()?;
-    let (digest, inventory): (String, Inventory) = write_image(folder, work, registry, &source, &built)?;
-    chart::write(folder, &source.dir, registry, &digest)?;
+    let ([digest, nfs_digest], inventory): ([String; 2], Inventory) =
+        write_images(folder, work, registry, &source, &built)?;
+    chart::write(folder, &source.dir, registry, [&digest, &nfs_digest])?;
 
     let (mut texts, licences): (Layer, PathBuf) = (Layer::default(), folder.file("cairn", "licences.tar.gz"));
     texts.text("LICENSE", fs::read(source.dir.join("LICENSE"))?);
@@ -64,30 +65,38 @@ pub(super) fn write(folder: &Folder, work: &Path, registry: &str) -> Result<()> 
             })
     })?;
     let notes: String = format!(
-        "# Cairn {version}\n\n- Chart: `oci://{registry}/charts/cairn`\n- Image: `{registry}/cairn:{version}@{digest}`\n\n{changes}"
+        "# Cairn {version}\n\n- Chart: `oci://{registry}/charts/cairn`\n- Image: `{registry}/cairn:{version}@{digest}`\n\
+         - Image for shared filesystems: `{registry}/cairn:{version}-nfs@{nfs_digest}`\n\n{changes}"
     );
     Ok(fs::write(folder.file("cairn", "notes.md"), notes)?)
 }
 
-/// Returns the digest of its index, and whose work is in the programs of all platforms.
-fn write_image(
+/// Returns the digests of their indices, and whose work is in the programs of all platforms.
+fn write_images(
     folder: &Folder,
     work: &Path,
     registry: &str,
     source: &Source,
     built: &[Built],
-) -> Result<(String, Inventory)> {
-    let (mut layout, mut all, mut manifests): (Layout, Inventory, Vec<Value>) = Default::default();
+) -> Result<([String; 2], Inventory)> {
+    let (mut layouts, mut all, mut manifests): ([Layout; 2], Inventory, [Vec<Value>; 2]) = Default::default();
     for (Platform(system, architecture, target), own) in built {
         if *system != "linux" {
             all.add_rust(&source.dir, target, "cairn-cli")?;
             continue;
         }
-        let [debian, sidecars] = ["debian", "sidecars"].map(|name| work.join(format!("{name}-{architecture}")));
+        let [debian, sidecars, ganesha] =
+            ["debian", "sidecars", "ganesha"].map(|name| work.join(format!("{name}-{architecture}")));
         let system = System::unpack(&debian, architecture, &image::PACKAGES.map(|package| package.name))?;
         go::build_sidecars(&source.dir, architecture, &sidecars)?;
-        manifests.push(progress::during(&format!("the image for {architecture}"), |_| {
-            let (image, inventory) = image::assemble(&Parts {
+        debian::unpack(
+            &ganesha,
+            architecture,
+            debian::GANESHA_RELEASE,
+            &debian::GANESHA_PACKAGES,
+        )?;
+        progress::during(&format!("the images for {architecture}"), |_| {
+            let (mut image, inventory) = image::assemble(&Parts {
                 system: &system,
                 sidecars: &sidecars,
                 own,
@@ -96,16 +105,22 @@ fn write_image(
                 version: &folder.version,
             })?;
             all.merge(inventory);
-            layout.image(&image, architecture)
-        })?);
+            manifests[0].push(layouts[0].image(&image, architecture)?);
+            all.merge(image::ganesha::add(&mut image, &System::open(&ganesha)?)?);
+            manifests[1].push(layouts[1].image(&image, architecture)?);
+            Ok(())
+        })?;
     }
-    let index: Value = layout.index(&manifests);
-    let digest: String = index["digest"]
-        .as_str()
-        .context("an index without a digest")?
-        .to_owned();
-    layout.write(index, &format!("{registry}/cairn"), &folder.version, &folder.image())?;
-    Ok((digest, all))
+    let mut digests: [String; 2] = Default::default();
+    for (variant, (mut layout, (archive, tag))) in layouts.into_iter().zip(folder.images()).enumerate() {
+        let index: Value = layout.index(&manifests[variant]);
+        index["digest"]
+            .as_str()
+            .context("an index without a digest")?
+            .clone_into(&mut digests[variant]);
+        layout.write(index, &format!("{registry}/cairn"), &tag, &archive)?;
+    }
+    Ok((digests, all))
 }
 
 /// The command under one of its names, beside `files`.

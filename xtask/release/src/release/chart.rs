@@ -50,8 +50,8 @@ fn pack(dir: &Path, registry: &str, folder: &Folder) -> Result<()> {
     )
 }
 
-/// Writes the chart of the tree `source`, pinned to the image with this digest in `registry`.
-pub fn write(folder: &Folder, source: &Path, registry: &str, digest: &str) -> Result<()> {
+/// Writes the chart of the tree `source`, pinned to the images with these digests in `registry`.
+pub fn write(folder: &Folder, source: &Path, registry: &str, [digest, nfs_digest]: [&str; 2]) -> Result<()> {
     let dir = tempfile::tempdir()?;
     Tool::new("cp")
         .arg("-r")
@@ -63,7 +63,9 @@ pub fn write(folder: &Folder, source: &Path, registry: &str, digest: &str) -> Re
     set(
         &head,
         "appVersion: ",
-        &format!("{version}\nannotations:\n  cairn.storage/image-digest: {digest}"),
+        &format!(
+            "{version}\nannotations:\n  cairn.storage/image-digest: {digest}\n  cairn.storage/image-nfs-digest: {nfs_digest}"
+        ),
     )?;
     pack(dir.path(), registry, folder)
 }
@@ -82,7 +84,9 @@ pub fn retarget(release: &Folder, registry: &str, dir: &Path) -> Result<Folder> 
         .arg(unpacked.path())
         .ok()?;
     pack(unpacked.path(), registry, &copy)?;
-    symlink(release.image().canonicalize()?, copy.image())?;
+    for ((from, _), (to, _)) in release.images().into_iter().zip(copy.images()) {
+        symlink(from.canonicalize()?, to)?;
+    }
     copy.seal()?;
     Ok(copy)
 }

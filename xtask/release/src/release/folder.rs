@@ -27,6 +27,16 @@ impl Folder {
         self.file("cairn", "image.tar")
     }
 
+    /// The archives of Cairn's image and of the one for shared filesystems, each with its tag.
+    pub fn images(&self) -> [(PathBuf, String); 2] {
+        ["", crate::image::ganesha::SUFFIX].map(|suffix| {
+            (
+                self.file("cairn", &format!("image{suffix}.tar")),
+                format!("{}{suffix}", self.version),
+            )
+        })
+    }
+
     /// As Helm would call it.
     pub(super) fn chart(&self) -> PathBuf {
         self.dir.join(format!("cairn-{}.tgz", self.version))

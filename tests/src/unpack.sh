@@ -1,12 +1,20 @@
 # Unpacks packages for the architecture $2, with what they depend on, into $1: from this machine's sources, and without running any of them.
-root=$1 architecture=$2 apt=$1.apt
-shift 2
+# $3 is a release of Debian, with its backports, or empty for this machine's.
+root=$1 architecture=$2 release=$3 apt=$1.apt sources=()
+shift 3
 rm -rf "$root" "$apt/archives"
 mkdir -p "$apt/lists/partial" "$apt/archives/partial" "$root/var/lib/dpkg/info"
 : >"$apt/status"
+if [[ -n $release ]]; then
+    own=$(. /etc/os-release && echo "$VERSION_CODENAME")
+    apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' | sort -u |
+        sed -En "s,(.*) $own(-security)?\$,deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \1 $release\2 main,p" |
+        sed -n "p; s, $release , $release-backports ,p" >"$apt/sources.list"
+    sources=(-o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=- -t "$release-backports")
+fi
 get() {
     apt-get -qq -o "APT::Architecture=$architecture" -o "APT::Architectures=$architecture" -o "Dir::State=$apt" \
-        -o "Dir::State::status=$apt/status" -o "Dir::Cache=$apt" "$@"
+        -o "Dir::State::status=$apt/status" -o "Dir::Cache=$apt" "${sources[@]}" "$@"
 }
 # A source that is not Debian's may lack the architecture; a package that is missing is named below.
 get update || true

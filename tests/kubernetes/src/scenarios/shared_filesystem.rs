@@ -1,0 +1,71 @@
+//! A ReadWriteMany filesystem with pods on two nodes. Nodes share this machine's kernel: if that has no NFS client, everything up to
+//! the mount is checked, and the pods must be told why that fails.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_release::image::{Profile, build_variant};
+use cairn_support::target_dir;
+use serde_json::{Value, json};
+
+use super::typing::{apply, await_fields, get, patiently, typed};
+use super::volumes;
+use crate::cluster::Cluster;
+
+pub(crate) const ENABLED: &str = "sharedFilesystems.enabled=true";
+const PAGE: &str = include_str!("../../../../docs/kubernetes/shared-filesystems.md");
+const PODS: [&str; 2] = ["node1", "node2"];
+
+pub(crate) fn has_nfs_client() -> bool {
+    std::fs::read_to_string("/proc/filesystems").is_ok_and(|known| known.contains("nfs4"))
+}
+
+/// Writes the node plugins' image.
+pub(crate) fn image() -> Result<PathBuf> {
+    let archive: PathBuf = target_dir().join("cairn-image-test-nfs.tar");
+    build_variant(Profile::Dev, true, &archive).map(|_| archive)
+}
+
+pub(super) fn prove(cluster: &Cluster) -> Result<()> {
+    let claim: &str = PAGE
+        .split("\n\n")
+        .find(|block| block.contains("kind: PersistentVolumeClaim"))
+        .context("the page has no PVC")?;
+    apply(cluster, "uploads", &claim.trim().replace("\n    ", "\n"))?;
+    for node in PODS {
+        let pod: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": node}, "spec": {
+            "nodeSelector": {"kubernetes.io/hostname": node},
+            "terminationGracePeriodSeconds": 1,
+            "containers": [{"name": "web", "image": "busybox:stable", "command": ["sleep", "3600"], "volumeMounts": [{"name": "files", "mountPath": "/files"}]}],
+            "volumes": [{"name": "files", "persistentVolumeClaim": {"claimName": "uploads"}}],
+        }});
+        apply(cluster, node, &pod.to_string())?;
+    }
+    await_fields(cluster, "pvc/uploads", "{.status.phase}", "Bound")?;
+    let volume: String = get(cluster, "pvc/uploads", "{.spec.volumeName}")?;
+    patiently("a file server has the volume", || {
+        let shown: Value = volumes::cairn(cluster, &format!("volume show {volume}"))?;
+        ensure!(shown["attached_to"].to_string().contains("file-server.node"), "{shown}");
+        Ok(())
+    })?;
+    for pod in PODS {
+        patiently("the pod has reached the file server", || {
+            if has_nfs_client() {
+                typed(cluster, &format!("exec {pod} -- touch /files/{pod}"))?;
+                return typed(cluster, &format!("exec {} -- cat /files/{pod}", PODS[0])).map(drop);
+            }
+            let events: String = typed(cluster, &format!("events --for pod/{pod}"))?;
+            ensure!(events.contains("has no NFS 4.1 client"), "{events}");
+            Ok(())
+        })?;
+    }
+    println!(
+        "this kernel has an NFS client, so the pods have mounted: {}",
+        has_nfs_client()
+    );
+    typed(cluster, "delete pod/node1 pod/node2 pvc/uploads")?;
+    patiently("the volume is deleted", || {
+        ensure!(!typed(cluster, "get pv")?.contains(&volume), "not yet");
+        Ok(())
+    })
+}

@@ -1,0 +1,167 @@
+//! A shared filesystem from its source to its end: conversion, readers, expansion, clones, migration, a dead client and no server.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::node::Node;
+use cairn_tests::vm::Kernel;
+use cairn_tests::{Binaries, ClusterOptions, wait};
+
+use crate::kubelet::Kubelet;
+use crate::site::{PATIENCE, Site, VOLUME, change_address, start_pod, with_site};
+
+/// Uses a volume as ReadWriteOnce, on the first node.
+fn directly(site: &Site<'_>, volume: &str, work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let node: &Node = &site.nodes[0];
+    let pod: Kubelet = Kubelet::new(
+        format!("unix:{}", node.socket().display()),
+        node.kubelet_dir(),
+        volume,
+        "xfs",
+    )?;
+    pod.start()?;
+    work(&node.see(&pod.target()))?;
+    pod.stop()
+}
+
+fn refused<T>(result: Result<T>, words: &str) -> Result<()> {
+    let said: String = format!("{:#}", result.err().context("it was not refused")?);
+    ensure!(said.contains(words), "{said}");
+    Ok(())
+}
+
+/// The copier's node has cached what another node then changes.
+fn migrate(site: &Site<'_>, copier: &Kubelet, writer: &Kubelet) -> Result<()> {
+    site.run(
+        writer,
+        "mkdir -p from/dir to; echo 1 >from/dir/a; echo 1 >from/b; ln from/b from/c; ln -s b from/d; chown 5:6 from/b",
+    )?;
+    let change: String = format!(
+        "cd {}/from; echo 22 >dir/a; echo 3 >dir/new; chown -h 7 d",
+        writer.target().display()
+    );
+    let passes: String = format!(
+        r#"echo '"Live"'; until grep -q 'Done\|Failed' /tmp/copied; do sleep 0.2; done; {change}; echo '"LastOfAll"'"#
+    );
+    let said: String = site.run(
+        copier,
+        &format!("ls >/tmp/copied; ({passes}) | cairn copy from to >/tmp/copied; cat /tmp/copied"),
+    )?;
+    ensure!(said.matches("Done").count() == 2, "{said}");
+    let found: String = site.run(
+        writer,
+        "cat to/dir/a to/dir/new; stat -c '%u %h' to/c to/d; rm -r from to",
+    )?;
+    ensure!(found == "22\n3\n5 2\n7 1\n", "{found}");
+    Ok(())
+}
+
+#[test]
+fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
+    let cli: PathBuf = Binaries::for_tests()?.cli;
+    let options: ClusterOptions = ClusterOptions {
+        disk_bytes: 2 << 30,
+        ..ClusterOptions::default()
+    };
+    with_site(
+        options,
+        Kernel::Stock,
+        &[&cli, Path::new("/usr/bin/rsync"), Path::new("/usr/bin/setpriv")],
+        |site| {
+            site.cluster.create_volume(VOLUME, 320 << 20)?;
+            directly(site, VOLUME, |dir| Ok(fs::write(dir.join("data"), "old\n")?))?;
+            let (mut writer, mut other): (Kubelet, Kubelet) =
+                (site.kubelet(0, VOLUME, "xfs")?, site.kubelet(1, VOLUME, "xfs")?);
+            for flag in ["soft", "rsize=x"] {
+                writer.flags = vec![flag.to_owned()];
+                refused(start_pod(&writer), flag)?;
+            }
+            (writer.flags, other.flags, other.reads) =
+                (vec!["noatime".to_owned()], vec!["actimeo=600".to_owned()], true);
+            [&writer, &other].into_iter().try_for_each(start_pod)?;
+            site.run(&writer, "echo new >>data; chown 1234:5678 data")?;
+            let seen: String = site.run(&other, "ls -A; cat data; stat -c %u:%g data")?;
+            ensure!(seen == "data\nold\nnew\n1234:5678\n", "{seen}");
+            refused(site.run(&other, "touch data"), "Read-only")?;
+            other.reads = false;
+            start_pod(&other)?;
+            // As git does.
+            let reopen: &str = "cd open; umask 333; set -C; exec 3>pack; cat pack";
+            site.run(
+                &writer,
+                &format!("mkdir -m 777 open; setpriv --reuid 9 dash -ec '{reopen}'; rm -r open"),
+            )?;
+            migrate(site, &other, &writer)?;
+
+            let size = || wait::until("statistics are served", PATIENCE, || Ok(other.usage()?.0));
+            let before: i64 = size()?;
+            site.cluster.json(&["volume", "resize", VOLUME, "--size", "400MiB"])?;
+            ensure!(wait::until("it is expanded", PATIENCE, || writer.expand())? == 400 << 20);
+            ensure!(size()? == before + (80 << 20));
+
+            site.cluster.json(&["volume", "clone", VOLUME, "copy"])?;
+            directly(site, "copy", |dir| {
+                ensure!(fs::read_dir(dir)?.count() == 1 && fs::read_to_string(dir.join("data"))? == "old\nnew\n");
+                Ok(())
+            })?;
+            let copy: Kubelet = site.kubelet(0, "copy", "xfs")?;
+            start_pod(&copy)?;
+            ensure!(site.run(&copy, "cat data")? == "old\nnew\n");
+            [&copy, &other, &writer].into_iter().try_for_each(Kubelet::stop)?;
+            site.guest.run("! grep 'nfs4\\|nsfs' /proc/mounts")?;
+            wait::until("the file server has detached", PATIENCE, || {
+                site.cluster.json(&["volume", "delete", "copy"])
+            })
+            .map(drop)
+        },
+    )
+}
+
+#[test]
+fn a_full_filesystem_fails_over_without_a_dead_client_and_unmounts_without_a_server() -> Result<()> {
+    with_site(ClusterOptions::default(), Kernel::Stock, &[], |site| {
+        site.cluster.create_volume(VOLUME, 32 << 20)?;
+        let pods: [Kubelet; 2] = [site.kubelet(0, VOLUME, "ext4")?, site.kubelet(1, VOLUME, "ext4")?];
+        pods.iter().try_for_each(start_pod)?;
+        refused(
+            site.run(
+                &pods[0],
+                "echo kept >kept; dd if=/dev/zero of=large bs=1M count=32 conv=fsync",
+            ),
+            "No space",
+        )?;
+        site.kill_client(1)?;
+        change_address("del", 1)?;
+        let node: usize = site.server()?;
+        site.nodes[node].kill_driver()?;
+        ensure!(site.run(&pods[0], "cat kept; rm large")? == "kept\n");
+        ensure!(
+            site.nodes[site.server()?]
+                .log()
+                .matches("a client that is gone")
+                .count()
+                == 1
+        );
+
+        let path: PathBuf = pods[0].target().join("dirty");
+        site.background(
+            "dirty",
+            &format!("dash -c 'exec >{}; echo data; exec sleep 999'", path.display()),
+        )?;
+        site.guest
+            .run("until grep -q sleep /proc/$(cat /tmp/dirty.pid)/comm; do sleep 0.1; done")?;
+        site.nodes.iter_mut().try_for_each(Node::kill_driver)?;
+        wait::until("statistics are refused", PATIENCE, || {
+            refused(pods[0].usage(), "has no file server")
+        })?;
+        site.guest.run(&format!(
+            "p=$(cat /tmp/dirty.pid); kill -9 $p; cairn-csi abort {VOLUME} --kubelet-dir /tmp/client0 && while [ -e /proc/$p ]; do sleep 0.1; done"
+        ))?;
+        wait::until("new pods are refused", PATIENCE, || {
+            refused(pods[0].start(), "was aborted")
+        })?;
+        pods[0].stop()?;
+        site.guest.run("! grep client0 /proc/mounts && sync").map(drop)
+    })
+}
