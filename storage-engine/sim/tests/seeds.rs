@@ -47,6 +47,10 @@ fn seeds_that_failed_once_hold() {
     assert_eq!(run(&Scenario::draw(27_140_530), Watch::default()).violation, None);
     // The quorum needed a member whose disk was too full, which the check missed because the leader had not healed.
     assert_eq!(run(&Scenario::draw(47_200_090), Watch::default()).violation, None);
+    // A holder behind a slow link was still completing writes 15 s after the others had healed.
+    assert_eq!(run(&Scenario::draw(47_201_207), Watch::default()).violation, None);
+    // Four clones filled the disks, so flattening had to wait.
+    assert_eq!(run(&Scenario::draw(47_201_369), Watch::default()).violation, None);
     // A replica that led for a gateway's sake handed leadership back at once, because its disk seemed slow.
     assert_eq!(run(&Scenario::draw(27_141_478), Watch::default()).violation, None);
     // The final scrub only sped up a pass that had already passed a block when it was damaged.

@@ -116,9 +116,10 @@ impl ScenarioRun<'_> {
     /// Every volume must serve a write and a read through a node that has healed. All are asked at once: in turn, the waits of one
     /// would be taken from the time of the next.
     fn serve(&mut self, healed: &[usize]) {
-        let began: u64 = self.cluster.now;
+        // A holder that has not healed rightly keeps its volume while it completes its last requests. The time counts from the last one.
+        let (mut began, mut draining): (u64, usize) = (self.cluster.now, self.operations_beyond(healed));
         let received: Vec<u64> = self.cluster.nodes.iter().map(|node| node.caught_up_bytes).collect();
-        let end = |run: &Self| {
+        let end = |run: &Self, began: u64| {
             let paced = healed.iter().map(|node| run.paced_ns(*node, received[*node]));
             began + u64::try_from(SERVES_WITHIN.as_nanos()).unwrap() + paced.max().unwrap_or(0)
         };
@@ -142,9 +143,15 @@ impl ScenarioRun<'_> {
                 .iter()
                 .all(|client| client.under_way() == 0)
         };
-        while !waiting.is_empty() && self.cluster.now < end(self) {
-            let left: Duration = Duration::from_nanos(end(self) - self.cluster.now);
-            self.run_until(left, |run| waiting.keys().any(|volume| is_answered(run, *volume)));
+        while !waiting.is_empty() && self.cluster.now < end(self, began) {
+            let left: Duration = Duration::from_nanos(end(self, began) - self.cluster.now);
+            self.run_until(left, |run| {
+                let operations: usize = run.operations_beyond(healed);
+                if operations < draining {
+                    (began, draining) = (run.cluster.now, operations);
+                }
+                waiting.keys().any(|volume| is_answered(run, *volume))
+            });
             waiting.retain(|volume, node| !is_answered(self, *volume) || self.probe_again(*volume, *node));
         }
         for (volume, node) in waiting {
@@ -163,6 +170,20 @@ impl ScenarioRun<'_> {
             );
             self.is_short_of_room = true;
         }
+    }
+
+    /// The client requests under way in the gateways of the other nodes.
+    fn operations_beyond(&self, healed: &[usize]) -> usize {
+        let others = self
+            .cluster
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(number, _)| !healed.contains(number));
+        others
+            .filter_map(|(_, node)| node.core.as_ref()?.load())
+            .map(|load| load.operations)
+            .sum()
     }
 
     /// The time that the scenario's rate limit imposes on the states which a node has received beyond `before` bytes. A full disk may

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_core::event::{Base, Command, CommandReply, GroupSpec};
+use cairn_core::event::{Base, Command, CommandReply, GroupSpec, SpaceStatus};
+use cairn_format::entry::ENTRY_BLOCKS_MAX;
 use cairn_history::rng::Rng;
 
 use crate::cluster::{MILLISECOND, SECOND};
@@ -242,7 +243,7 @@ impl ScenarioRun<'_> {
     /// Everything has healed: clones become whole.
     pub(super) fn finish_clones(&mut self) {
         let is_idle = |run: &mut Self| run.clones.iter().flatten().all(Clones::is_idle);
-        if !self.run_until(WHOLE_WITHIN, is_idle) {
+        if !self.run_until(WHOLE_WITHIN, is_idle) && !self.is_flattening_out_of_space() {
             let families = self.clones.iter().flatten().filter_map(|state| state.family.as_ref());
             let groups: Vec<GroupId> = families
                 .flat_map(|family| family.clones.iter().map(|clone| clone.spec.group))
@@ -266,6 +267,22 @@ impl ScenarioRun<'_> {
             }
             self.clones[volume] = state;
         }
+    }
+
+    /// Whether the ledgers show, for each unfinished family, a disk that cannot take another full entry. Flattening then waits.
+    fn is_flattening_out_of_space(&mut self) -> bool {
+        let mut full: Vec<usize> = self.present();
+        full.retain(|node| {
+            let space: SpaceStatus = self.cluster.space_of(*node);
+            space.used_blocks() + u64::from(ENTRY_BLOCKS_MAX) > space.capacity_blocks
+        });
+        let families = self.clones.iter().flatten().filter_map(|state| state.family.as_ref());
+        let is_out: bool = families.filter(|family| !family.is_whole).all(|family| {
+            let mut members = family.clones.iter().flat_map(|clone| &clone.spec.members);
+            members.any(|member| full.contains(&self.cluster.number_of(member.disk)))
+        });
+        self.is_short_of_room |= is_out;
+        is_out
     }
 
     /// A disk that hung until the end has not made its replica, although the clone is whole and nothing drives it any more.
@@ -294,7 +311,7 @@ impl ScenarioRun<'_> {
             for clone in &mut family.clones {
                 let level = self.cluster.quiesce(&clone.spec);
                 self.heed();
-                for node in level {
+                for node in level.into_iter().filter(|_| family.is_whole) {
                     let status = self.cluster.status(node, clone.spec.group);
                     assert_eq!(status.base, None, "[equal] the base of a clone at node {node}");
                 }
