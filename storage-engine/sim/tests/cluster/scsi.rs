@@ -97,6 +97,7 @@ fn reservations_survive_replay_checkpoints_and_a_state_transfer() {
             );
             for node in cluster.quiesce(&spec) {
                 cluster.command(node, Command::Checkpoint).unwrap();
+                cluster.run(Duration::from_secs(2));
                 assert_eq!(cluster.last_table(node).unwrap().groups[0].reservations, table);
             }
         }
