@@ -26,7 +26,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::LeaseKeptOnTransfer => 6,
         Mutation::ChangesMissTrims | Mutation::UnreadableTakenForEnd => 7,
         Mutation::LeaseFromArrival | Mutation::MovedIntoHead => 8,
-        Mutation::ResendsUnderSameEpoch => 83,
+        Mutation::ResendsUnderSameEpoch => 55,
         Mutation::FlattenOverwritesNewer => 42,
         Mutation::HardStateForgotten => 9,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
@@ -35,7 +35,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::RangeRefusalTrusted | Mutation::RemovalNotListed => 17,
         Mutation::HoldForgotten | Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
         Mutation::MembersForgotten => 26,
-        Mutation::ReceivedPayloadUnchecked => 28,
+        Mutation::ReceivedPayloadUnchecked => 8,
         Mutation::AnchorLandsLate => 128,
         Mutation::EdgesBeforeAttachment => 233,
         // Most are caught by the first.
