@@ -80,6 +80,13 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
             (writer.flags, other.flags, other.reads) =
                 (vec!["noatime".to_owned()], vec!["actimeo=600".to_owned()], true);
             [&writer, &other].into_iter().try_for_each(start_pod)?;
+            // Ids of each length. With 24 bytes of attributes, what follows them on Ganesha's heap is never a NUL.
+            let ids: &str = "12345678:87654321 1234567890:1000 1000:1001 5:65533";
+            let owners: String = site.run(
+                &writer,
+                &format!("for id in {ids}; do chown $id data; stat -c %u:%g data; done"),
+            )?;
+            ensure!(owners.lines().eq(ids.split(' ')), "{owners}");
             site.run(&writer, "echo new >>data; chown 1234:5678 data")?;
             let seen: String = site.run(&other, "ls -A; cat data; stat -c %u:%g data")?;
             ensure!(seen == "data\nold\nnew\n1234:5678\n", "{seen}");

@@ -20,6 +20,11 @@ const SEQUENCE: u32 = 53;
 const CREATE_SESSION: u32 = 43;
 /// CREATE, OPEN, REMOVE, and the SAVEFH of a RENAME or LINK.
 const DIRECTORY_CHANGES: [u32; 4] = [6, 18, 28, 32];
+// Bits of attributes.
+const SIZE: u64 = 1 << 4;
+const MODE: u64 = 1 << 33;
+const OWNER: u64 = 1 << 36;
+const GROUP: u64 = 1 << 37;
 const UNSTABLE: u32 = 0;
 const NFS4ERR_IO: u32 = 5;
 /// What a dead device can cause: IO, NXIO, INVAL, NOSPC, ROFS, STALE, BADHANDLE and SERVERFAULT.
@@ -115,17 +120,52 @@ impl Record {
             .is_some_and(|operation| DIRECTORY_CHANGES.contains(&operation))
     }
 
+    fn set_word(&mut self, index: usize, word: u32) {
+        self.0[index * 4..][..4].copy_from_slice(&word.to_be_bytes());
+    }
+
+    /// The position of `operation` in a call that begins with SEQUENCE, PUTFH and it.
+    fn call_of(&self, operation: u32) -> Option<usize> {
+        let tag: usize = self.skip(self.skip(CREDENTIAL_BYTES)? + 1)?;
+        let sequence: usize = self.skip(tag)? + 2;
+        let third: usize = self.skip(sequence + 10)?;
+        let found: [Option<u32>; 3] = [sequence, sequence + 9, third].map(|index| self.word(index));
+        (found == [SEQUENCE, PUTFH, operation].map(Some)).then_some(third)
+    }
+
     /// Whether this call is a write that must be durable when it is answered.
     pub(super) fn is_stable_write(&self) -> bool {
-        let stability = || -> Option<u32> {
-            let tag: usize = self.skip(self.skip(CREDENTIAL_BYTES)? + 1)?;
-            let sequence: usize = self.skip(tag)? + 2;
-            let write: usize = self.skip(sequence + 10)?;
-            let is_write: bool =
-                [sequence, sequence + 9, write].map(|index| self.word(index)) == [SEQUENCE, PUTFH, WRITE].map(Some);
-            self.word(write + 7).filter(|_| is_write)
+        let stability: Option<u32> = self.call_of(WRITE).and_then(|write| self.word(write + 7));
+        stability.is_some_and(|stability| stability != UNSTABLE)
+    }
+
+    /// In a SETATTR whose attributes end with an unpadded owner or group: the positions of their length, of its length and of the end.
+    fn unterminated_owner(&self) -> Option<[usize; 3]> {
+        let bitmap: usize = self.call_of(SETATTR)? + 5;
+        let words: u32 = self.word(bitmap).filter(|words| *words >= 2)?;
+        let mask: u64 = u64::from(self.word(bitmap + 1)?) | u64::from(self.word(bitmap + 2)?) << 32;
+        let has = |attributes: u64| -> bool { mask & attributes != 0 };
+        let list: usize = bitmap + 1 + words as usize;
+        let mut name: usize = list + 1 + 2 * usize::from(has(SIZE)) + usize::from(has(MODE));
+        if has(OWNER) && has(GROUP) {
+            name = self.skip(name)?;
+        }
+        let end: usize = self.skip(list)?;
+        let is_last: bool = has(OWNER | GROUP) && !has(!(SIZE | MODE | OWNER | GROUP)) && self.skip(name)? == end;
+        let is_whole: bool = self.word(0)? & LAST_FRAGMENT != 0 && end * 4 <= self.0.len();
+        (is_last && is_whole && self.word(name)? % 4 == 0).then_some([list, name, end])
+    }
+
+    /// Ganesha 9.14 reads a numeric owner up to the next NUL, also past the attributes. So `chown` to an id of four or eight digits
+    /// fails or sets another id, depending on its heap. This appends the NUL.
+    pub(super) fn terminate_owner(&mut self) {
+        let Some([list, name, end]) = self.unterminated_owner() else {
+            return;
         };
-        stability().is_some_and(|stability| stability != UNSTABLE)
+        self.0.splice(end * 4..end * 4, [0; 4]);
+        for (index, added) in [(0, 4), (list, 4), (name, 1)] {
+            self.set_word(index, self.word(index).unwrap_or(0) + added);
+        }
     }
 
     /// For the reply to a stable write. If its flush has failed, Ganesha reports an unstable write, whose COMMIT then succeeds
@@ -140,7 +180,7 @@ impl Record {
         self.0.truncate((status + 1) * 4);
         let mark: u32 = LAST_FRAGMENT | u32::try_from(status * 4).unwrap_or(0);
         for (index, word) in [(0, mark), (STATUS, NFS4ERR_IO), (count, 3), (status, NFS4ERR_IO)] {
-            self.0[index * 4..][..4].copy_from_slice(&word.to_be_bytes());
+            self.set_word(index, word);
         }
     }
 
@@ -172,6 +212,32 @@ mod tests {
         ))
     }
 
+    fn call(operations: &[u32]) -> Record {
+        let header: [u32; 15] = [7, 0, 2, 100_003, 4, 1, 1, 8, 9, 9, 0, 0, 0, 1, 4];
+        let body: Vec<u8> = encode(&[&header[..], &[SEQUENCE], &[9; 8], &[PUTFH, 5, 9, 9], operations].concat());
+        Record([encode(&[LAST_FRAGMENT | u32::try_from(body.len()).unwrap()]), body].concat())
+    }
+
+    #[test]
+    fn an_owner_at_the_end_of_the_attributes_gets_a_terminator() {
+        let id: u32 = u32::from_be_bytes(*b"1000");
+        let cases: [(u64, &[u32], &[u32]); 5] = [
+            (GROUP, &[8, 4, id], &[12, 5, id, 0]),
+            (SIZE | OWNER, &[20, 0, 4, 8, id, id], &[24, 0, 4, 9, id, id, 0]),
+            (MODE | OWNER | GROUP, &[20, 4, 4, id, 4, id], &[24, 4, 4, id, 5, id, 0]),
+            (GROUP, &[8, 3, id << 8], &[8, 3, id << 8]),
+            (GROUP, &[404, 400, id], &[404, 400, id]),
+        ];
+        for (mask, sent, passed) in cases {
+            let bitmap: [u32; 3] = [2, mask & SIZE, mask >> 32].map(|word| word.try_into().unwrap());
+            let setattr =
+                |list: &[u32]| -> Record { call(&[&[SETATTR, 9, 9, 9, 9][..], &bitmap, list, &[9, 0]].concat()) };
+            let mut record: Record = setattr(sent);
+            record.terminate_owner();
+            assert_eq!(record.0, setattr(passed).0);
+        }
+    }
+
     #[test]
     fn device_errors_and_changed_attributes_wait_for_a_commit() {
         for tag in [&[0][..], &[5, 1, 1]] {
@@ -184,17 +250,8 @@ mod tests {
     #[test]
     fn a_stable_write_that_was_not_flushed_fails() {
         for stability in [UNSTABLE, 1, 2] {
-            let header: [u32; 16] = [0, 7, 0, 2, 100_003, 4, 1, 1, 8, 9, 9, 0, 0, 0, 1, 4];
-            let call: Vec<u32> = [
-                &header[..],
-                &[SEQUENCE],
-                &[9; 8],
-                &[PUTFH, 5, 9, 9, WRITE],
-                &[9; 6],
-                &[stability],
-            ]
-            .concat();
-            assert_eq!(Record(encode(&call)).is_stable_write(), stability != UNSTABLE);
+            let write: Record = call(&[WRITE, 9, 9, 9, 9, 9, 9, stability]);
+            assert_eq!(write.is_stable_write(), stability != UNSTABLE);
             let sent: Vec<u8> = [reply(0, &[0], WRITE).0, encode(&[4096, stability, 9, 9])].concat();
             let mut passed: Record = Record(sent.clone());
             passed.require_stable();

@@ -55,7 +55,8 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
     let ((from_client, mut to_client), (from_ganesha, mut to_ganesha)) = (split(client), ganesha.split());
     let pending: Mutex<Pending> = Mutex::default();
     let pending = || -> MutexGuard<'_, Pending> { pending.lock().unwrap_or_else(PoisonError::into_inner) };
-    let note = |call: &Record| {
+    let prepare = |call: &mut Record| {
+        call.terminate_owner();
         pending().since.get_or_insert_with(Instant::now);
         pending()
             .stable_writes
@@ -89,7 +90,7 @@ pub(super) async fn server(client: impl Stream, mut ganesha: TcpStream, lease: &
         }
     };
     tokio::select! {
-        ended = calls(from_client, &mut to_ganesha, note) => ended,
+        ended = calls(from_client, &mut to_ganesha, prepare) => ended,
         ended = replies => ended,
     }
 }
@@ -107,13 +108,13 @@ async fn hold(reply: &Record, lease: &Lease) {
 async fn calls(
     from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
-    note: impl Fn(&Record),
+    prepare: impl Fn(&mut Record),
 ) -> io::Result<()> {
     let (mut from, mut call) = (BufReader::new(from), Record::default());
     loop {
         call.read(&mut from).await?;
         if !call.is_reply() {
-            note(&call);
+            prepare(&mut call);
         }
         send(to, call.bytes()).await?;
     }
