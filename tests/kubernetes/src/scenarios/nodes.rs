@@ -91,15 +91,26 @@ pub(crate) fn drain_two(cluster: &Cluster, recorders: &Recorders) -> Result<()> 
 /// same name joins, at another address.
 pub(crate) fn replace(cluster: &Cluster, recorders: &Recorders) -> Result<f64> {
     let node = node_of(cluster, "recorder-2")?;
+    // `Ready` names only its first reason, which can be the missing engine until the rebuild has ended.
+    let redundancy = || -> Result<String> {
+        let path: &str =
+            r#"jsonpath={range .status.conditions[?(@.type=="VolumesWhole")]}{.status} {.lastTransitionTime}{end}"#;
+        Ok(cluster
+            .kubectl()
+            .args(["get", "storagecluster", "cairn", "-o", path])
+            .ok()?
+            .stdout)
+    };
+    let before: String = wait::until("the storage cluster says that no replica is missing", PATIENCE, || {
+        let said: String = redundancy()?;
+        ensure!(said.starts_with("True"), "it says {said}");
+        Ok(said)
+    })?;
     cluster.inflict(Fault::PowerOff, &node)?;
     cluster.kubectl().args(["delete", "node", &node]).ok()?;
     let start = Instant::now();
     wait::until("the storage cluster says that volumes lack replicas", PATIENCE, || {
-        let reason = ready(cluster)?;
-        ensure!(
-            reason.starts_with("False") && reason.contains("olumes"),
-            "it says {reason}"
-        );
+        ensure!(redundancy()? != before, "it still says {before}");
         Ok(())
     })?;
     all_is_well(cluster)?;
