@@ -141,6 +141,9 @@ impl Group {
     /// Applies what is committed, in order, up to an entry that has to wait: for leaves that are evicted, or until a checkpoint has
     /// written what has changed ([`crate::disk::pager`]). What waits is tried in each turn.
     pub(super) fn apply(&mut self, shared: &mut Shared, mut committed: Vec<Entry>) {
+        if committed.is_empty() && self.unapplied.is_empty() {
+            return;
+        }
         let is_disordered = mutated!(shared.seeded, AppliedOutOfOrder);
         if is_disordered {
             committed.chunks_exact_mut(2).for_each(<[Entry]>::reverse);

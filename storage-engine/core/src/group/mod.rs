@@ -609,6 +609,9 @@ impl Group {
 
     /// Emits the replication time of proposals that a majority of followers' answers has just covered.
     fn measure_replication(&mut self, shared: &mut Shared, from: ReplicaId, index: u64) {
+        if index <= self.measured_to {
+            return;
+        }
         let mut matched: Vec<u64> = self
             .other_voters()
             .map(|voter| self.matched(voter).max(if voter == from { index } else { 0 }))
@@ -663,8 +666,10 @@ impl Group {
             let committed = ready.take_committed_entries();
             self.node.advance_append_async(ready);
             // A leader's appends leave before its own frame is even composed (Raft thesis, section 10.2.1).
-            for message in message::join_appends(leader_messages) {
-                self.send(shared, message);
+            if !leader_messages.is_empty() {
+                for message in message::join_appends(leader_messages) {
+                    self.send(shared, message);
+                }
             }
             while let Some(place) = messages.iter().position(|message| self.may_answer_at_once(message)) {
                 self.send(shared, messages.remove(place));
@@ -703,6 +708,9 @@ impl Group {
 
     /// Writes entries to the log; the record of the last one.
     fn append_entries(&mut self, shared: &mut Shared, entries: Vec<Entry>) -> Option<Ticket> {
+        if entries.is_empty() {
+            return None;
+        }
         let (mut ticket, mut next): (Option<Ticket>, usize) = (None, 0);
         self.staged.sort_by_key(|(id, _)| *id);
         for entry in entries {

@@ -324,6 +324,9 @@ impl Group {
 
     /// Reads that Raft has not confirmed in an election time-out are asked again by their gateways.
     pub(super) fn expire_reads(&mut self, shared: &mut Shared) {
+        if self.reads.confirming.is_empty() {
+            return;
+        }
         let timeout = shared.config.timing.election_timeout();
         let now = shared.now;
         let is_old = |waiting: &Confirming| now.since(waiting.since) > timeout;
