@@ -89,6 +89,11 @@ impl Config {
         SocketAddr::new(self.address, port)
     }
 
+    /// Only an engine in a network namespace has one: it cannot be reached on loopback.
+    pub fn control_socket(&self) -> Option<PathBuf> {
+        self.namespace.as_ref().map(|_| self.socket.with_extension("ctl"))
+    }
+
     /// The file's text.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();
@@ -151,6 +156,9 @@ impl Config {
             if section == "control" && !self.seeds.is_empty() {
                 let seeds: Vec<String> = self.seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
                 writeln!(out, "seeds = [{}]", seeds.join(", "))?;
+            }
+            if let ("control", Some(socket)) = (section, self.control_socket()) {
+                writeln!(out, "socket = {socket:?}")?;
             }
             if let ("data", Some(told)) = (section, self.data_advertised) {
                 writeln!(out, "advertise = \"{told}\"")?;

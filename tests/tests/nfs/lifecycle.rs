@@ -57,6 +57,46 @@ fn migrate(site: &Site<'_>, copier: &Kubelet, writer: &Kubelet) -> Result<()> {
     Ok(())
 }
 
+/// Ids of each length. With 24 bytes of attributes, what follows them on Ganesha's heap is never a NUL.
+fn change_owners(site: &Site<'_>, writer: &Kubelet) -> Result<()> {
+    let ids: &str = "12345678:87654321 1234567890:1000 1000:1001 5:65533";
+    let owners: String = site.run(
+        writer,
+        &format!("for id in {ids}; do chown $id data; stat -c %u:%g data; done"),
+    )?;
+    ensure!(owners.lines().eq(ids.split(' ')), "{owners}");
+    Ok(())
+}
+
+/// Makes the volume `copy` by way of a backup and a clone.
+fn copy_volume(site: &Site<'_>) -> Result<()> {
+    let dir: &Path = site.cluster.dir();
+    let socket: PathBuf = site.cluster.engines[0]
+        .config
+        .control_socket()
+        .context("no control socket")?;
+    fs::create_dir(dir.join("vault"))?;
+    for line in [
+        format!(
+            "backup target add vault dir {} --recovery-key-file vault.key",
+            dir.join("vault").display()
+        ),
+        format!("backup create {VOLUME} --to vault"),
+        format!("backup restore vault/{VOLUME} restored"),
+        "volume clone restored copy".to_owned(),
+    ] {
+        site.cluster
+            .cairn_to(&[])
+            .arg(format!("--engine=unix:{}", socket.display()))
+            .dir(dir)
+            .env("CAIRN_CONFIG", dir.join("config.toml"))
+            .args(line.split(' '))
+            .timeout(PATIENCE)
+            .ok()?;
+    }
+    Ok(())
+}
+
 #[test]
 fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
     let cli: PathBuf = Binaries::for_tests()?.cli;
@@ -80,13 +120,7 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
             (writer.flags, other.flags, other.reads) =
                 (vec!["noatime".to_owned()], vec!["actimeo=600".to_owned()], true);
             [&writer, &other].into_iter().try_for_each(start_pod)?;
-            // Ids of each length. With 24 bytes of attributes, what follows them on Ganesha's heap is never a NUL.
-            let ids: &str = "12345678:87654321 1234567890:1000 1000:1001 5:65533";
-            let owners: String = site.run(
-                &writer,
-                &format!("for id in {ids}; do chown $id data; stat -c %u:%g data; done"),
-            )?;
-            ensure!(owners.lines().eq(ids.split(' ')), "{owners}");
+            change_owners(site, &writer)?;
             site.run(&writer, "echo new >>data; chown 1234:5678 data")?;
             let seen: String = site.run(&other, "ls -A; cat data; stat -c %u:%g data")?;
             ensure!(seen == "data\nold\nnew\n1234:5678\n", "{seen}");
@@ -107,7 +141,7 @@ fn a_filesystem_is_shared_expanded_cloned_and_released() -> Result<()> {
             ensure!(wait::until("it is expanded", PATIENCE, || writer.expand())? == 400 << 20);
             ensure!(size()? == before + (80 << 20));
 
-            site.cluster.json(&["volume", "clone", VOLUME, "copy"])?;
+            copy_volume(site)?;
             directly(site, "copy", |dir| {
                 ensure!(fs::read_dir(dir)?.count() == 1 && fs::read_to_string(dir.join("data"))? == "old\nnew\n");
                 Ok(())

@@ -118,7 +118,11 @@ impl Clients {
         let (hostname, staging): (String, PathBuf) = (plan.hostname.clone(), plan.staging.clone());
         let mut mounting = pin!(forwarder.network.run(move || mount_nfs(&hostname, &staging, &flags)));
         if let Ok(mounted) = timeout(PATIENCE, &mut mounting).await {
-            return mounted.map_err(|error| Status::failed_precondition(error.to_string()));
+            mounted.map_err(|error| Status::failed_precondition(error.to_string()))?;
+            if let Err(error) = read_ahead(&plan.staging) {
+                tracing::warn!(%error, "cannot raise the readahead of an NFS mount");
+            }
+            return Ok(());
         }
         forwarder.abort();
         let _ = mounting.await;
@@ -192,6 +196,12 @@ fn mount_nfs(hostname: &str, staging: &Path, flags: &[String]) -> io::Result<()>
             _ => format!("cannot mount NFS with the options {data}: {errno}"),
         })
     })
+}
+
+/// The kernel's default for NFS is 128 KiB, an eighth of one request.
+fn read_ahead(staging: &Path) -> io::Result<()> {
+    let (major, minor): (u64, u64) = mounts::at(staging)?.ok_or(io::ErrorKind::NotFound)?.device;
+    fs::write(format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"), "4096")
 }
 
 /// Shows the staged filesystem to a pod.
