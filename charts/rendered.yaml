@@ -224,17 +224,20 @@ rules:
     resources: [storageclusters, storagepools, storagenodes]
     verbs: [get, list, watch, create, patch]
   - apiGroups: [cairn.storage]
-    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status]
+    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status, volumereverts/status]
     verbs: [patch]
   - apiGroups: [cairn.storage]
     resources: [volumes]
     verbs: [list, watch, create, delete]
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules]
+    resources: [snapshotschedules, volumereverts]
     verbs: [get, list, watch]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, list, create, delete]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents]
+    verbs: [get]
   # For the automatic expansion of PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -275,7 +278,7 @@ rules:
     verbs: [create, patch]
 ---
 # Source: cairn/templates/operator/account.yaml
-# Users who may edit a namespace may also schedule snapshots there.
+# Users who may edit a namespace may also schedule snapshots and revert PVCs there.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -290,7 +293,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules]
+    resources: [snapshotschedules, volumereverts]
     verbs: [get, list, watch, create, update, patch, delete]
 ---
 # Source: cairn/templates/operator/account.yaml
@@ -307,7 +310,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules]
+    resources: [snapshotschedules, volumereverts]
     verbs: [get, list, watch]
 ---
 # Source: cairn/templates/backups/account.yaml

@@ -137,6 +137,8 @@ tracing:
 operator:
   # Two replicas, so that one takes over when the other's node fails.
   replicas: 2
+  # Move a volume to the bin when it has had no PersistentVolume for this long, such as 7d. Empty for never.
+  orphansToBinAfter: ""
   # The log level: error, warn, info, debug or trace.
   logLevel: info
   resources:

@@ -46,6 +46,15 @@ impl Context {
         })
     }
 
+    /// The same, with the whole timeout again.
+    pub(crate) fn renewed(&self) -> Self {
+        Self {
+            engines: self.engines.renewed(),
+            output: self.output,
+            claims_in: self.claims_in.clone(),
+        }
+    }
+
     /// The cluster as an engine sees it.
     pub(crate) async fn cluster(&self) -> Result<control::ClusterStatus, CliError> {
         joining::cluster(&self.engines).await

@@ -5,12 +5,12 @@ use crate::args::{
     SnapshotCommand, VolumeCommand,
 };
 use crate::commands::{
-    access, add, attach, backup, cluster, device, disk, disk_removal, iscsi, key, manual, moves, node, replace,
-    replicas, salvage, scrub, snapshot, volume, watch,
+    access, add, attach, backup, bin, cluster, device, disk, disk_removal, iscsi, key, manual, moves, node, replace,
+    replicas, revert, salvage, scrub, snapshot, volume, watch,
 };
 use crate::context::Context;
 use crate::error::CliError;
-use crate::kubernetes::{claims, migrate};
+use crate::kubernetes::{claims, migrate, undelete, undo};
 use crate::output::Output;
 use crate::{dashboard, preflight, report};
 #[cfg(target_os = "linux")]
@@ -28,11 +28,10 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
     match &cli.command {
         Command::Volume(command) => run_volume(&context()?, command).await,
         Command::Key(KeyCommand::Status) => key::status(&context()?).await,
-        Command::Snapshot(SnapshotCommand::Create(args)) => snapshot::create(&context()?, args).await,
-        Command::Snapshot(SnapshotCommand::List(args)) => snapshot::list(&context()?, args).await,
-        Command::Snapshot(SnapshotCommand::Show(args)) => snapshot::show(&context()?, args).await,
-        Command::Snapshot(SnapshotCommand::Diff(args)) => snapshot::diff(&context()?, args).await,
-        Command::Snapshot(SnapshotCommand::Delete(args)) => snapshot::delete(&context()?, args).await,
+        Command::Snapshot(command) => run_snapshot(&context()?, command).await,
+        Command::Bin(command) => bin::run(&context()?, command).await,
+        Command::Undelete(args) => undelete::run(&cli.global, args),
+        Command::Undo(args) => undo::run(&cli.global, args),
         Command::Backup(command) => backup::run(&cli.global, command),
         Command::Cluster(ClusterCommand::Init(args)) => cluster::init(&context()?, &cli.global, args).await,
         Command::Cluster(ClusterCommand::Add(args)) => add::add(&context()?, args).await,
@@ -110,11 +109,26 @@ async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), Cl
         VolumeCommand::Replicas(args) => replicas::set(context, args).await,
         VolumeCommand::Salvage(args) => salvage::volume(context, args).await,
         VolumeCommand::Delete(args) => volume::delete(context, args).await,
+        VolumeCommand::Undelete(args) => bin::undelete(context, args, false).await,
+        VolumeCommand::Protect(args) => revert::protect(context, args).await,
+        VolumeCommand::Points(args) => revert::points(context, &args.name).await,
+        VolumeCommand::Revert(args) => revert::run(context, args).await,
         VolumeCommand::Export(args) if args.iscsi => iscsi::export(context, args).await,
         VolumeCommand::Unexport(args) => iscsi::unexport(context, &args.name).await,
         VolumeCommand::Export(args) => volume::export(context, &args.name).await,
         VolumeCommand::Detach(args) => volume::detach(context, args).await,
         VolumeCommand::Attach(args) => attach::attach(context, args).await,
         VolumeCommand::Rewrap(args) => key::rewrap(context, args).await,
+    }
+}
+
+async fn run_snapshot(context: &Context, command: &SnapshotCommand) -> Result<(), CliError> {
+    match command {
+        SnapshotCommand::Create(args) => snapshot::create(context, args).await,
+        SnapshotCommand::List(args) => snapshot::list(context, args).await,
+        SnapshotCommand::Show(args) => snapshot::show(context, args).await,
+        SnapshotCommand::Diff(args) => snapshot::diff(context, args).await,
+        SnapshotCommand::Delete(args) => snapshot::delete(context, args).await,
+        SnapshotCommand::Undelete(args) => bin::undelete(context, args, true).await,
     }
 }

@@ -16,6 +16,7 @@ mod dispatch;
 pub mod error;
 mod health;
 mod kubernetes;
+mod moments;
 mod output;
 mod preflight;
 mod progress;

@@ -1,6 +1,6 @@
 //! Where results go: stdout, as a table or as JSON. Everything else the command says goes to stderr.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use crate::args::OutputFormat;
 use crate::error::CliError;
@@ -55,4 +55,15 @@ fn to_stdout(text: &str) -> Result<(), CliError> {
         )),
         Ok(()) => Ok(()),
     }
+}
+
+/// Asks the user, if there is one.
+pub(crate) fn confirms(warning: &str) -> bool {
+    let mut answer: String = String::new();
+    if io::stdin().is_terminal() {
+        remark(&format!("{warning} Type 'yes' to continue:"));
+        // What cannot be read confirms nothing.
+        let _ = io::stdin().read_line(&mut answer);
+    }
+    answer.trim() == "yes"
 }

@@ -24,6 +24,7 @@ mod kubelet;
 mod loops;
 mod names;
 mod node;
+mod points;
 mod programs;
 mod protocol;
 mod registration;

@@ -28,6 +28,9 @@ pub(crate) struct OperatorArgs {
     /// The host name of the changed block tracking sidecar. If set, the operator issues its certificate and publishes it.
     #[arg(long, env = "CAIRN_CHANGED_BLOCKS", value_name = "HOST")]
     pub(crate) changed_blocks: Option<String>,
+    /// Move a volume to the bin when it has had no PersistentVolume for this long, such as 7d. Never, unless set.
+    #[arg(long, env = "CAIRN_ORPHANS_TO_BIN_AFTER", value_name = "TIME", value_parser = parse_wait)]
+    pub(crate) orphans_to_bin_after: Option<std::time::Duration>,
 }
 
 /// Where the pod for backups runs, and with what.
@@ -48,4 +51,10 @@ pub(crate) struct BackupArgs {
     /// Listen address for /metrics and /healthz.
     #[arg(long, default_value = "[::]:7413", value_name = "ADDRESS")]
     pub(crate) metrics: std::net::SocketAddr,
+}
+
+fn parse_wait(text: &str) -> Result<std::time::Duration, &'static str> {
+    cairn_api::units::parse_time(text)
+        .filter(|time| !time.is_zero())
+        .ok_or("write a number above 0 and a unit, such as 12h or 7d")
 }

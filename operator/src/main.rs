@@ -40,6 +40,7 @@ mod pki;
 mod pods;
 mod pool;
 mod quorums;
+mod revert;
 mod run;
 mod schedule;
 mod volume;

@@ -10,6 +10,7 @@ mod migrate;
 mod node;
 mod preflight;
 mod snapshot;
+mod undo;
 mod values;
 mod volume;
 mod watch;
@@ -33,6 +34,7 @@ pub use snapshot::{
     Compared, SnapshotArgs, SnapshotCommand, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs,
     SnapshotListArgs, volume_and_snapshot,
 };
+pub use undo::{BinCommand, ProtectArgs, RevertArgs, UndeleteArgs, UndeleteClaimsArgs, UndoArgs};
 pub use values::{parse_engine, parse_size, parse_timeout, parse_validity};
 pub use volume::{
     AttachArgs, Ceiling, CloneArgs, CreateArgs, DeleteArgs, DetachArgs, ExportArgs, LimitArgs, LimitFlags, MoveArgs,
@@ -252,6 +254,14 @@ pub enum Command {
   cairn snapshot delete data monday"
     )]
     Snapshot(SnapshotCommand),
+    /// List and empty the bin, where deleted volumes and snapshots wait
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  cairn bin list
+  cairn volume undelete data"
+    )]
+    Bin(BinCommand),
     /// Back up volumes to an S3 bucket or a directory, and verify and restore backups
     #[command(
         subcommand,
@@ -330,6 +340,19 @@ pub enum Command {
   kubectl cairn migrate data -n shop --dry-run
   kubectl cairn migrate data-db-0 data-db-1 data-db-2 -n shop")]
     Migrate(MigrateArgs),
+    /// Bring deleted PVCs back from the bin, bound to their volumes
+    #[command(after_help = "Examples:
+  kubectl cairn undelete -n shop
+  kubectl cairn undelete -n shop data-db-0")]
+    Undelete(UndeleteClaimsArgs),
+    /// Roll a workload back to its previous revision, together with its data
+    ///
+    /// Its volumes need recovery points. The command shows the images and the data that will change, scales the
+    /// workload to zero, reverts both, and scales it up. To resume after an interruption, run it again.
+    #[command(after_help = "Examples:
+  kubectl cairn undo statefulset/db -n shop
+  kubectl cairn undo statefulset/db -n shop --to 2026-03-01T11:59Z     only the data")]
+    Undo(UndoArgs),
     /// Copy and verify for `cairn migrate`, in its pod
     #[command(
         hide = true,

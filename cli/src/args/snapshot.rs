@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::undo::UndeleteArgs;
 use crate::error::{CliError, Kind};
 
 /// What can be done with snapshots.
@@ -41,10 +42,14 @@ pub enum SnapshotCommand {
   cairn snapshot diff data@monday data@tuesday      the same
   cairn snapshot diff data monday tuesday -o json | jq '.extents[] | select(.kind == \"data\")'")]
     Diff(SnapshotDiffArgs),
-    /// Delete a snapshot, and free the blocks that only it refers to
+    /// Delete a snapshot; it stays in the bin like its volume would
     #[command(after_help = "Examples:
   cairn snapshot delete data monday")]
     Delete(SnapshotDeleteArgs),
+    /// Bring a snapshot back from the bin
+    #[command(after_help = "Examples:
+  cairn snapshot undelete data@monday")]
+    Undelete(UndeleteArgs),
 }
 
 /// A snapshot of a volume, in one word or two.
@@ -178,6 +183,9 @@ pub struct SnapshotDeleteArgs {
     /// Return as soon as the cluster has accepted the deletion
     #[arg(long)]
     pub no_wait: bool,
+    /// Delete it permanently, without the bin
+    #[arg(long)]
+    pub now: bool,
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_api::units::{BLOCK_BYTES, ByteSize, parse_time};
 
 use super::ENGINE_DEFAULT;
 
@@ -38,25 +38,6 @@ pub fn parse_size(text: &str) -> Result<ByteSize, String> {
         ));
     }
     Ok(size)
-}
-
-/// Units of times, each with its milliseconds. The first that fits counts.
-const UNITS: [(&str, u64); 5] = [
-    ("ms", 1),
-    ("s", 1000),
-    ("m", 60_000),
-    ("h", 3_600_000),
-    ("d", 86_400_000),
-];
-
-/// A whole number with a unit, or a bare number of seconds.
-fn parse_time(text: &str) -> Option<Duration> {
-    let unit = UNITS
-        .iter()
-        .find_map(|(unit, milliseconds)| Some((text.strip_suffix(unit)?, *milliseconds)));
-    let (digits, milliseconds) = unit.unwrap_or((text, 1000));
-    let count: u64 = digits.trim().parse().ok()?;
-    count.checked_mul(milliseconds).map(Duration::from_millis)
 }
 
 /// Reads a time of up to ten years.

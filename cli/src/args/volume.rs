@@ -4,6 +4,7 @@ use cairn_api::limits::VolumeLimits;
 use cairn_api::units::ByteSize;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
+use super::undo::{ProtectArgs, RevertArgs, UndeleteArgs};
 use super::{RewrapArgs, parse_size};
 
 /// What can be done with volumes.
@@ -95,12 +96,34 @@ pub enum VolumeCommand {
   cairn volume salvage data                          say what may be lost, and ask
   cairn volume salvage data --from node-c --yes")]
     Salvage(VolumeSalvageArgs),
-    /// Delete a volume and its data
+    /// Delete a volume; it stays in the bin for three days, unless it is encrypted or has another setting
     #[command(after_help = "Examples:
   cairn volume delete data
   cairn volume delete data --keep-snapshots     they can still be read and cloned
   cairn volume delete data --force     even while it is attached")]
     Delete(DeleteArgs),
+    /// Bring a volume back from the bin, with the snapshots that were deleted with it
+    #[command(after_help = "Examples:
+  cairn volume undelete data
+  cairn volume undelete data --as data-old")]
+    Undelete(UndeleteArgs),
+    /// Set a volume's time in the bin, and switch its recovery points on or off
+    #[command(after_help = "Examples:
+  cairn volume protect data --points on --bin 7d")]
+    Protect(ProtectArgs),
+    /// List a volume's recovery points
+    #[command(after_help = "Examples:
+  cairn volume points data")]
+    Points(NameArgs),
+    /// Revert a detached volume to a snapshot or to a point in time
+    ///
+    /// Only the blocks that differ are written. The present content is kept as a snapshot, so another revert undoes
+    /// this one. The volume cannot be used until the revert is complete, which continues if the command is interrupted.
+    #[command(after_help = "Examples:
+  cairn volume revert data --to monday
+  cairn volume revert data --to 2026-03-01T11:59Z --dry-run
+  cairn volume revert data --to 2026-03-01T11:59Z --preview")]
+    Revert(RevertArgs),
     /// Print a volume's NBD addresses and commands to try, or export it over iSCSI
     #[command(after_help = "Examples:
   cairn volume export data
@@ -319,6 +342,12 @@ pub struct DeleteArgs {
     /// Return as soon as the cluster has accepted the deletion
     #[arg(long)]
     pub no_wait: bool,
+    /// Delete it permanently, without the bin
+    #[arg(long)]
+    pub now: bool,
+    /// Move it to the bin even if it is encrypted; its key stays until it is purged
+    #[arg(long, conflicts_with = "now")]
+    pub bin: bool,
 }
 
 /// Arguments of `cairn volume export`.

@@ -1,7 +1,5 @@
 //! `cairn volume salvage` and `cairn cluster salvage`: each first says what may be lost, and acts only when that is confirmed.
 
-use std::io::{self, IsTerminal as _};
-
 use cairn_api::control;
 use cairn_client::Engines;
 use tonic::Response;
@@ -9,7 +7,7 @@ use tonic::Response;
 use crate::args::{ClusterSalvageArgs, VolumeSalvageArgs};
 use crate::context::{Context, list_volumes_remedy};
 use crate::error::{CliError, Kind};
-use crate::output::remark;
+use crate::output::{confirms, remark};
 use crate::views::SalvageView;
 
 /// `cairn volume salvage`.
@@ -67,13 +65,7 @@ fn confirm(title: &str, plan: &control::SalvageReply, is_confirmed: bool) -> Res
     plan.consequences
         .iter()
         .for_each(|sentence| remark(&format!("  - {sentence}")));
-    let mut answer: String = String::new();
-    if !is_confirmed && io::stdin().is_terminal() {
-        remark("This cannot be undone. Type 'yes' to continue:");
-        // What cannot be read confirms nothing.
-        let _ = io::stdin().read_line(&mut answer);
-    }
-    if is_confirmed || answer.trim() == "yes" {
+    if is_confirmed || confirms("This cannot be undone.") {
         return Ok(());
     }
     Err(CliError::new(

@@ -143,6 +143,7 @@ pub(crate) async fn diff(context: &Context, args: &SnapshotDiffArgs) -> Result<(
 pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Result<(), CliError> {
     let (volume, name) = args.snapshot.named()?;
     let request = control::DeleteSnapshotRequest {
+        now: args.now,
         volume: volume.to_owned(),
         name: name.to_owned(),
     };
@@ -150,11 +151,12 @@ pub(crate) async fn delete(context: &Context, args: &SnapshotDeleteArgs) -> Resu
     let deleted = context.engines.call(&what, async |client| {
         client.delete_snapshot(request.clone()).await.map(Response::into_inner)
     });
-    deleted.await.map_err(list_remedy)?;
+    let until_unix_s: u64 = deleted.await.map_err(list_remedy)?.binned_until_unix_s;
     if !args.no_wait {
         wait_until_gone(context, volume, name).await?;
     }
     context.output.show(&SnapshotDeletedView {
+        in_bin_until: (until_unix_s > 0).then(|| cairn_backup::time_text(until_unix_s)),
         volume: volume.to_owned(),
         name: name.to_owned(),
         complete: !args.no_wait,

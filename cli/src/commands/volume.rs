@@ -282,6 +282,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
         kept_for_backups(context, name).await
     };
     let request = control::DeleteVolumeRequest {
+        now: args.now,
         name: name.clone(),
         force: args.force,
         snapshots: args.snapshots,
@@ -290,23 +291,42 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
     let deleted = context
         .engines
         .call(&format!("cannot delete volume '{name}'"), async |client| {
-            client.delete_volume(request.clone()).await.map(Response::into_inner)
+            match args.bin {
+                true => client.bin_volume(request.clone()).await,
+                false => client.delete_volume(request.clone()).await,
+            }
         })
         .await;
-    if let Err(error) = deleted {
-        if error.what.contains("--snapshots") {
+    let until_unix_s: u64 = match deleted {
+        Ok(reply) => reply.get_ref().binned_until_unix_s,
+        Err(error) if error.what.contains("--snapshots") => {
             return Err(CliError {
                 kind: Kind::Refused,
                 ..error
             });
         }
-        let remedy = format!("disconnect its clients and `cairn volume detach {name}`, or delete it with --force");
-        return Err(explain(context, error, name, args.force, &remedy).await);
+        Err(error) => {
+            let remedy = format!("disconnect its clients and `cairn volume detach {name}`, or delete it with --force");
+            return Err(explain(context, error, name, args.force, &remedy).await);
+        }
+    };
+    delete_snapshots(context, name, of_backups).await?;
+    if !args.no_wait {
+        wait_until_gone(context, name).await?;
     }
+    context.output.show(&DeletedView {
+        in_bin_until: (until_unix_s > 0).then(|| cairn_backup::time_text(until_unix_s)),
+        name: name.clone(),
+        complete: !args.no_wait,
+    })
+}
+
+async fn delete_snapshots(context: &Context, name: &str, of_backups: Vec<String>) -> Result<(), CliError> {
     for snapshot in of_backups {
         let doing: String = format!("volume '{name}' is deleted, but not its snapshot '{snapshot}'");
         let request = control::DeleteSnapshotRequest {
-            volume: name.clone(),
+            now: true,
+            volume: name.to_owned(),
             name: snapshot,
         };
         match context
@@ -318,13 +338,7 @@ pub(crate) async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), C
             _ => {}
         }
     }
-    if !args.no_wait {
-        wait_until_gone(context, name).await?;
-    }
-    context.output.show(&DeletedView {
-        name: name.clone(),
-        complete: !args.no_wait,
-    })
+    Ok(())
 }
 
 /// A volume's snapshots, if all of them are only kept for its next backups: nobody has asked for those.

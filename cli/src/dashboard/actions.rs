@@ -98,7 +98,7 @@ const ALL: [Action; 11] = [
     Action {
         id: "delete-snapshot",
         title: "Delete the snapshot",
-        about: "The volume cannot be brought back to that moment any more. This cannot be undone.",
+        about: "It goes to the bin if its volume has one. Otherwise this cannot be undone.",
         template: "snapshot delete {volume}@{snapshot}",
         inputs: &[],
         destroys: Some("snapshot"),
@@ -106,7 +106,7 @@ const ALL: [Action; 11] = [
     Action {
         id: "delete",
         title: "Delete the volume",
-        about: "Its data is destroyed on all replicas; snapshots and backups stay. A volume that is in use is not deleted. This cannot be undone.",
+        about: "Snapshots and backups stay. A volume that is in use is not deleted. Unless it goes to the bin, which an encrypted one bypasses by default, this cannot be undone.",
         template: "volume delete {volume} --keep-snapshots",
         inputs: &[],
         destroys: Some("volume"),

@@ -4,3 +4,6 @@ pub(crate) mod claims;
 pub(crate) mod kubectl;
 pub(crate) mod migrate;
 pub mod plugin;
+pub(crate) mod undelete;
+pub(crate) mod undo;
+mod wait;

@@ -11,11 +11,19 @@ pub struct DeletedView {
     pub name: String,
     /// Whether every replica is dropped already.
     pub complete: bool,
+    /// Until when it is in the bin, if it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub in_bin_until: Option<String>,
 }
 
 impl View for DeletedView {
     fn table(&self) -> String {
-        if self.complete {
+        if let Some(until) = &self.in_bin_until {
+            format!(
+                "Deleted volume {0}.\nUntil {until}, `cairn volume undelete {0}` brings it back, unless its space is needed.",
+                self.name
+            )
+        } else if self.complete {
             format!("Deleted volume {}.", self.name)
         } else {
             format!("Volume {} is being deleted.", self.name)

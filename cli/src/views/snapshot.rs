@@ -161,12 +161,21 @@ pub struct SnapshotDeletedView {
     pub name: String,
     /// Whether it is gone already.
     pub complete: bool,
+    /// Until when it is in the bin, if it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub in_bin_until: Option<String>,
 }
 
 impl View for SnapshotDeletedView {
     fn table(&self) -> String {
-        let Self { volume, name, complete } = self;
-        if *complete {
+        let Self {
+            volume, name, complete, ..
+        } = self;
+        if let Some(until) = &self.in_bin_until {
+            format!(
+                "Deleted snapshot {name} of volume {volume}.\nIt is in the bin until {until}, unless its space is needed."
+            )
+        } else if *complete {
             format!("Deleted snapshot {name} of volume {volume}.")
         } else {
             format!("Snapshot {name} of volume {volume} is being deleted.")

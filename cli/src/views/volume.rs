@@ -80,6 +80,12 @@ pub struct VolumeView {
     /// What it was made of, if it is a clone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<OriginView>,
+    /// Its own time in the bin, in seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bin_s: Option<u64>,
+    /// Whether it gets recovery points.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub recovery_points: bool,
 }
 
 /// What a clone was made of.
@@ -232,6 +238,8 @@ impl VolumeView {
             health: volume.health.clone(),
             leader: non_empty(&volume.leader),
             attached_to: non_empty(&volume.attached_to),
+            bin_s: volume.bin_s,
+            recovery_points: volume.recovery_points,
             shared_with: volume.shared_with.clone(),
             iscsi_target: non_empty(&volume.iscsi_target),
             epoch: volume
@@ -424,6 +432,8 @@ impl View for VolumeView {
             ),
         ];
         pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
+        pairs.extend(self.bin_s.map(|seconds| ("Time in the bin", super::span(seconds))));
+        pairs.extend(self.recovery_points.then(|| ("Recovery points", "on".to_owned())));
         pairs.extend(self.iscsi_target.clone().map(|target| ("iSCSI target", target)));
         if let Some(claim) = &self.claim {
             pairs.insert(1, ("PVC", claim.clone()));

@@ -482,12 +482,12 @@ impl Control for Service {
             )));
         }
         state.volumes.remove(&request.name);
-        Ok(Response::new(DeleteVolumeReply {}))
+        Ok(Response::new(DeleteVolumeReply::default()))
     }
 
     async fn create_snapshot(&self, request: Request<CreateSnapshotRequest>) -> Answer<Snapshot> {
         let mut state = self.enter()?;
-        let CreateSnapshotRequest { volume, name } = request.into_inner();
+        let CreateSnapshotRequest { volume, name, .. } = request.into_inner();
         let size_bytes = state.volume(&volume)?.size_bytes;
         let made = state.looks_until_ready == 0;
         let snapshot = Snapshot {
@@ -561,7 +561,7 @@ impl Control for Service {
         let mut state = self.enter()?;
         state.looks_until_ready = state.looks_until_ready.saturating_sub(1);
         let ready = state.looks_until_ready == 0;
-        let GetSnapshotRequest { volume, name } = request.into_inner();
+        let GetSnapshotRequest { volume, name, .. } = request.into_inner();
         let key = (volume.clone(), name.clone());
         let snapshot = state
             .snapshots
@@ -576,10 +576,10 @@ impl Control for Service {
     }
 
     async fn delete_snapshot(&self, request: Request<DeleteSnapshotRequest>) -> Answer<DeleteSnapshotReply> {
-        let DeleteSnapshotRequest { volume, name } = request.into_inner();
+        let DeleteSnapshotRequest { volume, name, .. } = request.into_inner();
         let gone = self.enter()?.snapshots.remove(&(volume.clone(), name.clone()));
         gone.ok_or_else(|| no_snapshot(&volume, &name))?;
-        Ok(Response::new(DeleteSnapshotReply {}))
+        Ok(Response::new(DeleteSnapshotReply::default()))
     }
 
     type RestoreVolumeStream = tokio_stream::Empty<Result<RestoreReply, Status>>;
@@ -593,6 +593,54 @@ impl Control for Service {
     }
 
     async fn export_volume(&self, _: Request<ExportVolumeRequest>) -> Answer<IscsiTarget> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn bin_volume(&self, _: Request<DeleteVolumeRequest>) -> Answer<DeleteVolumeReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_bin(&self, _: Request<ListBinRequest>) -> Answer<BinEntries> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn empty_bin(&self, _: Request<BinEntries>) -> Answer<BinEntries> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn undelete(&self, _: Request<UndeleteRequest>) -> Answer<UndeleteReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn protect_volume(&self, _: Request<ProtectVolumeRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_points(&self, _: Request<GetVolumeRequest>) -> Answer<ListPointsReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn create_point(&self, _: Request<CreatePointRequest>) -> Answer<CreatePointReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn keep_point(&self, _: Request<CreateSnapshotRequest>) -> Answer<Snapshot> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn plan_revert(&self, _: Request<PlanRevertRequest>) -> Answer<RevertPlan> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn revert_volume(&self, _: Request<RevertVolumeRequest>) -> Answer<RevertProgress> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_revert(&self, _: Request<GetSnapshotRequest>) -> Answer<RevertProgress> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn cancel_revert(&self, _: Request<CancelRevertRequest>) -> Answer<CancelRevertReply> {
         Err(Status::unimplemented(""))
     }
 

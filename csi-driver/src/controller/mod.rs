@@ -33,6 +33,7 @@ use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, SHARED_FILESYSTEM, U
 use crate::condition;
 use crate::engine::Engines;
 use crate::names;
+use crate::points::RECOVERY_POINTS;
 use crate::protocol::csi;
 use crate::protocol::csi::controller_server::Controller;
 use crate::protocol::csi::controller_service_capability::{Rpc, Type, rpc};
@@ -337,6 +338,7 @@ fn context(parameters: &Parameters, is_shared: bool) -> HashMap<String, String> 
     ]
     .into_iter()
     .chain(growth)
+    .chain((parameters.recovery_points == Some(true)).then(|| (RECOVERY_POINTS.to_owned(), "true".to_owned())))
     .chain(is_shared.then(|| (SHARED_FILESYSTEM.to_owned(), "true".to_owned())))
     .filter(|(_, value)| !value.is_empty())
     .collect()

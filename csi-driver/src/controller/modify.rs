@@ -44,6 +44,7 @@ impl ControllerService {
         if names(REPLICAS) && !has_fewer {
             count().await?;
         }
+        self.protect(&there, &changed).await?;
         let (iops, bytes_per_s) = (changed.limits.iops, changed.limits.bytes_per_s);
         // A limit that is named follows the size no more.
         let ended = [iops.and(Some(IOPS_RATE)), bytes_per_s.and(Some(BANDWIDTH_RATE))];
@@ -55,6 +56,7 @@ impl ControllerService {
     /// Gives a new volume what its creation has not. An engine of an earlier release passes over a strict spread without a word.
     pub(super) async fn complete(&self, volume: &api::Volume, parameters: &Parameters) -> Result<(), Status> {
         self.spread(volume, parameters.strict_spread).await?;
+        self.protect(volume, parameters).await?;
         let [iops, bandwidth] = parameters.rates();
         let sectors: (&str, String) = (sector::LABEL, parameters.sector_size.unless_default());
         self.engines.label(volume, &[iops, bandwidth, sectors]).await
@@ -66,6 +68,26 @@ impl ControllerService {
         let [iops, bytes_per_s] = [limits.iops, limits.bytes_per_s].map(|limit| (limit > 0).then_some(limit));
         self.limit(volume, iops, bytes_per_s).await?;
         Ok(volume.size_bytes)
+    }
+
+    async fn protect(
+        &self,
+        volume: &api::Volume,
+        &Parameters {
+            bin_s, recovery_points, ..
+        }: &Parameters,
+    ) -> Result<(), Status> {
+        if bin_s.is_some() || recovery_points.is_some() {
+            let request: api::ProtectVolumeRequest = api::ProtectVolumeRequest {
+                name: volume.name.clone(),
+                bin_s,
+                recovery_points,
+                claim_manifest: None,
+            };
+            let protect = |mut client: Client, request| async move { client.protect_volume(request).await };
+            self.engines.call(request, protect).await.map_err(after_upgrade)?;
+        }
+        Ok(())
     }
 
     async fn spread(&self, volume: &api::Volume, is_strict: bool) -> Result<(), Status> {

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use cairn_api::control as api;
-use cairn_api::limits::{BURST_MS_DEFAULT, BYTES_PER_S_RANGE, IOPS_RANGE, VolumeLimits};
-use cairn_api::units::ByteSize;
+use cairn_api::limits::{BIN_S_MAX, BURST_MS_DEFAULT, BYTES_PER_S_RANGE, IOPS_RANGE, VolumeLimits};
+use cairn_api::units::{ByteSize, parse_time};
 use tonic::Status;
 
+use crate::points::RECOVERY_POINTS;
 use crate::sector::{SECTOR_SIZE, SectorSize};
 
 /// Keys of the sidecars' own, which they pass on: names of the claim and the volume, and what they have handled themselves.
@@ -33,6 +34,8 @@ pub(crate) struct Parameters {
     /// Up to where its claim is enlarged when its filesystem is nearly full.
     pub(crate) grow_bytes_max: Option<u64>,
     pub(crate) sector_size: SectorSize,
+    pub(crate) bin_s: Option<u64>,
+    pub(crate) recovery_points: Option<bool>,
 }
 
 /// For each GiB of a volume.
@@ -55,6 +58,8 @@ impl Default for Parameters {
             strict_spread: false,
             grow_bytes_max: None,
             sector_size: SectorSize::default(),
+            bin_s: None,
+            recovery_points: None,
         }
     }
 }
@@ -83,7 +88,7 @@ struct Parameter {
     take: fn(&mut Parameters, &str) -> Option<()>,
 }
 
-const PARAMETERS: [Parameter; 12] = [
+const PARAMETERS: [Parameter; 14] = [
     Parameter {
         name: POOL,
         rule: "the name of a StoragePool",
@@ -201,10 +206,37 @@ const PARAMETERS: [Parameter; 12] = [
             Some(())
         },
     },
+    Parameter {
+        name: BIN_RETENTION,
+        rule: "how long a deleted volume or snapshot stays in the bin, from \"0\" to \"365d\"",
+        default: "\"3d\", or \"0\" if it is encrypted",
+        take: |parameters, value| {
+            parameters.bin_s = Some(parse_time(value).filter(|time| time.as_secs() <= BIN_S_MAX)?.as_secs());
+            Some(())
+        },
+    },
+    Parameter {
+        name: RECOVERY_POINTS,
+        rule: "\"true\" or \"false\": whether it can be reverted to a time",
+        default: "\"false\"",
+        take: |parameters, value| {
+            parameters.recovery_points = Some(value.parse().ok()?);
+            Some(())
+        },
+    },
 ];
 
 /// What an attributes class can have.
-const MUTABLE: [&str; 5] = [POOL, REPLICAS, "iops", "bandwidth", SPREAD];
+const MUTABLE: [&str; 7] = [
+    POOL,
+    REPLICAS,
+    "iops",
+    "bandwidth",
+    SPREAD,
+    BIN_RETENTION,
+    RECOVERY_POINTS,
+];
+const BIN_RETENTION: &str = "binRetention";
 /// The name of the parameter for the number of replicas.
 pub(super) const REPLICAS: &str = "replicas";
 pub(super) const POOL: &str = "pool";
@@ -259,6 +291,8 @@ impl Parameters {
                 REPLICAS => self.replicas = changed.replicas,
                 POOL => self.pool = changed.pool,
                 SPREAD => self.strict_spread = changed.strict_spread,
+                BIN_RETENTION => self.bin_s = changed.bin_s,
+                RECOVERY_POINTS => self.recovery_points = changed.recovery_points,
                 _ => {}
             }
             if changed.limits.iops.is_some() {
@@ -382,7 +416,7 @@ mod tests {
         let refused = parameters.change(&given("encrypted", "true")).unwrap_err();
         assert_eq!(
             refused.message(),
-            "the parameter 'encrypted' cannot be changed: pool, replicas, iops, bandwidth, spread can"
+            "the parameter 'encrypted' cannot be changed: pool, replicas, iops, bandwidth, spread, binRetention, recoveryPoints can"
         );
     }
 
@@ -407,7 +441,8 @@ mod tests {
         assert_eq!(
             read(&[("replica", "3")]).unwrap_err(),
             "the storage class has a parameter 'replica', which does not exist: valid parameters are pool, replicas, encrypted, iops, \
-             bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality, spread, growUpTo, sectorSize and csi.storage.k8s.io/fstype"
+             bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality, spread, growUpTo, sectorSize, binRetention, \
+             recoveryPoints and csi.storage.k8s.io/fstype"
         );
     }
 

@@ -154,7 +154,7 @@ impl ControllerService {
     /// They are kept for a next backup only, and would keep a deleted volume's space for ever.
     pub(super) async fn drop_snapshots_of_backups(&self, volume: &str) -> Result<(), Status> {
         for snapshot in self.snapshots(volume, "").await? {
-            if cairn_backup::is_for_backup(&snapshot.name) {
+            if cairn_backup::is_for_backup(&snapshot.name) || snapshot.of_revert {
                 self.drop_snapshot(&told(&snapshot).snapshot_id).await?;
             }
         }
@@ -170,6 +170,7 @@ impl ControllerService {
             return Ok(());
         };
         let request = api::DeleteSnapshotRequest {
+            now: cairn_backup::is_for_backup(&id.name),
             volume: id.volume.clone(),
             name: id.name.clone(),
         };

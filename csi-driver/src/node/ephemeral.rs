@@ -109,6 +109,7 @@ impl Inline {
         }
         volume::unstage(&self.devices, name, &staging).await?;
         let request = api::DeleteVolumeRequest {
+            now: true,
             name: name.to_owned(),
             ..api::DeleteVolumeRequest::default()
         };

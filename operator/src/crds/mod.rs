@@ -12,6 +12,7 @@ mod backup;
 mod cluster;
 mod node;
 mod pool;
+mod revert;
 mod schedule;
 mod volume;
 
@@ -34,13 +35,14 @@ pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, St
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
 pub(crate) use pool::{ClaimedDevice, DeviceSelector, StoragePool, StoragePoolStatus};
+pub(crate) use revert::{VolumeRevert, VolumeRevertStatus};
 #[cfg(test)]
 pub(crate) use schedule::SnapshotScheduleSpec;
 pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
 pub(crate) use volume::{IscsiSpec, IscsiStatus, ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
-fn all() -> [(&'static str, CustomResourceDefinition); 8] {
+fn all() -> [(&'static str, CustomResourceDefinition); 9] {
     [
         ("backups.yaml", Backup::crd()),
         ("backupschedules.yaml", BackupSchedule::crd()),
@@ -49,6 +51,7 @@ fn all() -> [(&'static str, CustomResourceDefinition); 8] {
         ("storageclusters.yaml", StorageCluster::crd()),
         ("storagenodes.yaml", StorageNode::crd()),
         ("storagepools.yaml", StoragePool::crd()),
+        ("volumereverts.yaml", VolumeRevert::crd()),
         ("volumes.yaml", Volume::crd()),
     ]
 }

@@ -3,7 +3,7 @@
 //! A volume belongs to Kubernetes if the provisioner named it, or if it was ever seen bound to a PVC. Other volumes, such as those created
 //! by a command and inline ephemeral volumes, are never orphans.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use cairn_api::control::{UpdateVolumeRequest, Volume, VolumeState};
@@ -25,10 +25,16 @@ pub(super) struct Claims {
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
     /// By uid.
     claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
+    /// The volumes that any PersistentVolume names, also a retained one.
+    handles: BTreeSet<String>,
 }
 
 impl Claims {
     pub(super) fn new(volumes: Vec<Arc<PersistentVolume>>, claims: Vec<Arc<PersistentVolumeClaim>>) -> Self {
+        let handles: BTreeSet<String> = volumes
+            .iter()
+            .filter_map(|volume| Some(volume.spec.as_ref()?.csi.as_ref()?.volume_handle.clone()))
+            .collect();
         let volumes = volumes.into_iter().filter_map(|volume| {
             let source = volume.spec.as_ref()?.csi.as_ref()?;
             let phase: Option<&str> = volume.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -37,6 +43,7 @@ impl Claims {
         });
         Self {
             volumes: volumes.collect(),
+            handles,
             claims: claims
                 .into_iter()
                 .filter_map(|claim| Some((claim.uid()?, claim)))
@@ -60,6 +67,11 @@ impl Claims {
             &format!("{}/{}", claim.namespace()?, claim.name_any()),
             LABEL_BYTES_MAX,
         ))
+    }
+
+    /// Whether a volume that is marked as an orphan still is one, and is not retained either.
+    pub(super) fn is_abandoned(&self, volume: &Volume) -> bool {
+        !self.handles.contains(&volume.name) && !self.changes(volume, 0).contains_key(ORPHANED)
     }
 
     /// The labels that have to change; an empty value removes one.

@@ -1,4 +1,4 @@
-//! Reconciles the engines' volumes with `Volume` resources, PersistentVolumes and PVCs. It never deletes a volume.
+//! Reconciles the engines' volumes with `Volume` resources, PersistentVolumes and PVCs.
 //!
 //! One listing from the engines and three watches cover all volumes, and only changes are written, so idle volumes cause no requests to the
 //! API server.
@@ -6,13 +6,16 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`claims`] | finds a volume's PVC, and marks orphans |
+//! | [`bin`], [`rollout`] | note what undoing a deletion or a rollout needs |
 //! | [`growth`] | expands PVCs whose filesystem is nearly full |
 //! | [`spec`], [`iscsi`] | apply a `Volume`'s spec |
 //! | [`status`] | computes a `Volume`'s status |
 
+mod bin;
 mod claims;
 mod growth;
 mod iscsi;
+mod rollout;
 mod spec;
 mod status;
 
@@ -151,7 +154,12 @@ async fn look_at(
         Some((_, claim)) => context.tell(claim, &news).await,
         None => context.tell(&*mirror, &news).await,
     }
-    claims.mark(context, heard, volume).await
+    bin::look(context, heard, claims, volume).await;
+    claims.mark(context, heard, volume).await?;
+    match claims.bound(volume) {
+        Some((_, claim)) => rollout::note(context, heard, volume, claim).await,
+        None => Ok(()),
+    }
 }
 
 async fn remove(context: &Context, mirror: &Volume) -> Result<(), Error> {

@@ -101,7 +101,7 @@ impl ClientId {
 }
 
 /// FNV-1a (Fowler, Noll, Vo), folded to the bits that there are.
-fn digest(name: &str) -> u64 {
+pub(crate) fn digest(name: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
     (hash ^ (hash >> DIGEST_BITS)) & ((1 << DIGEST_BITS) - 1)

@@ -93,6 +93,13 @@ fn refusal(what: &'static str, value: impl fmt::Display, rule: String) -> LimitE
     }
 }
 
+/// How long the bin keeps what was deleted, unless set: three days.
+pub const BIN_S_DEFAULT: u64 = 3 * 86_400;
+/// The most that can be set: 365 days.
+pub const BIN_S_MAX: u64 = 365 * 86_400;
+/// The longest description of a PVC that a volume keeps.
+pub const CLAIM_BYTES_MAX: usize = 4096;
+
 #[cfg(test)]
 mod tests {
     use super::*;

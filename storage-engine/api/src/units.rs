@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -81,6 +82,25 @@ impl fmt::Display for ByteSize {
         }
         write!(f, "{} B", self.0)
     }
+}
+
+/// Units of times, each with its milliseconds. The first that fits counts.
+const TIME_UNITS: [(&str, u64); 5] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+];
+
+/// A whole number with a unit, or a bare number of seconds.
+pub fn parse_time(text: &str) -> Option<Duration> {
+    let unit: Option<(&str, u64)> = TIME_UNITS
+        .iter()
+        .find_map(|(unit, milliseconds)| Some((text.strip_suffix(unit)?, *milliseconds)));
+    let (digits, milliseconds): (&str, u64) = unit.unwrap_or((text, 1000));
+    let count: u64 = digits.trim().parse().ok()?;
+    count.checked_mul(milliseconds).map(Duration::from_millis)
 }
 
 #[cfg(test)]

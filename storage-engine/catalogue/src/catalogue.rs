@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
+use cairn_api::history::{REVERT_HOLDER, Revert};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, REGIONS_MAX, SnapshotId};
 use cairn_core::event::Member;
 
@@ -13,6 +14,7 @@ use crate::member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 use crate::mutation::mutated;
 use crate::names::DEFAULT_POOL;
 use crate::records::{Cluster, DiskRecord, NodeRecord, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::undo::{Binned, Item};
 
 /// The state of the meta group's state machine.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -108,6 +110,9 @@ impl Catalogue {
 
     /// Who holds a volume: a node, a client that is called like one, or its file server. Others are known by their number only.
     pub fn holder_name(&self, holder: NodeId) -> String {
+        if Revert::of_holder(holder).is_some() {
+            return REVERT_HOLDER.to_owned();
+        }
         let client = ClientId::of_holder(holder);
         let is_called = |name: &str| client.is_some_and(|client| client.is_called(name));
         let node = self.nodes.values().find(|node| is_called(&node.name));
@@ -389,6 +394,41 @@ impl Catalogue {
     pub fn has_visible_snapshots(&self, group: GroupId) -> bool {
         let mut snapshots = self.snapshots_of(group);
         snapshots.any(|snapshot| !snapshot.hidden && snapshot.phase != SnapshotPhase::Deleting)
+    }
+
+    /// What the bin has of a volume.
+    pub fn bin_of(&self, group: GroupId) -> impl Iterator<Item = (Binned, Item)> {
+        let volume: Option<&VolumeRecord> = self.volumes.get(&group).filter(|volume| !volume.deleting);
+        let ready = self
+            .snapshots_of(group)
+            .filter(move |own| volume.is_some() && own.phase == SnapshotPhase::Ready);
+        let all = volume
+            .map(|volume| (volume.binned, None))
+            .into_iter()
+            .chain(ready.map(|own| (own.binned, Some(own.id))));
+        all.filter_map(move |(binned, snapshot)| Some((binned?, Item { group, snapshot })))
+    }
+
+    /// All of the bin, the oldest first.
+    pub fn bin(&self) -> Vec<(Binned, Item)> {
+        let mut all: Vec<(Binned, Item)> = self.volumes.keys().flat_map(|group| self.bin_of(*group)).collect();
+        all.sort_unstable();
+        all
+    }
+
+    /// Whether the volume or a snapshot of it is in the bin.
+    pub fn has_in_bin(&self, group: GroupId) -> bool {
+        self.bin_of(group).next().is_some()
+    }
+
+    /// Whether the volume's replicas exist only for the bin.
+    pub fn is_only_binned(&self, group: GroupId) -> bool {
+        let mut origins = self.volumes.values().filter_map(|clone| clone.origin.as_ref());
+        self.volumes.get(&group).is_some_and(|volume| volume.hidden)
+            && self.has_in_bin(group)
+            && !self.has_visible_snapshots(group)
+            && (self.snapshots_of(group).next().is_none()
+                || !origins.any(|origin| origin.group == group && !origin.is_released))
     }
 
     /// The snapshot of a volume of that name.

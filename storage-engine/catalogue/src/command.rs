@@ -11,6 +11,7 @@ use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{NodeRecord, WrappedKey};
 use crate::remains::Remains;
 use crate::sharing::SharingChange;
+use crate::undo::UndoCommand;
 
 /// A command of the catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -110,6 +111,8 @@ pub enum Command {
     Placement(PlacementCommand),
     /// Changes who shares a volume, or its iSCSI export.
     Share(GroupId, SharingChange),
+    /// The bin, recovery points and reverts.
+    Undo(UndoCommand),
     /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
     ReplaceDisk {
         /// The disk that is given up.

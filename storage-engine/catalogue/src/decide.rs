@@ -9,9 +9,10 @@ use crate::change::{Decision, Outcome};
 use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
-    cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, lost_disks, moves,
-    nodes, policy, replacement, replicas, salvage, settings, sharing, snapshots, volumes,
+    bin, cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, history,
+    lost_disks, moves, nodes, policy, replacement, replicas, salvage, settings, sharing, snapshots, volumes,
 };
+use crate::undo::{SnapshotKind, UndoCommand};
 
 /// Decides on `command` in the state `catalogue`.
 pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
@@ -55,6 +56,7 @@ pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
         } => deletion::delete(catalogue, *group, *snapshots, *keep_snapshots),
         Command::Snapshot(command) => decide_on_snapshots(catalogue, command),
         Command::Maintenance(command) => decide_on_maintenance(catalogue, command),
+        Command::Undo(command) => decide_on_undo(catalogue, command),
         Command::Share(group, change) => sharing::change(catalogue, *group, change),
         Command::Placement(command) => decide_on_placement(catalogue, command),
         Command::Salvage(SalvageCommand::Begin { group, survivor }) => salvage::begin(catalogue, *group, *survivor),
@@ -86,7 +88,7 @@ fn decide_on_snapshots(catalogue: &Catalogue, command: &SnapshotCommand) -> Deci
             group,
             name,
             created_unix_s,
-        } => snapshots::create(catalogue, *group, name, *created_unix_s),
+        } => snapshots::create(catalogue, *group, name, *created_unix_s, SnapshotKind::Plain),
         SnapshotCommand::Report { group, snapshot, made } => snapshots::report(catalogue, *group, *snapshot, *made),
         SnapshotCommand::Delete { group, snapshot } => snapshots::delete(catalogue, *group, *snapshot),
         SnapshotCommand::CreateTogether {
@@ -139,5 +141,32 @@ fn decide_on_placement(catalogue: &Catalogue, command: &PlacementCommand) -> Dec
         PlacementCommand::EmptyDisk(disk) => departures::empty_disk(catalogue, *disk),
         PlacementCommand::CancelEmptying(disk) => departures::cancel_emptying(catalogue, *disk),
         PlacementCommand::RemoveDisk(disk) => departures::remove_disk(catalogue, *disk),
+    }
+}
+
+fn decide_on_undo(catalogue: &Catalogue, command: &UndoCommand) -> Decision {
+    match command {
+        UndoCommand::Bin {
+            item,
+            binned,
+            with_snapshots,
+        } => match item.snapshot {
+            None => bin::put_volume(catalogue, item.group, *binned, *with_snapshots),
+            Some(id) => bin::put_snapshot(catalogue, item.group, id, *binned),
+        },
+        UndoCommand::Undelete(item, name) => match item.snapshot {
+            None => bin::undelete_volume(catalogue, item.group, name),
+            Some(id) => bin::undelete_snapshot(catalogue, item.group, id, name),
+        },
+        UndoCommand::Purge(item, deleted_unix_s) => bin::purge(catalogue, *item, *deleted_unix_s),
+        UndoCommand::Protect(group, change) => history::protect(catalogue, *group, change),
+        UndoCommand::Keep(group, point) => history::keep(catalogue, *group, *point),
+        UndoCommand::Cancel(group, undo) => Ok((Outcome::Done, history::cancel(catalogue, *group, *undo))),
+        UndoCommand::Revert {
+            group,
+            target,
+            name,
+            unix_s,
+        } => history::revert(catalogue, *group, *target, name, *unix_s),
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `records`, `policy`, `sharing`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
+//! | `records`, `policy`, `sharing`, `undo`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
 //! | `catalogue` | the state: all records |
 //! | `command`, `change` | commands and their results |
 //! | [`names`], [`limits`] | valid names, and limits on counts and sizes |
@@ -17,13 +17,14 @@
 //! | `layout`, [`placement`] | the ranking of disks for a replica; the placement of a new volume |
 //! | `quorum` | whether a group keeps its quorum without a given set of nodes |
 //! | [`salvage`], `remains`, [`generation`], `divergence` | how a volume or the meta group goes on after losing its quorum for good |
-//! | [`planner`] | what the meta leader does automatically: rebuilds, drains, rebalancing |
+//! | [`planner`], [`bin`] | what the meta leader does automatically: rebuilds, drains, rebalancing, purging |
 //! | [`steps`], [`duties`] | how a group's leader and each disk carry out the plan |
 //!
 //! The last six rows decide which commands are proposed, not what a command does. They may be given the time as an argument, and their
 //! behaviour may change between versions. The exceptions are `remains`, `generation` and `divergence`, which commands use.
 #![forbid(unsafe_code)]
 
+pub mod bin;
 mod catalogue;
 mod change;
 pub mod codec;
@@ -53,6 +54,7 @@ pub mod salvage;
 pub mod samples;
 mod sharing;
 pub mod steps;
+mod undo;
 pub mod vote;
 
 pub use catalogue::Catalogue;
@@ -72,6 +74,7 @@ pub use records::{
 };
 pub use remains::Remains;
 pub use sharing::{Sharer, Sharing, SharingChange};
+pub use undo::{Binned, Item, Protection, SnapshotKind, UndoCommand};
 
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use cairn_api::ids::NodeId;
 use cairn_api::labels::EVICTING_HOLDER;
 
+use crate::undo::Protection;
+
 /// What a node may fail together with. Nodes without a zone are in one zone; so with racks, within a zone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Domain {
@@ -68,6 +70,8 @@ pub struct VolumePolicy {
     pub home: Option<NodeId>,
     /// What programs have noted. The catalogue does not read it.
     pub labels: BTreeMap<String, String>,
+    /// Its protection from mistakes.
+    pub protection: Protection,
 }
 
 impl VolumePolicy {

@@ -12,6 +12,7 @@ use crate::former::FormerNode;
 use crate::member_changes::MemberChanges;
 use crate::policy::{Domain, Drain, VolumePolicy};
 use crate::sharing::Sharing;
+use crate::undo::{Binned, SnapshotKind};
 
 /// The cluster's own record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -160,6 +161,8 @@ pub struct VolumeRecord {
     pub policy: VolumePolicy,
     /// Its shared attachments or its iSCSI export.
     pub sharing: Sharing,
+    /// It is hidden, and can be undeleted.
+    pub binned: Option<Binned>,
 }
 
 /// Where a volume is in its life.
@@ -421,6 +424,10 @@ pub struct SnapshotRecord {
     pub together: Option<Together>,
     /// Nobody sees it: it was made for a clone, or deleted while clones still read from it. It goes when they are whole.
     pub hidden: bool,
+    /// It is hidden, and can be undeleted.
+    pub binned: Option<Binned>,
+    /// How it comes to be.
+    pub kind: SnapshotKind,
 }
 
 /// What a snapshot belongs to that is made together with others.

@@ -1,6 +1,7 @@
 //! The state that a surviving replica reports to a salvage: its members, the end of its log, its size and its
 //! snapshots.
 
+use cairn_api::history::Point;
 use cairn_api::ids::{LogIndex, SnapshotId, Term};
 use cairn_core::event::{GroupSpec, GroupStatus, Member};
 use cairn_core::map::SnapshotSpace;
@@ -44,7 +45,11 @@ impl Remains {
             size_blocks: status.size_blocks,
             has_base: status.base.is_some(),
             is_discarded: status.is_discarded,
-            snapshots: snapshots.iter().map(|one| (one.id, one.at, one.size_blocks)).collect(),
+            snapshots: snapshots
+                .iter()
+                .filter(|one| Point::of(one.id).is_none())
+                .map(|one| (one.id, one.at, one.size_blocks))
+                .collect(),
         }
     }
 

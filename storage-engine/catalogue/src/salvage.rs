@@ -307,6 +307,7 @@ fn found_volume(remains: &Remains) -> VolumeRecord {
             is_released: false,
         }),
         hidden: false,
+        binned: None,
         sharing: Sharing::default(),
         policy: VolumePolicy::default(),
     }

@@ -5,6 +5,7 @@
     reason = "only tests call this, and it is made to succeed"
 )]
 
+use cairn_api::history::Point;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
 use cairn_api::limits::VolumeLimits;
 use cairn_core::event::Member;
@@ -20,6 +21,7 @@ use crate::member_changes::MoveStep;
 use crate::names::DEFAULT_POOL;
 use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{DiskRecord, NodeRecord, ServiceKind, WrappedKey};
+use crate::{Binned, Item, Protection, UndoCommand};
 
 /// The id of the node of this number.
 pub fn node(number: u8) -> NodeId {
@@ -334,6 +336,54 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
     let any_command = prop_oneof![
         4 => create, 3 => placement(), 2 => rewrap, 4 => report, 2 => delete, 2 => replica_move, 5 => advance, 2 => register, 1 => Just(found(3)),
         8 => settings(), 5 => snapshot_commands(), 2 => whole, 5 => losses(), 5 => maintenance(),
+        6 => undo_commands(),
     ];
     prop::collection::vec(any_command, 1..40)
+}
+
+/// Commands of the bin and of reverts, mostly about what exists.
+pub fn undo_commands() -> impl Strategy<Value = Command> {
+    let name = prop::sample::select(vec!["a", "b"]);
+    (
+        0..10,
+        2_u64..5,
+        prop::option::of(1_u64..4),
+        1_u64..3,
+        name,
+        any::<Option<bool>>(),
+    )
+        .prop_map(|(kind, group, snapshot, unix_s, name, flag)| {
+            let item: Item = Item {
+                group: GroupId(group),
+                snapshot: snapshot.map(SnapshotId),
+            };
+            Command::Undo(match kind {
+                0..=2 => UndoCommand::Bin {
+                    item,
+                    binned: Binned {
+                        deleted_unix_s: unix_s,
+                        until_unix_s: 9,
+                    },
+                    with_snapshots: flag,
+                },
+                3 | 4 => UndoCommand::Undelete(item, name.to_owned()),
+                5 => UndoCommand::Purge(item, unix_s),
+                6 => UndoCommand::Protect(
+                    item.group,
+                    Protection {
+                        bin_s: snapshot,
+                        points: flag,
+                        claim: flag.map(|_| name.to_owned()),
+                    },
+                ),
+                7 => UndoCommand::Keep(item.group, Point { unix_s, tag: 0 }.id()),
+                8 => UndoCommand::Cancel(item.group, SnapshotId(unix_s)),
+                _ => UndoCommand::Revert {
+                    group: item.group,
+                    target: SnapshotId(unix_s),
+                    name: name.to_owned(),
+                    unix_s,
+                },
+            })
+        })
 }

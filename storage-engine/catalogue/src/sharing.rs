@@ -44,6 +44,16 @@ impl Sharing {
         self.writer.is_some() || self.iscsi.is_some()
     }
 
+    /// Detaches all clients, and ends the export.
+    pub(crate) fn end(&mut self) {
+        if self.is_active() {
+            *self = Self {
+                term: self.term + 1,
+                ..Self::default()
+            };
+        }
+    }
+
     /// The attached clients, the writer first. An iSCSI export has none.
     pub fn clients(&self) -> impl Iterator<Item = &Sharer> {
         self.writer.iter().chain(&self.other).filter(|_| self.iscsi.is_none())

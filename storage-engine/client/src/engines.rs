@@ -313,16 +313,18 @@ impl Engines {
                 Err(Attempt::NoQuorum(status.message().to_owned()))
             }
             Ok(Err(status)) => Err(match status.code() {
-                // A connection that broke half-way is reported as `Unavailable` too, with its cause as the source.
-                Code::Unavailable if status.source().is_some() => match stranger(address, &self.connector, &status) {
-                    Some(status) => Attempt::Refused(status),
-                    None => Attempt::Silent(match root_cause(&status) {
-                        cause if cause.contains("timed out") => {
-                            "no answer to pings: it is stopped or cut off".to_owned()
-                        }
-                        cause => cause,
-                    }),
-                },
+                // A connection that broke half-way is reported as one of these, with its cause as the source.
+                Code::Unavailable | Code::Unknown if status.source().is_some() => {
+                    match stranger(address, &self.connector, &status) {
+                        Some(status) => Attempt::Refused(status),
+                        None => Attempt::Silent(match root_cause(&status) {
+                            cause if cause.contains("timed out") => {
+                                "no answer to pings: it is stopped or cut off".to_owned()
+                            }
+                            cause => cause,
+                        }),
+                    }
+                }
                 Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
                     Attempt::NotNow(status.message().to_owned())
                 }

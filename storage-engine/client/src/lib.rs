@@ -10,6 +10,7 @@ pub mod joining;
 pub mod nbd;
 pub mod problems;
 pub mod regions;
+pub mod revert;
 pub mod tunnel;
 mod waiting;
 

@@ -37,6 +37,7 @@ pub fn disks(regions: &[Disk]) -> Vec<Disk> {
         disk.size_bytes += region.size_bytes;
         disk.free_bytes += region.free_bytes;
         disk.used_bytes += region.used_bytes;
+        disk.bin_bytes += region.bin_bytes;
         disk.capacity_bytes += region.capacity_bytes;
         disk.replicas += region.replicas;
         if rank(region) < rank(disk) {

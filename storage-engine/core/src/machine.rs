@@ -32,6 +32,7 @@ use crate::maintenance::checkpoint::{Checkpoints, Replicas};
 use crate::maintenance::collect::Collector;
 use crate::maintenance::flatten::Flattener;
 use crate::maintenance::merge::Merger;
+use crate::maintenance::revert::Reverter;
 use crate::maintenance::scrub::Scrub;
 use crate::map::BlockMap;
 use crate::memory::{Heap, Memory};
@@ -72,6 +73,7 @@ struct Running {
     scrub: Scrub,
     merger: Merger,
     flattener: Flattener,
+    reverter: Reverter,
     next_tick: Timestamp,
     /// What is written before all else.
     anchors: Anchors,
@@ -348,6 +350,7 @@ impl Running {
             hand_over: None,
             scrub: Scrub::new(config.limits.scrub, now),
             merger: ready.merger,
+            reverter: Reverter::default(),
             flattener: Flattener::new(now),
             anchors: ready.anchors,
             opening: Some((ready.summary, ready.early)),
@@ -775,6 +778,9 @@ impl Running {
             while let Some(number) = self.shared.throttle.take_due(self.shared.now) {
                 self.for_peer(number, Group::resume_catch_up);
             }
+            if let Some(number) = self.reverter.step(&mut self.shared, &mut self.groups) {
+                self.dirty.insert(number);
+            }
         }
         loop {
             self.exchange();
@@ -791,6 +797,7 @@ impl Running {
                     group.drive(&mut self.shared);
                     self.merger.note(number, group);
                     self.flattener.note(&self.shared, number, group);
+                    self.reverter.note(&self.shared, number, group);
                     if group.take_members_changed()
                         && let Some(gateway) = self.gateways.get_mut(&number)
                     {
@@ -919,6 +926,7 @@ impl Running {
             self.shared.discarded.next_deadline(),
             self.merger.next_deadline(),
             self.flattener.next_deadline(),
+            self.reverter.next_deadline(),
             self.collector.next_deadline(),
             self.shared.catch_up.next_deadline(),
             self.shared.throttle.next_deadline(),

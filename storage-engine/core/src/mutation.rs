@@ -188,6 +188,15 @@ mutations! {
     ChangesMissTrims, "changes-miss-trims":
         "What changed between two snapshots leaves out what was trimmed.";
         caught by "bringing a copy of one snapshot up to date by the changes alone".
+    AttachesDuringRevert, "attaches-during-revert":
+        "A forced attachment takes a volume from its revert.";
+        caught by "reading the volume after the revert".
+    RevertSkipsAfterFailover, "revert-skips-after-failover":
+        "A new leader continues a revert in the middle of the volume.";
+        caught by "reading the volume after the revert".
+    PointSpendsId, "point-spends-id":
+        "A recovery point spends the id of the next snapshot.";
+        caught by "the refusal of that snapshot".
     PageOfThePast, "page-of-the-past":
         "A leaf that has changed since a checkpoint marked it counts as written with it, and is evicted.";
         caught by "the history: what was written since is gone, or comparing the replicas block for block".

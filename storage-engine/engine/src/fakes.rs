@@ -10,8 +10,8 @@ use bytes::Bytes;
 use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
 use cairn_core::event::{
-    Command, CommandError, CommandReply, GroupSpec, GroupStatus, Member, MemberChange, RecoverySummary, Report, Role,
-    ScrubStatus,
+    Command, CommandError, CommandReply, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, RecoverySummary,
+    Report, Role, ScrubStatus,
 };
 use cairn_core::membership::Membership;
 use cairn_reactor::{LinkTls, Opening};
@@ -250,6 +250,7 @@ impl State {
                     size_blocks: self.sizes.get(&group).copied().unwrap_or(spec.size_blocks),
                     space: cairn_core::map::HeadSpace::default(),
                     snapshots: 0,
+                    history: HistoryStatus::default(),
                     damage: cairn_core::event::DamageCounts::default(),
                     first: LogIndex(1),
                     mark: None,

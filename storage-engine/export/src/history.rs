@@ -5,7 +5,8 @@
 
 use std::ops::Range;
 
-use cairn_api::ids::{Epoch, LogIndex, SnapshotId};
+use cairn_api::history::{Point, Revert};
+use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId};
 use cairn_core::membership::first_epoch;
 use cairn_format::base::Base;
 use cairn_format::entry::EntryHeader;
@@ -74,6 +75,12 @@ impl History {
         self.end.base
     }
 
+    /// The snapshot that the volume is being reverted to. Until then its content is a mixture.
+    pub fn revert_target(&self) -> Option<SnapshotId> {
+        let revert: Revert = Revert::of_holder(self.end.holder)?;
+        Some(self.snapshots().iter().find(|own| own.at == revert.target.get())?.id)
+    }
+
     /// The log had all entries up to `index`.
     fn reach(&mut self, index: u64) {
         if index > self.end.index {
@@ -89,29 +96,24 @@ impl History {
                 self.write(index, epoch, lba.0..lba.0 + u64::from(header.payload_blocks()));
             }
             EntryHeader::Zero { epoch, lba, blocks, .. } => self.write(index, epoch, lba.0..lba.0 + blocks),
-            EntryHeader::Attach { epoch, .. } => {
+            EntryHeader::Attach { epoch, holder } => {
                 if epoch == end.epoch.next() || (is_behind_loss && epoch > end.epoch) {
-                    end.epoch = epoch;
+                    (end.epoch, end.holder) = (epoch, holder);
                 }
             }
             EntryHeader::Members { change } => {
                 end.members.apply(LogIndex(index), &change);
                 // A salvage fences all earlier writers.
-                end.epoch = end.epoch.max(first_epoch(end.members.generation()));
+                if end.epoch < first_epoch(end.members.generation()) {
+                    end.epoch = first_epoch(end.members.generation());
+                    end.holder = Revert::of_holder(end.holder).map_or(NodeId::NIL, Revert::to_holder);
+                }
             }
             EntryHeader::Resize { size_blocks } => end.size_blocks = end.size_blocks.max(size_blocks),
-            EntryHeader::SnapshotCreate { snapshot } if snapshot > end.snapshot_last => {
-                end.snapshot_last = snapshot;
-                end.snapshots.push(Snapshot {
-                    id: snapshot,
-                    at: index,
-                    size_blocks: end.size_blocks,
-                });
-            }
-            EntryHeader::SnapshotDelete { snapshot } => {
-                end.snapshot_last = end.snapshot_last.max(snapshot);
-                end.snapshots.retain(|own| own.id != snapshot);
-            }
+            EntryHeader::SnapshotCreate { snapshot }
+            | EntryHeader::SnapshotDelete { snapshot }
+            | EntryHeader::Keep { snapshot, .. }
+            | EntryHeader::Revert { snapshot, .. } => end.change_snapshots(index, header, snapshot),
             EntryHeader::Fill { lba, skip, .. } => {
                 let blocks: Range<u64> = lba.0 + skip..lba.0 + skip + u64::from(header.payload_blocks());
                 if lba.0 == end.filled_blocks && end.base.is_some_and(|base| blocks.end <= base.blocks) {
@@ -123,7 +125,7 @@ impl History {
                     self.changes.push((index, blocks));
                 }
             }
-            EntryHeader::SnapshotCreate { .. } | EntryHeader::Command { .. } | EntryHeader::Reservations { .. } => {}
+            EntryHeader::Command { .. } | EntryHeader::Reservations { .. } => {}
         }
     }
 
@@ -132,6 +134,51 @@ impl History {
             self.end.epoch = epoch;
             self.end.size_blocks = self.end.size_blocks.max(blocks.end);
             self.changes.push((index, blocks));
+        }
+    }
+}
+
+impl State {
+    fn change_snapshots(&mut self, at: u64, header: &EntryHeader, id: SnapshotId) {
+        let index_of = |id: SnapshotId| Some(LogIndex(self.snapshots.iter().find(|own| own.id == id)?.at));
+        let (is_new, revert): (bool, Option<Revert>) = (
+            id > self.snapshot_last && index_of(id).is_none(),
+            Revert::of_holder(self.holder),
+        );
+        let new: Snapshot = Snapshot {
+            id,
+            at,
+            size_blocks: self.size_blocks,
+        };
+        match *header {
+            EntryHeader::SnapshotDelete { .. }
+                if revert.zip(index_of(id)).is_none_or(|(revert, at)| !revert.needs(at)) =>
+            {
+                self.snapshots.retain(|own| own.id != id);
+            }
+            EntryHeader::SnapshotCreate { .. } if is_new && revert.is_none() => self.snapshots.push(new),
+            EntryHeader::Keep { point, .. } if is_new => self
+                .snapshots
+                .iter_mut()
+                .filter(|own| own.id == point)
+                .for_each(|own| own.id = id),
+            EntryHeader::Revert { target, .. } if is_new => {
+                if let Some(target) = index_of(target).filter(|_| self.holder.is_nil() && self.base.is_none()) {
+                    (self.epoch, self.holder) = (
+                        self.epoch.next(),
+                        Revert {
+                            target,
+                            begun: LogIndex(at),
+                        }
+                        .to_holder(),
+                    );
+                    self.snapshots.push(new);
+                }
+            }
+            _ => return,
+        }
+        if Point::of(id).is_none() {
+            self.snapshot_last = self.snapshot_last.max(id);
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_api::ids::{Epoch, GroupId, ReplicaId, SnapshotId, Term};
+use cairn_api::ids::{Epoch, GroupId, NodeId, ReplicaId, SnapshotId, Term};
 use cairn_core::LOG_BASE;
 use cairn_core::map::LEAF_SLOTS;
 use cairn_core::membership::Membership;
@@ -30,6 +30,7 @@ pub(crate) struct State {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) epoch: Epoch,
+    pub(crate) holder: NodeId,
     pub(crate) size_blocks: u64,
     pub(crate) base: Option<Base>,
     pub(crate) filled_blocks: u64,
@@ -105,6 +106,7 @@ impl Replica {
                 index: LOG_BASE,
                 term: LOG_BASE,
                 epoch: Epoch(0),
+                holder: NodeId::NIL,
                 size_blocks,
                 base,
                 filled_blocks: 0,
@@ -153,6 +155,7 @@ impl Replica {
                 index: last.index.get(),
                 term: last.term.get(),
                 epoch: table.epoch,
+                holder: table.holder,
                 size_blocks: table.size_blocks,
                 base: table.base,
                 filled_blocks: table.filled_blocks,
@@ -255,6 +258,7 @@ impl Replica {
             index: state.index.get(),
             term: state.term.get(),
             epoch: state.epoch,
+            holder: state.holder,
             size_blocks: state.size_blocks,
             base: state.base,
             filled_blocks: state.filled_blocks,

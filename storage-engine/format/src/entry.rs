@@ -2,6 +2,7 @@
 //! carries. The payload is never in it; it travels beside the header as `Bytes` and is written to the log once.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use cairn_api::history::Point;
 use cairn_api::ids::{Epoch, LogIndex, NodeId, SnapshotId, Term};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 
@@ -36,10 +37,14 @@ const OP_SNAPSHOT_CREATE: u8 = 7;
 const OP_SNAPSHOT_DELETE: u8 = 8;
 const OP_FILL: u8 = 9;
 const OP_RESERVATIONS: u8 = 10;
+const OP_KEEP: u8 = 11;
+const OP_REVERT: u8 = 12;
 const OPS_KNOWN: &str = "1 write, 2 zero, 3 attach, 4 command, 5 members, 6 resize, 7 snapshot, \
-                         8 deletion of a snapshot, 9 fill, 10 reservations";
+                         8 deletion of a snapshot, 9 fill, 10 reservations, 11 keep, 12 revert";
 /// Flag of [`OP_ZERO`]: keep the range allocated.
 const FLAG_ALLOCATE: u16 = 1;
+/// Of an entry that takes or drops a recovery point. Earlier releases refuse it, instead of spending all snapshot ids.
+const FLAG_POINT: u16 = 1;
 
 /// Names an entry of a group's log: one of the same index and another term is another leader's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -126,6 +131,21 @@ pub enum EntryHeader {
         /// The new table.
         table: Vec<u8>,
     },
+    /// Gives a recovery point the id of an ordinary snapshot. If the point is gone, that id is spent. No payload.
+    Keep {
+        /// The new id.
+        snapshot: SnapshotId,
+        /// The point.
+        point: SnapshotId,
+    },
+    /// Takes a snapshot, and attaches the volume to a revert. If it is attached, is not flattened or lacks the target, the snapshot's id is
+    /// spent instead. No payload.
+    Revert {
+        /// The id of the snapshot of the present content.
+        snapshot: SnapshotId,
+        /// The snapshot to write back.
+        target: SnapshotId,
+    },
 }
 
 impl EntryHeader {
@@ -149,6 +169,8 @@ impl EntryHeader {
             | Self::Members { .. }
             | Self::Resize { .. }
             | Self::Reservations { .. }
+            | Self::Keep { .. }
+            | Self::Revert { .. }
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => 0,
         }
@@ -165,6 +187,8 @@ impl EntryHeader {
             | Self::Members { .. }
             | Self::Resize { .. }
             | Self::Reservations { .. }
+            | Self::Keep { .. }
+            | Self::Revert { .. }
             | Self::SnapshotCreate { .. }
             | Self::SnapshotDelete { .. } => &[],
         }
@@ -177,6 +201,7 @@ impl EntryHeader {
         4 + match self {
             Self::Write { block_crcs, .. } | Self::Fill { block_crcs, .. } => 16 + 4 * block_crcs.len(),
             Self::Zero { .. } | Self::Attach { .. } => 24,
+            Self::Keep { .. } | Self::Revert { .. } => 16,
             Self::Command { block_crcs, .. } => 4 + 4 * block_crcs.len(),
             Self::Reservations { table, .. } => 8 + reservations::encoded_len(table),
             Self::Members { change } => change.encoded_len(),
@@ -252,9 +277,11 @@ impl EntryHeader {
                 put_op(buffer, OP_RESIZE, 0);
                 buffer.put_u64_le(*size_blocks);
             }
-            Self::SnapshotCreate { snapshot } => put_snapshot(buffer, OP_SNAPSHOT_CREATE, *snapshot),
-            Self::SnapshotDelete { snapshot } => put_snapshot(buffer, OP_SNAPSHOT_DELETE, *snapshot),
+            Self::SnapshotCreate { snapshot } => put_snapshots(buffer, OP_SNAPSHOT_CREATE, [*snapshot]),
+            Self::SnapshotDelete { snapshot } => put_snapshots(buffer, OP_SNAPSHOT_DELETE, [*snapshot]),
             Self::Fill { lba, skip, block_crcs } => put_fill(buffer, *lba, *skip, block_crcs),
+            Self::Keep { snapshot, point } => put_snapshots(buffer, OP_KEEP, [*snapshot, *point]),
+            Self::Revert { snapshot, target } => put_snapshots(buffer, OP_REVERT, [*snapshot, *target]),
             Self::Reservations { epoch, table } => {
                 put_op(buffer, OP_RESERVATIONS, 0);
                 buffer.put_u64_le(epoch.0);
@@ -295,6 +322,8 @@ impl EntryHeader {
             View::Resize { size_blocks } => Self::Resize { size_blocks },
             View::SnapshotCreate { snapshot } => Self::SnapshotCreate { snapshot },
             View::SnapshotDelete { snapshot } => Self::SnapshotDelete { snapshot },
+            View::Keep(snapshot, point) => Self::Keep { snapshot, point },
+            View::Revert(snapshot, target) => Self::Revert { snapshot, target },
             View::Fill { lba, skip, crcs } => Self::Fill {
                 lba,
                 skip,
@@ -351,6 +380,8 @@ enum View<'a> {
         epoch: Epoch,
         table: &'a [u8],
     },
+    Keep(SnapshotId, SnapshotId),
+    Revert(SnapshotId, SnapshotId),
 }
 
 impl<'a> View<'a> {
@@ -388,25 +419,18 @@ impl<'a> View<'a> {
                 size_blocks: take_size(&mut reader)?,
             },
             OP_SNAPSHOT_CREATE => Self::SnapshotCreate {
-                snapshot: take_snapshot(&mut reader)?,
+                snapshot: take_flagged(&mut reader, flags)?,
             },
             OP_SNAPSHOT_DELETE => Self::SnapshotDelete {
-                snapshot: take_snapshot(&mut reader)?,
+                snapshot: take_flagged(&mut reader, flags)?,
             },
             OP_RESERVATIONS => Self::Reservations {
                 epoch: Epoch(reader.u64("epoch")?),
                 table: reservations::take(&mut reader)?,
             },
-            OP_FILL => {
-                let lba = Lba(reader.u64("first block")?);
-                let skip = reader.u64("blocks skipped")?;
-                let crcs = match reader.remaining() {
-                    0 => BlockCrcs { encoded: &[] },
-                    _ => BlockCrcs::take(&mut reader)?,
-                };
-                check_range(&reader, lba, skip.saturating_add(u64::from(crcs.count())))?;
-                Self::Fill { lba, skip, crcs }
-            }
+            OP_KEEP => Self::Keep(take_snapshot(&mut reader)?, take_snapshot(&mut reader)?),
+            OP_REVERT => Self::Revert(take_snapshot(&mut reader)?, take_snapshot(&mut reader)?),
+            OP_FILL => Self::take_fill(&mut reader)?,
             _ => {
                 let (length, crcs) = take_command(&mut reader)?;
                 Self::Command { length, crcs }
@@ -414,6 +438,17 @@ impl<'a> View<'a> {
         };
         reader.end()?;
         Ok(view)
+    }
+
+    fn take_fill(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
+        let lba: Lba = Lba(reader.u64("first block")?);
+        let skip: u64 = reader.u64("blocks skipped")?;
+        let crcs: BlockCrcs<'a> = match reader.remaining() {
+            0 => BlockCrcs { encoded: &[] },
+            _ => BlockCrcs::take(reader)?,
+        };
+        check_range(reader, lba, skip.saturating_add(u64::from(crcs.count())))?;
+        Ok(Self::Fill { lba, skip, crcs })
     }
 }
 
@@ -471,9 +506,15 @@ fn put_op(buffer: &mut BytesMut, op: u8, flags: u16) {
     buffer.put_u16_le(flags);
 }
 
-fn put_snapshot(buffer: &mut BytesMut, op: u8, snapshot: SnapshotId) {
-    put_op(buffer, op, 0);
-    buffer.put_u64_le(snapshot.0);
+fn point_flag(snapshot: SnapshotId) -> u16 {
+    Point::of(snapshot).map_or(0, |_| FLAG_POINT)
+}
+
+fn put_snapshots<const N: usize>(buffer: &mut BytesMut, op: u8, snapshots: [SnapshotId; N]) {
+    put_op(buffer, op, if N == 1 { point_flag(snapshots[0]) } else { 0 });
+    for snapshot in snapshots {
+        buffer.put_u64_le(snapshot.0);
+    }
 }
 
 fn put_fill(buffer: &mut BytesMut, lba: Lba, skip: u64, block_crcs: &[u32]) {
@@ -507,14 +548,14 @@ fn take_op(reader: &mut Reader<'_>) -> Result<(u8, u16), FormatError> {
         });
     }
     let op = reader.u8("operation")?;
-    if !(OP_WRITE..=OP_RESERVATIONS).contains(&op) {
+    if !(OP_WRITE..=OP_REVERT).contains(&op) {
         return Err(reader.unknown("operation", u64::from(op), OPS_KNOWN));
     }
     let flags = reader.u16("flags")?;
-    let (flags_known, names) = if op == OP_ZERO {
-        (FLAG_ALLOCATE, "1 allocate")
-    } else {
-        (0, "none")
+    let (flags_known, names) = match op {
+        OP_ZERO => (FLAG_ALLOCATE, "1 allocate"),
+        OP_SNAPSHOT_CREATE | OP_SNAPSHOT_DELETE => (FLAG_POINT, "1 point"),
+        _ => (0, "none"),
     };
     if flags & !flags_known != 0 {
         return Err(reader.unknown("flags", u64::from(flags), names));
@@ -528,6 +569,14 @@ fn take_snapshot(reader: &mut Reader<'_>) -> Result<SnapshotId, FormatError> {
         return Err(reader.out_of_range("number of the snapshot", number, "at least 1"));
     }
     Ok(SnapshotId(number))
+}
+
+fn take_flagged(reader: &mut Reader<'_>, flags: u16) -> Result<SnapshotId, FormatError> {
+    let snapshot: SnapshotId = take_snapshot(reader)?;
+    if flags == point_flag(snapshot) {
+        return Ok(snapshot);
+    }
+    Err(reader.contradiction("flags", flags.into(), "the snapshot's id", point_flag(snapshot).into()))
 }
 
 /// Length and checksums of a command: one checksum for each begun block.

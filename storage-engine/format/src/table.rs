@@ -4,6 +4,7 @@
 //! place of every page. Version 3 refers to a [directory](crate::directory) instead, and ends with the [counts](crate::counts).
 
 use bytes::{BufMut, Bytes, BytesMut};
+use cairn_api::history::{Point, Revert};
 use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId, Term};
 
 use crate::base::{Base, put_base, take_base};
@@ -29,6 +30,8 @@ const VERSION_WITH_DIRECTORY: u16 = 3;
 const FLAG_CATCHING_UP: u16 = 1;
 /// In the place of a group's count of snapshots: its reservations come first.
 const RESERVATIONS_MARKER: [u8; 4] = [0xff; 4];
+/// Before that count, if the group has a recovery point or a revert. Earlier releases refuse it, instead of misreading those.
+const HISTORY_MARKER: [u8; 4] = [0xfe, 0xff, 0xff, 0xff];
 /// Bytes of an encoded [`LeafPlace`].
 pub const LEAF_BYTES: usize = 36;
 /// Stands last among the free ranges of a table that [vouches](Table::vouches). It names no segment, so that earlier releases pass over it;
@@ -458,6 +461,9 @@ impl TableGroup {
             buffer.put_slice(&RESERVATIONS_MARKER);
             reservations::put(buffer, &self.reservations);
         }
+        if has_history(self.holder, &self.snapshots) {
+            buffer.put_slice(&HISTORY_MARKER);
+        }
         put_count(buffer, self.snapshots.len());
         for snapshot in &self.snapshots {
             for field in [snapshot.at, snapshot.id.0, snapshot.size_blocks] {
@@ -499,6 +505,7 @@ impl TableGroup {
             index: LogIndex(reader.u64("beginning of the log")?),
             term: Term(reader.u64("term of the beginning")?),
         };
+        let holder: NodeId;
         Ok(Self {
             group,
             created_blocks,
@@ -513,18 +520,39 @@ impl TableGroup {
             filled_blocks: reader.u64("blocks filled")?,
             snapshot_last: SnapshotId(reader.u64("last snapshot")?),
             created_sequence: reader.u64("sequence of the creation")?,
-            holder: reader.node("holder")?,
+            holder: {
+                holder = reader.node("holder")?;
+                holder
+            },
             created_base: take_base(reader)?,
             base: take_base(reader)?,
             created_members: take_members(reader)?,
             voters: take_members(reader)?,
             learners: take_members(reader)?,
             reservations: reservations::take_if(reader.skip_if(&RESERVATIONS_MARKER), reader)?,
-            snapshots: take_list(reader, "count of snapshots", 25, take_snapshot)?,
+            snapshots: take_snapshots(reader, holder)?,
             kept: take_list(reader, "count of kept entries", 28, |reader| take_kept(reader, bytes))?,
             cut: None,
         })
     }
+}
+
+fn has_history(holder: NodeId, snapshots: &[TableSnapshot]) -> bool {
+    Revert::of_holder(holder).is_some() || snapshots.iter().any(|own| Point::of(own.id).is_some())
+}
+
+fn take_snapshots(reader: &mut Reader<'_>, holder: NodeId) -> Result<Vec<TableSnapshot>, FormatError> {
+    let is_marked: bool = reader.skip_if(&HISTORY_MARKER);
+    let snapshots: Vec<TableSnapshot> = take_list(reader, "count of snapshots", 25, take_snapshot)?;
+    if is_marked != has_history(holder, &snapshots) {
+        return Err(reader.contradiction(
+            "mark of points and reverts",
+            is_marked.into(),
+            "the group",
+            (!is_marked).into(),
+        ));
+    }
+    Ok(snapshots)
 }
 
 fn take_snapshot(reader: &mut Reader<'_>) -> Result<TableSnapshot, FormatError> {

@@ -21,6 +21,7 @@ pub mod disk;
 pub mod mutant;
 pub mod network;
 pub mod node;
+pub mod reverts;
 pub mod rows;
 pub mod run;
 pub mod scenario;

@@ -14,10 +14,11 @@ use crate::cluster::Cluster;
 use crate::scenarios::node_pool::{MACHINES, NodePool, SIZE};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
+use crate::scenarios::typing::patiently;
 use crate::scenarios::{
     NODES, alerts, backups, begin_with, claims, drains, end, faults, getting_started, image_for_nodes, installation,
     keys, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared, shared_filesystem,
-    snapshots, upkeep, velero, watch,
+    snapshots, undo, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -66,6 +67,9 @@ pub(crate) struct Options {
     /// Only ReadWriteMany volumes and an iSCSI export. No other run has them.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only"])]
     shared_only: bool,
+    /// Only the bin, reverts and rollbacks. No other run has them.
+    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only", "shared_only"])]
+    undo_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -84,6 +88,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(velero::NODES, |cluster, _, _| velero::prove(cluster))]
     } else if options.shared_only {
         vec![(3, |cluster, _, _| shared::prove(cluster))]
+    } else if options.undo_only {
+        vec![(3, |cluster, _, _| undo::prove(cluster))]
     } else if options.manual_only {
         vec![(3, prove_manual)]
     } else if options.timings_only {
@@ -204,6 +210,10 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
         progress::during("snapshots, restored and cloned", |_| snapshots::prove(cluster))?;
         backups()?;
         progress::during("a claim migrated while it is written", |_| migration::prove(cluster))?;
+        // Every later failure would rebuild the hundred volumes, too.
+        patiently("the bin is emptied", || {
+            plugin::shell(cluster, "kubectl cairn bin empty --yes").ok()
+        })?;
     }
     let recorders = progress::during("three recorders and a raw block device", |_| Recorders::start(cluster))?;
     let result = (|| {

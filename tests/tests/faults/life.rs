@@ -69,13 +69,28 @@ fn a_retired_node_stays_out_until_it_is_added() -> Result<()> {
 }
 
 #[test]
+fn a_volume_in_the_bin_waits_for_its_lost_node_until_that_is_removed() -> Result<()> {
+    with_fresh(&options(4, Some(3)), |cluster| {
+        cairn(cluster, "volume create ledger --size 8MiB --replicas 1 --near d")?;
+        cairn(cluster, "volume delete ledger")?;
+        cluster.engines[3].kill()?;
+        until_said(cluster, "status", |said| said.contains("NodeLost: Node d"))?;
+        ensure!(cairn(cluster, "bin list")?.contains("ledger"));
+        cairn(cluster, "cluster remove d")?;
+        until_said(cluster, "status", |said| said.contains("All is well"))?;
+        until_said(cluster, "bin list", |said| !said.contains("ledger"))?;
+        Ok(())
+    })
+}
+
+#[test]
 fn a_dead_node_is_told_of_until_it_is_removed_and_its_last_replicas_need_force() -> Result<()> {
     with_fresh(&options(4, Some(3)), |cluster| {
         cairn(cluster, "volume create ledger --size 8MiB --replicas 1 --near d")?;
         cluster.engines[3].kill()?;
         refused(cluster, "cluster remove d", "volume 'ledger' has no other replica")?;
         until_said(cluster, "status", |said| said.contains("NodeLost: Node d"))?;
-        cairn(cluster, "volume delete ledger --force")?;
+        cairn(cluster, "volume delete ledger --force --now")?;
         until_said(cluster, "cluster status", |said| {
             !said.contains("\nd ") && said.contains("NodeLost: Node d")
         })?;

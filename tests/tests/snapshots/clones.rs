@@ -140,8 +140,8 @@ fn a_clone_is_there_at_once_and_outlives_its_source_and_power_cuts_on_its_way_to
         ensure!(source["snapshots"] == 1, "a snapshot of a clone is shown: {source}");
         write_pieces(cluster, "larger", 900)?;
         // What clones need stays, without a name.
-        cluster.json(&["snapshot", "delete", "data", "kept"])?;
-        cluster.json(&["volume", "delete", "data", "--force"])?;
+        cluster.json(&["snapshot", "delete", "data", "kept", "--now"])?;
+        cluster.json(&["volume", "delete", "data", "--force", "--now"])?;
         is_refused(cluster, &["volume", "show", "data"], "there is no volume 'data'")?;
         is_refused(
             cluster,

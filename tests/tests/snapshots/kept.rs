@@ -89,7 +89,7 @@ fn the_last_snapshot_of_a_deleted_volume_tells_that_it_keeps_everything() -> Res
             Ok(bytes.map(Option::unwrap_or_default).collect())
         };
         ensure!(told()? == [4 * MIB, 0], "while there is another: {:?}", told()?);
-        cluster.json(&["snapshot", "delete", "full", "one"])?;
+        cluster.json(&["snapshot", "delete", "full", "one", "--now"])?;
         wait::until("the last one keeps everything", Duration::from_secs(60), || {
             ensure!(told()? == [16 * MIB], "{:?}", told()?);
             Ok(())

@@ -3,10 +3,13 @@
 
 mod backup;
 mod behind;
+mod bin;
 mod clones;
 mod exports;
 mod kept;
+mod revert;
 mod together;
+mod typing;
 
 use std::sync::OnceLock;
 

@@ -193,6 +193,7 @@ pub(super) const CHECKS: &[Check] = &[
     check(Rest, Part::Deny, "advisories", Command(commands::advisories)).needs(&[Need::Deny]),
     simulated(Rest, Part::Sim, "simulation, the other seeds", Simulator(OTHER_SEEDS)),
     simulated(Rest, Part::Sim, "simulation of aged, nearly full disks", Simulator(&["--aged", "--seeds", "40"])),
+    simulated(Rest, Part::Sim, "simulation of reverts", Simulator(&["--reverts", "--seeds", "30"])),
     simulated(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 184)),
     simulated(Rest, Part::Unit, "seeds that found bugs", Suite("seeds", 4)),
     simulated(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),

@@ -17,17 +17,20 @@ rules:
     resources: [storageclusters, storagepools, storagenodes]
     verbs: [get, list, watch, create, patch]
   - apiGroups: [cairn.storage]
-    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status]
+    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status, volumereverts/status]
     verbs: [patch]
   - apiGroups: [cairn.storage]
     resources: [volumes]
     verbs: [list, watch, create, delete]
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules]
+    resources: [snapshotschedules, volumereverts]
     verbs: [get, list, watch]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, list, create, delete]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents]
+    verbs: [get]
   # For the automatic expansion of PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -77,7 +80,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cairn-op
 subjects:
   - {kind: ServiceAccount, name: cairn-operator, namespace: {{ .Release.Namespace }}}
 ---
-# Users who may edit a namespace may also schedule snapshots there.
+# Users who may edit a namespace may also schedule snapshots and revert PVCs there.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -88,7 +91,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules]
+    resources: [snapshotschedules, volumereverts]
     verbs: [get, list, watch, create, update, patch, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -100,7 +103,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules]
+    resources: [snapshotschedules, volumereverts]
     verbs: [get, list, watch]
 ---
 # The kubelets' heartbeat leases.

@@ -54,6 +54,9 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/usr/local/bin/cairn-operator, run]
           env:
+            {{- with .Values.operator.orphansToBinAfter }}
+            - {name: CAIRN_ORPHANS_TO_BIN_AFTER, value: {{ quote . }}}
+            {{- end }}
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: CAIRN_DEPLOYMENT, value: cairn-operator}

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -10,11 +9,8 @@ use super::plan;
 use crate::args::MigrateArgs;
 use crate::error::{CliError, Kind};
 use crate::kubernetes::kubectl::{Kubectl, items, name};
+use crate::kubernetes::wait;
 use crate::output::remark;
-use crate::progress::Waiting;
-
-/// For each thing that Kubernetes has to do.
-const PATIENCE: Duration = Duration::from_secs(600);
 
 pub(super) struct Session {
     pub(super) kubectl: Kubectl,
@@ -69,24 +65,7 @@ impl Session {
     }
 
     /// An error counts as "not yet", and is shown.
-    pub(super) fn until(&self, what: &str, mut probe: impl FnMut() -> Result<bool, CliError>) -> Result<(), CliError> {
-        let (begun, spinner): (Instant, Waiting) = (Instant::now(), Waiting::start());
-        loop {
-            self.go_on()?;
-            let why: String = match probe() {
-                Ok(true) => return Ok(()),
-                Ok(false) => String::new(),
-                Err(error) => format!(": {}", error.what),
-            };
-            if begun.elapsed() > PATIENCE {
-                return Err(CliError::new(
-                    Kind::Unavailable,
-                    format!("timed out waiting until {what}{why}"),
-                    format!("kubectl get events --namespace {}", self.namespace),
-                ));
-            }
-            spinner.say(format!("waiting until {what}{why}"));
-            std::thread::sleep((begun.elapsed() / 10).clamp(Duration::from_millis(250), Duration::from_secs(3)));
-        }
+    pub(super) fn until(&self, what: &str, probe: impl FnMut() -> Result<bool, CliError>) -> Result<(), CliError> {
+        wait::until(&self.namespace, what, || self.go_on(), probe)
     }
 }

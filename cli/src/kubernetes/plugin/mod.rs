@@ -39,12 +39,13 @@ pub fn parse() -> Cli {
 
 /// Whether the command is to run in a pod.
 pub fn forwards(command: &Command) -> bool {
-    use Command::{Audit, Backup, Cluster, Dashboard, Disk, Key, Node, Snapshot, Status, Volume, WhatIf};
+    use Command::{Audit, Backup, Bin, Cluster, Dashboard, Disk, Key, Node, Snapshot, Status, Volume, WhatIf};
     is_active()
         && matches!(
             command,
             Audit(_)
                 | Backup(_)
+                | Bin(_)
                 | Cluster(_)
                 | Dashboard(_)
                 | Disk(_)

@@ -53,7 +53,7 @@ impl Words {
                 for_cairn.extend(words.next());
             }
         }
-        let has_its_own: bool = ["migrate", "preflight", "backup restore"]
+        let has_its_own: bool = ["migrate", "preflight", "backup restore", "undelete", "undo"]
             .iter()
             .any(|own| command.join(" ").starts_with(own));
         let flag: &str = if has_its_own { "--namespace" } else { "--claims-in" };

@@ -103,6 +103,9 @@ pub struct Disk {
     /// without a disk_id: the disk that was added at this path
     #[prost(string, tag = "75")]
     pub expected_disk_id: ::prost::alloc::string::String,
+    /// What the bin holds here. It counts as free, and not as used.
+    #[prost(uint64, tag = "76")]
+    pub bin_bytes: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -639,6 +642,14 @@ pub struct ReplicaStatus {
     /// its disk hangs
     #[prost(bool, tag = "120")]
     pub disk_unresponsive: bool,
+    /// The id of the latest recovery point that precedes a pod; 0 for none.
+    #[prost(uint64, tag = "121")]
+    pub latest_start_point: u64,
+    /// On the leader, the offset that a revert has reached, and why it cannot continue.
+    #[prost(uint64, tag = "122")]
+    pub reverted_bytes: u64,
+    #[prost(string, tag = "123")]
+    pub revert_obstacle: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -721,6 +732,14 @@ pub struct Volume {
     /// empty unless it is exported over iSCSI
     #[prost(string, tag = "94")]
     pub iscsi_target: ::prost::alloc::string::String,
+    /// Its own time in the bin, if it has one.
+    #[prost(uint64, optional, tag = "95")]
+    pub bin_s: ::core::option::Option<u64>,
+    #[prost(bool, tag = "96")]
+    pub recovery_points: bool,
+    /// What the operator has noted to recreate its PVC, as JSON.
+    #[prost(string, tag = "97")]
+    pub claim_manifest: ::prost::alloc::string::String,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]
@@ -764,10 +783,17 @@ pub struct DeleteVolumeRequest {
     /// its snapshots stay, can be read and cloned, and keep its name until the last of them is deleted
     #[prost(bool, tag = "72")]
     pub keep_snapshots: bool,
+    /// Bypass the bin.
+    #[prost(bool, tag = "3")]
+    pub now: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteVolumeReply {}
+pub struct DeleteVolumeReply {
+    /// Until when it is in the bin; 0 if it is not.
+    #[prost(uint64, tag = "1")]
+    pub binned_until_unix_s: u64,
+}
 /// Of the whole volume, through whichever engine it is used. Each request counts once, and with its payload.
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1295,6 +1321,9 @@ pub struct Snapshot {
     /// names of those that have its data
     #[prost(string, repeated, tag = "72")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A revert has made it, or has kept it as its target.
+    #[prost(bool, tag = "12")]
+    pub of_revert: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1381,10 +1410,17 @@ pub struct DeleteSnapshotRequest {
     pub volume: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// Bypass the bin.
+    #[prost(bool, tag = "3")]
+    pub now: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteSnapshotReply {}
+pub struct DeleteSnapshotReply {
+    /// Until when it is in the bin; 0 if it is not.
+    #[prost(uint64, tag = "1")]
+    pub binned_until_unix_s: u64,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiffSnapshotsRequest {
@@ -1970,6 +2006,184 @@ pub struct Change {
     #[prost(uint32, tag = "9")]
     pub times: u32,
 }
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBinRequest {}
+/// A deleted volume or snapshot. The first three fields identify it.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BinEntry {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+    /// 0 for the volume itself.
+    #[prost(uint64, tag = "2")]
+    pub snapshot_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub deleted_unix_s: u64,
+    #[prost(uint64, tag = "4")]
+    pub until_unix_s: u64,
+    #[prost(string, tag = "5")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub snapshot: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub size_bytes: u64,
+    /// NAMESPACE/NAME of the volume's last PVC.
+    #[prost(string, tag = "8")]
+    pub claim: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub claim_manifest: ::prost::alloc::string::String,
+}
+/// The oldest first.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BinEntries {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<BinEntry>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndeleteRequest {
+    #[prost(uint64, tag = "1")]
+    pub volume_id: u64,
+    /// 0 for the volume itself.
+    #[prost(uint64, tag = "2")]
+    pub snapshot_id: u64,
+    /// Its name from now on.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndeleteReply {}
+/// What is absent stays as it is.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProtectVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub bin_s: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "3")]
+    pub recovery_points: ::core::option::Option<bool>,
+    #[prost(string, optional, tag = "4")]
+    pub claim_manifest: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoveryPoint {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub unix_s: u64,
+    /// What was overwritten between it and the next point or snapshot.
+    #[prost(uint64, tag = "3")]
+    pub kept_bytes: u64,
+}
+/// In the order in which they were taken, with those that were kept as snapshots.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListPointsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub points: ::prost::alloc::vec::Vec<RecoveryPoint>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreatePointRequest {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// The pod's uid. It gets one point.
+    #[prost(string, tag = "2")]
+    pub pod: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreatePointReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanRevertRequest {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// The name of a snapshot or recovery point.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// If none has that name: the last one that is not later than this.
+    #[prost(uint64, optional, tag = "3")]
+    pub unix_s: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub first_byte: u64,
+    /// The sum of the earlier pages.
+    #[prost(uint64, tag = "5")]
+    pub write_bytes: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevertPlan {
+    /// The snapshot or recovery point, and its time.
+    #[prost(string, tag = "1")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub unix_s: u64,
+    /// It needs KeepPoint first.
+    #[prost(bool, tag = "3")]
+    pub is_point: bool,
+    #[prost(uint64, tag = "4")]
+    pub write_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub trim_bytes: u64,
+    /// Where the next page begins; 0 after the last.
+    #[prost(uint64, tag = "6")]
+    pub next_byte: u64,
+    #[prost(uint64, tag = "7")]
+    pub volume_id: u64,
+    /// On the last page: why it cannot begin even when the volume is detached.
+    #[prost(string, tag = "8")]
+    pub obstacle: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevertVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// A snapshot. If empty, the request is only checked.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// The name for the snapshot of the present content.
+    #[prost(string, tag = "3")]
+    pub undo_snapshot: ::prost::alloc::string::String,
+    /// From the plan. Each disk must have that much space.
+    #[prost(uint64, tag = "4")]
+    pub write_bytes: u64,
+    /// If not 0, the volume must have this id.
+    #[prost(uint64, tag = "5")]
+    pub volume_id: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevertProgress {
+    #[prost(bool, tag = "1")]
+    pub done: bool,
+    /// The offset that it has reached.
+    #[prost(uint64, tag = "2")]
+    pub reverted_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// Why it cannot continue now.
+    #[prost(string, tag = "4")]
+    pub obstacle: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelRevertRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Between engines: the catalogue has recorded it.
+    #[prost(bool, tag = "2")]
+    pub recorded: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelRevertReply {}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2971,6 +3185,279 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "DeleteSnapshot"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// As DeleteVolume, but fails unless the volume goes to the bin. An encrypted volume keeps its key there.
+        pub async fn bin_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteVolumeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/BinVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "BinVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_bin(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBinRequest>,
+        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ListBin",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListBin"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes these entries for good, and returns those that were still there.
+        pub async fn empty_bin(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BinEntries>,
+        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/EmptyBin",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "EmptyBin"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn undelete(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UndeleteRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/Undelete",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "Undelete"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets a volume's time in the bin, and whether it has recovery points.
+        pub async fn protect_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProtectVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ProtectVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ProtectVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_points(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListPointsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ListPoints",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListPoints"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Takes a recovery point before a pod starts, if the volume has them.
+        pub async fn create_point(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreatePointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreatePointReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/CreatePoint",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "CreatePoint"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Turns the recovery point of this name into a snapshot of the same name.
+        pub async fn keep_point(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateSnapshotRequest>,
+        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/KeepPoint",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "KeepPoint"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// What a revert would change, one page at a time.
+        pub async fn plan_revert(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRevertRequest>,
+        ) -> std::result::Result<tonic::Response<super::RevertPlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/PlanRevert",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "PlanRevert"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Begins a revert. Repeated with the same undo_snapshot, it only reports the progress.
+        pub async fn revert_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevertVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/RevertVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "RevertVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The progress of the revert with this undo snapshot. ABORTED if there is none, or it was cancelled.
+        pub async fn get_revert(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetSnapshotRequest>,
+        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/GetRevert",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetRevert"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Has a revert in progress restore the content that it began with.
+        pub async fn cancel_revert(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelRevertRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelRevertReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/CancelRevert",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "CancelRevert"));
             self.inner.unary(req, path, codec).await
         }
         /// The blocks that changed from one snapshot of a volume to a later one, or all that a snapshot holds, in order. Any engine
@@ -3980,6 +4467,72 @@ pub mod control_server {
             request: tonic::Request<super::DeleteSnapshotRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DeleteSnapshotReply>,
+            tonic::Status,
+        >;
+        /// As DeleteVolume, but fails unless the volume goes to the bin. An encrypted volume keeps its key there.
+        async fn bin_volume(
+            &self,
+            request: tonic::Request<super::DeleteVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteVolumeReply>,
+            tonic::Status,
+        >;
+        async fn list_bin(
+            &self,
+            request: tonic::Request<super::ListBinRequest>,
+        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status>;
+        /// Deletes these entries for good, and returns those that were still there.
+        async fn empty_bin(
+            &self,
+            request: tonic::Request<super::BinEntries>,
+        ) -> std::result::Result<tonic::Response<super::BinEntries>, tonic::Status>;
+        async fn undelete(
+            &self,
+            request: tonic::Request<super::UndeleteRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndeleteReply>, tonic::Status>;
+        /// Sets a volume's time in the bin, and whether it has recovery points.
+        async fn protect_volume(
+            &self,
+            request: tonic::Request<super::ProtectVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        async fn list_points(
+            &self,
+            request: tonic::Request<super::GetVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ListPointsReply>, tonic::Status>;
+        /// Takes a recovery point before a pod starts, if the volume has them.
+        async fn create_point(
+            &self,
+            request: tonic::Request<super::CreatePointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreatePointReply>,
+            tonic::Status,
+        >;
+        /// Turns the recovery point of this name into a snapshot of the same name.
+        async fn keep_point(
+            &self,
+            request: tonic::Request<super::CreateSnapshotRequest>,
+        ) -> std::result::Result<tonic::Response<super::Snapshot>, tonic::Status>;
+        /// What a revert would change, one page at a time.
+        async fn plan_revert(
+            &self,
+            request: tonic::Request<super::PlanRevertRequest>,
+        ) -> std::result::Result<tonic::Response<super::RevertPlan>, tonic::Status>;
+        /// Begins a revert. Repeated with the same undo_snapshot, it only reports the progress.
+        async fn revert_volume(
+            &self,
+            request: tonic::Request<super::RevertVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status>;
+        /// The progress of the revert with this undo snapshot. ABORTED if there is none, or it was cancelled.
+        async fn get_revert(
+            &self,
+            request: tonic::Request<super::GetSnapshotRequest>,
+        ) -> std::result::Result<tonic::Response<super::RevertProgress>, tonic::Status>;
+        /// Has a revert in progress restore the content that it began with.
+        async fn cancel_revert(
+            &self,
+            request: tonic::Request<super::CancelRevertRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelRevertReply>,
             tonic::Status,
         >;
         /// Server streaming response type for the DiffSnapshots method.
@@ -5512,6 +6065,538 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteSnapshotSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/BinVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct BinVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::DeleteVolumeRequest>
+                    for BinVolumeSvc<T> {
+                        type Response = super::DeleteVolumeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::bin_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BinVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ListBin" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListBinSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::ListBinRequest>
+                    for ListBinSvc<T> {
+                        type Response = super::BinEntries;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListBinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_bin(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListBinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/EmptyBin" => {
+                    #[allow(non_camel_case_types)]
+                    struct EmptyBinSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::BinEntries>
+                    for EmptyBinSvc<T> {
+                        type Response = super::BinEntries;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BinEntries>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::empty_bin(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EmptyBinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/Undelete" => {
+                    #[allow(non_camel_case_types)]
+                    struct UndeleteSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::UndeleteRequest>
+                    for UndeleteSvc<T> {
+                        type Response = super::UndeleteReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UndeleteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::undelete(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UndeleteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ProtectVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProtectVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ProtectVolumeRequest>
+                    for ProtectVolumeSvc<T> {
+                        type Response = super::Volume;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProtectVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::protect_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProtectVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ListPoints" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListPointsSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::GetVolumeRequest>
+                    for ListPointsSvc<T> {
+                        type Response = super::ListPointsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_points(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListPointsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/CreatePoint" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreatePointSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CreatePointRequest>
+                    for CreatePointSvc<T> {
+                        type Response = super::CreatePointReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreatePointRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::create_point(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreatePointSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/KeepPoint" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeepPointSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CreateSnapshotRequest>
+                    for KeepPointSvc<T> {
+                        type Response = super::Snapshot;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::keep_point(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeepPointSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/PlanRevert" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanRevertSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::PlanRevertRequest>
+                    for PlanRevertSvc<T> {
+                        type Response = super::RevertPlan;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanRevertRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::plan_revert(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanRevertSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/RevertVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct RevertVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RevertVolumeRequest>
+                    for RevertVolumeSvc<T> {
+                        type Response = super::RevertProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevertVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::revert_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RevertVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/GetRevert" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRevertSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetSnapshotRequest>
+                    for GetRevertSvc<T> {
+                        type Response = super::RevertProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_revert(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRevertSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/CancelRevert" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelRevertSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CancelRevertRequest>
+                    for CancelRevertSvc<T> {
+                        type Response = super::CancelRevertReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelRevertRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::cancel_revert(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelRevertSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -125,6 +125,7 @@ impl Cluster {
 
     pub(crate) fn delete_snapshot(&self, volume: &str, name: &str) -> Result<()> {
         let request = api::DeleteSnapshotRequest {
+            now: true,
             volume: volume.to_owned(),
             name: name.to_owned(),
         };

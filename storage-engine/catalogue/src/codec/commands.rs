@@ -62,10 +62,7 @@ fn command_to_wire(command: Command) -> Kind {
             dropped,
         } => Kind::ReportReplica(report_to_wire(group, replica, dropped)),
         Command::LimitVolume { group, change } => Kind::LimitVolume(limit_to_wire(group, change)),
-        Command::ResizeVolume { group, size_bytes } => Kind::ResizeVolume(wire::ResizeVolume {
-            group: group.get(),
-            size_bytes,
-        }),
+        Command::ResizeVolume { group, size_bytes } => Kind::ResizeVolume(resize_to_wire(group, size_bytes)),
         Command::SetReplicas { group, coming, going } => Kind::SetReplicas(set_to_wire(group, coming, going)),
         Command::DeleteVolume {
             group,
@@ -75,6 +72,7 @@ fn command_to_wire(command: Command) -> Kind {
         Command::Snapshot(command) => snapshots::command_to_wire(command),
         Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
+        Command::Undo(command) => Kind::Undo(super::undo::command_to_wire(command)),
         Command::Share(group, change) => Kind::Share(super::sharing::command_to_wire(group, change)),
         Command::Placement(command) => Kind::Placement(placement::command_to_wire(command)),
         Command::ReplaceDisk { old, new } => Kind::ReplaceDisk(replace_to_wire(old, new)),
@@ -151,6 +149,7 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
         },
         Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
         Kind::Salvage(message) => Command::Salvage(super::salvage::command_from_wire(message)?),
+        Kind::Undo(message) => Command::Undo(super::undo::command_from_wire(message)?),
         Kind::Share(message) => super::sharing::command_from_wire(message)?,
         Kind::Placement(message) => placement::command_from_wire(message)?.into(),
         Kind::GiveUpDisk(named) => Command::GiveUpDisk(disk_id(&named.disk)?),
@@ -291,4 +290,11 @@ fn planned_from_wire(planned: wire::PlannedEncryption) -> Result<PlannedEncrypti
         volume: GroupId(planned.volume),
         key: key_from_wire(planned.key.ok_or(CodecError::Field("key"))?)?,
     })
+}
+
+fn resize_to_wire(group: GroupId, size_bytes: u64) -> wire::ResizeVolume {
+    wire::ResizeVolume {
+        group: group.get(),
+        size_bytes,
+    }
 }

@@ -6,6 +6,7 @@ use super::wire::maintenance::Kind;
 use super::{CodecError, collect, node_id, place_from_wire, set_to_wire, wire};
 use crate::command::MaintenanceCommand;
 use crate::policy::{Domain, DrainRequest, PolicyChange, VolumePolicy};
+use crate::undo::Protection;
 
 fn id_to_wire(node: NodeId) -> Vec<u8> {
     node.to_bytes().to_vec()
@@ -117,6 +118,7 @@ pub(super) fn policy_to_wire(policy: VolumePolicy) -> Option<wire::Policy> {
         settled_pool: policy.settled_pool,
         replicas: policy.replicas,
         restore_bytes: policy.restore_bytes,
+        protection: super::undo::protection_to_wire(policy.protection),
         labels: policy.labels,
     })
 }
@@ -124,8 +126,10 @@ pub(super) fn policy_to_wire(policy: VolumePolicy) -> Option<wire::Policy> {
 pub(super) fn policy_from_wire(policy: Option<wire::Policy>) -> Result<VolumePolicy, CodecError> {
     let mut policy: wire::Policy = policy.unwrap_or_default();
     let (settled_pool, replicas, restore_bytes) = (policy.settled_pool.take(), policy.replicas, policy.restore_bytes);
+    let protection: Protection = super::undo::protection_from_wire(policy.protection.take());
     let set: PolicyChange = change_from_wire(Some(policy))?;
     Ok(VolumePolicy {
+        protection,
         settled_pool,
         replicas,
         restore_bytes,

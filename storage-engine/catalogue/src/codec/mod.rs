@@ -10,6 +10,7 @@ mod records;
 mod salvage;
 mod sharing;
 mod snapshots;
+mod undo;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::limits::VolumeLimits;

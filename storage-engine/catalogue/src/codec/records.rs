@@ -187,6 +187,7 @@ fn volume_to_wire(volume: VolumeRecord) -> wire::Volume {
         origin: volume.origin.map(origin_to_wire),
         policy: policy_to_wire(volume.policy),
         sharing: super::sharing::to_wire(volume.sharing),
+        binned: volume.binned.map(super::undo::binned_to_wire),
         hidden: volume.hidden,
     }
 }
@@ -216,6 +217,7 @@ fn volume_from_wire(volume: wire::Volume) -> Result<VolumeRecord, CodecError> {
         origin: volume.origin.map(origin_from_wire),
         policy: policy_from_wire(volume.policy)?,
         sharing: super::sharing::from_wire(volume.sharing.unwrap_or_default())?,
+        binned: volume.binned.map(super::undo::binned_from_wire),
         hidden: volume.hidden,
     })
 }

@@ -6,6 +6,7 @@ use prost::Message;
 use super::{CodecError, wire};
 use crate::command::{Made, SnapshotCommand};
 use crate::records::{SnapshotPhase, SnapshotRecord, Together};
+use crate::undo::SnapshotKind;
 
 pub(super) fn command_to_wire(command: SnapshotCommand) -> wire::command::Kind {
     use wire::command::Kind;
@@ -129,12 +130,20 @@ impl From<wire::DeleteSnapshot> for SnapshotCommand {
 }
 
 pub(super) fn to_wire(snapshot: &SnapshotRecord) -> wire::VolumeSnapshot {
+    let (kept_point, revert_target): (u64, u64) = match snapshot.kind {
+        SnapshotKind::Plain => (0, 0),
+        SnapshotKind::Kept(point) => (point.get(), 0),
+        SnapshotKind::BeforeRevert(target) => (0, target.get()),
+    };
     wire::VolumeSnapshot {
         group: snapshot.group.get(),
         snapshot: snapshot.id.get(),
         name: snapshot.name.clone(),
         created_unix_s: snapshot.created_unix_s,
         phase: snapshot.phase.code(),
+        binned: snapshot.binned.map(super::undo::binned_to_wire),
+        kept_point,
+        revert_target,
         index: snapshot.index.get(),
         size_bytes: snapshot.size_bytes,
         together: snapshot.together.map(|together| wire::Together {
@@ -153,6 +162,12 @@ pub(super) fn from_wire(snapshot: wire::VolumeSnapshot) -> Result<SnapshotRecord
         name: snapshot.name,
         created_unix_s: snapshot.created_unix_s,
         phase: SnapshotPhase::from_code(snapshot.phase).ok_or(CodecError::Field("phase"))?,
+        binned: snapshot.binned.map(super::undo::binned_from_wire),
+        kind: match (snapshot.kept_point, snapshot.revert_target) {
+            (0, 0) => SnapshotKind::Plain,
+            (point, 0) => SnapshotKind::Kept(SnapshotId(point)),
+            (_, target) => SnapshotKind::BeforeRevert(SnapshotId(target)),
+        },
         index: LogIndex(snapshot.index),
         size_bytes: snapshot.size_bytes,
         together: snapshot.together.map(|together| Together {

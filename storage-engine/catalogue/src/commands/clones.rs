@@ -21,6 +21,7 @@ use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::command::{PlannedEncryption, Source};
 use crate::commands::{deletion, snapshots};
 use crate::records::{CloneOrigin, Cluster, SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::undo::SnapshotKind;
 
 /// Checks that a volume of the wanted name which is there is the same clone.
 pub fn check_same(volume: &VolumeRecord, source: Option<&Source>) -> Result<(), Refusal> {
@@ -117,6 +118,8 @@ pub(crate) fn begin(
                 size_bytes: 0,
                 together: None,
                 hidden: true,
+                binned: None,
+                kind: SnapshotKind::Plain,
             };
             // The volume may grow before it is made: the clone is of what there is now.
             (id, volume.size_bytes, name.clone(), Some(record))

@@ -34,7 +34,7 @@ pub(crate) fn delete(catalogue: &Catalogue, group: GroupId, snapshots: bool, kee
 }
 
 /// A volume with snapshots is not deleted by accident.
-fn refuse_volume_with_snapshots(catalogue: &Catalogue, group: GroupId) -> Result<(), Refusal> {
+pub(super) fn refuse_volume_with_snapshots(catalogue: &Catalogue, group: GroupId) -> Result<(), Refusal> {
     let left: Vec<&SnapshotRecord> = catalogue
         .snapshots_of(group)
         .filter(|snapshot| snapshot.phase != SnapshotPhase::Deleting && !snapshot.hidden)
@@ -82,9 +82,12 @@ fn drop_or_hide(catalogue: &Catalogue, group: GroupId) -> Decision {
     };
     encryption::erase(&mut hidden);
     let mut changes = vec![Change::Volume(hidden)];
-    let visible = catalogue.snapshots_of(group).filter(|snapshot| !snapshot.hidden);
+    let visible = catalogue
+        .snapshots_of(group)
+        .filter(|snapshot| !snapshot.hidden || snapshot.binned.is_some());
     changes.extend(visible.map(|snapshot| {
         Change::Snapshot(SnapshotRecord {
+            binned: None,
             hidden: true,
             ..snapshot.clone()
         })
@@ -221,11 +224,16 @@ pub(crate) fn release_if_whole(volume: &mut VolumeRecord) {
 }
 
 /// The changes, and what becomes of what is hidden and not needed any more after them.
-pub(crate) fn with_released(catalogue: &Catalogue, mut changes: Vec<Change>) -> Vec<Change> {
-    let is_plain = |volume: &VolumeRecord| volume.origin.is_none() && !volume.hidden;
+pub(crate) fn with_released(catalogue: &Catalogue, changes: Vec<Change>) -> Vec<Change> {
+    let is_plain = |volume: &VolumeRecord| volume.origin.is_none() && (!volume.hidden || volume.binned.is_some());
     if catalogue.volumes.values().all(is_plain) {
         return changes;
     }
+    release(catalogue, changes)
+}
+
+/// The same, also if the changes themselves take something out of the bin.
+pub(super) fn release(catalogue: &Catalogue, mut changes: Vec<Change>) -> Vec<Change> {
     let mut after = catalogue.clone();
     carry_out(&mut after, catalogue.applied, &changes);
     // What goes may have needed something itself.
@@ -244,7 +252,9 @@ fn released(catalogue: &Catalogue) -> Vec<Change> {
         .volumes
         .values()
         .filter(|volume| volume.hidden && !volume.deleting);
-    let is_kept = |group| is_volume_needed(catalogue, group) || catalogue.has_visible_snapshots(group);
+    let is_kept = |group| {
+        catalogue.has_in_bin(group) || is_volume_needed(catalogue, group) || catalogue.has_visible_snapshots(group)
+    };
     let free = volumes.filter(|volume| !is_kept(volume.group));
     let mut changes: Vec<Change> = free
         .filter_map(|volume| drop_for_good(catalogue, volume.group).ok())
@@ -252,7 +262,7 @@ fn released(catalogue: &Catalogue) -> Vec<Change> {
         .collect();
     let is_standing = |group| catalogue.volumes.get(&group).is_some_and(|volume| !volume.deleting);
     let snapshots = catalogue.snapshots.values().filter(|snapshot| {
-        let is_hidden = snapshot.hidden && snapshot.phase != SnapshotPhase::Deleting;
+        let is_hidden = snapshot.hidden && snapshot.binned.is_none() && snapshot.phase != SnapshotPhase::Deleting;
         is_hidden && is_standing(snapshot.group) && !is_needed(catalogue, snapshot.group, snapshot.id)
     });
     changes.extend(snapshots.map(|snapshot| {

@@ -18,6 +18,7 @@ use crate::command::Made;
 use crate::commands::snapshots::check_new;
 use crate::limits::{TOGETHER_MAX, check_snapshot_name};
 use crate::records::{SnapshotPhase, SnapshotRecord, Together};
+use crate::undo::SnapshotKind;
 
 /// Checks what does not depend on the catalogue.
 fn check_volumes(groups: &[GroupId]) -> Result<(), Refusal> {
@@ -66,6 +67,8 @@ pub(crate) fn create(
             size_bytes: 0,
             together: Some(together),
             hidden: false,
+            binned: None,
+            kind: SnapshotKind::Plain,
         }));
         cluster.next_snapshot = cluster.next_snapshot.next();
     }

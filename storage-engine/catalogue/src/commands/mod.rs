@@ -11,6 +11,8 @@
 //! | [`deletion`] | deleting volumes, and retaining what clones still need |
 //! | [`salvage`] | going on from one replica of a volume |
 //! | [`snapshots`] | snapshots of one volume |
+//! | [`bin`] | deleting so that it can be undone |
+//! | [`history`] | recovery points and reverts |
 //! | [`group_snapshots`] | crash-consistent snapshots of several volumes |
 //! | [`clones`] | volumes that start with the content of a volume, snapshot or backup |
 //! | [`volumes`] | creating volumes, and the reports about their replicas |
@@ -22,6 +24,7 @@
 //! | [`lost_disks`] | disks that are declared lost without a replacement disk |
 //! | [`departures`] | how nodes have left; disks that are emptied and taken out |
 
+pub(crate) mod bin;
 pub(crate) mod cancellation;
 pub mod clones;
 pub(crate) mod corrections;
@@ -30,6 +33,7 @@ pub(crate) mod departures;
 pub(crate) mod drains;
 pub mod encryption;
 pub(crate) mod group_snapshots;
+pub(crate) mod history;
 pub(crate) mod lost_disks;
 pub(crate) mod moves;
 pub(crate) mod nodes;

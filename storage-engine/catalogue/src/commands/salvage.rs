@@ -13,7 +13,7 @@ use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
 use crate::commands::deletion;
 use crate::member_changes::{MemberChanges, Replacement};
 use crate::records::{Cluster, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
-use crate::sharing::Sharing;
+use crate::undo::SnapshotKind;
 
 fn standing(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
     let volume = catalogue.volumes.get(&group).filter(|volume| !volume.deleting);
@@ -48,13 +48,8 @@ pub(crate) fn begin(catalogue: &Catalogue, group: GroupId, survivor: Member) -> 
         .policy
         .settled_pool
         .get_or_insert_with(|| catalogue.pool_of(volume).to_owned());
-    if volume.sharing.is_active() {
-        // Clients must not go on as if no write had been lost, and iSCSI initiators would log in again automatically.
-        after.sharing = Sharing {
-            term: volume.sharing.term + 1,
-            ..Sharing::default()
-        };
-    }
+    // Clients must not go on as if no write had been lost, and iSCSI initiators would log in again automatically.
+    after.sharing.end();
     after.replicas = vec![ReplicaRecord::made(survivor)];
     after.member_changes = MemberChanges {
         initial: before.initial(&volume.members()),
@@ -140,6 +135,8 @@ pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
         size_bytes: 0,
         together: None,
         hidden: false,
+        binned: None,
+        kind: SnapshotKind::Plain,
     }
 }
 

@@ -12,6 +12,7 @@ use crate::change::{Change, Decision, Outcome, Refusal};
 use crate::commands::deletion;
 use crate::limits::check_snapshot_name;
 use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::undo::SnapshotKind;
 
 fn volume(catalogue: &Catalogue, group: GroupId) -> Result<&VolumeRecord, Refusal> {
     let volume = catalogue.volumes.get(&group);
@@ -36,9 +37,21 @@ pub(crate) fn check_new(catalogue: &Catalogue, group: GroupId) -> Result<(), Ref
     Ok(())
 }
 
-pub(crate) fn create(catalogue: &Catalogue, group: GroupId, name: &str, created_unix_s: u64) -> Decision {
+pub(crate) fn create(
+    catalogue: &Catalogue,
+    group: GroupId,
+    name: &str,
+    created_unix_s: u64,
+    kind: SnapshotKind,
+) -> Decision {
     check_snapshot_name(name)?;
     if let Some(known) = catalogue.snapshot_by_name(group, name) {
+        if known.kind != kind {
+            return Err(Refusal::Exists(format!(
+                "{} has another snapshot '{name}': choose another name",
+                catalogue.group_name(group)
+            )));
+        }
         return asked_again(catalogue, known);
     }
     check_new(catalogue, group)?;
@@ -58,6 +71,8 @@ pub(crate) fn create(catalogue: &Catalogue, group: GroupId, name: &str, created_
         size_bytes: 0,
         together: None,
         hidden: false,
+        binned: None,
+        kind,
     };
     let changes = vec![Change::Cluster(cluster), Change::Snapshot(snapshot)];
     Ok((Outcome::Snapshot(id), changes))
@@ -87,6 +102,7 @@ pub(crate) fn delete(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> D
         return Ok((Outcome::Done, Vec::new()));
     }
     let mut snapshot = known.clone();
+    snapshot.binned = None;
     if deletion::is_needed(catalogue, group, id) {
         snapshot.hidden = true;
     } else {
@@ -111,6 +127,13 @@ pub(crate) fn report(catalogue: &Catalogue, group: GroupId, id: SnapshotId, made
     };
     let change = match made {
         None if known.phase == SnapshotPhase::Deleting => Change::ForgetSnapshot(group, id),
+        // The point was gone, or the revert could not begin.
+        None if known.phase == SnapshotPhase::Creating && known.kind != SnapshotKind::Plain => {
+            return Ok((
+                Outcome::Done,
+                deletion::with_released(catalogue, vec![Change::ForgetSnapshot(group, id)]),
+            ));
+        }
         None => {
             return Err(Refusal::Precondition(format!(
                 "snapshot {id} of volume {group} is not being deleted"

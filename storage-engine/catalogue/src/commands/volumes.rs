@@ -158,6 +158,7 @@ pub(crate) fn create(
         encryption: planned.map(|planned| planned.key.clone()),
         origin,
         hidden: false,
+        binned: None,
         sharing: Sharing::default(),
         policy: VolumePolicy::default(),
     };

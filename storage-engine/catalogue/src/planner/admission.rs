@@ -62,6 +62,33 @@ pub fn clone(catalogue: &Catalogue, seen: &Observation, source: &Source, measure
     Ok(())
 }
 
+/// Admits a revert that writes so many bytes. What they replace stays in a snapshot.
+pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, bytes: u64) -> Result<(), String> {
+    if volume.origin.as_ref().is_some_and(|origin| !origin.is_whole()) {
+        return Err("it is still being flattened or restored: wait for that".to_owned());
+    }
+    let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
+    let disks: Vec<DiskId> = volume
+        .replicas
+        .iter()
+        .map(|replica| replica.disk)
+        .filter(|disk| seen.serves(*disk))
+        .collect();
+    for own in targets.layout.get(&disks) {
+        let free: u64 = own.free_bytes.saturating_sub(targets.owed.all(own.disk.id));
+        if free < bytes {
+            return Err(format!(
+                "it writes {}, and disk {} of node {} has {} free: free up space first",
+                ByteSize(bytes),
+                own.disk.path,
+                own.node.name,
+                ByteSize(free)
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// The observation in which only those disks take replicas that have room for so much data, to place a restore with.
 pub fn with_room_for(catalogue: &Catalogue, seen: &Observation, bytes: u64) -> Observation {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
@@ -113,7 +140,10 @@ pub(super) fn evacuation(
 ) -> Vec<(GroupId, Result<Option<NodeId>, String>)> {
     let mut targets: Targets<'_> = forecast::promised(drained, seen, |group| group.is_on(node));
     let mut results: Vec<(GroupId, Result<Option<NodeId>, String>)> = Vec::new();
-    for group in drained.groups().filter(|group| group.is_on(node)) {
+    for group in drained
+        .groups()
+        .filter(|group| group.is_on(node) && !drained.is_only_binned(group.id))
+    {
         let fates = forecast::play(&mut targets, &group, |_| true).into_iter();
         for fate in fates.filter(|fate| fate.member.node == node && fate.need <= Need::Drain) {
             let told = |why: String| needs::unmet(drained, group.id, fate.need, &fate.member, &why);
@@ -133,7 +163,10 @@ pub fn retirement(catalogue: &Catalogue, seen: &Observation, node: NodeId) -> Re
 fn can_leave(changed: &Catalogue, seen: &Observation, disk: DiskId) -> Result<(), String> {
     let is_there = |member: &Member| member.disk.whole() == disk.whole();
     let mut targets: Targets<'_> = forecast::promised(changed, seen, |group| group.all().any(is_there));
-    for group in changed.groups().filter(|group| group.all().any(is_there)) {
+    for group in changed
+        .groups()
+        .filter(|group| group.all().any(is_there) && !changed.is_only_binned(group.id))
+    {
         for fate in forecast::play(&mut targets, &group, |_| true) {
             if let (true, Err(why)) = (is_there(&fate.member) && fate.need <= Need::Pool, &fate.successor) {
                 return Err(needs::unmet(changed, group.id, fate.need, &fate.member, why));
@@ -217,6 +250,8 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
             ));
         }
         bytes += room::unfilled_bytes(catalogue, seen, &group);
+        // The old disk reports these as free.
+        bytes += seen.stored_bytes(&group) * u64::from(catalogue.is_only_binned(group.id));
     }
     Ok(bytes)
 }

@@ -87,7 +87,12 @@ impl Planner {
         let is_free = |group: &Group<'_>| {
             group.members.len() > 1 && targets.seen.is_whole(group) && needs::of_group(targets, group).is_empty()
         };
-        let groups: Vec<Group<'_>> = targets.catalogue.groups().filter(is_free).collect();
+        let groups: Vec<Group<'_>> = targets
+            .catalogue
+            .groups()
+            .filter(is_free)
+            .filter(|group| !targets.catalogue.is_only_binned(group.id))
+            .collect();
         let mut proposals: Vec<Proposal> = spread(targets, &groups);
         if proposals.is_empty() {
             let volumes = groups.into_iter().filter(|group| group.volume.is_some());

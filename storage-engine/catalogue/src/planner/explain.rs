@@ -189,7 +189,7 @@ pub fn what_if(catalogue: &Catalogue, seen: &Observation, without: &BTreeSet<Nod
     let mut targets = Targets::new(&lost, seen);
     let mut result = WhatIf::default();
     let is_away = |member: &Member| without.contains(&member.node);
-    for group in catalogue.groups() {
+    for group in catalogue.groups().filter(|group| !catalogue.is_only_binned(group.id)) {
         let is_hit: bool = group.all().any(is_away);
         if is_hit && let Some(loss) = quorum::loss(catalogue, seen, &group, without) {
             result.stopped.insert(group.id, loss);

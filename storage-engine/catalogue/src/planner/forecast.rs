@@ -46,7 +46,10 @@ pub(super) fn promised<'a>(
     is_apart: impl Fn(&Group<'a>) -> bool,
 ) -> Targets<'a> {
     let mut targets = Targets::new(catalogue, seen);
-    for group in catalogue.groups().filter(|group| !is_apart(group)) {
+    for group in catalogue
+        .groups()
+        .filter(|group| !is_apart(group) && !catalogue.is_only_binned(group.id))
+    {
         play(&mut targets, &group, |_| true);
     }
     targets

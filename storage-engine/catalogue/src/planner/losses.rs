@@ -221,7 +221,10 @@ fn advice(catalogue: &Catalogue, silent: &BTreeSet<NodeId>) -> String {
             * 2
             >= group.members.len()
     };
-    let stopped = catalogue.groups().filter(is_stopped).filter_map(|group| group.volume);
+    let stopped = catalogue
+        .groups()
+        .filter(|group| is_stopped(group) && !catalogue.is_only_binned(group.id))
+        .filter_map(|group| group.volume);
     let names: Vec<&str> = stopped.map(|volume| volume.name.as_str()).collect();
     if names.is_empty() {
         return "If they are permanently lost, run `cairn cluster remove NODE`".to_owned();

@@ -19,6 +19,8 @@ use super::targets::Targets;
 use super::{Planner, Proposal, counts, meta};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
+use crate::former::Fate;
+use crate::undo::UndoCommand;
 
 use crate::group::Group;
 use crate::layout::Candidate;
@@ -91,7 +93,7 @@ pub(super) fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) 
     if catalogue.is_leaving(member.disk) {
         return Some(Need::Remove);
     }
-    (drain.is_requested() && group.members.len() == 1).then_some(Need::Drain)
+    (drain.is_requested() && group.members.len() == 1 && !catalogue.is_only_binned(group.id)).then_some(Need::Drain)
 }
 
 /// Whether the catalogue alone shows that something moves, or may have to.
@@ -170,6 +172,31 @@ fn lacks_place<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member:
         && !needs_source
         && targets.seen.leader(group).is_some()
         && place_for(targets, group, need, member).is_err()
+}
+
+/// Whether a volume in the bin is lost, or is all that keeps a disk from being taken out. While volumes in use wait there too, another
+/// node is still to come.
+fn is_in_the_way<'a>(targets: &Targets<'a>, group: &Group<'a>, need: Need, member: &Member) -> bool {
+    let catalogue: &Catalogue = targets.catalogue;
+    // A node that was lost by a timeout may return.
+    let is_removed = |own: &&Member| {
+        catalogue.is_given_up(own.disk)
+            && catalogue
+                .former_nodes()
+                .any(|former| former.id == own.node && former.fate != Fate::Lost)
+    };
+    match need {
+        Need::Lost => {
+            !targets.seen.has_quorum(group) && group.members.iter().filter(is_removed).count() * 2 > group.members.len()
+        }
+        Need::Retire | Need::Remove => {
+            place_for(targets, group, need, member).is_err()
+                && catalogue
+                    .groups_on(member.disk)
+                    .all(|other| catalogue.is_only_binned(other))
+        }
+        _ => false,
+    }
 }
 
 /// Whether the replica shares its node, which a disk replacement allows for want of others, or breaks a strict spread.
@@ -260,27 +287,57 @@ impl Planner {
                 .filter(|member| seen.trouble(group, member).is_none());
             let (need, member) = needs[0];
             let can_wait: bool = need != Need::Retire || !is_awaited(catalogue, &member);
-            (need, can_wait, group.volume.is_some(), live.count())
+            (
+                catalogue.is_only_binned(group.id),
+                need,
+                can_wait,
+                group.volume.is_some(),
+                live.count(),
+            )
         });
         for (group, needs) in needy {
-            for (need, member) in needs {
-                match meet(targets, &group, need, &member) {
-                    Ok(commands) => {
-                        proposals.extend(commands.into_iter().map(|command| (command, need.reason())));
-                        self.findings.waiting.remove(&group.id);
-                        break;
+            proposals.extend(self.meet_first(targets, &group, needs));
+        }
+        self.findings
+            .waiting
+            .retain(|group, _| !catalogue.is_only_binned(*group));
+        proposals
+    }
+
+    /// Meets the first of a group's needs that can be met.
+    fn meet_first<'a>(
+        &mut self,
+        targets: &mut Targets<'a>,
+        group: &Group<'a>,
+        needs: Vec<(Need, Member)>,
+    ) -> Vec<Proposal> {
+        let catalogue: &Catalogue = targets.catalogue;
+        for (need, member) in needs {
+            match meet(targets, group, need, &member) {
+                Ok(commands) => {
+                    self.findings.waiting.remove(&group.id);
+                    return commands.into_iter().map(|command| (command, need.reason())).collect();
+                }
+                Err(_) if catalogue.is_only_binned(group.id) => {
+                    if is_in_the_way(targets, group, need, &member) {
+                        let purges = catalogue
+                            .bin_of(group.id)
+                            .map(|(binned, item)| UndoCommand::Purge(item, binned.deleted_unix_s));
+                        return purges
+                            .map(|purge| (Command::Undo(purge), "a volume in the bin has to move, and cannot"))
+                            .collect();
                     }
-                    Err(why) => {
-                        let text: String = unmet(catalogue, group.id, need, &member, &why);
-                        self.findings.waiting.entry(group.id).or_insert(text);
-                        if lacks_place(targets, &group, need, &member) {
-                            *self.findings.unplaced.entry(member.node).or_default() += 1;
-                        }
+                }
+                Err(why) => {
+                    let text: String = unmet(catalogue, group.id, need, &member, &why);
+                    self.findings.waiting.entry(group.id).or_insert(text);
+                    if lacks_place(targets, group, need, &member) {
+                        *self.findings.unplaced.entry(member.node).or_default() += 1;
                     }
                 }
             }
         }
-        proposals
+        Vec::new()
     }
 
     /// The step towards the right number of members, unless a rebuild comes first. For the meta group, also towards its spread.

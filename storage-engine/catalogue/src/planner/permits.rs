@@ -49,9 +49,10 @@ impl Planner {
         now: Duration,
     ) -> Permit {
         self.requested.insert((node.id, holder.to_owned()), now);
-        let groups: Vec<Group<'_>> = catalogue.groups().filter(|group| group.is_on(node.id)).collect();
+        let mut groups: Vec<Group<'_>> = catalogue.groups().filter(|group| group.is_on(node.id)).collect();
         let retires =
             node.drain.requests.get(holder).is_some_and(|request| request.retires) && !mutated!(RetiredWithReplicas);
+        groups.retain(|group| retires || !catalogue.is_only_binned(group.id));
         let first: Vec<&Group<'_>> = groups
             .iter()
             .filter(|group| retires || group.members.len() == 1)

@@ -1,5 +1,6 @@
 //! Properties of the catalogue: numbers are never used twice, what makes no sense is refused, and everything survives its encoding.
 
+mod bin;
 mod clones;
 mod encryption;
 mod group_snapshots;

@@ -1,7 +1,7 @@
 //! The order in which a leader changes members.
 
 use cairn_api::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
-use cairn_core::event::{Command, DamageCounts, GroupSpec, GroupStatus, Member, MemberChange, Role};
+use cairn_core::event::{Command, DamageCounts, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, Role};
 use cairn_core::map::HeadSpace;
 use cairn_core::membership::Membership;
 
@@ -56,6 +56,7 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
         filled_blocks: 0,
         space: HeadSpace::default(),
         snapshots: 0,
+        history: HistoryStatus::default(),
         damage: DamageCounts::default(),
         mark: None,
         catch_up: None,

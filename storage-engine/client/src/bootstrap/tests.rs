@@ -17,6 +17,7 @@ fn answer(name: &str, cluster_id: &str) -> Answer {
         size_bytes: 1 << 30,
         free_bytes: 77,
         used_bytes: 1 << 28,
+        bin_bytes: 0,
         capacity_bytes: 1 << 30,
         state: "ok".to_owned(),
         replicas: 0,

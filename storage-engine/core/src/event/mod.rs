@@ -7,6 +7,7 @@
 mod changes;
 mod decryption;
 mod handing;
+mod history;
 mod hold;
 mod report;
 mod restore;
@@ -31,6 +32,7 @@ pub use self::changes::{ChangesPart, ChangesRequest};
 pub use self::decryption::Decryption;
 pub(crate) use self::handing::term_of;
 pub use self::handing::{Handing, Writer};
+pub use self::history::{HistoryStatus, HistoryStep};
 pub use self::hold::{HOLD_TIME_MAX, HoldRequest, HoldStep};
 pub use self::report::{RecoverySummary, Report, Stage};
 pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
@@ -192,6 +194,10 @@ pub enum Command {
     Hold(HoldRequest),
     /// On the leader of a volume that is being restored.
     Restore(GroupId, RestoreStep),
+    /// On a volume's leader: recovery points and reverts.
+    History(GroupId, HistoryStep),
+    /// What a revert to the snapshot `to` would write: the first part from a block on. `from` is ignored.
+    ChangesBack(ChangesRequest),
     /// The snapshots of a local replica, and what they take.
     Snapshots(GroupId),
     /// Commit a command of an external state machine (the meta group). Replies when it is committed and has been
@@ -396,6 +402,8 @@ pub struct GroupStatus {
     pub space: HeadSpace,
     /// How many snapshots it has.
     pub snapshots: usize,
+    /// Its recovery points, which are not counted as snapshots, and its revert.
+    pub history: HistoryStatus,
     /// On the leader, each other member's matched index.
     pub matched: Vec<(ReplicaId, LogIndex)>,
     /// Damaged blocks that were noticed on this disk since the core started.

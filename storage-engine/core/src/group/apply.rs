@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
+use cairn_api::history::Revert;
 use cairn_api::ids::{Epoch, LogIndex, NodeId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::MemberChange;
@@ -14,7 +15,7 @@ use cairn_format::peer::GatewayResult;
 use raft::eraftpb::Entry;
 
 use super::members::header_of;
-use super::{Group, Proposal};
+use super::{Group, Proposal, history};
 use crate::disk::{Origin, Shared};
 use crate::event::Stage;
 use crate::map::{BlockMap, DiskBlock, DiskRun, Missing, Touching};
@@ -84,8 +85,7 @@ pub(crate) fn apply_header(
             if *next != epoch.next() {
                 return ApplyOutcome::AttachLost;
             }
-            *epoch = *next;
-            *holder = *taker;
+            (*epoch, *holder) = (*next, *taker);
             ApplyOutcome::Attached(*next)
         }
         EntryHeader::Command { .. } => ApplyOutcome::External,
@@ -94,7 +94,8 @@ pub(crate) fn apply_header(
                 && first_epoch(salvage.generation) > *epoch
                 && !mutated!(seeded, SalvageKeepsWriters)
             {
-                (*epoch, *holder) = (first_epoch(salvage.generation), NodeId::NIL);
+                *epoch = first_epoch(salvage.generation);
+                *holder = Revert::of_holder(*holder).map_or(NodeId::NIL, Revert::to_holder);
             }
             ApplyOutcome::Members(*change)
         }
@@ -107,13 +108,10 @@ pub(crate) fn apply_header(
             }
             ApplyOutcome::Done
         }
-        EntryHeader::SnapshotCreate { snapshot } => map
-            .create_snapshot(*snapshot, index)
-            .map_or(ApplyOutcome::Spent, ApplyOutcome::Snapshot),
-        EntryHeader::SnapshotDelete { snapshot } => {
-            map.delete_snapshot(*snapshot);
-            ApplyOutcome::Done
-        }
+        EntryHeader::SnapshotCreate { .. }
+        | EntryHeader::SnapshotDelete { .. }
+        | EntryHeader::Keep { .. }
+        | EntryHeader::Revert { .. } => history::apply(header, index, map, (epoch, holder)),
         EntryHeader::Fill { lba, skip, block_crcs } => {
             if map.fill_from_base(*lba, *skip, DiskBlock(payload_block), block_crcs) {
                 ApplyOutcome::Done
@@ -245,6 +243,9 @@ impl Group {
         }
         self.measure_commit(shared, &proposal);
         if matches!(outcome, ApplyOutcome::Attached(_)) && !self.holder.is_nil() {
+            if let Some(cancelled) = self.revert() {
+                return super::snapshot::reply(shared, self.spec.group, proposal.origin, cancelled.target);
+            }
             self.holder_at = Some(proposal.origin.unasked());
         }
         let result = match outcome {

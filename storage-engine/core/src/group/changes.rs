@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::block::Allocation;
-use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_api::units::Lba;
 
 use super::Group;
@@ -60,6 +60,26 @@ impl Group {
                 .look(|_| to.changes_from(from, request.lba, LEAVES_MAX, ROWS_MAX));
             looked.map_err(|missing| Unseen::Evicted(self.spec.group, missing))?
         };
+        Ok(CommandReply::Changes(ChangesPart {
+            rows,
+            size_blocks,
+            next,
+        }))
+    }
+
+    /// The first part, from a block on, of what a revert would write now.
+    pub(crate) fn changes_back(
+        &self,
+        ChangesRequest { to, lba, .. }: ChangesRequest,
+    ) -> Result<CommandReply, Unseen<CommandError>> {
+        let unknown = || Unseen::Refused(CommandError::Refused(format!("this replica has no snapshot {to}")));
+        let (target, size_blocks): (View<'_>, u64) =
+            (self.map.snapshot(to).ok_or_else(unknown)?, self.map.size_blocks());
+        let (begun, lba): (LogIndex, Lba) = (LogIndex(self.applied), lba.min(Lba(size_blocks)));
+        let ChangedRows { rows, next } = self
+            .map
+            .look(|map| map.now().changes_back(target, begun, lba, LEAVES_MAX, ROWS_MAX))
+            .map_err(|missing| Unseen::Evicted(self.spec.group, missing))?;
         Ok(CommandReply::Changes(ChangesPart {
             rows,
             size_blocks,

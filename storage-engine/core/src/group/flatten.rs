@@ -198,7 +198,7 @@ impl Group {
     }
 }
 
-fn joined(pieces: &[BlockPiece]) -> Bytes {
+pub(super) fn joined(pieces: &[BlockPiece]) -> Bytes {
     let data = |piece: &BlockPiece| match piece {
         BlockPiece::Data(data) => data.clone(),
         BlockPiece::Zeros(_) => Bytes::new(),

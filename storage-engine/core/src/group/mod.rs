@@ -15,6 +15,7 @@ mod external;
 mod flatten;
 mod follower_read;
 mod free_space;
+mod history;
 mod hold;
 mod leader_transfer;
 mod lease;
@@ -23,11 +24,13 @@ mod message;
 mod moving;
 mod outbox;
 mod paging;
+mod points;
 mod reach;
 mod read;
 mod repair;
 mod request;
 mod restore;
+mod revert;
 mod salvage;
 mod snapshot;
 mod storage;
@@ -42,6 +45,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
 use cairn_format::entry::EntryId;
+use cairn_format::member::MEMBERS_MAX;
 use cairn_format::peer::{CatchUpOffer, PeerMessage, RaftKind, RaftMessage};
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
@@ -204,6 +208,7 @@ pub(crate) struct Group {
     /// Writes are held back for a snapshot of several volumes.
     hold: Option<hold::Hold>,
     flattening: flatten::Flattening,
+    history: revert::History,
     demand: restore::Demand,
     /// What followers last said their disks can take.
     rooms: free_space::Rooms,
@@ -316,9 +321,8 @@ fn raft_config(replica: ReplicaId, applied: u64, shared: &Shared) -> Config {
 
 impl Group {
     /// Starts a replica from what its log holds.
-    pub(crate) fn start(mut found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
+    pub(crate) fn start(found: Recovered, is_new: bool, shared: &Shared) -> Result<Self, CommandError> {
         let (replica, counted_to, members) = (found.replica, found.kept_to(), found.membership.clone());
-        found.map.set_seeded(shared.seeded);
         Ok(Self {
             replica,
             is_new: is_new && found.is_founder(),
@@ -336,7 +340,7 @@ impl Group {
             durable_term: 0,
             early_acks: early_ack::EarlyAcks::default(),
             node: raft_node(&raft_config(replica, found.applied, shared), found.log, &members)?,
-            map: found.map,
+            map: with_seeded_faults(found.map, shared),
             mark: None,
             receiver: None,
             serving: catch_up::Serving::default(),
@@ -370,6 +374,7 @@ impl Group {
             external: external::External::default(),
             hold: None,
             flattening: flatten::Flattening::default(),
+            history: revert::History::default(),
             demand: restore::Demand::default(),
             rooms: free_space::Rooms::default(),
             admission: free_space::Admission::default(),
@@ -436,6 +441,7 @@ impl Group {
         self.tick_succession(shared);
         self.tick_reach(shared);
         self.tick_lack(shared);
+        self.tick_points(shared);
         self.tick_uncommitted(shared);
         // What raft-rs would look for in its log is not there before the record of a new state is durable.
         if self.is_installing() || self.salvaging.is_some() {
@@ -612,10 +618,13 @@ impl Group {
         if index <= self.measured_to {
             return;
         }
-        let mut matched: Vec<u64> = self
-            .other_voters()
-            .map(|voter| self.matched(voter).max(if voter == from { index } else { 0 }))
-            .collect();
+        let mut all: [u64; MEMBERS_MAX] = [0; MEMBERS_MAX];
+        let mut count: usize = 0;
+        for (place, voter) in all.iter_mut().zip(self.other_voters()) {
+            *place = self.matched(voter).max(if voter == from { index } else { 0 });
+            count += 1;
+        }
+        let matched: &mut [u64] = &mut all[..count];
         matched.sort_unstable_by(|a, b| b.cmp(a));
         let others_needed = matched.len().div_ceil(2);
         let Some(covered) = others_needed
@@ -676,8 +685,7 @@ impl Group {
             }
             if mutated!(shared.seeded, AcksBeforeDurable) {
                 let is_confirmation = |message: &mut Message| message.get_msg_type() == MessageType::MsgAppendResponse;
-                let early: Vec<Message> = messages.extract_if(.., is_confirmation).collect();
-                for message in early {
+                for message in messages.extract_if(.., is_confirmation) {
                     self.send(shared, message);
                 }
             }
@@ -833,6 +841,7 @@ impl Group {
             self.abandon_reads(shared);
             self.abandon_proposals(shared);
             self.outboxes.clear();
+            self.history = revert::History::default();
             self.drop_mark();
         }
         self.known = known;
@@ -940,7 +949,8 @@ impl Group {
             base: self.map.base(),
             filled_blocks: self.map.filled_blocks(),
             space: self.map.space(),
-            snapshots: self.map.snapshot_count(),
+            snapshots: self.named_snapshots(),
+            history: self.history_status(),
             damage: shared.repairs.counts(self.spec.group),
             first: LogIndex(self.node.store().truncated() + 1),
             mark: self.mark_state().map(|state| state.index),
@@ -968,4 +978,9 @@ impl Group {
     pub(crate) fn map(&self) -> &BlockMap {
         &self.map
     }
+}
+
+fn with_seeded_faults(mut map: BlockMap, shared: &Shared) -> BlockMap {
+    map.set_seeded(shared.seeded);
+    map
 }

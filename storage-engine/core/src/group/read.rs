@@ -17,6 +17,7 @@ use raft::ReadState;
 use super::Group;
 use super::flatten::FillPlan;
 use super::follower_read::Completeness;
+use super::revert::WriteBack;
 use crate::disk::base::{self, MapRead, Query, Shown, ShownContent};
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
@@ -66,6 +67,7 @@ enum Reader {
     Client(Origin),
     /// This replica, to fill the clone.
     Filling(FillPlan),
+    Reverting(WriteBack),
 }
 
 /// Blocks between two pieces that are read with them. A disk transfers as many in the time that another read costs its processor.
@@ -163,7 +165,10 @@ impl Group {
         let is_current: bool = self
             .unapplied_write_to(shared, &(lba.0..lba.0 + blocks as u64))
             .is_none();
-        let may_read: bool = is_current && self.leads_with_all_applied() && shared.now < self.lease_end(shared)?;
+        let may_read: bool = is_current
+            && self.revert().is_none()
+            && self.leads_with_all_applied()
+            && shared.now < self.lease_end(shared)?;
         may_read.then(|| self.map.locate(lba, blocks, page))?
     }
 
@@ -356,7 +361,10 @@ impl Group {
     /// of, so that a snapshot which is not there was deleted, or was never made.
     pub(super) fn view(&self, snapshot: Option<SnapshotId>, lba: Lba, blocks: u64) -> Result<View<'_>, BlockError> {
         let Some(snapshot) = snapshot else {
-            return Ok(self.map.now());
+            return match self.revert() {
+                None => Ok(self.map.now()),
+                Some(_) => Err(BlockError::Io("the volume is being reverted".to_owned())),
+            };
         };
         let view = self.map.snapshot(snapshot);
         let view = view.ok_or_else(|| BlockError::Io(format!("there is no snapshot {snapshot} of the volume")))?;
@@ -442,6 +450,11 @@ impl Group {
     pub(super) fn gather_fill(&mut self, shared: &mut Shared, mut plan: FillPlan) {
         let found = std::mem::take(&mut plan.found);
         self.gather(shared, Reader::Filling(plan), found);
+    }
+
+    /// Reads data that a revert writes back. The result arrives in a later turn.
+    pub(super) fn gather_back(&mut self, shared: &mut Shared, write: WriteBack, found: Vec<Shown<'static>>) {
+        self.gather(shared, Reader::Reverting(write), found);
     }
 
     /// Pieces of a read have come from the disk, with what lies between them. What is lost of them is to be asked for, of the replicas of
@@ -558,6 +571,7 @@ impl Group {
                 shared.reply(self.spec.group, origin, result);
             }
             Reader::Filling(plan) => self.fill_read(shared, &plan, &pieces, done.failure.as_ref()),
+            Reader::Reverting(write) => self.revert_read(shared, write, &pieces, done.failure.is_some()),
         }
     }
 }

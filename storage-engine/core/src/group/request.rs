@@ -239,7 +239,7 @@ impl Group {
 
     /// Proposes an entry for which nobody waits yet; whether raft-rs took it.
     pub(super) fn append(&mut self, shared: &mut Shared, header: &EntryHeader, payload: Bytes) -> bool {
-        if let Err(error) = self.node.propose(Vec::new(), header.encode().to_vec()) {
+        if let Err(error) = self.node.propose(Vec::new(), header.encode().into()) {
             tracing::debug!(group = %self.spec.group, %error, "proposal dropped");
             return false;
         }
@@ -326,6 +326,13 @@ impl Group {
             current: self.epoch.get(),
         };
         match mode {
+            AttachMode::Force | AttachMode::Take
+                if self.revert().is_some() && !mutated!(shared.seeded, AttachesDuringRevert) =>
+            {
+                Some(BlockError::Busy {
+                    holder: self.holder.to_string(),
+                })
+            }
             AttachMode::Force => None,
             _ if is_own || gives_way => None,
             AttachMode::Resume => (!mutated!(shared.seeded, ResumesAfterTheft)).then_some(fenced),
@@ -346,7 +353,7 @@ impl Group {
         if !self.may_propose(shared, origin) {
             return;
         }
-        if epoch != self.epoch {
+        if epoch != self.epoch || self.revert().is_some() {
             // Another attachment rules by now: there is nothing to give back.
             return shared.reply(self.spec.group, origin, GatewayResult::Done);
         }

@@ -55,7 +55,7 @@ impl Group {
             return shared.reply(self.spec.group, origin, GatewayResult::Failed(SPENT));
         }
         let header = EntryHeader::SnapshotCreate { snapshot };
-        self.propose(shared, origin, &header, bytes::Bytes::new());
+        self.propose_after_revert(shared, id, &header);
     }
 
     pub(super) fn refuse_snapshot(&self, snapshot: SnapshotId) -> Option<String> {
@@ -63,7 +63,7 @@ impl Group {
         if self.is_external() || snapshot.get() == 0 {
             return Some(format!("group {group} cannot have a snapshot {snapshot}"));
         }
-        let count = self.map.snapshot_count();
+        let count = self.named_snapshots();
         let is_new = self.map.snapshot(snapshot).is_none();
         (is_new && count >= SNAPSHOTS_MAX).then(|| {
             format!("the volume of group {group} has {count} snapshots, the most there can be: delete some first")
@@ -80,7 +80,17 @@ impl Group {
             return shared.end_command(id, Ok(CommandReply::Done));
         }
         let header = EntryHeader::SnapshotDelete { snapshot };
-        self.propose(shared, origin, &header, bytes::Bytes::new());
+        self.propose_after_revert(shared, id, &header);
+    }
+
+    fn propose_after_revert(&mut self, shared: &mut Shared, id: CommandId, header: &EntryHeader) {
+        if super::history::must_wait(header, &self.map, self.holder) {
+            return shared.end_command(
+                id,
+                Err(CommandError::Refused("the volume is being reverted".to_owned())),
+            );
+        }
+        self.propose(shared, Origin::Command(id), header, bytes::Bytes::new());
     }
 
     /// Whether a deleted snapshot is still to be merged away, or a transfer has a step to take.

@@ -87,7 +87,8 @@ impl Running {
             }
             Command::Hold(ask) => self.for_group(id, ask.group, |group, shared| group.hold(shared, id, ask)),
             Command::Restore(group, step) => self.for_group(id, group, |group, shared| group.restore(shared, id, step)),
-            Command::Changes(ask) => self.changes(id, ask),
+            Command::History(group, step) => self.for_group(id, group, |group, shared| group.history(shared, id, step)),
+            Command::Changes(ask) | Command::ChangesBack(ask) => self.changes(id, ask, command),
             Command::Snapshots(group) => self.snapshots(id, group),
             Command::Propose { group, data } => {
                 self.for_group(id, group, |group, shared| {
@@ -148,11 +149,14 @@ impl Running {
         });
     }
 
-    fn changes(&mut self, id: CommandId, ask: ChangesRequest) {
+    fn changes(&mut self, id: CommandId, ask: ChangesRequest, command: Command) {
         let unknown = Unseen::Refused(CommandError::UnknownGroup(ask.group));
         let group = self.groups.get(&ask.group).ok_or(unknown);
-        let result = group.and_then(|group| group.changes(&self.shared, &self.groups, ask));
-        self.end_or_postpone(id, Command::Changes(ask), result);
+        let result = group.and_then(|group| match command {
+            Command::ChangesBack(_) => group.changes_back(ask),
+            _ => group.changes(&self.shared, &self.groups, ask),
+        });
+        self.end_or_postpone(id, command, result);
     }
 
     fn digest(&mut self, id: CommandId, number: GroupId) {

@@ -4,4 +4,5 @@ pub(crate) mod checkpoint;
 pub(crate) mod collect;
 pub(crate) mod flatten;
 pub(crate) mod merge;
+pub(crate) mod revert;
 pub(crate) mod scrub;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_api::history::Point;
 use cairn_api::ids::SnapshotId;
 use cairn_format::transfer::PRIVATE_SNAPSHOT;
 
@@ -38,7 +39,12 @@ impl Chain {
             size_blocks,
             is_deleted: false,
         };
-        self.links.insert(at, link);
+        // A point that is kept changes its id.
+        if let Some(former) = self.links.insert(at, link)
+            && self.by_id.get(&former.id) == Some(&at)
+        {
+            self.by_id.remove(&former.id);
+        }
         self.living.insert(at);
         self.by_id.insert(id, at);
         self.spend(id);
@@ -88,9 +94,9 @@ impl Chain {
         Some((at, *self.links.get(&at)?))
     }
 
-    /// No snapshot of this id, or a lower one, is made any more. A mark's is made again and again.
+    /// No snapshot of this id, or a lower one, is made any more. Marks and points spend nothing.
     pub(super) fn spend(&mut self, id: SnapshotId) {
-        if id != MARK {
+        if id != MARK && Point::of(id).is_none() {
             self.id_last = self.id_last.max(id);
         }
     }
@@ -150,5 +156,11 @@ impl Chain {
     /// How many [`Self::users`] gives.
     pub(super) fn users_count(&self) -> usize {
         self.by_id.len() - usize::from(self.by_id.contains_key(&MARK))
+    }
+
+    /// The recovery points, by their times.
+    pub(super) fn points(&self) -> impl Iterator<Item = Point> {
+        let first: Point = Point { unix_s: 0, tag: 0 };
+        self.by_id.range(first.id()..).filter_map(|(id, _)| Point::of(*id))
     }
 }

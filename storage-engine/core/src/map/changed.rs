@@ -11,6 +11,7 @@
 //! If no delta from the earlier snapshot up to the later one has a leaf, both find the same slot first at each of its addresses. If
 //! that was born by the earlier one, both show it. The directory knows both facts without the leaf, once it has been read since the start.
 
+use cairn_api::ids::LogIndex;
 use cairn_api::units::Lba;
 
 use super::chain::NOW;
@@ -61,6 +62,25 @@ struct Visible {
     kind: ChangeKind,
 }
 
+/// Which of two times a difference leads to.
+#[derive(Clone, Copy)]
+enum Towards {
+    Later,
+    /// Slots that were born after this index are there already.
+    Earlier(LogIndex),
+}
+
+impl Towards {
+    /// What slots become, if they differ.
+    fn kind(self, old: Visible, new: Visible) -> Option<ChangeKind> {
+        match self {
+            _ if new.birth == old.birth => None,
+            Self::Later => Some(new.kind),
+            Self::Earlier(begun) => (new.birth <= Some(begun.get())).then_some(old.kind),
+        }
+    }
+}
+
 impl<'a> View<'a> {
     /// The blocks in a range that changed from `from` (an earlier time of the same map; `None`: an empty volume) to this time,
     /// in order, as long rows as there are.
@@ -68,6 +88,16 @@ impl<'a> View<'a> {
     /// # Panics
     /// If the range leaves the volume.
     pub fn changed_since(self, from: Option<View<'a>>, lba: Lba, blocks: u64) -> impl Iterator<Item = Change> + 'a {
+        self.difference(from, Towards::Later, lba, blocks)
+    }
+
+    fn difference(
+        self,
+        from: Option<Self>,
+        towards: Towards,
+        lba: Lba,
+        blocks: u64,
+    ) -> impl Iterator<Item = Change> + 'a {
         check(lba, blocks.max(1), self.size_blocks());
         let range = lba.0..lba.0 + blocks;
         let earliest = from.map_or(self.at, |from| from.at);
@@ -87,11 +117,13 @@ impl<'a> View<'a> {
             while slot < slots.end {
                 let [new, old]: [Visible; 2] = [&mut now, &mut before].map(|pieces| visible(pieces, slot));
                 let end: usize = new.end.min(old.end).min(slots.end);
-                if new.birth != old.birth && (new.birth.is_some() || !mutated!(map.seeded, ChangesMissTrims)) {
+                if let Some(kind) = towards.kind(old, new)
+                    && (new.birth.is_some() || !mutated!(map.seeded, ChangesMissTrims))
+                {
                     rows.push(Change {
                         lba: Lba(number * LEAF_SLOTS + slot as u64),
                         blocks: (end - slot) as u64,
-                        kind: new.kind,
+                        kind,
                     });
                 }
                 slot = end;
@@ -119,6 +151,22 @@ impl<'a> View<'a> {
     /// # Panics
     /// If `lba` is beyond the volume, or nothing may be looked at.
     pub fn changes_from(self, from: Option<View<'a>>, lba: Lba, leaves_max: usize, rows_max: usize) -> ChangedRows {
+        self.page(from, Towards::Later, lba, leaves_max, rows_max)
+    }
+
+    /// The same for what a revert to `target` has to write, except what was written after the index `begun`.
+    pub(crate) fn changes_back(
+        self,
+        target: Self,
+        begun: LogIndex,
+        lba: Lba,
+        leaves_max: usize,
+        rows_max: usize,
+    ) -> ChangedRows {
+        self.page(Some(target), Towards::Earlier(begun), lba, leaves_max, rows_max)
+    }
+
+    fn page(self, from: Option<Self>, towards: Towards, lba: Lba, leaves_max: usize, rows_max: usize) -> ChangedRows {
         assert!(leaves_max > 0 && rows_max > 0, "a look at nothing would not get on");
         let size = self.size_blocks();
         assert!(lba.0 <= size, "{lba} is beyond a volume of {size} blocks");
@@ -141,7 +189,7 @@ impl<'a> View<'a> {
         if lba.0 == size {
             return ChangedRows { rows, next: None };
         }
-        for row in self.changed_since(from, lba, end - lba.0) {
+        for row in self.difference(from, towards, lba, end - lba.0) {
             if rows.len() == rows_max {
                 let next = Some(row.lba);
                 return ChangedRows { rows, next };

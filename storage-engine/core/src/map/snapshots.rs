@@ -1,5 +1,6 @@
 //! Creates and deletes snapshots in a block map, and incrementally merges the deltas of deleted ones.
 
+use cairn_api::history::Point;
 use cairn_api::ids::{LogIndex, SnapshotId};
 
 use super::BlockMap;
@@ -23,7 +24,51 @@ impl BlockMap {
         self.chain.add(at.get(), id, self.size_blocks());
         self.deltas.add(at.get());
         self.close_interval(at.get());
+        if mutated!(self.seeded, PointSpendsId) && Point::of(id).is_some() {
+            self.chain.spend(self.chain.id_last().next());
+        }
         Some(at)
+    }
+
+    /// Renames a point, and returns its index. `None` if the point is gone or the id is spent; it is spent afterwards.
+    pub(crate) fn keep_point(&mut self, point: SnapshotId, id: SnapshotId) -> Option<LogIndex> {
+        if let Some((at, link)) = self
+            .chain
+            .find(point)
+            .filter(|_| !self.is_spent(id) && Point::of(point).is_some())
+        {
+            self.chain.add(at, id, link.size_blocks);
+        }
+        self.chain.spend(id);
+        self.index_of(id)
+    }
+
+    /// The entry that made a snapshot which is not deleted.
+    pub(crate) fn index_of(&self, id: SnapshotId) -> Option<LogIndex> {
+        self.chain.find(id).map(|(at, _)| LogIndex(at))
+    }
+
+    /// The snapshot that an entry made, unless it is deleted.
+    pub(crate) fn snapshot_at(&self, index: LogIndex) -> Option<SnapshotId> {
+        self.chain
+            .users()
+            .find(|(at, _)| *at == index.get())
+            .map(|(_, link)| link.id)
+    }
+
+    /// The recovery points, by their times.
+    pub(crate) fn points(&self) -> impl Iterator<Item = Point> {
+        self.chain.points()
+    }
+
+    /// Whether no data was written or trimmed since the snapshot of this index.
+    pub(crate) fn is_unchanged_since(&self, LogIndex(at): LogIndex) -> bool {
+        self.head.counts.born_after(at) == 0
+            && self
+                .deltas
+                .layers
+                .range(at..)
+                .all(|(_, layer)| layer.counts.total() == 0)
     }
 
     /// Whether no snapshot of this id can be made any more.

@@ -102,6 +102,8 @@ fn is_routine(line: &Value) -> bool {
         "DetachVolume" => !lacks("client"),
         "ScrubDisk" => lacks("action"),
         "UpdateVolume" => lacks("strict_spread"),
+        "ProtectVolume" => lacks("bin_s") && lacks("recovery_points"),
+        "CreatePoint" => true,
         _ => false,
     };
     is_usual

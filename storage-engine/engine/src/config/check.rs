@@ -116,6 +116,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
             .transpose()?,
         full_wait: full_wait(file.full_wait_s)?,
         planner: super::planner::settings(file.lost_after_s, file.balance_after_s)?,
+        bin_retention_s: super::planner::bin_retention(file.bin_retention_s)?,
         domain: super::planner::domain(file.zone, file.rack)?,
     };
     check_ports(&config)?;

@@ -57,6 +57,8 @@ pub struct FileConfig {
     pub lost_after_s: Option<u64>,
     /// Seconds for which the same disks must have served before they are balanced; 1800 if absent, 0 for never.
     pub balance_after_s: Option<u64>,
+    /// How long the bin keeps what was deleted.
+    pub bin_retention_s: Option<u64>,
     /// The zone that the node is in.
     pub zone: Option<String>,
     /// The rack that it is in.

@@ -73,6 +73,8 @@ pub struct Config {
     pub full_wait: Duration,
     /// How patient it is with missing disks and with the balance, while it leads the meta group.
     pub planner: Settings,
+    /// How long the bin keeps what was deleted.
+    pub bin_retention_s: u64,
     /// Its zone and rack, as far as they are said here.
     pub domain: Domain,
 }

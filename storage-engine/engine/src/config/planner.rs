@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_api::limits::{BIN_S_DEFAULT, BIN_S_MAX};
 use cairn_catalogue::Domain;
 use cairn_catalogue::names::{DOMAIN_RULE, is_domain_name};
 use cairn_catalogue::planner::Settings;
@@ -44,4 +45,15 @@ pub(super) fn domain(zone: Option<String>, rack: Option<String>) -> Result<Domai
         zone: checked("zone", zone)?,
         rack: checked("rack", rack)?,
     })
+}
+
+pub(super) fn bin_retention(seconds: Option<u64>) -> Result<u64, ConfigError> {
+    match seconds.unwrap_or(BIN_S_DEFAULT) {
+        seconds @ 0..=BIN_S_MAX => Ok(seconds),
+        seconds => Err(invalid(
+            "bin_retention_s",
+            seconds,
+            format!("it must be 0 (no bin) to {BIN_S_MAX} seconds"),
+        )),
+    }
 }

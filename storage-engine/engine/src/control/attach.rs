@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_api::client::{ClientId, HELD_GENERATION};
 use cairn_api::control as api;
+use cairn_api::history::REVERT_HOLDER;
 use cairn_api::ids::{Epoch, NodeId};
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, CommandError, CommandReply, Handing};
@@ -231,7 +232,9 @@ fn with_names(engine: &Engine, text: String) -> String {
 
 /// Who has a volume, for a sentence: `name` is what [`super::survey::describe`] calls him.
 pub(super) fn holder_words(catalogue: &Catalogue, name: &str) -> String {
-    if catalogue.node_by_name(name).is_some() {
+    if name == REVERT_HOLDER {
+        "a revert, which ends by itself or with `cairn volume revert NAME --cancel`".to_owned()
+    } else if catalogue.node_by_name(name).is_some() {
         format!("node '{name}'")
     } else if name.parse::<NodeId>().is_ok() {
         format!("a client that named itself elsewhere ({name})")

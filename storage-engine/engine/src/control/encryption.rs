@@ -96,7 +96,11 @@ pub(super) async fn rewrap(
 ) -> Result<api::RewrapVolumeReply, Status> {
     let key_name = check_key_name(Some(request.key_name.as_str()).filter(|name| !name.is_empty()))?;
     let catalogue = engine.meta.barrier().await?;
-    let volume = lookup::volume_or_kept(&catalogue, &request.name)?;
+    let kept: Option<&VolumeRecord> = catalogue
+        .volumes
+        .values()
+        .find(|own| is_kept(&catalogue, own) && kept_name(&catalogue, own) == request.name);
+    let volume: &VolumeRecord = kept.map_or_else(|| lookup::volume(&catalogue, &request.name), Ok)?;
     let Some(key) = &volume.encryption else {
         let text = format!("volume '{}' is not encrypted: there is nothing to rewrap", request.name);
         return Err(Status::failed_precondition(text));
@@ -129,9 +133,19 @@ fn reply(changed: bool, key: &WrappedKey) -> api::RewrapVolumeReply {
 
 type MasterKeys = BTreeMap<(ServiceKind, String), BTreeMap<u32, u32>>;
 
-/// Whether a volume was deleted while its snapshots stay.
+/// Whether a volume was deleted while its snapshots stay, or is in the bin.
 fn is_kept(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
-    volume.hidden && !volume.deleting && catalogue.has_visible_snapshots(volume.group)
+    volume.hidden
+        && !volume.deleting
+        && (catalogue.has_visible_snapshots(volume.group) || catalogue.has_in_bin(volume.group))
+}
+
+/// Names in the bin are not unique.
+fn kept_name(catalogue: &Catalogue, volume: &VolumeRecord) -> String {
+    match catalogue.has_visible_snapshots(volume.group) {
+        true => volume.name.clone(),
+        false => format!("{} (in the bin, id {})", volume.name, volume.group),
+    }
 }
 
 /// The master keys that volumes depend on, with the number of volumes under each version. A deleted volume that is there for clones only is opened by
@@ -162,7 +176,7 @@ pub(super) async fn status(engine: &Arc<Engine>, everywhere: bool) -> Result<api
         .volumes
         .values()
         .filter(|volume| volume.encryption.is_some() && is_kept(&catalogue, volume))
-        .map(|volume| volume.name.clone())
+        .map(|volume| kept_name(&catalogue, volume))
         .collect();
     let services = engine.keys.services();
     let mut keys = in_use(&catalogue);

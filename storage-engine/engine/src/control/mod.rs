@@ -4,6 +4,7 @@
 mod activity;
 mod admission;
 pub(crate) mod attach;
+mod bin;
 pub mod clones;
 mod cluster;
 mod create;
@@ -17,10 +18,12 @@ mod hung;
 pub(crate) mod iscsi;
 mod moves;
 mod new_volume;
+mod points;
 mod removal;
 mod replacements;
 mod replicas;
 mod restore;
+mod revert;
 mod salvage;
 mod scrub;
 mod settings;
@@ -28,6 +31,7 @@ pub(crate) mod sharing;
 pub mod snapshots;
 mod tokens;
 mod tunnel;
+mod volume_leader;
 mod volumes;
 
 use std::sync::Arc;
@@ -40,7 +44,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
-use crate::peers::{node, on_leader, pools, remains, report, route, rules, survey};
+use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey};
 use crate::reconcile::{group_snapshots, hold, init, join, openings};
 use crate::state::Engine;
 pub use tunnel::Forwarded;
@@ -111,10 +115,9 @@ impl Control for ControlService {
     }
 
     async fn delete_volume(&self, request: Request<api::DeleteVolumeRequest>) -> Reply<api::DeleteVolumeReply> {
-        on_leader!(&self.engine, request, delete_volume, |engine, request| async move {
-            volumes::delete(&engine, request).await?;
-            Ok(api::DeleteVolumeReply {})
-        })
+        on_leader!(&self.engine, request, delete_volume, |engine, request| volumes::delete(
+            &engine, request, false
+        ))
     }
 
     async fn resize_volume(&self, request: Request<api::ResizeVolumeRequest>) -> Reply<api::Volume> {
@@ -250,10 +253,69 @@ impl Control for ControlService {
     }
 
     async fn delete_snapshot(&self, request: Request<api::DeleteSnapshotRequest>) -> Reply<api::DeleteSnapshotReply> {
-        on_leader!(&self.engine, request, delete_snapshot, |engine, request| async move {
-            snapshots::delete(&engine, request).await?;
-            Ok(api::DeleteSnapshotReply {})
+        on_leader!(&self.engine, request, delete_snapshot, |engine, request| {
+            snapshots::delete(&engine, request)
         })
+    }
+
+    async fn bin_volume(&self, request: Request<api::DeleteVolumeRequest>) -> Reply<api::DeleteVolumeReply> {
+        on_leader!(&self.engine, request, bin_volume, |engine, request| volumes::delete(
+            &engine, request, true
+        ))
+    }
+
+    async fn list_bin(&self, _request: Request<api::ListBinRequest>) -> Reply<api::BinEntries> {
+        bin::list(&self.engine).await.map(Response::new)
+    }
+
+    async fn empty_bin(&self, request: Request<api::BinEntries>) -> Reply<api::BinEntries> {
+        purge::empty_bin(&self.engine, request).await
+    }
+
+    async fn undelete(&self, request: Request<api::UndeleteRequest>) -> Reply<api::UndeleteReply> {
+        on_leader!(&self.engine, request, undelete, |engine, request| bin::undelete(
+            &engine, request
+        ))
+    }
+
+    async fn protect_volume(&self, request: Request<api::ProtectVolumeRequest>) -> Reply<api::Volume> {
+        on_leader!(&self.engine, request, protect_volume, |engine, request| bin::protect(
+            &engine, request
+        ))
+    }
+
+    async fn list_points(&self, request: Request<api::GetVolumeRequest>) -> Reply<api::ListPointsReply> {
+        points::list(&self.engine, request).await
+    }
+
+    async fn create_point(&self, request: Request<api::CreatePointRequest>) -> Reply<api::CreatePointReply> {
+        points::create(&self.engine, request).await
+    }
+
+    async fn keep_point(&self, request: Request<api::CreateSnapshotRequest>) -> Reply<api::Snapshot> {
+        on_leader!(&self.engine, request, keep_point, |engine, request| points::keep(
+            &engine, request
+        ))
+    }
+
+    async fn plan_revert(&self, request: Request<api::PlanRevertRequest>) -> Reply<api::RevertPlan> {
+        revert::plan(&self.engine, request).await
+    }
+
+    async fn revert_volume(&self, request: Request<api::RevertVolumeRequest>) -> Reply<api::RevertProgress> {
+        on_leader!(&self.engine, request, revert_volume, |engine, request| revert::revert(
+            &engine, request
+        ))
+    }
+
+    async fn get_revert(&self, request: Request<api::GetSnapshotRequest>) -> Reply<api::RevertProgress> {
+        on_leader!(&self.engine, request, get_revert, |engine, request| revert::progress(
+            &engine, request
+        ))
+    }
+
+    async fn cancel_revert(&self, request: Request<api::CancelRevertRequest>) -> Reply<api::CancelRevertReply> {
+        revert::cancel(&self.engine, request).await
     }
 
     type RestoreVolumeStream = restore::Replies;

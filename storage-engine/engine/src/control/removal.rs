@@ -94,5 +94,9 @@ fn lost_volumes(catalogue: &Catalogue, survey: &Survey, node: NodeId) -> Vec<api
             text,
         })
     };
-    catalogue.groups().filter_map(finding).collect()
+    catalogue
+        .groups()
+        .filter(|group| !catalogue.is_only_binned(group.id))
+        .filter_map(finding)
+        .collect()
 }

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
+use cairn_catalogue::names::some_of;
 use cairn_catalogue::planner::admission;
 use cairn_catalogue::{Catalogue, Command, Fate, PlacementCommand, ReplicaMove, VolumeRecord, decide};
 use cairn_client::regions;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::admission::{Turn, turn};
 use crate::meta::group::MetaError;
@@ -39,6 +40,31 @@ pub(super) async fn replace(
     {
         return Ok(cancelled);
     }
+    begin(engine, old, new)
+        .await
+        .map_err(|status| with_bin(&engine.meta.view(), old, status))
+}
+
+/// A refusal may be about a volume that the user has deleted.
+fn with_bin(catalogue: &Catalogue, old: DiskId, status: Status) -> Status {
+    let groups = convert::regions_of(catalogue, old)
+        .into_iter()
+        .flat_map(|region| catalogue.groups_on(region));
+    let binned: Vec<&str> = groups
+        .filter(|group| catalogue.is_only_binned(*group))
+        .filter_map(|group| Some(catalogue.volumes.get(&group)?.name.as_str()))
+        .collect();
+    if binned.is_empty() || status.code() != Code::FailedPrecondition {
+        return status;
+    }
+    Status::failed_precondition(format!(
+        "{}. Volumes in the bin move too, unless you run `cairn bin empty NAME`: {}",
+        status.message(),
+        some_of(&binned)
+    ))
+}
+
+async fn begin(engine: &Arc<Engine>, old: DiskId, new: DiskId) -> Result<api::Replacement, Status> {
     let turn: Turn<'_> = turn(engine).await?;
     let (departure, after) = admission::meta_departure(&turn.catalogue, &turn.seen, old, new)
         .filter(|_| turn.seen.outdated.is_empty())

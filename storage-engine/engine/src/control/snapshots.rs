@@ -5,12 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_catalogue::bin::snapshots_max;
 use cairn_catalogue::limits::check_snapshot_name;
-use cairn_catalogue::{Catalogue, Command, Outcome, SnapshotCommand, SnapshotPhase, SnapshotRecord, VolumeRecord};
+use cairn_catalogue::{
+    Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, SnapshotRecord, UndoCommand,
+    VolumeRecord,
+};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::hung;
+use super::{bin, hung};
 use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::convert::{self, Space};
@@ -45,22 +49,35 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
         name: request.name.clone(),
         created_unix_s: now_unix_s(),
     };
-    let Outcome::Snapshot(id) = engine.meta.execute(&Command::Snapshot(command)).await? else {
+    make(
+        engine,
+        &volume,
+        &Command::Snapshot(command),
+        Status::not_found("the snapshot was deleted meanwhile"),
+    )
+    .await
+}
+
+/// Commits the request for a snapshot, and waits a little. Fails with `gone` if its record disappears.
+pub(super) async fn make(
+    engine: &Arc<Engine>,
+    volume: &VolumeRecord,
+    command: &Command,
+    gone: Status,
+) -> Result<api::Snapshot, Status> {
+    let Outcome::Snapshot(id) = engine.meta.execute(command).await? else {
         return Err(Status::internal("a snapshot was created without a number"));
     };
     let deadline = Instant::now() + PATIENCE;
     let mut asked: Instant = Instant::now();
     loop {
         let view = engine.meta.view();
-        let snapshot = view
-            .snapshots
-            .get(&(volume.group, id))
-            .ok_or_else(|| Status::not_found("the snapshot was deleted meanwhile"))?;
+        let snapshot = view.snapshots.get(&(volume.group, id)).ok_or_else(|| gone.clone())?;
         if snapshot.phase != SnapshotPhase::Creating || Instant::now() >= deadline {
-            return Ok(convert::snapshot(&view, &volume, snapshot, &BTreeMap::new()));
+            return Ok(convert::snapshot(&view, volume, snapshot, &BTreeMap::new()));
         }
         if asked.elapsed() >= HUNG_PAUSE {
-            hung::of_volume(engine, &view, &volume).await?;
+            hung::of_volume(engine, &view, volume).await?;
             asked = Instant::now();
         }
         tokio::time::sleep(PAUSE).await;
@@ -123,12 +140,27 @@ pub(super) async fn get(engine: &Arc<Engine>, request: &api::GetSnapshotRequest)
 }
 
 /// On the meta leader: marks it, and waits a little for it to go.
-pub(super) async fn delete(engine: &Arc<Engine>, request: api::DeleteSnapshotRequest) -> Result<(), Status> {
+pub(super) async fn delete(
+    engine: &Arc<Engine>,
+    request: api::DeleteSnapshotRequest,
+) -> Result<api::DeleteSnapshotReply, Status> {
     let catalogue = engine.meta.barrier().await?;
     let volume = lookup::volume_or_kept(&catalogue, &request.volume)?;
     let key = (volume.group, find(&catalogue, volume, &request.name)?.id);
     let (group, snapshot) = key;
-    let command = Command::Snapshot(SnapshotCommand::Delete { group, snapshot });
+    let binned: Option<Binned> =
+        bin::stay(engine, &catalogue, volume).filter(|_| !request.now && snapshots_max(&catalogue, group) > 0);
+    let command: Command = match binned {
+        Some(binned) => Command::Undo(UndoCommand::Bin {
+            item: Item {
+                group,
+                snapshot: Some(snapshot),
+            },
+            binned,
+            with_snapshots: None,
+        }),
+        None => Command::Snapshot(SnapshotCommand::Delete { group, snapshot }),
+    };
     engine.meta.execute(&command).await?;
     let deadline = Instant::now() + PATIENCE;
     // One that clones need is hidden, and goes when they are whole.
@@ -143,7 +175,15 @@ pub(super) async fn delete(engine: &Arc<Engine>, request: api::DeleteSnapshotReq
     while is_there() && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;
     }
-    Ok(())
+    Ok(api::DeleteSnapshotReply {
+        binned_until_unix_s: engine
+            .meta
+            .view()
+            .snapshots
+            .get(&key)
+            .and_then(|own| own.binned)
+            .map_or(0, |binned| binned.until_unix_s),
+    })
 }
 
 /// What the leader says that each snapshot takes. The last one of a deleted volume keeps all that the volume has, and frees it when it goes.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_catalogue::{Catalogue, Command, VolumeRecord};
+use cairn_catalogue::{Binned, Catalogue, Command, Item, UndoCommand, VolumeRecord};
 use cairn_core::event::Handing;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::attach;
+use super::{attach, bin};
 use crate::peers::{lookup, route, rules, survey};
 use crate::state::Engine;
 
@@ -66,9 +66,18 @@ pub(super) async fn get(engine: &Arc<Engine>, name: &str) -> Result<api::Volume,
 }
 
 /// On the meta leader: marks the volume and waits a little for its replicas to go.
-pub(super) async fn delete(engine: &Arc<Engine>, request: api::DeleteVolumeRequest) -> Result<(), Status> {
+pub(super) async fn delete(
+    engine: &Arc<Engine>,
+    request: api::DeleteVolumeRequest,
+    must_bin: bool,
+) -> Result<api::DeleteVolumeReply, Status> {
     let catalogue = engine.meta.barrier().await?;
     let volume = lookup::volume(&catalogue, &request.name)?.clone();
+    let binned: Option<Binned> = if must_bin {
+        Some(bin::required_stay(engine, &volume).await?)
+    } else {
+        bin::stay(engine, &catalogue, &volume).filter(|_| !request.now)
+    };
     if !volume.deleting {
         if request.keep_snapshots && catalogue.has_visible_snapshots(volume.group) {
             rules::check(engine, rules::COUNTS).await?;
@@ -76,14 +85,22 @@ pub(super) async fn delete(engine: &Arc<Engine>, request: api::DeleteVolumeReque
         if !request.force {
             refuse_if_attached(engine, &catalogue, &volume).await?;
         }
-        engine
-            .meta
-            .execute(&Command::DeleteVolume {
+        let command: Command = match binned {
+            Some(binned) => Command::Undo(UndoCommand::Bin {
+                item: Item {
+                    group: volume.group,
+                    snapshot: None,
+                },
+                binned,
+                with_snapshots: (request.snapshots || request.keep_snapshots).then_some(!request.keep_snapshots),
+            }),
+            None => Command::DeleteVolume {
                 group: volume.group,
                 snapshots: request.snapshots,
                 keep_snapshots: request.keep_snapshots,
-            })
-            .await?;
+            },
+        };
+        engine.meta.execute(&command).await?;
         engine.wake.notify_one();
     }
     let deadline = Instant::now() + DELETE_PATIENCE;
@@ -96,7 +113,9 @@ pub(super) async fn delete(engine: &Arc<Engine>, request: api::DeleteVolumeReque
     while is_there(volume.group) && Instant::now() < deadline {
         tokio::time::sleep(PAUSE).await;
     }
-    Ok(())
+    Ok(api::DeleteVolumeReply {
+        binned_until_unix_s: binned.map_or(0, |binned| binned.until_unix_s),
+    })
 }
 
 /// A volume that somebody writes is not deleted by accident, nor one of which nobody can tell.

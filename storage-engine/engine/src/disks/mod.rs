@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
-use cairn_core::event::{Command, CommandError, CommandReply, Report};
+use cairn_core::event::{Command, CommandError, CommandReply, Report, SpaceStatus};
 use cairn_reactor::{LinkTls, Opening};
 use rustls::ServerConnection;
 
@@ -95,6 +95,8 @@ pub struct DiskStats {
     pub free_bytes: u64,
     /// Bytes of data that are in use.
     pub used_bytes: u64,
+    /// Bytes of data in the bin, which count as free.
+    pub bin_bytes: u64,
     /// Bytes of data that the disk takes at most.
     pub capacity_bytes: u64,
     /// Segments that may be written to at once.
@@ -173,6 +175,8 @@ pub trait DiskThread: Send + Sync {
     fn command(&self, command: Command, callback: CommandCallback);
     /// Asks it to resize its block map cache. [`Self::stats`] shows the new size once it has.
     fn set_map_memory(&self, bytes: u64);
+    /// Has [`Self::stats`] count so many of the bytes in `space` as free, because they are in the bin.
+    fn set_bin_bytes(&self, _bytes: u64, _space: SpaceStatus) {}
     /// What it counts.
     fn stats(&self) -> DiskStats;
     /// For how long its disk has left the oldest operation unanswered, or the thread has been blocked.

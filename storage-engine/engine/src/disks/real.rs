@@ -13,7 +13,7 @@ use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_core::Core;
 use cairn_core::config::{CoreConfig, Limits, ScrubSettings, Timing};
-use cairn_core::event::{Command, Report};
+use cairn_core::event::{Command, Report, SpaceStatus};
 use cairn_format::superblock::Superblock;
 use cairn_reactor::disk::{self, Disk, FormatOptions, Owner};
 use cairn_reactor::{Config, Counters, HandleError, LinkCounters, LinkTls, Opening, Reactor, ReactorHandle};
@@ -243,6 +243,11 @@ impl DiskThread for ReactorThread {
         self.command(Command::SetMapMemory(bytes), confirm);
     }
 
+    fn set_bin_bytes(&self, bytes: u64, space: SpaceStatus) {
+        self.space.bin_bytes.store(bytes, Ordering::Relaxed);
+        self.space.told(space);
+    }
+
     fn stats(&self) -> DiskStats {
         let counters: &Counters = self.handle.counters();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -261,6 +266,7 @@ impl DiskThread for ReactorThread {
             arena_bytes: read(&counters.arena_bytes),
             free_bytes: space.capacity_bytes().saturating_sub(space.used_bytes()),
             used_bytes: space.used_bytes(),
+            bin_bytes: read(&self.space.bin_bytes),
             capacity_bytes: space.capacity_bytes(),
             segments_free: u64::from(space.free),
             starved: u64::from(space.starved),

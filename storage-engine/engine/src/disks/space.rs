@@ -1,10 +1,11 @@
 //! Tracks how full a disk is, and logs when it crosses a threshold.
 
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use cairn_api::ids::DiskId;
-use cairn_api::units::ByteSize;
+use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_core::event::SpaceStatus;
 
 use crate::config::Thresholds;
@@ -69,6 +70,8 @@ pub(super) struct SpaceWatch {
     disk: DiskId,
     thresholds: Thresholds,
     last: Mutex<(SpaceStatus, Fullness)>,
+    /// These do not count as used.
+    pub(super) bin_bytes: AtomicU64,
 }
 
 impl SpaceWatch {
@@ -77,6 +80,7 @@ impl SpaceWatch {
             disk,
             thresholds,
             last: Mutex::default(),
+            bin_bytes: AtomicU64::new(0),
         }
     }
 
@@ -85,7 +89,10 @@ impl SpaceWatch {
     }
 
     /// The core has told what is used.
-    pub(super) fn told(&self, status: SpaceStatus) {
+    pub(super) fn told(&self, mut status: SpaceStatus) {
+        status.live_blocks = status
+            .live_blocks
+            .saturating_sub(self.bin_bytes.load(Ordering::Relaxed) / BLOCK_BYTES);
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let before = last.1;
         *last = (status, before.next(status.used_permille(), self.thresholds));

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use cairn_api::history::Point;
 use cairn_api::ids::{GroupId, ReplicaId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, ByteSize};
 use cairn_catalogue::SnapshotRecord;
@@ -92,7 +93,9 @@ impl Volume {
                 .find_map(|copy| copy.snapshots.get(&(group, own.id)));
             Snapshot {
                 snapshot_id: own.id,
-                name: record.map(|record| record.name.clone()),
+                name: record
+                    .map(|record| record.name.clone())
+                    .or_else(|| Point::of(own.id).map(Point::name)),
                 size_bytes: own.size_blocks * BLOCK_BYTES,
             }
         };
@@ -171,6 +174,7 @@ impl<'a> Contents<'a> {
         let volume: &Volume = self.replica(self.group(word)?, region)?;
         let snapshot: Option<&Snapshot> = snapshot.map(|word| self.snapshot(volume, word)).transpose()?;
         let (group, region): (GroupId, &'a Region<'a>) = (volume.volume_id, &self.regions[usize::from(volume.region)]);
+        self.refuse_half_reverted(region, volume, snapshot)?;
         let image: Option<Image<'a>> = region.image(group, snapshot.map(|own| own.snapshot_id));
         let sizes = self.catalogues.records(group).map(|record| record.size_bytes);
         let catalogued_bytes: Option<u64> = sizes.max().filter(|_| snapshot.is_none());
@@ -278,6 +282,25 @@ impl<'a> Contents<'a> {
             true => "leave out --region".to_owned(),
             false => format!("export it from {}", Vec::from_iter(places).join(" or ")),
         }
+    }
+
+    fn refuse_half_reverted(
+        &self,
+        region: &Region<'_>,
+        volume: &Volume,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<(), Failure> {
+        let target: Option<SnapshotId> = region
+            .replicas
+            .get(&volume.volume_id)
+            .and_then(|replica| replica.history().revert_target());
+        target.filter(|_| snapshot.is_none()).map_or(Ok(()), |id| {
+            Err(self.refuse(
+                Kind::Precondition,
+                &format!("{} was in the middle of a revert", volume.title()),
+                &format!("add @id:{id} for the content that it was to get"),
+            ))
+        })
     }
 
     fn snapshot<'v>(&self, volume: &'v Volume, word: &str) -> Result<&'v Snapshot, Failure> {

@@ -77,6 +77,8 @@ pub struct VolumeSpace {
     pub space: HeadSpace,
     /// Replicas that do not answer its leader, or have stayed behind for long.
     pub replicas_away: usize,
+    /// The age of its oldest recovery point.
+    pub recovery_window_s: u64,
 }
 
 impl Metrics {

@@ -8,8 +8,8 @@ use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
 use cairn_catalogue::{
-    Catalogue, DiskRecord, Domain, FormerNode, MoveStep, NodeRecord, Replacement, SnapshotPhase, SnapshotRecord,
-    VolumePhase, VolumeRecord, WrappedKey, codec,
+    Catalogue, DiskRecord, Domain, FormerNode, MoveStep, NodeRecord, Replacement, SnapshotKind, SnapshotPhase,
+    SnapshotRecord, VolumePhase, VolumeRecord, WrappedKey, codec,
 };
 use cairn_core::event::{GroupStatus, Member, Role};
 use cairn_core::map::SnapshotSpace;
@@ -172,6 +172,9 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .map(|export| export.target.clone())
             .unwrap_or_default(),
         strict_spread: volume.policy.is_strict,
+        bin_s: volume.policy.protection.bin_s,
+        recovery_points: volume.policy.protection.points == Some(true),
+        claim_manifest: volume.policy.protection.claim.clone().unwrap_or_default(),
         labels: volume.policy.labels.clone().into_iter().collect(),
     }
 }
@@ -365,6 +368,9 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
         }),
         lacking_bytes: bytes(status.lacking_blocks),
         disk_idle: !status.is_disk_busy,
+        latest_start_point: status.history.latest_start.map_or(0, |point| point.id().get()),
+        reverted_bytes: status.history.reverted_to.map_or(0, |lba| bytes(lba.0)),
+        revert_obstacle: status.history.obstacle.unwrap_or_default().to_owned(),
         lagging_replica_ids: ReplicaReport::of(status)
             .lagging
             .into_iter()
@@ -418,6 +424,7 @@ pub(crate) fn snapshot(
         created_unix_s: snapshot.created_unix_s,
         size_bytes: snapshot.size_bytes,
         index: snapshot.index.get(),
+        of_revert: snapshot.kind != SnapshotKind::Plain,
         kept_bytes: space.map(|space| space.kept_bytes),
         exclusive_bytes: space.map(|space| space.exclusive_bytes),
         together_id: snapshot.together.map_or(0, |together| together.first.get()),

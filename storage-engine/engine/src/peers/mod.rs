@@ -24,6 +24,7 @@ pub(crate) mod lookup;
 pub(crate) mod node;
 pub(crate) mod observe;
 pub(crate) mod pools;
+pub(crate) mod purge;
 pub(crate) mod quorum;
 pub(crate) mod remains;
 pub(crate) mod report;

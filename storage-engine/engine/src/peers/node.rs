@@ -105,6 +105,7 @@ pub(crate) fn disk(engine: &Engine, view: &DiskView, replicas: u32) -> api::Disk
             _ => 0,
         },
         state: describe(view),
+        bin_bytes: stats.as_ref().map_or(0, |stats| stats.bin_bytes),
         used_bytes: stats.as_ref().map_or(0, |stats| stats.used_bytes),
         capacity_bytes: match &stats {
             Some(stats) if !view.is_gateway() => stats.capacity_bytes,

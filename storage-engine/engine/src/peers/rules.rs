@@ -26,6 +26,8 @@ pub(crate) const PLACEMENT: u32 = 6;
 pub(crate) const SALVAGE: u32 = 6;
 /// For shared attachments and iSCSI exports, and so for persistent reservations in a volume's log.
 pub(crate) const SHARING: u32 = 7;
+/// For the bin, recovery points and reverts.
+pub(crate) const UNDO: u32 = 8;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///

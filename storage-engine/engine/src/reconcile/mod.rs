@@ -5,6 +5,7 @@
 //! and drop replicas ([`replicas`]), and each group's leader changes its membership ([`members`]).
 
 mod addresses;
+mod bin;
 mod catalogue_log;
 mod clones;
 mod disk_ends;
@@ -19,6 +20,7 @@ mod map_caches;
 mod members;
 pub mod openings;
 mod planner;
+pub(crate) mod points;
 mod refound;
 mod replicas;
 mod resolve;

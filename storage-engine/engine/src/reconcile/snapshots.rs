@@ -10,8 +10,8 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::BLOCK_BYTES;
-use cairn_catalogue::{Catalogue, SnapshotPhase, SnapshotRecord};
-use cairn_core::event::{Command, CommandReply, Role};
+use cairn_catalogue::{Catalogue, SnapshotKind, SnapshotPhase, SnapshotRecord};
+use cairn_core::event::{Command, CommandReply, HistoryStep, Role};
 use tonic::Request;
 
 use super::watch::Task;
@@ -93,7 +93,15 @@ async fn ask_core(engine: &Arc<Engine>, disk: DiskId, command: Command) -> Resul
 
 async fn make(engine: &Arc<Engine>, disk: DiskId, record: &SnapshotRecord) -> Result<(), String> {
     let (group, snapshot) = (record.group, record.id);
-    let reply = ask_core(engine, disk, Command::CreateSnapshot { group, snapshot }).await?;
+    let command: Command = match record.kind {
+        SnapshotKind::Plain => Command::CreateSnapshot { group, snapshot },
+        SnapshotKind::Kept(point) => Command::History(group, HistoryStep::Keep { snapshot, point }),
+        SnapshotKind::BeforeRevert(target) => Command::History(group, HistoryStep::Revert { snapshot, target }),
+    };
+    let reply: CommandReply = ask_core(engine, disk, command).await?;
+    if matches!(reply, CommandReply::Done) && record.kind != SnapshotKind::Plain {
+        return delete(engine, disk, record).await;
+    }
     let CommandReply::Committed(index) = reply else {
         return Err(format!("the core answered a snapshot with {reply:?}"));
     };

@@ -60,6 +60,8 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<clones::CloneDriver>(Arc::clone(&engine)),
         watch::run::<super::catalogue_log::LogCutter>(Arc::clone(&engine)),
         watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine)),
+        watch::run::<super::bin::BinDriver>(Arc::clone(&engine)),
+        watch::run::<super::points::PointDriver>(Arc::clone(&engine)),
         watch::run::<tell::Teller>(Arc::clone(&engine))
     );
 }

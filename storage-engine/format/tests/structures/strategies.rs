@@ -126,6 +126,8 @@ pub(crate) fn entry_header() -> impl Strategy<Value = EntryHeader> {
         (1_u64..=1 << 51).prop_map(|size_blocks| EntryHeader::Resize { size_blocks }),
         snapshot().prop_map(|snapshot| EntryHeader::SnapshotCreate { snapshot }),
         snapshot().prop_map(|snapshot| EntryHeader::SnapshotDelete { snapshot }),
+        (snapshot(), snapshot()).prop_map(|(snapshot, point)| EntryHeader::Keep { snapshot, point }),
+        (snapshot(), snapshot()).prop_map(|(snapshot, target)| EntryHeader::Revert { snapshot, target }),
         fill(),
     ]
 }

@@ -15,7 +15,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use cairn_sim::campaign::campaign;
-#[cfg(not(feature = "mutations"))]
 use cairn_sim::mutant::Mutant;
 use cairn_sim::run::{Watch, run};
 use cairn_sim::scenario::Scenario;
@@ -41,6 +40,11 @@ fn main() -> ExitCode {
 
 /// Does what was asked for; false if something was violated.
 fn act(arguments: &Arguments) -> Result<bool> {
+    if arguments.reverts {
+        return counted::seeds(arguments, "--reverts", |seed, is_printing| {
+            cairn_sim::reverts::run(seed, is_printing, Mutant::default())
+        });
+    }
     if arguments.aged {
         return counted::seeds(arguments, "--aged", cairn_sim::aged::run);
     }

@@ -16,6 +16,13 @@ use cairn_sim::scenario::Scenario;
 use crate::args::Arguments;
 use crate::known::{known_seed, written_scenarios};
 
+/// These are hunted in the simulation of reverts.
+const OF_REVERTS: [Mutation; 3] = [
+    Mutation::AttachesDuringRevert,
+    Mutation::PointSpendsId,
+    Mutation::RevertSkipsAfterFailover,
+];
+
 /// How a seeded fault fared.
 struct Fate {
     mutation: Mutation,
@@ -90,10 +97,17 @@ fn fate_of(mutation: Mutation, arguments: &Arguments, seeds_max: u64) -> Fate {
     let drawn = known.into_iter().chain(arguments.start..).map(Scenario::draw);
     let mut scenarios = written_scenarios(mutation).chain(drawn);
     while fate.caught.is_none() && fate.seeds < seeds_max {
-        let Some(scenario) = scenarios.next() else { break };
-        fate.caught = run(&scenario, watch)
-            .violation
-            .map(|violation| (scenario.seed, violation));
+        fate.caught = if OF_REVERTS.contains(&mutation) {
+            let seed: u64 = arguments.start + fate.seeds;
+            cairn_sim::reverts::run(seed, false, watch.mutant)
+                .err()
+                .map(|violation| (seed, violation))
+        } else {
+            let Some(scenario) = scenarios.next() else { break };
+            run(&scenario, watch)
+                .violation
+                .map(|violation| (scenario.seed, violation))
+        };
         fate.seeds += 1;
     }
     fate.took = began.elapsed();

@@ -40,6 +40,7 @@ mod members;
 mod order;
 mod pace;
 mod paging;
+mod points;
 mod repair;
 mod restore;
 mod scrub;

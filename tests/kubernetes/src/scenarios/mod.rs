@@ -32,6 +32,7 @@ pub(crate) mod shutdown;
 pub(crate) mod snapshots;
 pub(crate) mod stall;
 pub(crate) mod typing;
+pub(crate) mod undo;
 pub(crate) mod upkeep;
 pub(crate) mod velero;
 pub(crate) mod volumes;

@@ -58,6 +58,7 @@ impl Cluster {
     /// Deletes a volume that was made for a restore and given to nobody, if it is there.
     fn discard(&self, name: &str) -> Result<()> {
         let request = api::DeleteVolumeRequest {
+            now: true,
             name: name.to_owned(),
             force: true,
             snapshots: true,

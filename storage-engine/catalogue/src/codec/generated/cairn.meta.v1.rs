@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91, 92"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91, 92, 93"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -67,6 +67,8 @@ pub mod command {
         Salvage(super::Salvage),
         #[prost(message, tag = "92")]
         Share(super::Share),
+        #[prost(message, tag = "93")]
+        Undo(super::Undo),
     }
 }
 /// An entry of the log that is no command. An engine that does not know it takes it for a command of an unknown kind, and stops.
@@ -543,6 +545,8 @@ pub struct Policy {
     pub replicas: ::core::option::Option<u32>,
     #[prost(uint64, tag = "7")]
     pub restore_bytes: u64,
+    #[prost(message, optional, tag = "8")]
+    pub protection: ::core::option::Option<Protection>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdvanceSwap {
@@ -708,6 +712,8 @@ pub struct Volume {
     /// if it was ever shared or exported
     #[prost(message, optional, tag = "91")]
     pub sharing: ::core::option::Option<Sharing>,
+    #[prost(message, optional, tag = "92")]
+    pub binned: ::core::option::Option<Binned>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Sharing {
@@ -831,6 +837,13 @@ pub struct VolumeSnapshot {
     /// nobody sees it: clones need it
     #[prost(bool, tag = "9")]
     pub hidden: bool,
+    #[prost(message, optional, tag = "10")]
+    pub binned: ::core::option::Option<Binned>,
+    /// At most one of these is not 0.
+    #[prost(uint64, tag = "11")]
+    pub kept_point: u64,
+    #[prost(uint64, tag = "12")]
+    pub revert_target: u64,
 }
 /// The cluster's own record.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -931,4 +944,97 @@ pub struct RemainingSnapshot {
     pub index: u64,
     #[prost(uint64, tag = "4")]
     pub size_blocks: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Binned {
+    #[prost(uint64, tag = "1")]
+    pub deleted_unix_s: u64,
+    #[prost(uint64, tag = "2")]
+    pub until_unix_s: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Protection {
+    #[prost(uint64, optional, tag = "1")]
+    pub bin_s: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "2")]
+    pub points: ::core::option::Option<bool>,
+    #[prost(string, optional, tag = "3")]
+    pub claim: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Version 8 of the rules. Each kind uses the fields that its command has.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Undo {
+    #[prost(enumeration = "undo::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub group: u64,
+    #[prost(uint64, optional, tag = "3")]
+    pub snapshot: ::core::option::Option<u64>,
+    #[prost(string, tag = "4")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub unix_s: u64,
+    #[prost(uint64, tag = "6")]
+    pub until_unix_s: u64,
+    #[prost(bool, optional, tag = "7")]
+    pub with_snapshots: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "8")]
+    pub protection: ::core::option::Option<Protection>,
+}
+/// Nested message and enum types in `Undo`.
+pub mod undo {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unspecified = 0,
+        Bin = 1,
+        Undelete = 2,
+        Purge = 3,
+        Protect = 4,
+        Keep = 5,
+        Revert = 6,
+        Cancel = 7,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::Bin => "KIND_BIN",
+                Self::Undelete => "KIND_UNDELETE",
+                Self::Purge => "KIND_PURGE",
+                Self::Protect => "KIND_PROTECT",
+                Self::Keep => "KIND_KEEP",
+                Self::Revert => "KIND_REVERT",
+                Self::Cancel => "KIND_CANCEL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "KIND_BIN" => Some(Self::Bin),
+                "KIND_UNDELETE" => Some(Self::Undelete),
+                "KIND_PURGE" => Some(Self::Purge),
+                "KIND_PROTECT" => Some(Self::Protect),
+                "KIND_KEEP" => Some(Self::Keep),
+                "KIND_REVERT" => Some(Self::Revert),
+                "KIND_CANCEL" => Some(Self::Cancel),
+                _ => None,
+            }
+        }
+    }
 }

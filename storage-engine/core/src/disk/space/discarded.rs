@@ -166,6 +166,9 @@ impl Shared {
 
     /// Reads what is next.
     pub(crate) fn read_discarded(&mut self) {
+        if self.discarded.is_empty() {
+            return;
+        }
         if self.discarded.stretches.is_empty() && self.now >= self.discarded.next {
             self.dismantle();
         }

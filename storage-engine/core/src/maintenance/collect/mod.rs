@@ -182,6 +182,7 @@ impl Collector {
         }
         if self.victim.is_none() {
             self.abandon_starved_transfers(shared, groups);
+            return false;
         }
         let batch_max = self.batch_max(shared);
         let Some(victim) = &mut self.victim else { return false };

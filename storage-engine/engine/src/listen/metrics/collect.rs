@@ -12,6 +12,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use super::each::has_series;
 use crate::disks::{DiskState, DiskStats};
 use crate::keys::TokenEnd;
 use crate::metrics::VolumeSpace;
@@ -88,7 +89,12 @@ fn certificate(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded 
 type ReadVolume = fn(&VolumeSpace) -> u64;
 
 /// Gauges of each volume: name, help, how to read it.
-const VOLUME_GAUGES: [(&str, &str, ReadVolume); 6] = [
+const VOLUME_GAUGES: [(&str, &str, ReadVolume); 7] = [
+    (
+        "cairn_volume_recovery_window_seconds",
+        "Age of a volume's oldest recovery point; 0 if it has none",
+        |volume| volume.recovery_window_s,
+    ),
     (
         "cairn_volume_size_bytes",
         "Size of a volume whose leader is on this engine",
@@ -128,7 +134,7 @@ fn volumes(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     for (name, help, read) in VOLUME_GAUGES {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (group, volume) in &told {
-            if let Some(known) = view.volumes.get(group) {
+            if let Some(known) = view.volumes.get(group).filter(|known| has_series(&view, known)) {
                 let labels = [("volume", known.name.as_str())];
                 gauge(family.encode_family(&labels)?, read(volume))?;
             }
@@ -182,7 +188,12 @@ const DISK_COUNTERS: [(&str, &str, Read); 8] = [
 ];
 
 /// Gauges of each disk.
-const DISK_GAUGES: [(&str, &str, Read); 12] = [
+const DISK_GAUGES: [(&str, &str, Read); 13] = [
+    (
+        "cairn_disk_bin_bytes",
+        "Bytes on the disk that are in the bin, and count as free",
+        |stats| stats.bin_bytes,
+    ),
     ("cairn_disk_free_bytes", "Free capacity of the disk", |stats| {
         stats.free_bytes
     }),
@@ -385,11 +396,18 @@ fn keys(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 /// What the catalogue holds.
 fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 4] {
     [
-        ("cairn_volumes", "Volumes in the catalogue", view.volumes.len() as u64),
+        (
+            "cairn_volumes",
+            "Volumes in the catalogue",
+            view.volumes.values().filter(|volume| volume.binned.is_none()).count() as u64,
+        ),
         (
             "cairn_snapshots",
             "Snapshots in the catalogue",
-            view.snapshots.len() as u64,
+            view.snapshots
+                .values()
+                .filter(|snapshot| snapshot.binned.is_none())
+                .count() as u64,
         ),
         (
             "cairn_clones_flattening",

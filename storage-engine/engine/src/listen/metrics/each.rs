@@ -2,7 +2,7 @@
 //! stalls and corrupt blocks.
 
 use cairn_api::labels;
-use cairn_catalogue::{VolumePhase, VolumeRecord};
+use cairn_catalogue::{Catalogue, VolumePhase, VolumeRecord};
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
@@ -20,13 +20,18 @@ pub(super) fn encode(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> En
     disks(engine, encoder)
 }
 
+/// A deleted volume whose name is free has no series, because another one may have that name.
+pub(super) fn has_series(view: &Catalogue, volume: &VolumeRecord) -> bool {
+    !volume.hidden || view.has_visible_snapshots(volume.group)
+}
+
 /// What has not been answered, and so is in no histogram yet.
 fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let view = engine.meta.view();
     let help: &str = "Age of a volume's oldest unanswered request through this engine; absent below ten seconds";
     let mut family = encoder.encode_descriptor("cairn_volume_stalled_seconds", help, None, MetricType::Gauge)?;
     for (group, wait) in engine.metrics.stalled() {
-        if let Some(volume) = view.volumes.get(&group) {
+        if let Some(volume) = view.volumes.get(&group).filter(|volume| has_series(&view, volume)) {
             gauge(
                 family.encode_family(&[("volume", volume.name.as_str())])?,
                 wait.as_secs(),
@@ -49,7 +54,7 @@ fn owners(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let (view, leads) = (engine.meta.view(), engine.meta.is_leader());
     let is_told = |volume: &&VolumeRecord| {
         let is_here: bool = volume.members().iter().any(|member| member.node == engine.node());
-        volume.phase() != VolumePhase::Deleting && (leads || is_here)
+        volume.phase() != VolumePhase::Deleting && (leads || is_here) && has_series(&view, volume)
     };
     let help: &str =
         "1 for each volume with a replica here (all volumes on the meta leader), with NAMESPACE/NAME of its PVC";
@@ -102,7 +107,16 @@ fn traffic(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let view = engine.meta.view();
     let all = engine.metrics.traffic().into_iter();
     let named: Vec<(&str, Traffic)> = all
-        .filter_map(|(group, traffic)| Some((view.volumes.get(&group)?.name.as_str(), traffic)))
+        .filter_map(|(group, traffic)| {
+            Some((
+                view.volumes
+                    .get(&group)
+                    .filter(|volume| has_series(&view, volume))?
+                    .name
+                    .as_str(),
+                traffic,
+            ))
+        })
         .collect();
     for (name, help, read) in SERVED {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;

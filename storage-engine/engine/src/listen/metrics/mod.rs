@@ -16,6 +16,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use self::collect::EngineCollector;
+use crate::clock::now_unix_s;
 use crate::metrics::VolumeSpace;
 use crate::peers::survey::local_groups;
 use crate::state::Engine;
@@ -60,6 +61,10 @@ async fn ask_volumes(engine: &Engine) {
         let space = VolumeSpace {
             size_blocks: status.size_blocks,
             space: status.space,
+            recovery_window_s: status
+                .history
+                .oldest_point_unix_s
+                .map_or(0, |oldest| now_unix_s().saturating_sub(oldest)),
             replicas_away: status.silent.len()
                 + status
                     .behind

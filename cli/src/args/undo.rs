@@ -1,0 +1,123 @@
+//! Arguments of the commands that undo mistakes: the bin, reverts and rollbacks.
+
+use std::time::Duration;
+
+use clap::builder::BoolishValueParser;
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::values::parse_period;
+
+/// `cairn bin …`
+#[derive(Subcommand, Debug)]
+pub enum BinCommand {
+    /// List deleted volumes and snapshots that can still be undeleted
+    #[command(after_help = "Examples:
+  cairn bin list")]
+    List,
+    /// Delete what is in the bin permanently, and erase its keys
+    #[command(after_help = "Examples:
+  cairn bin empty data          only this volume and its snapshots
+  cairn bin empty --yes")]
+    Empty {
+        /// VOLUME, NAMESPACE/PVC or VOLUME@SNAPSHOT [default: everything]
+        name: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Arguments of `cairn volume undelete` and `cairn snapshot undelete`.
+#[derive(Args, Debug, Clone)]
+pub struct UndeleteArgs {
+    /// VOLUME, or VOLUME@SNAPSHOT for a snapshot
+    pub name: String,
+    /// Its ID in `cairn bin list`, if several have that name
+    #[arg(long)]
+    pub id: Option<u64>,
+    /// Bring it back under another name
+    #[arg(long = "as", value_name = "NAME")]
+    pub new_name: Option<String>,
+}
+
+/// Arguments of `cairn volume protect`.
+#[derive(Args, Debug, Clone)]
+#[command(group(ArgGroup::new("setting").required(true).multiple(true)))]
+pub struct ProtectArgs {
+    /// The volume
+    pub name: String,
+    /// How long it and its snapshots stay in the bin, from 0 to 365d. An encrypted volume keeps its key there
+    #[arg(long, value_name = "TIME", value_parser = parse_period, group = "setting")]
+    pub bin: Option<Duration>,
+    /// Whether it gets a recovery point every minute; off drops those that it has
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true, group = "setting")]
+    pub points: Option<bool>,
+}
+
+/// Arguments of `cairn volume revert`.
+#[derive(Args, Debug, Clone)]
+#[command(group(ArgGroup::new("mode")))]
+pub struct RevertArgs {
+    /// The volume
+    pub name: String,
+    /// A snapshot, a recovery point, or a time: 2026-03-01T14:30Z (UTC unless it has an offset) or '15m ago'
+    #[arg(long, value_name = "SNAPSHOT|TIME", required_unless_present = "cancel")]
+    pub to: Option<String>,
+    /// Show what would change; changes nothing
+    #[arg(long, group = "mode")]
+    pub dry_run: bool,
+    /// Clone that moment as a new volume instead [default: the volume's name and -preview]
+    #[arg(long, value_name = "NEW", num_args = 0..=1, default_missing_value = "", group = "mode")]
+    pub preview: Option<String>,
+    /// Only turn that recovery point into a snapshot, so that it does not expire
+    #[arg(long, group = "mode")]
+    pub keep: bool,
+    /// Stop a revert in progress, and restore the content that it began with
+    #[arg(long, group = "mode", conflicts_with = "to")]
+    pub cancel: bool,
+    /// The name for the snapshot of the present content. With the same name again, the command only waits
+    #[arg(long, value_name = "NAME", conflicts_with = "mode")]
+    pub undo_snapshot: Option<String>,
+}
+
+/// Arguments of `cairn undelete`.
+#[derive(Args, Debug, Clone)]
+pub struct UndeleteClaimsArgs {
+    /// The PVCs [default: all of the namespace that are in the bin]
+    #[arg(value_name = "CLAIM")]
+    pub claims: Vec<String>,
+    /// Their namespace; it is created if it is gone
+    #[arg(short, long)]
+    pub namespace: String,
+    /// Only what was deleted within this time
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    pub since: Option<Duration>,
+    /// The volume to use for a PVC that was deleted more than once; may be repeated
+    #[arg(long = "volume", value_name = "VOLUME")]
+    pub volumes: Vec<String>,
+    /// Show what would come back; changes nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// Arguments of `cairn undo`.
+#[derive(Args, Debug, Clone)]
+pub struct UndoArgs {
+    /// statefulset/NAME or deployment/NAME
+    pub workload: String,
+    /// Its namespace [default: that of kubectl's context]
+    #[arg(short, long)]
+    pub namespace: Option<String>,
+    /// Revert only the data, to this time or snapshot
+    #[arg(long, value_name = "SNAPSHOT|TIME")]
+    pub to: Option<String>,
+    /// Show what would change; changes nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Go back even to the revision that the last rollback has left
+    #[arg(long, conflicts_with = "to")]
+    pub force: bool,
+}

@@ -1,0 +1,125 @@
+//! `cairn bin`, and undeleting volumes and snapshots.
+
+use cairn_api::control::{BinEntries, BinEntry, ListBinRequest, UndeleteRequest};
+
+use crate::args::{BinCommand, UndeleteArgs};
+use crate::context::Context;
+use crate::error::{CliError, Kind};
+use crate::output::{confirms, remark};
+use crate::views::{BinEntryView, BinView, View as _};
+
+/// Entries that one request purges.
+const PURGED_MAX: usize = 50;
+
+/// With the name of a volume or of its PVC: the volume and its snapshots.
+async fn entries(context: &Context, name: Option<&str>) -> Result<Vec<BinEntry>, CliError> {
+    let listed = context.engines.call("cannot list the bin", async |client| {
+        client.list_bin(ListBinRequest {}).await
+    });
+    let mut entries: Vec<BinEntry> = listed.await?.into_inner().entries;
+    entries.retain(|own| context.shows(Some(&own.claim)));
+    if let Some(name) = name {
+        let (volume, snapshot): (&str, Option<&str>) = name
+            .split_once('@')
+            .map_or((name, None), |(volume, rest)| (volume, Some(rest)));
+        let claim: String = context
+            .claims_in
+            .as_ref()
+            .map_or_else(|| volume.to_owned(), |namespace| format!("{namespace}/{volume}"));
+        entries.retain(|own| {
+            (own.volume == volume || (own.claim == claim && !claim.is_empty()))
+                && snapshot.is_none_or(|name| own.snapshot_id != 0 && own.snapshot == name)
+        });
+    }
+    Ok(entries)
+}
+
+fn not_there(name: &str) -> CliError {
+    CliError::new(
+        Kind::NotFound,
+        format!("'{name}' is not in the bin"),
+        "`cairn bin list` shows what is",
+    )
+}
+
+pub(crate) async fn run(context: &Context, command: &BinCommand) -> Result<(), CliError> {
+    let BinCommand::Empty { name, yes } = command else {
+        return context.output.show(&BinView::new(&entries(context, None).await?, None));
+    };
+    let all: Vec<BinEntry> = entries(context, name.as_deref()).await?;
+    if let Some(name) = name.as_ref().filter(|_| all.is_empty()) {
+        return Err(not_there(name));
+    }
+    if !yes && !all.is_empty() {
+        remark(&BinView::new(&all, None).table());
+        if !confirms("This cannot be undone.") {
+            return Err(CliError::new(
+                Kind::Refused,
+                "nothing was deleted",
+                "to delete these permanently, add --yes",
+            ));
+        }
+    }
+    for part in all.chunks(PURGED_MAX) {
+        let entries: Vec<BinEntry> = part
+            .iter()
+            .map(|own| BinEntry {
+                claim_manifest: String::new(),
+                ..own.clone()
+            })
+            .collect();
+        context
+            .engines
+            .renewed()
+            .call("cannot empty the bin", async |client| {
+                client
+                    .empty_bin(BinEntries {
+                        entries: entries.clone(),
+                    })
+                    .await
+            })
+            .await?;
+    }
+    context.output.show(&BinView::new(&all, Some("Purged")))
+}
+
+pub(crate) async fn undelete(context: &Context, args: &UndeleteArgs, is_snapshot: bool) -> Result<(), CliError> {
+    if args.name.contains('@') != is_snapshot {
+        return Err(CliError::new(
+            Kind::Usage,
+            format!("this command cannot undelete '{}'", args.name),
+            "`cairn volume undelete VOLUME` or `cairn snapshot undelete VOLUME@SNAPSHOT`",
+        ));
+    }
+    let mut found: Vec<BinEntry> = entries(context, Some(&args.name)).await?;
+    found.retain(|own| {
+        (own.snapshot_id != 0) == is_snapshot && args.id.is_none_or(|id| BinEntryView::new(own).id == id)
+    });
+    if found.len() > 1 {
+        remark(&BinView::new(&found, None).table());
+        return Err(CliError::new(
+            Kind::Conflict,
+            format!("'{}' was deleted more than once", args.name),
+            "choose with --id",
+        ));
+    }
+    let entry: &mut BinEntry = found.first_mut().ok_or_else(|| not_there(&args.name))?;
+    let name: &mut String = if is_snapshot {
+        &mut entry.snapshot
+    } else {
+        &mut entry.volume
+    };
+    args.new_name.iter().for_each(|new| name.clone_from(new));
+    let request: UndeleteRequest = UndeleteRequest {
+        name: name.clone(),
+        volume_id: entry.volume_id,
+        snapshot_id: entry.snapshot_id,
+    };
+    context
+        .engines
+        .call(&format!("cannot undelete '{}'", args.name), async |client| {
+            client.undelete(request.clone()).await
+        })
+        .await?;
+    context.output.show(&BinView::new(&found, Some("Undeleted")))
+}

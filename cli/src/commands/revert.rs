@@ -1,0 +1,192 @@
+//! `cairn volume revert`, `points` and `protect`.
+
+use cairn_api::control::{self, RevertPlan, RevertProgress};
+use cairn_api::history::{Point, REVERT_HOLDER, Rollout};
+use cairn_api::labels::ROLLOUT;
+use cairn_backup::{parse_instant, time_text};
+use cairn_client::{Pauses, revert};
+
+use super::volume::{request_volume, wait_until_ready};
+use crate::args::{ProtectArgs, RevertArgs};
+use crate::context::Context;
+use crate::error::{CliError, Kind};
+use crate::moments;
+use crate::output::remark;
+use crate::progress::Waiting;
+use crate::views::{PointListView, PointView, RevertView, View as _, VolumeView};
+
+pub(crate) async fn run(context: &Context, args: &RevertArgs) -> Result<(), CliError> {
+    let (name, Some(to)): (&str, &Option<String>) = (&args.name, &args.to) else {
+        return cancel(context, &args.name).await;
+    };
+    let plan: RevertPlan = revert::plan(
+        &context.engines,
+        name,
+        to,
+        moments::relative(to).or_else(|| parse_instant(to).ok()),
+    )
+    .await?;
+    if args.keep || args.preview.is_some() {
+        revert::keep(&context.engines, name, &plan).await?;
+        remark(&format!(
+            "The moment {} is the snapshot {name}@{}.",
+            time_text(plan.unix_s),
+            plan.to
+        ));
+    }
+    if let Some(new) = &args.preview {
+        return preview(&context.renewed(), name, plan.to, new).await;
+    }
+    let planned: RevertView = RevertView::new(name, &plan, None);
+    if args.dry_run {
+        revert::check(name, &plan)?;
+    }
+    if args.keep || args.dry_run {
+        return context.output.show(&planned);
+    }
+
+    let undo: String = args.undo_snapshot.clone().unwrap_or_else(moments::undo_name);
+    if args.undo_snapshot.is_some() && revert::progress(&context.engines, name, &undo).await.is_ok() {
+        remark(&format!(
+            "The revert with the snapshot {undo} was begun earlier, and is not repeated."
+        ));
+    } else {
+        remark(&planned.table());
+    }
+    let waited: Result<(), CliError> = complete(context, name, &plan, &undo).await;
+    waited.map_err(|error| match error.kind {
+        Kind::Unavailable => error.with_remedy(format!(
+            "it may be in progress: cairn volume revert {name} --to {} --undo-snapshot {undo}",
+            plan.to
+        )),
+        _ => error,
+    })?;
+    context.output.show(&RevertView::new(name, &plan, Some(undo)))
+}
+
+async fn complete(context: &Context, name: &str, plan: &RevertPlan, undo: &str) -> Result<(), CliError> {
+    let mut progress: RevertProgress = revert::begin(&context.engines, name, plan, undo).await?;
+    let (waiting, mut pauses, mut told): (Waiting, Pauses, Vec<String>) =
+        (Waiting::start(), Pauses::start(), vec![String::new()]);
+    while !progress.done {
+        if !told.contains(&progress.obstacle) {
+            remark(&format!(
+                "The revert waits: {}. `cairn volume revert {name} --cancel` takes it back.",
+                progress.obstacle
+            ));
+            told.push(progress.obstacle);
+        }
+        waiting.say(format!(
+            "reverting, at {}%",
+            progress.reverted_bytes / (progress.size_bytes / 100).max(1)
+        ));
+        pauses.next().await;
+        progress = revert::progress(&context.engines, name, undo).await?;
+    }
+    Ok(())
+}
+
+async fn preview(context: &Context, source: &str, snapshot: String, new: &str) -> Result<(), CliError> {
+    let name: String = if new.is_empty() {
+        format!("{source}-preview")
+    } else {
+        new.to_owned()
+    };
+    let request: control::CreateVolumeRequest = control::CreateVolumeRequest {
+        name,
+        source_volume: source.to_owned(),
+        source_snapshot: snapshot,
+        ..control::CreateVolumeRequest::default()
+    };
+    show(
+        context,
+        &wait_until_ready(context, request_volume(context, &request).await?).await?,
+    )
+    .await
+}
+
+async fn show(context: &Context, volume: &control::Volume) -> Result<(), CliError> {
+    context
+        .output
+        .show(&VolumeView::new(volume, &context.node_names().await))
+}
+
+async fn cancel(context: &Context, name: &str) -> Result<(), CliError> {
+    let request: control::CancelRevertRequest = control::CancelRevertRequest {
+        name: name.to_owned(),
+        recorded: false,
+    };
+    context
+        .engines
+        .call(
+            &format!("cannot cancel the revert of volume '{name}'"),
+            async |client| client.cancel_revert(request.clone()).await,
+        )
+        .await?;
+    remark("The revert is cancelled. Restoring the content that it began with.");
+    let mut pauses: Pauses = Pauses::start();
+    loop {
+        let volume: control::Volume = context.renewed().volume(name).await?;
+        if !volume.leader.is_empty() && volume.attached_to != REVERT_HOLDER {
+            return show(&context.renewed(), &volume).await;
+        }
+        pauses.next().await;
+    }
+}
+
+pub(crate) async fn points(context: &Context, name: &str) -> Result<(), CliError> {
+    let (volume, request): (control::Volume, control::GetVolumeRequest) = (
+        context.volume(name).await?,
+        control::GetVolumeRequest { name: name.to_owned() },
+    );
+    let listed = context.engines.call("cannot list recovery points", async |client| {
+        client.list_points(request.clone()).await
+    });
+    let view = |own: control::RecoveryPoint| PointView {
+        before_pod: Point::named(&own.name).is_some_and(|point| point.tag != 0),
+        time: time_text(own.unix_s),
+        kept_bytes: own.kept_bytes,
+        name: own.name,
+    };
+    let points: Vec<PointView> = listed.await?.into_inner().points.into_iter().map(view).collect();
+    // A pod that the operator has not seen yet may be of any revision.
+    let is_current = |rollout: &Rollout| {
+        points
+            .iter()
+            .filter(|own| own.before_pod)
+            .filter_map(|own| Point::named(&own.name))
+            .all(|point| point.id() <= rollout.seen)
+    };
+    let rollout: Rollout = volume
+        .labels
+        .get(ROLLOUT)
+        .and_then(|label| Rollout::of_label(label))
+        .filter(is_current)
+        .unwrap_or_default();
+    let [revision, previous_revision]: [Option<String>; 2] =
+        [rollout.revision, rollout.previous].map(|own| Some(own).filter(|own| !own.is_empty()));
+    context.output.show(&PointListView {
+        enabled: volume.recovery_points,
+        points,
+        revision,
+        previous_revision,
+        rollout_point: Point::of(rollout.point).map(Point::name),
+    })
+}
+
+pub(crate) async fn protect(context: &Context, args: &ProtectArgs) -> Result<(), CliError> {
+    let request: control::ProtectVolumeRequest = control::ProtectVolumeRequest {
+        name: args.name.clone(),
+        bin_s: args.bin.map(|time| time.as_secs()),
+        recovery_points: args.points,
+        claim_manifest: None,
+    };
+    let volume: control::Volume = context
+        .engines
+        .call(&format!("cannot change volume '{}'", args.name), async |client| {
+            client.protect_volume(request.clone()).await
+        })
+        .await?
+        .into_inner();
+    show(context, &volume).await
+}

@@ -1,0 +1,35 @@
+//! Waits for Kubernetes to do something.
+
+use std::time::{Duration, Instant};
+
+use crate::error::{CliError, Kind};
+use crate::progress::Waiting;
+
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// An error of `probe` counts as "not yet", and is shown. One of `go_on` ends the wait.
+pub(super) fn until(
+    namespace: &str,
+    what: &str,
+    go_on: impl Fn() -> Result<(), CliError>,
+    mut probe: impl FnMut() -> Result<bool, CliError>,
+) -> Result<(), CliError> {
+    let (begun, spinner): (Instant, Waiting) = (Instant::now(), Waiting::start());
+    loop {
+        go_on()?;
+        let why: String = match probe() {
+            Ok(true) => return Ok(()),
+            Ok(false) => String::new(),
+            Err(error) => format!(": {}", error.what),
+        };
+        if begun.elapsed() > PATIENCE {
+            return Err(CliError::new(
+                Kind::Unavailable,
+                format!("timed out waiting until {what}{why}"),
+                format!("kubectl get events --namespace {namespace}"),
+            ));
+        }
+        spinner.say(format!("waiting until {what}{why}"));
+        std::thread::sleep((begun.elapsed() / 10).clamp(Duration::from_millis(250), Duration::from_secs(3)));
+    }
+}

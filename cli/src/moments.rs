@@ -1,0 +1,21 @@
+//! The moments that users name for a revert.
+
+use std::time::SystemTime;
+
+use cairn_api::history::UNDO_PREFIX;
+use cairn_api::units::parse_time;
+
+pub(crate) fn now_unix_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Reads `15m ago`.
+pub(crate) fn relative(text: &str) -> Option<u64> {
+    Some(now_unix_s().saturating_sub(parse_time(text.strip_suffix(" ago")?)?.as_secs()))
+}
+
+/// A name that no earlier revert has used.
+pub(crate) fn undo_name() -> String {
+    let millisecond: u32 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().subsec_millis();
+    format!("{UNDO_PREFIX}{}-{millisecond:03}", cairn_backup::name_at(now_unix_s()))
+}

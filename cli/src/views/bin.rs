@@ -1,0 +1,115 @@
+//! Entries of the bin.
+
+use cairn_api::control::BinEntry;
+use cairn_backup::time_text;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::table::{Column, layout};
+use super::{View, non_empty, or_nothing, printable, size};
+
+/// A deleted volume or snapshot.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct BinEntryView {
+    /// The id of the volume, or of the snapshot.
+    pub id: u64,
+    /// The volume.
+    pub volume: String,
+    /// Absent for the volume itself.
+    pub snapshot: Option<String>,
+    /// Its size.
+    pub size_bytes: u64,
+    /// When it was deleted.
+    pub deleted_unix_s: u64,
+    /// When it expires.
+    pub until_unix_s: u64,
+    /// NAMESPACE/NAME of its last PVC.
+    pub claim: Option<String>,
+    /// What the operator has noted of that.
+    pub claim_manifest: Option<Value>,
+}
+
+impl BinEntryView {
+    pub(crate) fn new(entry: &BinEntry) -> Self {
+        Self {
+            id: if entry.snapshot_id == 0 {
+                entry.volume_id
+            } else {
+                entry.snapshot_id
+            },
+            volume: entry.volume.clone(),
+            snapshot: non_empty(&entry.snapshot),
+            size_bytes: entry.size_bytes,
+            deleted_unix_s: entry.deleted_unix_s,
+            until_unix_s: entry.until_unix_s,
+            claim: non_empty(&entry.claim),
+            claim_manifest: serde_json::from_str(&entry.claim_manifest).ok(),
+        }
+    }
+
+    fn name(&self) -> String {
+        self.snapshot
+            .as_ref()
+            .map_or_else(|| self.volume.clone(), |snapshot| format!("{}@{snapshot}", self.volume))
+    }
+}
+
+/// Entries that are in the bin, or have just left it.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct BinView {
+    /// The oldest first.
+    pub entries: Vec<BinEntryView>,
+    /// What was done with them.
+    #[serde(skip)]
+    pub done: Option<String>,
+}
+
+impl BinView {
+    pub(crate) fn new(entries: &[BinEntry], done: Option<&str>) -> Self {
+        Self {
+            entries: entries.iter().map(BinEntryView::new).collect(),
+            done: done.map(str::to_owned),
+        }
+    }
+}
+
+impl View for BinView {
+    fn table(&self) -> String {
+        if self.entries.is_empty() {
+            return "The bin is empty.".to_owned();
+        }
+        if let Some(done) = &self.done {
+            let of = |own: &BinEntryView| {
+                own.claim
+                    .as_ref()
+                    .map(|claim| format!(" of PVC {}", printable(claim)))
+                    .unwrap_or_default()
+            };
+            return Vec::from_iter(
+                self.entries
+                    .iter()
+                    .map(|own| format!("{done} {}{}.", own.name(), of(own))),
+            )
+            .join("\n");
+        }
+        let row = |own: &BinEntryView| {
+            vec![
+                own.name(),
+                own.id.to_string(),
+                size(Some(own.size_bytes)),
+                time_text(own.deleted_unix_s),
+                time_text(own.until_unix_s),
+                printable(&or_nothing(own.claim.as_deref())),
+            ]
+        };
+        let columns: [Column; 6] = [
+            Column::Words("NAME"),
+            Column::Number("ID"),
+            Column::Number("SIZE"),
+            Column::Words("DELETED"),
+            Column::Words("UNTIL"),
+            Column::Words("CLAIM"),
+        ];
+        layout(&columns, self.entries.iter().map(row).collect())
+    }
+}

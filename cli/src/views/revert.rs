@@ -1,0 +1,154 @@
+//! Recovery points, reverts and rollbacks.
+
+use cairn_api::control::RevertPlan;
+use cairn_api::units::ByteSize;
+use cairn_backup::time_text;
+use serde::{Deserialize, Serialize};
+
+use super::table::{Column, layout};
+use super::{View, printable, size};
+
+/// A recovery point.
+#[derive(Serialize, Clone, PartialEq, Debug)]
+pub struct PointView {
+    /// What `--to` takes.
+    pub name: String,
+    /// When it was taken.
+    pub time: String,
+    /// Whether it precedes the start of a pod.
+    pub before_pod: bool,
+    /// What was overwritten between it and the next one.
+    pub kept_bytes: u64,
+}
+
+/// A volume's recovery points.
+#[derive(Serialize, Clone, PartialEq, Debug)]
+pub struct PointListView {
+    /// Whether it gets new ones.
+    pub enabled: bool,
+    /// The oldest first.
+    pub points: Vec<PointView>,
+    /// The revision of the workload that uses it.
+    pub revision: Option<String>,
+    /// The revision before that, if it is known.
+    pub previous_revision: Option<String>,
+    /// The point between the two.
+    pub rollout_point: Option<String>,
+}
+
+impl View for PointListView {
+    fn table(&self) -> String {
+        if self.points.is_empty() {
+            let why: &str = if self.enabled {
+                "yet"
+            } else {
+                "until `cairn volume protect NAME --points on`"
+            };
+            return format!("There are no recovery points {why}.");
+        }
+        let before = |own: &PointView| match self
+            .revision
+            .as_ref()
+            .filter(|_| self.rollout_point.as_ref() == Some(&own.name))
+        {
+            Some(revision) => format!("revision {}", printable(revision)),
+            None => if own.before_pod { "a pod" } else { "-" }.to_owned(),
+        };
+        let rows = self.points.iter().map(|own| {
+            vec![
+                own.name.clone(),
+                own.time.clone(),
+                size(Some(own.kept_bytes)),
+                before(own),
+            ]
+        });
+        layout(
+            &[
+                Column::Words("NAME"),
+                Column::Words("TIME"),
+                Column::Number("KEEPS"),
+                Column::Words("BEFORE"),
+            ],
+            rows.collect(),
+        )
+    }
+}
+
+/// A revert that is planned or complete.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct RevertView {
+    /// The volume.
+    pub volume: String,
+    /// The snapshot or recovery point.
+    pub to: String,
+    /// When that was taken.
+    pub time: String,
+    /// What is written back.
+    pub write_bytes: u64,
+    /// What is discarded.
+    pub trim_bytes: u64,
+    /// The snapshot of the content before the revert, once that is complete.
+    pub undo_snapshot: Option<String>,
+}
+
+impl RevertView {
+    pub(crate) fn new(volume: &str, plan: &RevertPlan, undo_snapshot: Option<String>) -> Self {
+        Self {
+            volume: volume.to_owned(),
+            to: plan.to.clone(),
+            time: time_text(plan.unix_s),
+            write_bytes: plan.write_bytes,
+            trim_bytes: plan.trim_bytes,
+            undo_snapshot,
+        }
+    }
+}
+
+impl View for RevertView {
+    fn table(&self) -> String {
+        let Self { volume, to, time, .. } = self;
+        match &self.undo_snapshot {
+            None => format!(
+                "A revert of {volume} to {to} ({time}) writes back {} and discards {}.",
+                ByteSize(self.write_bytes),
+                ByteSize(self.trim_bytes)
+            ),
+            Some(undo) => {
+                format!("Reverted {volume} to {to} ({time}). To undo: cairn volume revert {volume} --to {undo}")
+            }
+        }
+    }
+}
+
+/// A workload's rollback that is planned or complete.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct RollbackView {
+    /// KIND/NAME.
+    pub workload: String,
+    /// The revision that it goes back to; absent if only the data does.
+    pub revision: Option<String>,
+    /// Its images before and after.
+    pub images: [Vec<String>; 2],
+    /// Each PVC, with its revert unless it stays as it is.
+    pub claims: Vec<(String, Option<RevertView>)>,
+}
+
+impl View for RollbackView {
+    fn table(&self) -> String {
+        let [from, to]: [String; 2] = self.images.each_ref().map(|images| printable(&images.join(", ")));
+        let mut text: String = match &self.revision {
+            Some(revision) => format!("{}: back to revision {revision}, from {from} to {to}", self.workload),
+            None => format!("{}: keeps {from}", self.workload),
+        };
+        for (claim, revert) in &self.claims {
+            text += &format!(
+                "\n  PVC {claim}: {}",
+                revert.as_ref().map_or_else(
+                    || "stays, as the new revision has not started on it".to_owned(),
+                    View::table
+                )
+            );
+        }
+        text
+    }
+}

@@ -1,0 +1,201 @@
+//! The `VolumeRevert` controller.
+//!
+//! The undo snapshot is named after the object's uid, and the engines begin only one revert for each name. So an operator that is killed
+//! before it writes the status does not revert twice. A request expires, so that a forgotten one does not strike at a later restart of a pod.
+
+mod target;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control::{RevertPlan, RevertProgress};
+use cairn_api::history::UNDO_PREFIX;
+use cairn_api::units::ByteSize;
+use cairn_client::{Engines, Failure, Kind, revert};
+use futures::StreamExt;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::api::Api;
+use kube::runtime::controller::{Action, Controller};
+use kube::runtime::watcher;
+
+use crate::conditions::{Finding, State, conditions, news};
+use crate::context::{Context, Error, RETRY_PAUSE, write_status};
+use crate::crds::{VolumeRevert, VolumeRevertStatus};
+use crate::{engines, health, pods};
+
+const MANAGER: &str = "cairn-operator-revert";
+const WAIT_S_MAX: i64 = 3600;
+const REVERTING: &str = "Reverting";
+const REVERTED: &str = "Reverted";
+const FAILED: &str = "RevertFailed";
+/// Velero's label on what it restores, which it does without the status.
+const RESTORED: &str = "velero.io/restore-name";
+
+/// Runs until it is dropped.
+pub(crate) async fn run(context: Arc<Context>) {
+    let on_error = |_, error: &Error, _| {
+        tracing::warn!(%error, "cannot reconcile a VolumeRevert; retrying");
+        Action::requeue(RETRY_PAUSE)
+    };
+    Controller::new(
+        Api::<VolumeRevert>::all(context.watching.clone()),
+        watcher::Config::default(),
+    )
+    .run(reconcile, on_error, context)
+    .for_each(async |_| ())
+    .await;
+}
+
+fn has_reason(object: &VolumeRevert, reasons: &[&str]) -> bool {
+    object
+        .status
+        .iter()
+        .flat_map(|status| &status.conditions)
+        .any(|own| reasons.contains(&own.reason.as_str()))
+}
+
+fn waiting(why: String) -> Finding {
+    Finding::new("Ready", State::Underway, "Waiting", why)
+}
+
+async fn reconcile(cached: Arc<VolumeRevert>, context: Arc<Context>) -> Result<Action, Error> {
+    let reverts: Api<VolumeRevert> = Api::namespaced(context.client.clone(), &cached.namespace().unwrap_or_default());
+    // The cache may lack the last status.
+    let Some(object) = reverts
+        .get_opt(&cached.name_any())
+        .await?
+        .filter(|own| !has_reason(own, &[REVERTED, FAILED]) && own.metadata.deletion_timestamp.is_none())
+    else {
+        return Ok(Action::await_change());
+    };
+    let old: VolumeRevertStatus = object.status.clone().unwrap_or_default();
+    let mut status: VolumeRevertStatus = old.clone();
+    let finding: [Finding; 1] = [match step(&context, &object, &mut status).await {
+        Err(Error::Engine(failure)) if matches!(failure.kind, Kind::NotFound | Kind::Usage | Kind::Conflict) => {
+            Finding::new("Ready", State::Bad, FAILED, failure.what)
+        }
+        Err(Error::Engine(failure)) if !has_reason(&object, &[REVERTING]) => waiting(failure.what),
+        other => other?,
+    }];
+    status.conditions = conditions(
+        &old.conditions,
+        &finding,
+        object.metadata.generation.unwrap_or_default(),
+    );
+    write_status(&reverts, MANAGER, &object, object.status.as_ref(), &status).await?;
+    context.tell(&object, &news(&old.conditions, &finding)).await;
+    Ok(Action::requeue(Duration::from_secs(2)))
+}
+
+async fn step(context: &Context, object: &VolumeRevert, status: &mut VolumeRevertStatus) -> Result<Finding, Error> {
+    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let undo: String = format!("{UNDO_PREFIX}{}", object.uid().unwrap_or_default());
+    if !status.snapshot.is_empty() {
+        match revert::progress(&engines, &status.volume, &undo).await {
+            Err(failure) if failure.kind == Kind::Conflict && !has_reason(object, &[REVERTING]) => {}
+            progress => return Ok(begun(&progress?, undo, status)),
+        }
+    }
+    let volume: String = target::volume(&context.client, object).await?;
+    check_current(object, &volume, status)?;
+    if status.snapshot.is_empty() {
+        let plan: RevertPlan = choose(context, &engines, object, &volume).await?;
+        (status.plan, status.volume, status.snapshot) = (describe(&plan), volume, plan.to);
+        return Ok(waiting("the snapshot is chosen".to_owned()));
+    }
+    let is_running = |pod: &&Pod| {
+        pod.status
+            .as_ref()
+            .is_some_and(|status| status.phase.as_deref() == Some("Running"))
+    };
+    if let Some(pod) = pods::of_claim(
+        &context.client,
+        &object.namespace().unwrap_or_default(),
+        &object.spec.claim,
+    )
+    .await?
+    .iter()
+    .find(is_running)
+    {
+        return Ok(waiting(format!(
+            "pod {} uses the PVC: scale its workload to zero",
+            pod.name_any()
+        )));
+    }
+    let plan: RevertPlan = revert::plan(&engines, &volume, &status.snapshot, None).await?;
+    let progress: RevertProgress = revert::begin(&engines, &volume, &plan, &undo).await?;
+    status.plan = describe(&plan);
+    Ok(begun(&progress, undo, status))
+}
+
+fn check_current(object: &VolumeRevert, volume: &str, status: &VolumeRevertStatus) -> Result<(), Failure> {
+    let age_s: i64 = object
+        .creation_timestamp()
+        .map_or(0, |created| Timestamp::now().as_second() - created.0.as_second());
+    let why: &str = if object.labels().contains_key(RESTORED) {
+        "it was restored from a backup"
+    } else if age_s > WAIT_S_MAX {
+        "it could not begin within an hour"
+    } else if !["", volume].contains(&status.volume.as_str()) {
+        "the PVC has another volume now"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(
+        Kind::Conflict,
+        format!("nothing was reverted, because {why}"),
+        "",
+    ))
+}
+
+/// A recovery point is kept at once, so that it does not expire during the wait.
+async fn choose(
+    context: &Context,
+    engines: &Engines,
+    object: &VolumeRevert,
+    volume: &str,
+) -> Result<RevertPlan, Error> {
+    let time: Option<Timestamp> = object.spec.time.as_ref().map(|time| time.0);
+    let to: String = match (&object.spec.volume_snapshot, time) {
+        (Some(name), _) => {
+            target::snapshot(&context.client, &object.namespace().unwrap_or_default(), name, volume).await?
+        }
+        (None, Some(time)) => time.to_string(),
+        (None, None) => object.spec.snapshot.clone().unwrap_or_default(),
+    };
+    let plan: RevertPlan = revert::plan(
+        engines,
+        volume,
+        &to,
+        time.and_then(|time| time.as_second().try_into().ok()),
+    )
+    .await?;
+    revert::check(volume, &plan)?;
+    revert::keep(engines, volume, &plan).await?;
+    Ok(plan)
+}
+
+fn describe(plan: &RevertPlan) -> String {
+    format!(
+        "to {}: {} to write back, {} to discard",
+        cairn_backup::time_text(plan.unix_s),
+        ByteSize(plan.write_bytes),
+        ByteSize(plan.trim_bytes)
+    )
+}
+
+fn begun(progress: &RevertProgress, undo: String, status: &mut VolumeRevertStatus) -> Finding {
+    status.undo_snapshot = undo;
+    match progress.obstacle.as_str() {
+        _ if progress.done => Finding::new("Ready", State::Good, REVERTED, "pods can use the PVC again"),
+        "" => Finding::new(
+            "Ready",
+            State::Underway,
+            REVERTING,
+            format!("at {}%", progress.reverted_bytes / (progress.size_bytes / 100).max(1)),
+        ),
+        obstacle => Finding::new("Ready", State::Underway, REVERTING, format!("it waits: {obstacle}")),
+    }
+}

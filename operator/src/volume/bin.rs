@@ -1,0 +1,109 @@
+//! The operator's part of the bin: it notes what is needed to recreate a PVC, and moves old orphans there if asked to.
+
+use std::collections::BTreeMap;
+
+use cairn_api::claims::MIGRATION_PREFIX;
+use cairn_api::control::{DeleteVolumeRequest, ProtectVolumeRequest, Volume};
+use cairn_api::labels::ORPHANED;
+use cairn_api::limits::CLAIM_BYTES_MAX;
+use cairn_client::Failure;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt;
+use serde_json::{Map, Value, json};
+
+use super::claims::Claims;
+use crate::context::Context;
+use crate::health::Heard;
+use crate::pool::bytes;
+
+/// As `kubectl cairn undelete` reads it. What does not fit is left out, the least important first.
+fn manifest(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+    let mut spec: PersistentVolumeSpec = PersistentVolumeSpec {
+        capacity: None,
+        claim_ref: None,
+        ..volume.spec.clone()?
+    };
+    let source = spec.csi.take()?;
+    let own = |all: &BTreeMap<String, String>| -> Value {
+        all.clone()
+            .into_iter()
+            .filter(|(key, _)| !key.contains("kubernetes.io/"))
+            .collect()
+    };
+    let is_temporary: bool = claim.name_any().starts_with(MIGRATION_PREFIX)
+        || claim.owner_references().iter().any(|owner| owner.kind == "Pod");
+    let requested = claim
+        .spec
+        .as_ref()?
+        .resources
+        .as_ref()?
+        .requests
+        .as_ref()?
+        .get("storage");
+    // During an expansion it asks for more than the volume has, and could not be bound.
+    let bytes_of = |size: &Quantity| bytes(&size.0);
+    let capacity: Option<i64> = volume
+        .spec
+        .as_ref()?
+        .capacity
+        .as_ref()?
+        .get("storage")
+        .and_then(bytes_of);
+    let mut note: Map<String, Value> = serde_json::from_value(json!({
+        "spec": spec, "fsType": source.fs_type, "attributes": source.volume_attributes.as_ref().map(own),
+        "request": requested.filter(|size| bytes_of(size) <= capacity), "temporary": is_temporary.then_some(true),
+        "labels": claim.labels(), "annotations": own(claim.annotations()),
+    }))
+    .ok()?;
+    note.retain(|_, value| !value.is_null() && *value != json!({}));
+    ["", "annotations", "labels"].into_iter().find_map(|dropped| {
+        note.remove(dropped);
+        Some(json!(note).to_string()).filter(|text| text.len() <= CLAIM_BYTES_MAX)
+    })
+}
+
+/// Failures are retried with the next pass. Engines of an earlier release have no bin.
+pub(super) async fn look(context: &Context, heard: &Heard, claims: &Claims, volume: &Volume) {
+    let wanted: Option<String> = claims.bound(volume).and_then(|(object, claim)| manifest(object, claim));
+    let since: Option<i64> = volume.labels.get(ORPHANED).and_then(|since| since.parse().ok());
+    let is_due: bool = since
+        .zip(context.args.orphans_to_bin_after)
+        .is_some_and(|(since, wait)| {
+            Timestamp::now().as_second().saturating_sub(since) >= wait.as_secs().cast_signed()
+        });
+    let name: String = volume.name.clone();
+    let result: Result<(), Failure> = if wanted.as_ref().is_some_and(|wanted| *wanted != volume.claim_manifest) {
+        let request: ProtectVolumeRequest = ProtectVolumeRequest {
+            name,
+            claim_manifest: wanted,
+            ..ProtectVolumeRequest::default()
+        };
+        heard
+            .engines(context)
+            .call_once("its PVC was not noted", async |client| {
+                client.protect_volume(request.clone()).await
+            })
+            .await
+            .map(drop)
+    } else if is_due && claims.is_abandoned(volume) && volume.attached_to.is_empty() {
+        let request: DeleteVolumeRequest = DeleteVolumeRequest {
+            name,
+            keep_snapshots: true,
+            ..DeleteVolumeRequest::default()
+        };
+        let binned = heard
+            .engines(context)
+            .call_once("it stays an orphan", async |client| {
+                client.bin_volume(request.clone()).await
+            })
+            .await;
+        binned.map(|_| tracing::info!(volume = volume.name, "moved an orphan to the bin"))
+    } else {
+        Ok(())
+    };
+    if let Err(failure) = result {
+        tracing::debug!(volume = volume.name, %failure, "retrying");
+    }
+}

@@ -1,0 +1,144 @@
+//! Notes which recovery point lies between two revisions of the workload that uses a volume.
+//!
+//! The node plugin has no access to the Kubernetes API. It tags the point before each pod with the pod's uid, and the operator looks the
+//! revision up. A pod that is gone by then counts as a revision of its own, across which nothing is rolled back.
+
+use std::collections::HashMap;
+
+use cairn_api::control::{GetVolumeRequest, UpdateVolumeRequest, Volume};
+use cairn_api::history::{Point, Rollout};
+use cairn_api::labels::ROLLOUT;
+use cairn_client::Engines;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
+
+use crate::context::{Context, Error};
+use crate::health::Heard;
+use crate::pods;
+
+/// Of the pods of StatefulSets, and of Deployments.
+const REVISION_LABELS: [&str; 2] = ["controller-revision-hash", "pod-template-hash"];
+
+/// A Job that starts so shortly before a revision may be its migration, as with Helm's hooks.
+const HOOK_S: u64 = 3600;
+
+fn revision_of(pod: &Pod) -> Option<String> {
+    REVISION_LABELS
+        .iter()
+        .find_map(|label| pod.labels().get(*label))
+        .cloned()
+}
+
+/// Takes the next point before a pod into account.
+fn advance(mut rollout: Rollout, point: Point, pods: &[Pod]) -> Rollout {
+    let pod: Option<&Pod> = pods
+        .iter()
+        .find(|pod| pod.uid().is_some_and(|uid| Point::tag_of(&uid) == point.tag));
+    match pod.map_or_else(|| Some(String::new()), revision_of) {
+        None => rollout.job_unix_s = point.unix_s,
+        Some(revision) if revision == rollout.revision => {}
+        Some(revision) => {
+            (rollout.point, rollout.previous) = (point.id(), std::mem::replace(&mut rollout.revision, revision));
+            if std::mem::take(&mut rollout.job_unix_s) + HOOK_S > point.unix_s {
+                rollout.previous.clear();
+            }
+        }
+    }
+    Rollout {
+        seen: rollout.seen.max(point.id()),
+        ..rollout
+    }
+}
+
+pub(super) async fn note(
+    context: &Context,
+    heard: &Heard,
+    volume: &Volume,
+    claim: &PersistentVolumeClaim,
+) -> Result<(), Error> {
+    let known: Rollout = volume
+        .labels
+        .get(ROLLOUT)
+        .and_then(|label| Rollout::of_label(label))
+        .unwrap_or_default();
+    let is_first: bool = volume.recovery_points && !volume.labels.contains_key(ROLLOUT);
+    if !is_first
+        && volume
+            .replicas
+            .iter()
+            .filter_map(|replica| replica.status.as_ref())
+            .all(|status| status.latest_start_point <= known.seen.get())
+    {
+        return Ok(());
+    }
+    let (engines, request): (Engines, GetVolumeRequest) = (
+        heard.engines(context),
+        GetVolumeRequest {
+            name: volume.name.clone(),
+        },
+    );
+    let listed = engines
+        .call_once("its recovery points were not listed", async |client| {
+            client.list_points(request.clone()).await
+        })
+        .await?;
+    let pods: Vec<Pod> = pods::of_claim(
+        &context.client,
+        &claim.namespace().unwrap_or_default(),
+        &claim.name_any(),
+    )
+    .await?;
+    let new = listed
+        .get_ref()
+        .points
+        .iter()
+        .filter_map(|own| Point::named(&own.name))
+        .filter(|point| point.tag != 0 && point.id() > known.seen);
+    let mut rollout: Rollout = new.fold(known.clone(), |rollout, point| advance(rollout, point, &pods));
+    if rollout == Rollout::default() {
+        // Points were switched on under a running pod.
+        let is_running = |pod: &&Pod| {
+            pod.status
+                .as_ref()
+                .is_some_and(|status| status.phase.as_deref() == Some("Running"))
+        };
+        rollout.revision = pods.iter().filter(is_running).find_map(revision_of).unwrap_or_default();
+    }
+    let request: UpdateVolumeRequest = UpdateVolumeRequest {
+        name: volume.name.clone(),
+        labels: HashMap::from([(ROLLOUT.to_owned(), rollout.to_label())]),
+        strict_spread: None,
+    };
+    engines
+        .renewed()
+        .call_once("its revision was not noted", async |client| {
+            client.update_volume(request.clone()).await
+        })
+        .await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_first_pod_of_a_revision_counts_and_an_unknown_one_breaks_the_chain() {
+        let pod = |(uid, labels)| serde_json::from_value(json!({"metadata": {"uid": uid, "labels": labels}})).unwrap();
+        let of = |revision: &str| json!({"pod-template-hash": revision});
+        let pods: [Pod; 4] = [("a", of("1")), ("b", of("2")), ("c", of("2")), ("job", json!({}))].map(pod);
+        let after = |uids: &[&str]| -> (String, u64) {
+            let points = (9000..).zip(uids).map(|(unix_s, uid)| Point {
+                unix_s,
+                tag: Point::tag_of(uid),
+            });
+            let rollout: Rollout = points.fold(Rollout::default(), |rollout, point| advance(rollout, point, &pods));
+            (rollout.previous, Point::of(rollout.point).unwrap().unix_s)
+        };
+        assert_eq!(after(&["a", "b", "job", "c"]), ("1".to_owned(), 9001));
+        assert_eq!(after(&["a", "job", "c"]), (String::new(), 9002));
+        assert_eq!(after(&["a", "gone", "c"]), (String::new(), 9002));
+    }
+}

@@ -1,0 +1,174 @@
+//! Recovery points and reverts, as they appear in snapshot ids and in a volume's holder. RFC 0011 has the design.
+
+use crate::ids::{LogIndex, NodeId, SnapshotId};
+
+/// The ids of points have `01` in their two highest bits. The catalogue's ids stay far below.
+const POINT_SHIFT: u32 = 62;
+const TAG_BITS: u32 = 28;
+const TAG_MAX: u64 = (1 << TAG_BITS) - 1;
+const POINT_PREFIX: &str = "point-";
+/// How far back points reach.
+pub const POINTS_S: u64 = 86_400;
+/// Their distance beyond the last hour.
+pub const POINT_STEP_S: u64 = 600;
+/// The start of the default name of the snapshot that undoes a revert.
+pub const UNDO_PREFIX: &str = "before-revert-";
+/// What a volume is said to be attached to during a revert. No client can have this name.
+pub const REVERT_HOLDER: &str = "a revert";
+/// Where a UUID has its version, and one that no node or client has.
+const VERSION_BYTE: usize = 6;
+const REVERT_VERSION: u8 = 0x20;
+
+/// A snapshot that a volume's leader takes and drops without the catalogue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Point {
+    /// When it was taken, by the leader's clock.
+    pub unix_s: u64,
+    /// [`Self::tag_of`] the pod whose start it precedes; 0 for a periodic point.
+    pub tag: u64,
+}
+
+impl Point {
+    /// Its id among the volume's snapshots.
+    pub const fn id(self) -> SnapshotId {
+        SnapshotId((1 << POINT_SHIFT) | (self.unix_s << (TAG_BITS + 2) >> 2) | (self.tag & TAG_MAX))
+    }
+
+    /// `None` for any other snapshot.
+    pub fn of(SnapshotId(id): SnapshotId) -> Option<Self> {
+        (id >> POINT_SHIFT == 1).then_some(Self {
+            unix_s: id << 2 >> (TAG_BITS + 2),
+            tag: id & TAG_MAX,
+        })
+    }
+
+    /// The tag for a pod's uid.
+    pub fn tag_of(pod: &str) -> u64 {
+        crate::client::digest(pod) % TAG_MAX + 1
+    }
+
+    /// What users call it, also once it is kept as a snapshot.
+    pub fn name(self) -> String {
+        match self.tag {
+            0 => format!("{POINT_PREFIX}{}", self.unix_s),
+            tag => format!("{POINT_PREFIX}{}-{tag:x}", self.unix_s),
+        }
+    }
+
+    /// The inverse of [`Self::name`].
+    pub fn named(name: &str) -> Option<Self> {
+        let rest: &str = name.strip_prefix(POINT_PREFIX)?;
+        let (time, tag): (&str, &str) = rest.split_once('-').unwrap_or((rest, "0"));
+        let point: Self = Self {
+            unix_s: time.parse().ok()?,
+            tag: u64::from_str_radix(tag, 16).ok()?,
+        };
+        Self::of(point.id()).filter(|point| point.name() == name)
+    }
+}
+
+/// A revert in progress. It holds the volume like a client that cannot be detached.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Revert {
+    /// The index of the snapshot that is written back.
+    pub target: LogIndex,
+    /// The entry that began it, which is also the snapshot of the earlier content. After a cancellation, that entry.
+    pub begun: LogIndex,
+}
+
+impl Revert {
+    /// As the holder of a volume. Of `target`, 56 bits are kept.
+    pub fn to_holder(self) -> NodeId {
+        let mut bytes: [u8; 16] = (u128::from(self.target.0) << 64 | u128::from(self.begun.0)).to_be_bytes();
+        bytes[0] = std::mem::replace(&mut bytes[VERSION_BYTE], REVERT_VERSION);
+        NodeId::from_bytes(bytes)
+    }
+
+    /// The revert that holds a volume, if one does.
+    #[inline]
+    pub fn of_holder(holder: NodeId) -> Option<Self> {
+        let mut bytes: [u8; 16] = holder.to_bytes();
+        if bytes[VERSION_BYTE] != REVERT_VERSION {
+            return None;
+        }
+        bytes[VERSION_BYTE] = std::mem::take(&mut bytes[0]);
+        Some(Self {
+            target: LogIndex(u64::from_be_bytes(*bytes.first_chunk()?)),
+            begun: LogIndex(u64::from_be_bytes(*bytes.last_chunk()?)),
+        })
+    }
+
+    /// Whether the snapshot of this index must stay until the revert ends.
+    pub fn needs(self, at: LogIndex) -> bool {
+        at == self.target || at == self.begun
+    }
+}
+
+/// What a volume's label [`crate::labels::ROLLOUT`] says.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Rollout {
+    /// The last point before a pod that was considered.
+    pub seen: SnapshotId,
+    /// When a pod without a revision, such as a Job's, last started; 0 if none has since `point`.
+    pub job_unix_s: u64,
+    /// The point before the first pod of `revision`.
+    pub point: SnapshotId,
+    /// The revision of the latest pod.
+    pub revision: String,
+    /// The revision of the pods before the point; empty if there were none, or it is unknown.
+    pub previous: String,
+}
+
+impl Rollout {
+    /// The label's value.
+    pub fn to_label(&self) -> String {
+        format!(
+            "{},{},{},{},{}",
+            self.seen, self.job_unix_s, self.point, self.revision, self.previous
+        )
+    }
+
+    /// `None` if the value is malformed.
+    pub fn of_label(value: &str) -> Option<Self> {
+        let [seen, job, point, revision, previous]: [&str; 5] = Vec::from_iter(value.split(',')).try_into().ok()?;
+        Some(Self {
+            seen: SnapshotId(seen.parse().ok()?),
+            job_unix_s: job.parse().ok()?,
+            point: SnapshotId(point.parse().ok()?),
+            revision: revision.to_owned(),
+            previous: previous.to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::ClientId;
+
+    #[test]
+    fn points_and_reverts_are_not_confused_with_other_ids() {
+        let point: Point = Point {
+            unix_s: 1_800_000_001,
+            tag: Point::tag_of("a"),
+        };
+        assert_eq!(
+            [&point.name(), "point-01", "point-99999999999999"].map(Point::named),
+            [Some(point), None, None]
+        );
+        let ids: [SnapshotId; 3] = [point.id(), SnapshotId(1 << 61), SnapshotId(u64::MAX)];
+        assert_eq!(ids.map(Point::of), [Some(point), None, None]);
+        let revert: Revert = Revert {
+            target: LogIndex(0x00f1_f2f3_f4f5_f6f7),
+            begun: LogIndex(u64::MAX - 9),
+        };
+        let holders: [NodeId; 4] = [
+            revert.to_holder(),
+            NodeId::NIL,
+            NodeId::random(),
+            ClientId::of_term(1).to_holder(),
+        ];
+        assert_eq!(holders.map(Revert::of_holder), [Some(revert), None, None, None]);
+        assert_eq!(ClientId::of_holder(holders[0]), None);
+    }
+}

@@ -1,0 +1,115 @@
+//! Protobuf encoding of [`UndoCommand`] and its records.
+
+use cairn_api::ids::{GroupId, SnapshotId};
+
+use super::wire::undo::Kind;
+use super::{CodecError, wire};
+use crate::undo::{Binned, Item, Protection, UndoCommand};
+
+pub(super) const fn binned_to_wire(
+    Binned {
+        deleted_unix_s,
+        until_unix_s,
+    }: Binned,
+) -> wire::Binned {
+    wire::Binned {
+        deleted_unix_s,
+        until_unix_s,
+    }
+}
+
+pub(super) const fn binned_from_wire(
+    wire::Binned {
+        deleted_unix_s,
+        until_unix_s,
+    }: wire::Binned,
+) -> Binned {
+    Binned {
+        deleted_unix_s,
+        until_unix_s,
+    }
+}
+
+pub(super) fn protection_to_wire(Protection { bin_s, points, claim }: Protection) -> Option<wire::Protection> {
+    Some(wire::Protection { bin_s, points, claim }).filter(|set| *set != wire::Protection::default())
+}
+
+pub(super) fn protection_from_wire(message: Option<wire::Protection>) -> Protection {
+    let wire::Protection { bin_s, points, claim } = message.unwrap_or_default();
+    Protection { bin_s, points, claim }
+}
+
+pub(super) fn command_to_wire(command: UndoCommand) -> wire::Undo {
+    let of = |kind: Kind, group: GroupId, snapshot: Option<SnapshotId>| wire::Undo {
+        kind: kind.into(),
+        group: group.get(),
+        snapshot: snapshot.map(SnapshotId::get),
+        ..wire::Undo::default()
+    };
+    match command {
+        UndoCommand::Bin {
+            item,
+            binned,
+            with_snapshots,
+        } => wire::Undo {
+            unix_s: binned.deleted_unix_s,
+            until_unix_s: binned.until_unix_s,
+            with_snapshots,
+            ..of(Kind::Bin, item.group, item.snapshot)
+        },
+        UndoCommand::Undelete(item, name) => wire::Undo {
+            name,
+            ..of(Kind::Undelete, item.group, item.snapshot)
+        },
+        UndoCommand::Purge(item, unix_s) => wire::Undo {
+            unix_s,
+            ..of(Kind::Purge, item.group, item.snapshot)
+        },
+        UndoCommand::Protect(group, change) => wire::Undo {
+            protection: protection_to_wire(change),
+            ..of(Kind::Protect, group, None)
+        },
+        UndoCommand::Keep(group, point) => of(Kind::Keep, group, Some(point)),
+        UndoCommand::Cancel(group, undo) => of(Kind::Cancel, group, Some(undo)),
+        UndoCommand::Revert {
+            group,
+            target,
+            name,
+            unix_s,
+        } => wire::Undo {
+            name,
+            unix_s,
+            ..of(Kind::Revert, group, Some(target))
+        },
+    }
+}
+
+pub(super) fn command_from_wire(message: wire::Undo) -> Result<UndoCommand, CodecError> {
+    let item: Item = Item {
+        group: GroupId(message.group),
+        snapshot: message.snapshot.map(SnapshotId),
+    };
+    let snapshot: Result<SnapshotId, CodecError> = item.snapshot.ok_or(CodecError::Field("snapshot"));
+    Ok(match message.kind() {
+        Kind::Unspecified => return Err(CodecError::Field("kind")),
+        Kind::Bin => UndoCommand::Bin {
+            item,
+            binned: Binned {
+                deleted_unix_s: message.unix_s,
+                until_unix_s: message.until_unix_s,
+            },
+            with_snapshots: message.with_snapshots,
+        },
+        Kind::Undelete => UndoCommand::Undelete(item, message.name),
+        Kind::Purge => UndoCommand::Purge(item, message.unix_s),
+        Kind::Protect => UndoCommand::Protect(item.group, protection_from_wire(message.protection)),
+        Kind::Keep => UndoCommand::Keep(item.group, snapshot?),
+        Kind::Cancel => UndoCommand::Cancel(item.group, snapshot?),
+        Kind::Revert => UndoCommand::Revert {
+            group: item.group,
+            target: snapshot?,
+            name: message.name,
+            unix_s: message.unix_s,
+        },
+    })
+}

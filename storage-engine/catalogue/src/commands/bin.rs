@@ -1,0 +1,168 @@
+//! Moving volumes and snapshots to the bin, back, and out of it for good.
+//!
+//! What is in the bin is hidden, and is one more reason for which [`deletion`] retains a hidden record. Purging only removes that reason.
+
+use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::labels::ORPHANED;
+
+use super::settings::living;
+use super::{deletion, encryption, snapshots};
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::limits::{check_snapshot_name, check_volume};
+use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::undo::{Binned, Item};
+
+/// Only a complete snapshot goes to the bin. Any other is released.
+fn hide(snapshot: &SnapshotRecord, binned: Option<Binned>) -> Change {
+    Change::Snapshot(SnapshotRecord {
+        hidden: true,
+        binned: binned.filter(|_| snapshot.phase == SnapshotPhase::Ready),
+        ..snapshot.clone()
+    })
+}
+
+fn show(snapshot: &SnapshotRecord, name: &str) -> Change {
+    Change::Snapshot(SnapshotRecord {
+        hidden: false,
+        binned: None,
+        name: name.to_owned(),
+        ..snapshot.clone()
+    })
+}
+
+fn not_there() -> Refusal {
+    Refusal::NotFound("it is not in the bin any more".to_owned())
+}
+
+pub(crate) fn put_volume(
+    catalogue: &Catalogue,
+    group: GroupId,
+    binned: Binned,
+    with_snapshots: Option<bool>,
+) -> Decision {
+    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    if volume.hidden {
+        return Ok((Outcome::Done, Vec::new()));
+    }
+    if with_snapshots.is_none() {
+        deletion::refuse_volume_with_snapshots(catalogue, group)?;
+    }
+    (volume.hidden, volume.binned) = (true, Some(binned));
+    volume.sharing.end();
+    let along = catalogue
+        .snapshots_of(group)
+        .filter(|own| with_snapshots == Some(true) && !own.hidden);
+    let changes: Vec<Change> = along
+        .map(|own| hide(own, Some(binned)))
+        .chain([Change::Volume(volume)])
+        .collect();
+    Ok((
+        Outcome::Done,
+        if changes.len() > 1 {
+            deletion::release(catalogue, changes)
+        } else {
+            changes
+        },
+    ))
+}
+
+pub(crate) fn put_snapshot(catalogue: &Catalogue, group: GroupId, id: SnapshotId, binned: Binned) -> Decision {
+    match catalogue.snapshots.get(&(group, id)).filter(|own| !own.hidden) {
+        Some(own) if own.phase != SnapshotPhase::Ready => snapshots::delete(catalogue, group, id),
+        found => Ok((Outcome::Done, Vec::from_iter(found.map(|own| hide(own, Some(binned)))))),
+    }
+}
+
+/// The snapshots that were deleted with it come back, too.
+pub(crate) fn undelete_volume(catalogue: &Catalogue, group: GroupId, name: &str) -> Decision {
+    let mut volume: VolumeRecord = living(catalogue, group).map_err(|_| not_there())?.clone();
+    if !volume.hidden && volume.name == name {
+        return Ok((Outcome::Done, Vec::new()));
+    }
+    let binned: Binned = volume.binned.take().ok_or_else(not_there)?;
+    check_volume(name, volume.size_bytes, 1)?;
+    if catalogue
+        .volume_or_kept(name)
+        .is_some_and(|other| other.group != group && !other.deleting)
+    {
+        return Err(Refusal::Exists(format!(
+            "another volume is called '{name}' now: choose a name with --as"
+        )));
+    }
+    (volume.hidden, volume.name) = (false, name.to_owned());
+    volume.policy.labels.remove(ORPHANED);
+    let is_newest = |own: &&SnapshotRecord| {
+        !catalogue
+            .snapshots_of(group)
+            .any(|other| other.name == own.name && (other.id > own.id || !other.hidden))
+    };
+    let along = catalogue
+        .snapshots_of(group)
+        .filter(|own| own.binned == Some(binned))
+        .filter(is_newest);
+    Ok((
+        Outcome::Done,
+        along
+            .map(|own| show(own, &own.name))
+            .chain([Change::Volume(volume)])
+            .collect(),
+    ))
+}
+
+pub(crate) fn undelete_snapshot(catalogue: &Catalogue, group: GroupId, id: SnapshotId, name: &str) -> Decision {
+    check_snapshot_name(name)?;
+    let volume: &VolumeRecord = living(catalogue, group).map_err(|_| not_there())?;
+    match catalogue.snapshot_by_name(group, name) {
+        Some(own) if own.id == id => return Ok((Outcome::Done, Vec::new())),
+        Some(_) => {
+            return Err(Refusal::Exists(format!(
+                "another snapshot is called '{name}' now: choose a name with --as"
+            )));
+        }
+        None => {}
+    }
+    let snapshot: &SnapshotRecord = catalogue
+        .snapshots
+        .get(&(group, id))
+        .filter(|own| own.binned.is_some())
+        .ok_or_else(not_there)?;
+    if catalogue
+        .volume_or_kept(&volume.name)
+        .is_some_and(|other| other.group != group && !other.deleting)
+    {
+        return Err(Refusal::Exists(format!(
+            "its volume was deleted, and another one is called '{}' now: undelete the volume under another name first",
+            volume.name
+        )));
+    }
+    Ok((Outcome::Done, vec![show(snapshot, name)]))
+}
+
+/// A volume takes along the snapshots that were deleted before it or with it.
+pub(crate) fn purge(catalogue: &Catalogue, item: Item, deleted_unix_s: u64) -> Decision {
+    let group: GroupId = item.group;
+    if !catalogue
+        .bin_of(group)
+        .any(|(binned, own)| own == item && binned.deleted_unix_s == deleted_unix_s)
+    {
+        return Err(not_there());
+    }
+    let goes = |(binned, own): &(Binned, Item)| {
+        *own == item || (item.snapshot.is_none() && binned.deleted_unix_s <= deleted_unix_s)
+    };
+    let snapshots = catalogue
+        .bin_of(group)
+        .filter(goes)
+        .filter_map(|(_, own)| catalogue.snapshots.get(&(group, own.snapshot?)));
+    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    volume.binned.take_if(|_| item.snapshot.is_none());
+    if volume.hidden && catalogue.bin_of(group).all(|entry| goes(&entry)) && !catalogue.has_visible_snapshots(group) {
+        encryption::erase(&mut volume);
+    }
+    let changes: Vec<Change> = snapshots
+        .map(|own| hide(own, None))
+        .chain([Change::Volume(volume)])
+        .collect();
+    Ok((Outcome::Done, deletion::release(catalogue, changes)))
+}

@@ -1,0 +1,117 @@
+//! What holds for the bin after any commands, and when it is purged.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
+use proptest::prelude::*;
+
+use crate::bin::{Expiry, SNAPSHOTS_EACH_MAX};
+use crate::commands::deletion::is_needed;
+use crate::samples::{add_volume, commands, run, sample, undo_commands};
+use crate::{Binned, Catalogue, Command, Item, Outcome, SnapshotCommand, SnapshotPhase, UndoCommand};
+
+fn add_snapshot(catalogue: &mut Catalogue, group: GroupId, name: &str) -> SnapshotId {
+    let create: SnapshotCommand = SnapshotCommand::Create {
+        group,
+        name: name.to_owned(),
+        created_unix_s: 0,
+    };
+    let Ok(Outcome::Snapshot(snapshot)) = run(catalogue, &Command::Snapshot(create)) else {
+        panic!("no snapshot")
+    };
+    run(
+        catalogue,
+        &Command::Snapshot(SnapshotCommand::Report {
+            group,
+            snapshot,
+            made: Some((LogIndex(snapshot.0), 4096)),
+        }),
+    )
+    .unwrap();
+    snapshot
+}
+
+fn check(catalogue: &Catalogue) {
+    let mut names: BTreeSet<(Option<GroupId>, &str)> = BTreeSet::new();
+    for volume in catalogue.volumes.values().filter(|volume| !volume.deleting) {
+        let is_named: bool = !volume.hidden || catalogue.has_visible_snapshots(volume.group);
+        assert!(!is_named || names.insert((None, &volume.name)), "{volume:?}");
+        let is_source: bool = catalogue
+            .snapshots_of(volume.group)
+            .any(|own| is_needed(catalogue, own.group, own.id));
+        assert!(
+            is_named || is_source || catalogue.has_in_bin(volume.group),
+            "leaked: {volume:?}"
+        );
+        assert!(!catalogue.has_in_bin(volume.group) || volume.encryption.iter().all(|key| !key.is_erased()));
+        for own in catalogue
+            .snapshots_of(volume.group)
+            .filter(|own| own.phase != SnapshotPhase::Deleting)
+        {
+            let is_retained: bool = own.binned.is_some() || is_needed(catalogue, own.group, own.id);
+            assert!(
+                if own.hidden {
+                    is_retained
+                } else {
+                    names.insert((Some(own.group), &own.name))
+                },
+                "{own:?}"
+            );
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn names_stay_unique_and_nothing_is_leaked_or_dropped_unasked(others in commands(), own in prop::collection::vec(undo_commands(), 40)) {
+        let mut catalogue: Catalogue = sample(3);
+        let [one, two]: [GroupId; 2] = ["a", "b"].map(|name| add_volume(&mut catalogue, name, 4096, &[1]));
+        for (group, name) in [(one, "a"), (one, "b"), (two, "a")] {
+            add_snapshot(&mut catalogue, group, name);
+        }
+        for command in others.iter().zip(&own).flat_map(<[&Command; 2]>::from) {
+            let before: Vec<(Binned, Item)> = catalogue.bin();
+            let _ = run(&mut catalogue, command);
+            check(&catalogue);
+            let takes: bool = matches!(
+                command,
+                Command::Undo(UndoCommand::Undelete(..) | UndoCommand::Purge(..)) | Command::DeleteVolume { .. } | Command::Snapshot(SnapshotCommand::Delete { .. })
+            );
+            prop_assert!(takes || before.iter().all(|entry| catalogue.bin().contains(entry)), "{:?}", command);
+        }
+    }
+}
+
+#[test]
+fn entries_go_beyond_the_limit_or_once_they_have_looked_expired_for_a_while() {
+    let mut catalogue: Catalogue = sample(3);
+    let group: GroupId = add_volume(&mut catalogue, "a", 4096, &[1]);
+    for deleted_unix_s in 0..=SNAPSHOTS_EACH_MAX as u64 {
+        let item: Item = Item {
+            group,
+            snapshot: Some(add_snapshot(&mut catalogue, group, "s")),
+        };
+        let binned: Binned = Binned {
+            deleted_unix_s,
+            until_unix_s: deleted_unix_s + 2400,
+        };
+        run(
+            &mut catalogue,
+            &Command::Undo(UndoCommand::Bin {
+                item,
+                binned,
+                with_snapshots: None,
+            }),
+        )
+        .unwrap();
+    }
+    let mut expiry: Expiry = Expiry::default();
+    for (unix_s, now_s, count) in [(u64::MAX, 0, 1), (200, 99, 1), (2402, 200, 1), (2500, 300, 3)] {
+        let due: BTreeSet<(Binned, Item)> = expiry
+            .due(&catalogue, unix_s, Duration::from_secs(now_s))
+            .into_iter()
+            .collect();
+        assert!(due.iter().eq(&catalogue.bin()[..count]), "{unix_s}: {due:?}");
+    }
+}

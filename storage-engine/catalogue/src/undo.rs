@@ -1,0 +1,78 @@
+//! The records and commands of the bin, recovery points and reverts (RFC 0011).
+
+use cairn_api::ids::{GroupId, SnapshotId};
+
+/// The stay of a deleted volume or snapshot in the bin, by the meta leader's clock.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Binned {
+    /// When it was deleted.
+    pub deleted_unix_s: u64,
+    /// When it expires.
+    pub until_unix_s: u64,
+}
+
+/// A volume, or one of its snapshots.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Item {
+    /// The volume.
+    pub group: GroupId,
+    /// `None` for the volume itself.
+    pub snapshot: Option<SnapshotId>,
+}
+
+/// A volume's protection from mistakes. `None` is the default in a record, and no change in a command.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Protection {
+    /// How long it and its snapshots stay in the bin.
+    pub bin_s: Option<u64>,
+    /// Whether it has recovery points.
+    pub points: Option<bool>,
+    /// What is needed to recreate its PVC. The catalogue does not read it.
+    pub claim: Option<String>,
+}
+
+/// How a snapshot comes to be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SnapshotKind {
+    /// It is taken.
+    Plain,
+    /// The recovery point of this id becomes it.
+    Kept(SnapshotId),
+    /// It is taken by the entry that begins a revert to this snapshot.
+    BeforeRevert(SnapshotId),
+}
+
+/// Commands of version 8 of the rules. Every engine must know them before the first one is proposed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum UndoCommand {
+    /// Moves something to the bin.
+    Bin {
+        /// What.
+        item: Item,
+        /// For how long.
+        binned: Binned,
+        /// Whether a volume's snapshots go with it or stay. With `None` it must have none.
+        with_snapshots: Option<bool>,
+    },
+    /// Brings it back under this name.
+    Undelete(Item, String),
+    /// Deletes it for good, if it is in the bin since this time.
+    Purge(Item, u64),
+    /// Changes a volume's protection.
+    Protect(GroupId, Protection),
+    /// Asks for a recovery point to become a snapshot.
+    Keep(GroupId, SnapshotId),
+    /// Records that the revert which began with this snapshot is to be cancelled: the snapshot becomes its own target.
+    Cancel(GroupId, SnapshotId),
+    /// Asks for a revert.
+    Revert {
+        /// The volume.
+        group: GroupId,
+        /// The snapshot to write back.
+        target: SnapshotId,
+        /// The name for the snapshot of the present content.
+        name: String,
+        /// When it is asked for.
+        unix_s: u64,
+    },
+}

@@ -1,0 +1,142 @@
+//! Recovery points: which ones a leader takes, keeps and drops.
+//!
+//! A point shows the volume from its own time until the next point. It is kept while that span includes a moment that can be chosen:
+//! any in the last hour, or a multiple of ten minutes in the last day. Few are dropped with each new point, so a clock that is wrong
+//! for a while does not erase the history.
+//!
+//! Points are dropped, oldest first, when a disk of any replica has little capacity left. That is checked at every tick, also for idle
+//! volumes, because their points take space from other volumes.
+
+use bytes::Bytes;
+use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
+use cairn_format::entry::{ENTRY_BLOCKS_MAX, EntryHeader};
+
+use super::{Group, SNAPSHOTS_MAX};
+use crate::capacity::capacity_blocks;
+use crate::disk::{Origin, Shared};
+use crate::event::{CommandId, CommandReply};
+
+const HOUR_S: u64 = 3600;
+
+/// How long the point before the latest rollout stays.
+const ROLLOUT_S: u64 = 7 * 24 * HOUR_S;
+const THINNED_MAX: usize = 3;
+/// Points give way when a volume's share of a disk's free capacity is below this part of the disk, or this many blocks (1 GiB).
+const HEADROOM_PART: u64 = 32;
+const HEADROOM_BLOCKS_MAX: u64 = 1 << 18;
+
+/// Those of `points`, which are ordered by time, that are no longer needed.
+fn expired(points: &[Point], now: u64, rollout: Option<Point>) -> Vec<Point> {
+    let rollout: Option<Point> = rollout.filter(|point| point.unix_s + ROLLOUT_S > now);
+    let is_superseded = |pair: &&[Point]| {
+        let first_step: u64 = pair[0]
+            .unix_s
+            .max(now.saturating_sub(POINTS_S))
+            .next_multiple_of(POINT_STEP_S);
+        pair[1].unix_s + HOUR_S <= now && pair[1].unix_s <= first_step && Some(pair[0]) != rollout
+    };
+    let future = points.iter().copied().filter(|point| point.unix_s > now + HOUR_S);
+    future
+        .chain(points.windows(2).filter(is_superseded).map(|pair| pair[0]))
+        .take(THINNED_MAX)
+        .collect()
+}
+
+impl Group {
+    pub(super) fn take_point(&mut self, shared: &mut Shared, id: CommandId, point: Point, rollout: Option<Point>) {
+        let points: Vec<Point> = self.map.points().collect();
+        let dropped: Vec<Point> = expired(&points, point.unix_s, rollout);
+        let latest = points
+            .iter()
+            .filter(|own| !dropped.contains(own))
+            .filter_map(|own| self.map.index_of(own.id()))
+            .max();
+        let is_redundant: bool = match point.tag {
+            0 => latest.is_some_and(|at| self.map.is_unchanged_since(at)),
+            tag => points.iter().any(|own| own.tag == tag),
+        };
+        self.drop_points(shared, dropped);
+        let is_incomplete: bool = self.revert().is_some() || self.map.base().is_some_and(|base| base.is_backup());
+        if is_incomplete || is_redundant || !self.has_headroom(shared) {
+            return shared.end_command(id, Ok(CommandReply::Done));
+        }
+        self.propose(
+            shared,
+            Origin::Command(id),
+            &EntryHeader::SnapshotCreate { snapshot: point.id() },
+            Bytes::new(),
+        );
+    }
+
+    fn has_headroom(&self, shared: &Shared) -> bool {
+        let headroom: u64 = (capacity_blocks(&shared.config.geometry) / HEADROOM_PART).min(HEADROOM_BLOCKS_MAX);
+        self.all_have(shared, |room| room.room_blocks >= headroom)
+    }
+
+    /// Drops points for space, or for snapshots.
+    pub(super) fn tick_points(&mut self, shared: &mut Shared) {
+        if self.map.snapshot_count() == 0
+            || !self.leads_with_all_applied()
+            || self.applied < self.history.points_dropped_at
+            || self.map.points().next().is_none()
+        {
+            return;
+        }
+        let count: usize = if self.all_have(shared, |room| room.room_blocks >= ENTRY_BLOCKS_MAX.into()) {
+            let for_space: bool = !self.map.is_merging() && !self.has_headroom(shared);
+            self.map
+                .snapshot_count()
+                .saturating_sub(SNAPSHOTS_MAX)
+                .max(for_space.into())
+        } else {
+            usize::MAX
+        };
+        self.drop_points(shared, self.map.points().take(count).collect());
+    }
+
+    pub(super) fn drop_points(&mut self, shared: &mut Shared, points: Vec<Point>) {
+        for point in points {
+            self.append(
+                shared,
+                &EntryHeader::SnapshotDelete { snapshot: point.id() },
+                Bytes::new(),
+            );
+            self.history.points_dropped_at = self.last_proposed().index.get();
+        }
+    }
+
+    /// Snapshots that are not points.
+    pub(super) fn named_snapshots(&self) -> usize {
+        self.map.snapshot_count() - self.map.points().count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_promised_moment_keeps_its_point_and_few_others_stay() {
+        for busy_minutes in [1, 37, 1000] {
+            let (mut all, mut kept): (Vec<Point>, Vec<Point>) = Default::default();
+            let end: u64 = 9 * POINTS_S + 420;
+            for now in (6 * POINTS_S..=end).step_by(60) {
+                let dropped: Vec<Point> = expired(&kept, now, all.get(1).copied());
+                kept.retain(|point| !dropped.contains(point));
+                if now / 60 % 1000 < busy_minutes {
+                    all.push(Point { unix_s: now, tag: 0 });
+                    kept.extend(all.last());
+                }
+            }
+            for moment in (end - POINTS_S..=end)
+                .step_by(60)
+                .filter(|at| at % POINT_STEP_S == 0 || at + HOUR_S >= end)
+            {
+                let [wanted, found] = [&all, &kept].map(|points| points.iter().rfind(|point| point.unix_s <= moment));
+                assert_eq!(wanted, found, "{moment}");
+            }
+            assert!(kept.len() <= 201 && kept[0] == all[1], "{}", kept.len());
+            assert!(expired(&kept, end * 9, None).len() <= THINNED_MAX);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Schedules the steps of a disk's reverts, round robin.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_api::ids::GroupId;
+
+use crate::disk::Shared;
+use crate::group::Group;
+use crate::time::Timestamp;
+
+/// From one step to the next.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// The volumes that are led here and being reverted.
+#[derive(Default)]
+pub(crate) struct Reverter {
+    due: BTreeSet<GroupId>,
+    last: GroupId,
+    next: Timestamp,
+}
+
+impl Reverter {
+    /// The group has changed.
+    pub(crate) fn note(&mut self, shared: &Shared, number: GroupId, group: &Group) {
+        if group.is_to_revert(shared) {
+            self.due.insert(number);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        (!self.due.is_empty()).then_some(self.next)
+    }
+
+    /// Takes the step that is due, and returns the group that has to be driven.
+    pub(crate) fn step(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) -> Option<GroupId> {
+        if self.due.is_empty() || shared.now < self.next {
+            return None;
+        }
+        let number: GroupId = *self.due.range(self.last.next()..).next().or_else(|| self.due.first())?;
+        let group: Option<&mut Group> = groups.get_mut(&number).filter(|group| group.is_to_revert(shared));
+        if group.is_some_and(|group| !group.revert_step(shared)) {
+            // Leaves stay in memory only if they are asked for in every turn.
+
+            return None;
+        }
+        self.due.remove(&number);
+        (self.last, self.next) = (number, shared.now.after(PAUSE));
+        Some(number)
+    }
+}

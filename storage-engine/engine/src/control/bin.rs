@@ -1,0 +1,90 @@
+//! The bin: how long something stays, listing, undeleting, and a volume's own settings.
+
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::GroupId;
+use cairn_api::limits::BIN_S_DEFAULT;
+use cairn_catalogue::{Binned, Catalogue, Command, Protection, UndoCommand, VolumeRecord};
+use tonic::Status;
+
+use super::settings;
+use crate::clock::now_unix_s;
+use crate::peers::purge::{entry, item};
+use crate::peers::{lookup, route, rules};
+use crate::state::Engine;
+
+/// A creation or a restore could not be completed in the bin.
+fn stay_for(volume: &VolumeRecord, seconds: u64) -> Option<Binned> {
+    let now: u64 = now_unix_s();
+    (seconds > 0 && !volume.deleting && volume.has_majority() && !volume.is_restoring()).then_some(Binned {
+        deleted_unix_s: now,
+        until_unix_s: now + seconds,
+    })
+}
+
+/// For the volume or a snapshot of it that is deleted now; `None` if it bypasses the bin.
+pub(super) fn stay(engine: &Engine, catalogue: &Catalogue, volume: &VolumeRecord) -> Option<Binned> {
+    let default: u64 = if volume.encryption.is_some() {
+        0
+    } else {
+        engine.config.bin_retention_s
+    };
+    stay_for(volume, volume.policy.protection.bin_s.unwrap_or(default))
+        .filter(|_| rules::are_known(engine, catalogue, rules::UNDO))
+}
+
+/// For a volume that must not be deleted otherwise.
+pub(super) async fn required_stay(engine: &Engine, volume: &VolumeRecord) -> Result<Binned, Status> {
+    rules::catalogue_with(engine, rules::UNDO).await?;
+    let choices: [u64; 3] = [
+        volume.policy.protection.bin_s.unwrap_or(0),
+        engine.config.bin_retention_s,
+        BIN_S_DEFAULT,
+    ];
+    choices
+        .into_iter()
+        .find_map(|seconds| stay_for(volume, seconds))
+        .ok_or_else(|| {
+            Status::failed_precondition("it cannot go to the bin while it is being created, restored or deleted")
+        })
+}
+
+pub(super) async fn list(engine: &Arc<Engine>) -> Result<api::BinEntries, Status> {
+    route::require_cluster(engine)?;
+    let catalogue: Arc<Catalogue> = route::current_catalogue(engine).await?;
+    Ok(api::BinEntries {
+        entries: catalogue
+            .bin()
+            .into_iter()
+            .filter_map(|own| entry(&catalogue, own))
+            .collect(),
+    })
+}
+
+/// On the meta leader.
+pub(super) async fn undelete(
+    engine: &Arc<Engine>,
+    request: api::UndeleteRequest,
+) -> Result<api::UndeleteReply, Status> {
+    rules::catalogue_with(engine, rules::UNDO).await?;
+    let command: UndoCommand = UndoCommand::Undelete(item(request.volume_id, request.snapshot_id), request.name);
+    engine.meta.execute(&Command::Undo(command)).await?;
+    engine.wake.notify_one();
+    Ok(api::UndeleteReply {})
+}
+
+/// On the meta leader.
+pub(super) async fn protect(engine: &Arc<Engine>, request: api::ProtectVolumeRequest) -> Result<api::Volume, Status> {
+    let group: GroupId = lookup::volume(&*rules::catalogue_with(engine, rules::UNDO).await?, &request.name)?.group;
+    let change: Protection = Protection {
+        bin_s: request.bin_s,
+        points: request.recovery_points,
+        claim: request.claim_manifest,
+    };
+    engine
+        .meta
+        .execute(&Command::Undo(UndoCommand::Protect(group, change)))
+        .await?;
+    settings::present(engine, group).await
+}

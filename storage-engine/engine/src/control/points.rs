@@ -1,0 +1,179 @@
+//! Recovery points: listing, taking and keeping them, and choosing the moment that a revert goes back to.
+
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::history::{POINT_STEP_S, POINTS_S, Point};
+use cairn_api::ids::SnapshotId;
+use cairn_api::labels::ROLLOUT;
+use cairn_api::units::BLOCK_BYTES;
+use cairn_catalogue::{Catalogue, Command, SnapshotRecord, UndoCommand, VolumeRecord};
+use cairn_core::event::{Command as CoreCommand, CommandReply};
+use tonic::{Request, Response, Status};
+
+use super::volume_leader::{self, Found, Leader};
+use super::{moves, snapshots};
+use crate::clock::now_unix_s;
+use crate::peers::{lookup, on_leader, route, rules};
+use crate::reconcile::points::take;
+use crate::state::Engine;
+
+/// By how much a client's clock may be ahead.
+const SKEW_S: u64 = 60;
+
+/// A point or a visible snapshot.
+pub(super) type Moment = (SnapshotId, api::RecoveryPoint);
+
+/// In the order of the log.
+async fn moments(leader: &Leader) -> Result<Vec<Moment>, Status> {
+    let CommandReply::Snapshots(all) = leader.ask(CoreCommand::Snapshots(leader.volume.group)).await? else {
+        return Err(Status::internal("the disk does not list its snapshots"));
+    };
+    let moments = all.into_iter().filter_map(|own| {
+        let record: Option<&SnapshotRecord> = leader.catalogue.snapshots.get(&(leader.volume.group, own.id));
+        let named: Option<(String, u64)> = record
+            .filter(|record| !record.hidden)
+            .map(|record| (record.name.clone(), record.created_unix_s));
+        let (name, unix_s): (String, u64) =
+            named.or_else(|| Point::of(own.id).map(|point| (point.name(), point.unix_s)))?;
+        Some((
+            own.id,
+            api::RecoveryPoint {
+                name,
+                unix_s,
+                kept_bytes: own.kept * BLOCK_BYTES,
+            },
+        ))
+    });
+    Ok(moments.collect())
+}
+
+/// By name, or else the last one before the first that is too late. So a leader whose clock was behind adds no later writes.
+pub(super) async fn choose(leader: &Leader, name: &str, unix_s: Option<u64>) -> Result<Moment, Status> {
+    let (all, volume): (Vec<Moment>, &str) = (moments(leader).await?, &leader.volume.name);
+    if let Some(named) = all.iter().find(|(_, own)| own.name == name) {
+        return Ok(named.clone());
+    }
+    let hint: String = format!("see `cairn snapshot list {volume}` and `cairn volume points {volume}`");
+    match unix_s {
+        None => Err(Status::not_found(format!(
+            "'{name}' is neither a snapshot of the volume nor a time such as 2026-03-01T14:30Z or '15m ago': {hint}"
+        ))),
+        Some(time) if time > now_unix_s() + SKEW_S => Err(Status::invalid_argument(format!(
+            "'{name}' is in the future. Times are in UTC, unless they have an offset such as +02:00"
+        ))),
+        Some(time) => by_time(&all, time, now_unix_s()).cloned().map_err(|nearest| Status::not_found(match nearest {
+Some(nearest) => format!("no recovery point covers '{name}'. The last snapshot before it is '{nearest}': name that, or {hint}"),
+None => format!("it has no snapshot or recovery point as old as '{name}': {hint}"), })), }
+}
+
+/// Points give way oldest first. So behind one that is still there, a gap in the last day means that nothing was written.
+fn by_time(all: &[Moment], time: u64, now: u64) -> Result<&Moment, Option<&str>> {
+    let earlier: &[Moment] = &all[..all.iter().take_while(|(_, own)| own.unix_s <= time).count()];
+    let last: &Moment = earlier.last().ok_or(None)?;
+    let is_covered: bool = time + POINTS_S >= now && earlier.iter().any(|(id, _)| Point::of(*id).is_some());
+    if is_covered || time <= last.1.unix_s + POINT_STEP_S {
+        Ok(last)
+    } else {
+        Err(Some(&last.1.name))
+    }
+}
+
+pub(super) async fn list(
+    engine: &Arc<Engine>,
+    request: Request<api::GetVolumeRequest>,
+) -> Result<Response<api::ListPointsReply>, Status> {
+    match volume_leader::find(engine, &request, &request.get_ref().name).await? {
+        Found::Elsewhere(mut client) => client.list_points(route::pass_on(request.into_inner())).await,
+        Found::Here(leader) => {
+            let all = moments(&leader).await?.into_iter().map(|(_, own)| own);
+            Ok(Response::new(api::ListPointsReply {
+                points: all.filter(|own| Point::named(&own.name).is_some()).collect(),
+            }))
+        }
+    }
+}
+
+pub(super) async fn create(
+    engine: &Arc<Engine>,
+    request: Request<api::CreatePointRequest>,
+) -> Result<Response<api::CreatePointReply>, Status> {
+    let api::CreatePointRequest { volume, pod } = request.get_ref();
+    let has_points: bool = lookup::volume(&engine.meta.view(), volume)?.policy.protection.points == Some(true);
+    if has_points || route::was_passed_on(&request) {
+        match volume_leader::find(engine, &request, volume).await? {
+            Found::Elsewhere(mut client) => return client.create_point(route::pass_on(request.into_inner())).await,
+            Found::Here(leader) => before_pod(engine, &leader, Point::tag_of(pod)).await?,
+        }
+    }
+    Ok(Response::new(api::CreatePointReply {}))
+}
+
+/// A pod that gets no point, for lack of space, ends what is known of the workload's revisions.
+async fn before_pod(engine: &Arc<Engine>, leader: &Leader, tag: u64) -> Result<(), Status> {
+    let is_own = |(_, own): &Moment| Point::named(&own.name).is_some_and(|point| point.tag == tag);
+    if leader.ask(take(&leader.volume, tag)).await? == CommandReply::Done
+        && leader.volume.policy.labels.contains_key(ROLLOUT)
+        && !moments(leader).await?.iter().any(is_own)
+    {
+        let request: Request<api::UpdateVolumeRequest> = Request::new(api::UpdateVolumeRequest {
+            name: leader.volume.name.clone(),
+            labels: [(ROLLOUT.to_owned(), String::new())].into(),
+            strict_spread: None,
+        });
+        on_leader!(engine, request, update_volume, |engine, request| moves::update(
+            &engine, request
+        ))?;
+    }
+    Ok(())
+}
+
+/// On the meta leader.
+pub(super) async fn keep(engine: &Arc<Engine>, request: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::UNDO).await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
+    let gone: Status = Status::not_found(format!(
+        "volume '{}' has no recovery point '{}'",
+        volume.name, request.name
+    ));
+    let point: Point = Point::named(&request.name).ok_or_else(|| gone.clone())?;
+    let kept: api::Snapshot = snapshots::make(
+        engine,
+        volume,
+        &Command::Undo(UndoCommand::Keep(volume.group, point.id())),
+        gone,
+    )
+    .await?;
+    Some(kept)
+        .filter(|kept| kept.state() == api::SnapshotState::Ready)
+        .ok_or_else(|| Status::unavailable("the volume's leader has not kept the point yet"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_does_not_fall_through_a_gap_to_an_old_snapshot() {
+        let moment = |id: SnapshotId, unix_s: u64| {
+            (
+                id,
+                api::RecoveryPoint {
+                    name: unix_s.to_string(),
+                    unix_s,
+                    kept_bytes: 0,
+                },
+            )
+        };
+        let all: [Moment; 2] = [
+            moment(SnapshotId(1), 1000),
+            moment(Point { unix_s: 9000, tag: 0 }.id(), 9000),
+        ];
+        let chosen =
+            [999, 1600, 1601, 10_000, 90_000].map(|time| by_time(&all, time, 100_000).map(|(_, own)| own.unix_s));
+        assert_eq!(
+            chosen,
+            [Err(None), Ok(1000), Err(Some("1000")), Err(Some("9000")), Ok(9000)]
+        );
+    }
+}

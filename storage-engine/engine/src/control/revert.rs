@@ -1,0 +1,248 @@
+//! Reverts: what one would change, its beginning, its progress and its cancellation (RFC 0011).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::history::{Point, Revert};
+use cairn_api::ids::SnapshotId;
+use cairn_api::units::{BLOCK_BYTES, Lba};
+use cairn_catalogue::observation::Observation;
+use cairn_catalogue::planner::admission;
+use cairn_catalogue::{Catalogue, Command, SnapshotKind, SnapshotPhase, SnapshotRecord, UndoCommand, VolumeRecord};
+use cairn_core::event::{ChangesRequest, Command as CoreCommand, CommandReply, Handing, HistoryStep};
+use cairn_core::map::ChangeKind;
+use tokio::time::Instant;
+use tonic::{Code, Request, Response, Status};
+
+use super::admission::{Turn, turn};
+use super::volume_leader::{self, Found, Leader};
+use super::{attach, points, sharing, snapshots};
+use crate::clock::now_unix_s;
+use crate::peers::survey::{self, Survey};
+use crate::peers::{lookup, observe, on_leader, route, rules};
+use crate::state::Engine;
+
+/// How long one page of a plan is worked on.
+const PAGE_TIME: Duration = Duration::from_secs(1);
+
+pub(super) async fn plan(
+    engine: &Arc<Engine>,
+    request: Request<api::PlanRevertRequest>,
+) -> Result<Response<api::RevertPlan>, Status> {
+    let asked: &api::PlanRevertRequest = request.get_ref();
+    let leader: Box<Leader> = match volume_leader::find(engine, &request, &asked.volume).await? {
+        Found::Elsewhere(mut client) => return client.plan_revert(route::pass_on(asked.clone())).await,
+        Found::Here(leader) => leader,
+    };
+    let (to, moment): points::Moment = points::choose(&leader, &asked.to, asked.unix_s).await?;
+    let mut plan: api::RevertPlan = api::RevertPlan {
+        to: moment.name,
+        unix_s: moment.unix_s,
+        is_point: Point::of(to).is_some(),
+        next_byte: asked.first_byte,
+        volume_id: leader.volume.group.get(),
+        ..api::RevertPlan::default()
+    };
+    let begun: Instant = Instant::now();
+    loop {
+        let wanted: ChangesRequest = ChangesRequest {
+            group: leader.volume.group,
+            from: None,
+            to,
+            lba: Lba(plan.next_byte / BLOCK_BYTES),
+        };
+        let CommandReply::Changes(part) = leader.ask(CoreCommand::ChangesBack(wanted)).await? else {
+            return Err(Status::internal("the disk does not list the changes"));
+        };
+        for row in part.rows {
+            match row.kind {
+                ChangeKind::Data => plan.write_bytes += row.blocks * BLOCK_BYTES,
+                ChangeKind::Zero => plan.trim_bytes += row.blocks * BLOCK_BYTES,
+            }
+        }
+        plan.next_byte = part.next.map_or(0, |next| next.0 * BLOCK_BYTES);
+        if plan.next_byte == 0 {
+            plan.obstacle = obstacle(engine, &leader, asked.write_bytes.saturating_add(plan.write_bytes)).await;
+        }
+        if plan.next_byte == 0 || begun.elapsed() >= PAGE_TIME {
+            return Ok(Response::new(plan));
+        }
+    }
+}
+
+async fn obstacle(engine: &Arc<Engine>, Leader { catalogue, volume, .. }: &Leader, write_bytes: u64) -> String {
+    let seen: Observation = observe::everything(engine, catalogue).await;
+    admission::revert(catalogue, &seen, volume, write_bytes)
+        .err()
+        .unwrap_or_default()
+}
+
+/// On the meta leader.
+pub(super) async fn revert(
+    engine: &Arc<Engine>,
+    request: api::RevertVolumeRequest,
+) -> Result<api::RevertProgress, Status> {
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::UNDO).await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.volume)?;
+    if ![0, volume.group.get()].contains(&request.volume_id) {
+        return Err(Status::not_found(
+            "the volume was deleted, and another one has its name",
+        ));
+    }
+
+    if catalogue
+        .snapshot_by_name(volume.group, &request.undo_snapshot)
+        .is_none()
+    {
+        require_detached(engine, &catalogue, volume).await?;
+        let turn: Turn<'_> = turn(engine).await?;
+        admission::revert(&turn.catalogue, &turn.seen, volume, request.write_bytes)
+            .map_err(Status::failed_precondition)?;
+    }
+    if request.to.is_empty() {
+        return Ok(api::RevertProgress::default());
+    }
+    let target: SnapshotId = snapshots::find(&catalogue, volume, &request.to)?.id;
+    let command: UndoCommand = UndoCommand::Revert {
+        group: volume.group,
+        target,
+        name: request.undo_snapshot.clone(),
+        unix_s: now_unix_s(),
+    };
+    let refused: Status =
+        Status::failed_precondition("it was attached again, or the snapshot was deleted, before the revert began");
+    snapshots::make(engine, volume, &Command::Undo(command), refused).await?;
+    progress(
+        engine,
+        api::GetSnapshotRequest {
+            volume: request.volume,
+            name: request.undo_snapshot,
+        },
+    )
+    .await
+}
+
+/// The attachment of a holder that is gone ends here.
+async fn require_detached(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRecord) -> Result<(), Status> {
+    sharing::require_unshared(engine, volume).await?;
+    match attach::hand(engine, volume, Handing::detach(false)).await {
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            let survey: Survey = survey::survey(engine, catalogue, Some(volume)).await;
+            let holder: String =
+                attach::holder_words(catalogue, &survey::describe(catalogue, volume, &survey).attached_to);
+            Err(Status::failed_precondition(format!(
+                "it must be unmounted and disconnected, and is attached to {holder}"
+            )))
+        }
+        result => result.map(drop),
+    }
+}
+
+/// On the meta leader: of the revert that began with this snapshot.
+pub(super) async fn progress(
+    engine: &Arc<Engine>,
+    request: api::GetSnapshotRequest,
+) -> Result<api::RevertProgress, Status> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let volume: &VolumeRecord = lookup::volume(&view, &request.volume)?;
+    let survey: Survey = survey::survey(engine, &view, Some(volume)).await;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let ended = || {
+        Status::aborted(format!(
+            "the revert was cancelled or could not begin, or its snapshot '{}' was deleted",
+            request.name
+        ))
+    };
+    let is_undo = |own: &&SnapshotRecord| {
+        matches!(own.kind, SnapshotKind::BeforeRevert(target) if target != own.id)
+            && own.phase != SnapshotPhase::Deleting
+    };
+    let undo: &SnapshotRecord = catalogue
+        .snapshot_by_name(volume.group, &request.name)
+        .filter(is_undo)
+        .ok_or_else(ended)?;
+    let mut progress: api::RevertProgress = api::RevertProgress {
+        size_bytes: volume.size_bytes,
+        ..api::RevertProgress::default()
+    };
+    match survey::leader_of(volume, &survey) {
+        Some((_, leader)) if undo.phase == SnapshotPhase::Ready && leader.applied >= undo.index.get() => {
+            match leader.holder.parse().ok().and_then(Revert::of_holder) {
+                Some(revert) if revert.begun == undo.index => {
+                    (progress.reverted_bytes, progress.obstacle) =
+                        (leader.reverted_bytes, leader.revert_obstacle.clone());
+                }
+                _ => progress.done = true,
+            }
+        }
+        Some(_) => {}
+        None => "the volume has no leader".clone_into(&mut progress.obstacle),
+    }
+    Ok(progress)
+}
+
+/// The catalogue records it first, so that nobody who waits for the revert takes its end for a success.
+pub(super) async fn cancel(
+    engine: &Arc<Engine>,
+    request: Request<api::CancelRevertRequest>,
+) -> Result<Response<api::CancelRevertReply>, Status> {
+    if request.get_ref().recorded && route::was_passed_on(&request) {
+        return turn_around(engine, request).await;
+    }
+    on_leader!(engine, request, cancel_revert, |engine, request| record_and_cancel(
+        &engine, request
+    ))
+}
+
+async fn record_and_cancel(
+    engine: &Arc<Engine>,
+    request: api::CancelRevertRequest,
+) -> Result<api::CancelRevertReply, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let survey: Survey = survey::survey(engine, &catalogue, Some(volume)).await;
+    let is_beginning: bool = catalogue
+        .snapshots_of(volume.group)
+        .any(|own| own.phase == SnapshotPhase::Creating && matches!(own.kind, SnapshotKind::BeforeRevert(_)));
+    let (_, leader) = survey::leader_of(volume, &survey)
+        .filter(|_| !is_beginning)
+        .ok_or_else(|| Status::unavailable("the volume's leader has not answered yet"))?;
+    let revert: Revert = leader
+        .holder
+        .parse()
+        .ok()
+        .and_then(Revert::of_holder)
+        .ok_or_else(|| Status::failed_precondition("it is not being reverted"))?;
+    if let Some(undo) = catalogue
+        .snapshots_of(volume.group)
+        .find(|own| own.index == revert.begun)
+    {
+        engine
+            .meta
+            .execute(&Command::Undo(UndoCommand::Cancel(volume.group, undo.id)))
+            .await?;
+    }
+    turn_around(
+        engine,
+        Request::new(api::CancelRevertRequest {
+            recorded: true,
+            ..request
+        }),
+    )
+    .await
+    .map(Response::into_inner)
+}
+
+async fn turn_around(
+    engine: &Arc<Engine>,
+    request: Request<api::CancelRevertRequest>,
+) -> Result<Response<api::CancelRevertReply>, Status> {
+    match volume_leader::find(engine, &request, &request.get_ref().name).await? {
+        Found::Elsewhere(mut client) => client.cancel_revert(route::pass_on(request.into_inner())).await,
+        Found::Here(leader) => leader
+            .ask(CoreCommand::History(leader.volume.group, HistoryStep::Cancel))
+            .await
+            .map(|_| Response::new(api::CancelRevertReply {})),
+    }
+}

@@ -1,0 +1,63 @@
+//! Finds the replica that leads a volume, for the requests that only it can answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_core::event::{Command, CommandError, CommandReply};
+
+use tonic::{Request, Status};
+
+use crate::disks::{AskError, DiskThread, ask};
+use crate::peers::survey::{self, Survey};
+use crate::peers::{lookup, route};
+use crate::state::Engine;
+use crate::state::channels::Client;
+
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A volume that is led on a disk of this engine.
+pub(super) struct Leader {
+    pub(super) catalogue: Arc<Catalogue>,
+    pub(super) volume: VolumeRecord,
+    thread: Arc<dyn DiskThread>,
+}
+
+pub(super) enum Found {
+    Here(Box<Leader>),
+    Elsewhere(Client),
+}
+
+/// A request is passed on once. If the leader has changed by then, its client asks again.
+pub(super) async fn find<T: Sync>(engine: &Arc<Engine>, request: &Request<T>, name: &str) -> Result<Found, Status> {
+    route::require_cluster(engine)?;
+    let catalogue: Arc<Catalogue> = route::catalogue_soon(engine).await?;
+    let volume: VolumeRecord = lookup::volume(&catalogue, name)?.clone();
+    let survey: Survey = survey::survey(engine, &catalogue, Some(&volume)).await;
+    let no_leader = || Status::unavailable(format!("volume '{name}' has no leader now"));
+    let (member, _) = survey::leader_of(&volume, &survey).ok_or_else(no_leader)?;
+    if let Some(thread) = engine.disks.thread_of(member.disk) {
+        return Ok(Found::Here(Box::new(Leader {
+            catalogue,
+            volume,
+            thread,
+        })));
+    }
+    let node = catalogue
+        .nodes
+        .get(&member.node)
+        .filter(|_| !route::was_passed_on(request))
+        .ok_or_else(no_leader)?;
+    engine.channels.client(&node.control_address).map(Found::Elsewhere)
+}
+
+impl Leader {
+    pub(super) async fn ask(&self, command: Command) -> Result<CommandReply, Status> {
+        ask(&self.thread, command, PATIENCE).await.map_err(|error| match error {
+            AskError::Core(CommandError::Refused(reason)) if !reason.ends_with("ask again") => {
+                Status::failed_precondition(reason)
+            }
+            error => Status::unavailable(error.to_string()),
+        })
+    }
+}

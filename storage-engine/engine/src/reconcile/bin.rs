@@ -1,0 +1,205 @@
+//! Purges the bin: the meta leader what has expired, and each engine what its own disks need space from.
+//!
+//! A write waits three seconds for space by default, so an engine looks at its disks more often than the planner could ask it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_api::history::Point;
+use cairn_api::ids::{DiskId, GroupId, LogIndex};
+use cairn_api::units::BLOCK_BYTES;
+use cairn_catalogue::bin::{Expiry, shortfall};
+use cairn_catalogue::{Binned, Catalogue, Item, SnapshotPhase};
+use cairn_core::event::{Command, CommandReply, GroupStatus, SpaceStatus};
+use tokio::time::Instant;
+use tonic::Request;
+
+use super::watch::Task;
+use crate::clock::now_unix_s;
+use crate::disks::{DiskThread, ask};
+use crate::peers::purge;
+use crate::state::Engine;
+
+const PATIENCE: Duration = Duration::from_secs(1);
+/// How often a disk's part of the bin is measured while the bin is the same and space is plentiful.
+const MEASURE_PAUSE: Duration = Duration::from_secs(3);
+
+type Entry = (Binned, Item);
+
+#[derive(Default)]
+pub(super) struct BinDriver {
+    expiry: Expiry,
+    /// The bin at a revision of the catalogue.
+    known: (LogIndex, Vec<Entry>),
+    expired_at: Option<Instant>,
+    /// And whether the disk had anything of the bin.
+    measured_at: BTreeMap<DiskId, (Instant, bool)>,
+}
+
+/// What a disk holds for the bin, in blocks.
+#[derive(Default)]
+struct Holdings {
+    /// What purging each entry may free. Less is found out, and made up for, by the next pass.
+    entries: BTreeMap<Entry, u64>,
+    /// What all of them free at least.
+    reclaimable: u64,
+    /// What its replicas store or wait for, without what is being freed already, and without points, which give way first.
+    needed: u64,
+    /// What recovery points keep.
+    points: u64,
+}
+
+impl Task for BinDriver {
+    const BUSY_PAUSE: Duration = Duration::from_millis(250);
+    const IDLE_PAUSE: Duration = Duration::from_secs(2);
+
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let view: Arc<Catalogue> = engine.meta.view();
+        if self.known.0 != view.applied
+            && std::mem::replace(&mut self.known, (view.applied, view.bin())).1 != self.known.1
+        {
+            (self.measured_at, self.expired_at) = Default::default();
+        }
+        let is_empty: bool = self.known.1.is_empty();
+        for (disk, thread) in engine.disks.serving() {
+            if !thread.is_unresponsive() && (!is_empty || thread.stats().bin_bytes > 0) {
+                let entries: Vec<Entry> = self
+                    .look_at(&engine.meta.view(), disk, &thread)
+                    .await
+                    .unwrap_or_default();
+                request(engine, entries, "a disk needs the space").await;
+            }
+        }
+        if !is_empty && engine.meta.is_leader() && self.expired_at.is_none_or(|at| at.elapsed() >= MEASURE_PAUSE) {
+            self.expired_at = Some(Instant::now());
+            request(
+                engine,
+                self.expiry.due(&view, now_unix_s(), engine.planning.now()),
+                "it has expired, or exceeds a limit",
+            )
+            .await;
+        }
+        !is_empty
+    }
+}
+
+impl BinDriver {
+    /// The entries that have to go for this disk.
+    async fn look_at(&mut self, view: &Catalogue, disk: DiskId, thread: &Arc<dyn DiskThread>) -> Option<Vec<Entry>> {
+        let Ok(CommandReply::Space(space)) = ask(thread, Command::Space, PATIENCE).await else {
+            return None;
+        };
+        let is_short: bool = missing(&space, space.live_blocks) > 0;
+        if self
+            .measured_at
+            .get(&disk)
+            .is_some_and(|(at, has_any)| at.elapsed() < MEASURE_PAUSE && !(is_short && *has_any))
+        {
+            return None;
+        }
+        let held: Holdings = measure(view, thread).await?;
+        self.measured_at
+            .insert(disk, (Instant::now(), !held.entries.is_empty()));
+        thread.set_bin_bytes(held.reclaimable * BLOCK_BYTES, space);
+        let mut left: u64 = missing(&space, held.needed);
+        let oldest = held.entries.into_iter().take_while(|(_, blocks)| {
+            let is_needed: bool = left > 0;
+            left = left.saturating_sub(blocks * BLOCK_BYTES);
+            is_needed
+        });
+        Some(oldest.map(|(entry, _)| entry).collect())
+    }
+}
+
+fn missing(space: &SpaceStatus, data_blocks: u64) -> u64 {
+    shortfall(
+        space.capacity_bytes(),
+        (data_blocks + space.charged_blocks + space.transfer_blocks) * BLOCK_BYTES,
+    )
+}
+
+async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>) -> Option<Holdings> {
+    let Ok(CommandReply::Groups(groups)) = ask(thread, Command::Inspect, PATIENCE).await else {
+        return None;
+    };
+    let mut held: Holdings = Holdings::default();
+    // Points make no space for a replica that is being rebuilt.
+    let is_lacking: bool = groups.iter().any(|status| status.lacking_blocks > 0);
+    for status in groups {
+        let group: GroupId = status.spec.group;
+        if view.is_forgotten(group) || view.volumes.get(&group).is_some_and(|volume| volume.deleting) {
+            continue;
+        }
+        let stored: u64 = status.space.allocated + status.space.snapshots;
+        held.needed += stored + status.lacking_blocks;
+        if view.is_only_binned(group) {
+            held.entries.extend(view.bin_of(group).map(|entry| (entry, 0)));
+            held.entries.extend(view.bin_of(group).max().map(|last| (last, stored)));
+            held.reclaimable += stored;
+        } else if status.history.oldest_point_unix_s.is_some()
+            || view
+                .snapshots_of(group)
+                .any(|own| own.binned.is_some() || own.phase == SnapshotPhase::Deleting)
+        {
+            measure_snapshots(view, thread, &status, &mut held).await?;
+        }
+    }
+    held.needed = held.needed.saturating_sub(if is_lacking { 0 } else { held.points });
+    Some(held)
+}
+
+async fn measure_snapshots(
+    view: &Catalogue,
+    thread: &Arc<dyn DiskThread>,
+    status: &GroupStatus,
+    held: &mut Holdings,
+) -> Option<()> {
+    let group: GroupId = status.spec.group;
+    let Ok(CommandReply::Snapshots(snapshots)) = ask(thread, Command::Snapshots(group), PATIENCE).await else {
+        return None;
+    };
+    // What a snapshot shares with older ones is freed only if those go too.
+    let mut has_heir: bool = false;
+    for own in snapshots {
+        let blocks: u64 = if has_heir { own.exclusive } else { own.kept };
+        match view
+            .snapshots
+            .get(&(group, own.id))
+            .map(|record| (record.phase, record.binned))
+        {
+            Some((SnapshotPhase::Deleting, _)) => held.needed = held.needed.saturating_sub(own.kept),
+            None if Point::of(own.id).is_some() => (held.points, has_heir) = (held.points + own.kept, true),
+            Some((_, Some(binned))) => {
+                held.entries.insert(
+                    (
+                        binned,
+                        Item {
+                            group,
+                            snapshot: Some(own.id),
+                        },
+                    ),
+                    own.kept,
+                );
+                held.reclaimable += blocks;
+            }
+            _ => has_heir = true,
+        }
+    }
+    Some(())
+}
+
+async fn request(engine: &Arc<Engine>, entries: Vec<Entry>, reason: &str) {
+    let view: Arc<Catalogue> = engine.meta.view();
+    for entry in entries.into_iter().filter_map(|own| purge::entry(&view, own)) {
+        match purge::empty_bin(engine, Request::new(api::BinEntries { entries: vec![entry] })).await {
+            Ok(purged) => purged
+                .get_ref()
+                .entries
+                .iter()
+                .for_each(|own| tracing::info!(own.volume, own.snapshot, reason, "purged from the bin")),
+            Err(status) => return tracing::warn!(%status, reason, "cannot purge the bin"),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Takes a recovery point of each volume that has them and is led here, at the start of every minute.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::history::{Point, Rollout};
+use cairn_api::ids::{GroupId, LogIndex};
+use cairn_api::labels::ROLLOUT;
+use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_core::event::{Command, HistoryStep};
+
+use super::watch::Task;
+use crate::clock::now_unix_s;
+use crate::state::Engine;
+
+const PERIOD_S: u64 = 60;
+
+#[derive(Default)]
+pub(super) struct PointDriver {
+    minute: u64,
+    revision: LogIndex,
+    /// The volumes that were served in this minute, with their setting. A new setting takes effect at once.
+    served: BTreeSet<(GroupId, bool)>,
+}
+
+/// The command for a point of this moment.
+pub(crate) fn take(volume: &VolumeRecord, tag: u64) -> Command {
+    let rollout: Option<Rollout> = volume
+        .policy
+        .labels
+        .get(ROLLOUT)
+        .and_then(|label| Rollout::of_label(label));
+    let rollout: Option<Point> = rollout
+        .filter(|own| !own.previous.is_empty())
+        .and_then(|own| Point::of(own.point));
+    Command::History(
+        volume.group,
+        HistoryStep::TakePoint {
+            point: Point {
+                unix_s: now_unix_s(),
+                tag,
+            },
+            rollout,
+        },
+    )
+}
+
+impl Task for PointDriver {
+    const BUSY_PAUSE: Duration = Duration::from_millis(20);
+    const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let (now, view): (u64, Arc<Catalogue>) = (now_unix_s(), engine.meta.view());
+        if std::mem::replace(&mut self.minute, now / PERIOD_S) != now / PERIOD_S {
+            self.served.clear();
+        } else if std::mem::replace(&mut self.revision, view.applied) == view.applied {
+            return now % PERIOD_S >= PERIOD_S - 2;
+        }
+        for volume in view.volumes.values().filter(|volume| !volume.deleting) {
+            let command: Command = match volume
+                .policy
+                .protection
+                .points
+                .filter(|is_on| self.served.insert((volume.group, *is_on)))
+            {
+                None => continue,
+                Some(true) => take(volume, 0),
+                Some(false) => Command::History(volume.group, HistoryStep::DropPoints),
+            };
+            // Followers refuse it. On a blocked thread it would be of a later moment than it says.
+            let threads = volume
+                .members_and_coming()
+                .filter_map(|member| engine.disks.thread_of(member.disk));
+            threads
+                .filter(|thread| !thread.is_unresponsive())
+                .for_each(|thread| thread.command(command.clone(), Box::new(drop)));
+        }
+        now % PERIOD_S >= PERIOD_S - 2
+    }
+}

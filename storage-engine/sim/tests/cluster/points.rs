@@ -1,0 +1,122 @@
+//! Recovery points and reverts on disks that fill up.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use cairn_api::block::{BlockOp, BlockReply};
+use cairn_api::history::Point;
+use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, HistoryStep};
+use cairn_sim::cluster::{Cluster, SECOND, Setup, read_bytes};
+
+const VOLUME: GroupId = GroupId(2);
+
+/// Returns a tenth of a disk's capacity in MiB, too.
+fn start() -> (Cluster, GroupSpec, u64) {
+    let mut cluster: Cluster = Cluster::new(Setup {
+        disk_bytes: 96 << 20,
+        segment_bytes: 2 << 20,
+        ..Setup::new(1)
+    });
+    let spec: GroupSpec = cluster.spec(VOLUME, 1 << 16, 3);
+    cluster.create(&spec);
+    let tenth: u64 = (cluster.space_of(0).capacity_bytes() >> 20) / 10;
+    (cluster, spec, tenth)
+}
+
+fn write(cluster: &mut Cluster, node: usize, spec: &GroupSpec, mibs: Range<u64>, byte: u8) {
+    let device: DeviceId = cluster.open(node, spec);
+    for offset in (mibs.start << 20..mibs.end << 20).step_by(1 << 18) {
+        let begun: u64 = cluster.now;
+        assert_eq!(
+            cluster.call(
+                node,
+                device,
+                BlockOp::Write {
+                    offset,
+                    data: vec![byte; 1 << 18].into()
+                }
+            ),
+            Ok(BlockReply::Done)
+        );
+        assert!(
+            cluster.now - begun < SECOND,
+            "a write waits for {} ns",
+            cluster.now - begun
+        );
+        cluster.run(Duration::from_millis(30));
+    }
+    cluster.close(node, device);
+    cluster.run(Duration::from_secs(1));
+}
+
+fn step(cluster: &mut Cluster, step: HistoryStep) -> bool {
+    matches!(
+        cluster.command(0, Command::History(VOLUME, step)).unwrap(),
+        CommandReply::Committed(_)
+    )
+}
+
+#[test]
+fn the_oldest_points_of_an_idle_volume_give_way_to_another_volume() {
+    let (mut cluster, spec, tenth) = start();
+    let take = |unix_s: u64| HistoryStep::TakePoint {
+        point: Point { unix_s, tag: 0 },
+        rollout: None,
+    };
+    for round in 1..=7 {
+        write(&mut cluster, 0, &spec, 0..tenth, round);
+        assert!(step(&mut cluster, take(round.into())));
+    }
+    assert!(!step(&mut cluster, take(8)), "nothing has changed");
+    let other: GroupSpec = cluster.spec_on(GroupId(3), 1 << 16, &[1]);
+    cluster.create(&other);
+    write(&mut cluster, 1, &other, 0..5 * tenth, 9);
+    let oldest: Option<u64> = cluster.status(0, VOLUME).history.oldest_point_unix_s;
+    assert!(matches!(oldest, Some(2..=6)), "{oldest:?}");
+}
+
+#[test]
+fn a_revert_that_fills_the_disk_says_so_and_can_be_cancelled() {
+    let (mut cluster, spec, tenth) = start();
+    write(&mut cluster, 0, &spec, 0..4 * tenth, 1);
+    cluster
+        .command(
+            0,
+            Command::CreateSnapshot {
+                group: VOLUME,
+                snapshot: SnapshotId(1),
+            },
+        )
+        .unwrap();
+    write(&mut cluster, 0, &spec, 0..4 * tenth, 2);
+    assert!(step(
+        &mut cluster,
+        HistoryStep::Revert {
+            snapshot: SnapshotId(2),
+            target: SnapshotId(1)
+        }
+    ));
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(
+        cluster.status(0, VOLUME).history.obstacle,
+        Some("a disk of the volume is full")
+    );
+    assert!(step(&mut cluster, HistoryStep::Cancel));
+    cluster.run(Duration::from_secs(30));
+    let status: GroupStatus = cluster.status(0, VOLUME);
+    assert!(status.holder.is_nil(), "{status:?}");
+    let device: DeviceId = cluster.open(0, &spec);
+    for mib in 0..4 * tenth {
+        assert!(
+            read_bytes(cluster.call(
+                0,
+                device,
+                BlockOp::Read {
+                    offset: mib << 20,
+                    length: 1 << 20
+                }
+            )) == vec![2; 1 << 20]
+        );
+    }
+}

@@ -1,0 +1,140 @@
+//! Mistakes are undone: a rollout with its data, a PVC's content, and the deletion of a namespace. Each pod appends its version to a file.
+
+use anyhow::{Result, ensure};
+use cairn_support::progress;
+use serde_json::{Value, json};
+
+use super::printed::{run, shows};
+use super::typing::{apply, patiently, typed};
+use super::{installation, plugin};
+use crate::cluster::Cluster;
+
+const SHOP: &str = include_str!("undo.yaml");
+const PODS: [&str; 3] = ["db-0", "db-1", "deployment/web"];
+
+fn await_starts(cluster: &Cluster, expected: [&str; 3]) -> Result<()> {
+    for (pod, expected) in PODS.into_iter().zip(expected) {
+        patiently(&format!("{pod} has '{expected}'"), || {
+            let found: String = typed(cluster, &format!("exec -n shop {pod} -- cat /data/starts"))?;
+            ensure!(found == expected, "it has '{found}'");
+            Ok(())
+        })?;
+    }
+    for claim in ["data-db-0", "data-db-1", "web"] {
+        patiently("the revision is noted", || {
+            run(
+                cluster,
+                &format!("kubectl cairn volume points shop/{claim} | grep revision"),
+            )
+        })?;
+    }
+    Ok(())
+}
+
+fn roll_back(cluster: &Cluster) -> Result<()> {
+    apply(cluster, "shop", SHOP)?;
+    await_starts(cluster, ["a"; 3])?;
+    typed(cluster, "set env -n shop statefulset/db deployment/web VERSION=b")?;
+    await_starts(cluster, ["ab"; 3])?;
+    typed(cluster, "delete pod -n shop db-0")?;
+    await_starts(cluster, ["abb", "ab", "ab"])?;
+    ensure!(
+        run(cluster, "kubectl cairn undo statefulset/db -n shop").is_err(),
+        "it is not confirmed"
+    );
+    for workload in ["statefulset/db", "deployment/web"] {
+        println!(
+            "{}",
+            run(cluster, &format!("kubectl cairn undo {workload} -n shop --yes"))?
+        );
+    }
+    await_starts(cluster, ["aa"; 3])?;
+    run(
+        cluster,
+        "kubectl cairn undo statefulset/db -n shop --yes 2>&1 | grep 'already rolled back'",
+    )
+    .map(drop)
+}
+
+fn revert(cluster: &Cluster) -> Result<()> {
+    let create = |kind: &str, name: &str, spec: Value| {
+        let version: &str = if kind == "VolumeRevert" {
+            "cairn.storage/v1alpha1"
+        } else {
+            "snapshot.storage.k8s.io/v1"
+        };
+        apply(cluster, name, &json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "spec": spec}).to_string())
+    };
+    let says = |name: &str, words: &str| {
+        shows(
+            cluster,
+            &format!("kubectl get volumerevert -n shop {name} -o wide"),
+            words,
+            1,
+        )
+    };
+    create(
+        "VolumeSnapshot",
+        "noon",
+        json!({"volumeSnapshotClassName": "cairn", "source": {"persistentVolumeClaimName": "web"}}),
+    )?;
+    shows(cluster, "kubectl get volumesnapshot -n shop noon", " true ", 1)?;
+    run(
+        cluster,
+        "kubectl exec -n shop deployment/web -- sh -c 'printf x >>/data/starts'",
+    )?;
+    create(
+        "VolumeRevert",
+        "foreign",
+        json!({"claim": "data-db-0", "volumeSnapshot": "noon"}),
+    )?;
+    create(
+        "VolumeRevert",
+        "early",
+        json!({"claim": "web", "time": "2001-01-01T00:00:00+02:00"}),
+    )?;
+    create(
+        "VolumeRevert",
+        "back",
+        json!({"claim": "web", "volumeSnapshot": "noon"}),
+    )?;
+    says("foreign", "RevertFailed")
+        .and_then(|()| says("early", "as old as"))
+        .and_then(|()| says("back", "uses the PVC"))?;
+    typed(cluster, "scale -n shop deployment/web --replicas=0")?;
+    says("back", "Reverted")?;
+    typed(cluster, "scale -n shop deployment/web --replicas=1")?;
+    await_starts(cluster, ["aa", "aa", "aaa"])
+}
+
+fn undelete(cluster: &Cluster) -> Result<()> {
+    typed(cluster, "delete namespace shop --wait=false")?;
+    println!("{}", run(cluster, "kubectl cairn undelete -n shop")?);
+    shows(cluster, "kubectl get pvc -n shop -l app=db", "Bound", 2)?;
+    apply(cluster, "shop", SHOP)?;
+    await_starts(cluster, ["aaa", "aaa", "aaaa"])
+}
+
+/// A retained volume stays until its PersistentVolume is deleted.
+fn abandon(cluster: &Cluster) -> Result<()> {
+    let volume: String = typed(cluster, "get pvc -n shop web -o jsonpath={.spec.volumeName}")?;
+    typed(
+        cluster,
+        &format!(r#"patch pv {volume} -p {{"spec":{{"persistentVolumeReclaimPolicy":"Retain"}}}}"#),
+    )?;
+    typed(cluster, "delete -n shop deployment/web pvc/web")?;
+    shows(cluster, "kubectl cairn volume list --orphaned", &volume, 1)?;
+    typed(cluster, &format!("delete pv {volume}"))?;
+    shows(cluster, "kubectl cairn bin list", &format!("{volume} "), 1)
+}
+
+pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
+    plugin::install_built(cluster)?;
+    progress::during("helm install", |_| {
+        installation::install(cluster, &["operator.orphansToBinAfter=1s", "preflight.enabled=false"])
+    })?;
+    progress::during("rollouts are undone with their data", |_| roll_back(cluster))?;
+    progress::during("a VolumeRevert", |_| revert(cluster))?;
+    progress::during("a namespace is deleted, and its PVCs come back", |_| undelete(cluster))?;
+    progress::during("an orphan goes to the bin", |_| abandon(cluster))
+}
