@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Report, Stage};
 
-const VOLUME_MIB: u64 = 256;
+pub(super) const VOLUME_MIB: u64 = 256;
 /// The client has no random addresses. This stride, near the golden section of the volume, scatters them and visits every block.
 const STRIDE_BYTES: u64 = 40_503 * 4096;
 
@@ -85,7 +85,7 @@ fn volume(cluster: &Cluster, protocol: &str, replicas: &str) -> Result<String> {
     Ok(leader.iscsi_url("", exported["target"].as_str().context("no target")?))
 }
 
-fn iops(url: &str, depth: u32, count: u32) -> Result<f64> {
+pub(super) fn iops(url: &str, depth: u32, count: u32) -> Result<f64> {
     let flags: String = format!("bench -f raw -w --pattern 90 -s 4096 -S {STRIDE_BYTES} -d {depth} -c {count}");
     let said: String = Tool::new("qemu-img").args(flags.split(' ')).arg(url).ok()?.stdout;
     let seconds: f64 = said.split_whitespace().nth_back(1).context("no time")?.parse()?;

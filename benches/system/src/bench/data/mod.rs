@@ -16,8 +16,10 @@ mod limits;
 mod links;
 mod map;
 mod planner;
+mod postgres;
 mod pressure;
 mod processor;
+mod revert;
 mod scrub;
 mod snapshots;
 mod space;
@@ -47,7 +49,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 17] = [
+const SECTIONS: [Section; 19] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -117,6 +119,16 @@ const SECTIONS: [Section; 17] = [
         name: "iscsi",
         about: "durable 4 KiB writes over iSCSI, beside NBD and beside tgt on a file",
         run: iscsi::run,
+    },
+    Section {
+        name: "revert",
+        about: "a revert beside a client that writes the same blocks, and what recovery points cost",
+        run: revert::run,
+    },
+    Section {
+        name: "postgres",
+        about: "PostgreSQL under pgbench is reverted to a minute, and checked",
+        run: postgres::run,
     },
     Section {
         name: "regions",
