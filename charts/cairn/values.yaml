@@ -79,6 +79,8 @@ csi:
   # Interval between trims of each mounted filesystem, which return the space of deleted files to the pool; 0 disables
   # trimming.
   trimIntervalSeconds: 86400
+  # Freeze mounted filesystems while their snapshots and backups are taken.
+  freeze: true
   # The CSI controller Deployment: its number of pods, and the resource requests and limits of its driver.
   controller:
     replicas: 2

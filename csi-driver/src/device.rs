@@ -138,7 +138,7 @@ impl Devices {
         }
     }
 
-    fn folder(&self, volume: &str) -> PathBuf {
+    pub(crate) fn folder(&self, volume: &str) -> PathBuf {
         self.dir.join(volume)
     }
 

@@ -5,6 +5,7 @@
 //! | `controller` | beside the CSI sidecars | creates, expands, fences and deletes volumes ([`controller`]) |
 //! | `node` | beside the kubelet | attaches and mounts them ([`node`]) |
 //! | `keep` | started by `node` | keeps one volume's block device open ([`keeper`]) |
+//! | `freeze` | started by `node` | freezes a filesystem for one snapshot ([`freezer`]) |
 //! | `file-server` | started by `node` | becomes a shared filesystem's NFS server ([`node::share`]) |
 #![forbid(unsafe_code)]
 
@@ -16,6 +17,7 @@ mod controller;
 mod crash;
 mod device;
 mod engine;
+mod freezer;
 mod health;
 mod identity;
 mod keeper;
@@ -85,7 +87,7 @@ fn main() -> ExitCode {
     let mode = Arguments::parse().mode;
     // A keeper answers nobody's calls, and must not have threads yet.
     let traces = match mode {
-        Mode::Keep { .. } | Mode::FileServer(_) | Mode::Abort { .. } => Ok(None),
+        Mode::Keep { .. } | Mode::Freeze { .. } | Mode::FileServer(_) | Mode::Abort { .. } => Ok(None),
         Mode::Controller(_) | Mode::Node(_) => Traces::begin("cairn-csi"),
     };
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
@@ -106,6 +108,7 @@ fn main() -> ExitCode {
         Mode::Abort { volume, kubelet_dir } => node::share::abort(&kubelet::plugin_dir(&kubelet_dir), &volume),
         // Before there are threads: it leaves the container.
         Mode::Keep { dir } => keeper::run(&dir),
+        Mode::Freeze { dir, mount, device } => freezer::run(&dir, mount, &device),
         Mode::FileServer(settings) => node::share::ganesha::exec(&settings).context("cannot start NFS-Ganesha"),
     };
     match result {
@@ -167,7 +170,8 @@ async fn run_node(settings: settings::Node) -> Result<()> {
         )
         .with_context(|| format!("cannot keep volumes below {}", dir.display()))
     };
-    let service = |dir: &Path, devices: Devices| {
+    let mut services: Vec<NodeService> = Vec::new();
+    let mut service = |dir: &Path, devices: Devices| {
         let node: NodeService = NodeService::new(
             &settings.name,
             engines.clone(),
@@ -177,11 +181,10 @@ async fn run_node(settings: settings::Node) -> Result<()> {
         );
         tokio::spawn(node.clone().look_after());
         tokio::spawn(node.clone().watch_room());
-        if settings.trim_interval_s > 0 {
-            tokio::spawn(
-                node.clone()
-                    .trim_every(Duration::from_secs(settings.trim_interval_s.into())),
-            );
+        services.push(node.clone());
+        let trim_interval: Duration = Duration::from_secs(settings.trim_interval_s.into());
+        if !trim_interval.is_zero() {
+            tokio::spawn(node.clone().trim_every(trim_interval));
         }
         node
     };
@@ -196,6 +199,9 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     let node: NodeService = service(&dir, devices(&dir, &settings.name)?)
         .with_at_most(settings.volumes_max)
         .with_shares(shares.clone());
+    if !settings.no_freeze {
+        node::freeze::serve(&settings.nbd_socket, services);
+    }
     let endpoint = dir.join("csi.sock");
     let calls = Calls::default();
     let router = Server::builder()

@@ -35,6 +35,16 @@ pub(crate) enum Mode {
         /// The volume's directory.
         dir: PathBuf,
     },
+    /// Freeze one filesystem for a snapshot. The node plugin starts it automatically.
+    #[command(hide = true)]
+    Freeze {
+        /// The volume's directory.
+        dir: PathBuf,
+        /// Its mount point.
+        mount: PathBuf,
+        /// Its block device.
+        device: PathBuf,
+    },
     /// Become the NFS server of one shared filesystem. The node plugin starts it automatically.
     #[command(hide = true)]
     FileServer(FileServer),
@@ -139,6 +149,9 @@ pub(crate) struct Node {
         value_name = "SECONDS"
     )]
     pub(crate) trim_interval_s: u32,
+    /// Do not freeze filesystems for snapshots and backups.
+    #[arg(long, env = "CAIRN_NO_FREEZE")]
+    pub(crate) no_freeze: bool,
     /// The block device type: the kernel's NBD client, ublk or FUSE. The default is the best that the kernel supports.
     #[arg(long, value_enum)]
     pub(crate) device: Option<Kind>,

@@ -200,11 +200,20 @@ impl Node {
         Self::keeper_in(&self.socket().with_file_name("volumes").join(volume))
     }
 
+    /// The process that is freezing the volume.
+    pub fn freezer(&self, volume: &str) -> Option<u32> {
+        Self::process_for("freeze", &self.socket().with_file_name("volumes").join(volume))
+    }
+
     fn keeper_in(dir: &Path) -> Option<u32> {
-        let wanted = format!("\0keep\0{}\0", dir.display());
+        Self::process_for("keep", dir)
+    }
+
+    fn process_for(mode: &str, dir: &Path) -> Option<u32> {
+        let wanted = format!("\0{mode}\0{}\0", dir.display());
         let processes = fs::read_dir("/proc").ok()?.flatten();
         let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-        ids.find(|id| fs::read_to_string(format!("/proc/{id}/cmdline")).is_ok_and(|line| line.ends_with(&wanted)))
+        ids.find(|id| fs::read_to_string(format!("/proc/{id}/cmdline")).is_ok_and(|line| line.contains(&wanted)))
     }
 
     /// The loop devices that the node's volumes have.

@@ -11,8 +11,8 @@ pub enum SnapshotCommand {
     /// Create a snapshot of a volume, or a group snapshot of several, and wait until it is readable
     ///
     /// A snapshot is crash-consistent. It contains every write that was acknowledged before the command started, and
-    /// none that is issued after it ends. If you need more than that, freeze the filesystem first. The command is
-    /// idempotent.
+    /// none that is issued after it ends. A filesystem that the CSI driver has mounted is frozen for it, if possible.
+    /// The command is idempotent.
     ///
     /// A group snapshot gives each volume a snapshot with the same name, taken at one instant. Write order is preserved
     /// across volumes: if it contains a write, it contains all writes that were acknowledged before that one was
@@ -113,6 +113,9 @@ pub struct SnapshotCreateArgs {
     /// Return as soon as the cluster has accepted the snapshot; the command always waits for a group snapshot
     #[arg(long)]
     pub no_wait: bool,
+    /// Do not freeze filesystems that the CSI driver has mounted
+    #[arg(long)]
+    pub no_freeze: bool,
 }
 
 /// Arguments of `cairn snapshot list`.

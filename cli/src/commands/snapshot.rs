@@ -29,6 +29,7 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
     let request = control::CreateSnapshotRequest {
         volume: volume.clone(),
         name: name.clone(),
+        freeze: freeze(args).into(),
     };
     let what = format!("cannot make snapshot '{name}' of volume '{volume}'");
     let created = context.engines.call(&what, async |client| {
@@ -58,11 +59,20 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
     context.output.show(&SnapshotView::new(&snapshot))
 }
 
+const fn freeze(args: &SnapshotCreateArgs) -> control::Freeze {
+    if args.no_freeze {
+        control::Freeze::Never
+    } else {
+        control::Freeze::Unspecified
+    }
+}
+
 /// Of several volumes: the cluster answers when all are made, or none.
 async fn create_together(context: &Context, args: &SnapshotCreateArgs) -> Result<(), CliError> {
     let request = control::CreateSnapshotsTogetherRequest {
         volumes: args.volumes.clone(),
         name: args.name.clone(),
+        freeze: freeze(args).into(),
     };
     let count = args.volumes.len();
     let what = format!("cannot create group snapshot '{}' of {count} volumes", args.name);

@@ -35,6 +35,8 @@ pub struct SnapshotView {
     pub export: String,
     /// Those that were made together, at one instant, have the same number here; none if it was made alone.
     pub together_id: Option<u64>,
+    /// Whether its filesystem was frozen while it was taken.
+    pub frozen: bool,
 }
 
 impl SnapshotView {
@@ -59,6 +61,7 @@ impl SnapshotView {
             exclusive_bytes: snapshot.exclusive_bytes,
             export: format!("{}@{}", snapshot.volume, snapshot.name),
             together_id: (snapshot.together_id != 0).then_some(snapshot.together_id),
+            frozen: snapshot.frozen,
         }
     }
 }
@@ -99,6 +102,7 @@ impl View for SnapshotView {
             ("Kept", size(self.kept_bytes)),
             ("Exclusive", size(self.exclusive_bytes)),
             ("Export", self.export.clone()),
+            ("Frozen", if self.frozen { "yes" } else { "no" }.to_owned()),
         ])
     }
 }

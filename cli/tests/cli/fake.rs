@@ -513,7 +513,7 @@ impl Control for Service {
         &self,
         request: Request<CreateSnapshotsTogetherRequest>,
     ) -> Answer<ListSnapshotsReply> {
-        let CreateSnapshotsTogetherRequest { volumes, name } = request.into_inner();
+        let CreateSnapshotsTogetherRequest { volumes, name, .. } = request.into_inner();
         let mut state = self.enter()?;
         let mut snapshots = Vec::new();
         for volume in volumes {
@@ -536,6 +536,10 @@ impl Control for Service {
             state.snapshots.insert(key, snapshot.clone());
         }
         Ok(Response::new(ListSnapshotsReply { snapshots }))
+    }
+
+    async fn freeze_volume(&self, _: Request<FreezeVolumeRequest>) -> Answer<FreezeVolumeReply> {
+        Err(Status::unimplemented("engines ask each other"))
     }
 
     async fn hold_volume(&self, _request: Request<HoldVolumeRequest>) -> Answer<HoldVolumeReply> {

@@ -33,6 +33,7 @@ Size:       10 GiB
 Kept:       8 KiB
 Exclusive:  4 KiB
 Export:     data@monday
+Frozen:     no
 "
     );
     assert_eq!(
@@ -52,6 +53,7 @@ data    monday    ready  2000-02-29 12:34:56Z  10 GiB  8 KiB      4 KiB
         "volume": "data", "name": "monday", "snapshot_id": 3, "state": "ready", "created_unix_s": 951_827_696,
         "size_bytes": 10_u64 << 30, "index": 99, "kept_bytes": 8192, "exclusive_bytes": 4096, "export": "data@monday",
         "together_id": null,
+        "frozen": false,
     });
     assert_eq!(shown, expected);
     assert_eq!(

@@ -39,11 +39,16 @@ impl ControllerService {
         if volumes.is_empty() {
             return Err(Status::invalid_argument("the source volume ids are missing"));
         }
+        let freeze: api::Freeze = super::freeze::mode(&request.parameters)?;
         let there = self.group(&id).await?;
-        if !there.is_empty() {
-            let known: BTreeSet<&String> = there.iter().map(|snapshot| &snapshot.volume).collect();
-            if known == volumes {
-                return Ok(group(&id, &there));
+        let known: BTreeSet<&String> = there.iter().map(|snapshot| &snapshot.volume).collect();
+        // The list may be stale: only the meta leader's reply says that a whole group was not frozen.
+        if known == volumes && freeze != api::Freeze::Required {
+            return Ok(group(&id, &there));
+        }
+        if !there.is_empty() && known != volumes {
+            if known.is_subset(&volumes) {
+                self.enforce_freeze(freeze, &there).await?;
             }
             return Err(Status::already_exists(format!(
                 "group snapshot '{id}' already exists, for other volumes"
@@ -52,6 +57,7 @@ impl ControllerService {
         let wanted = api::CreateSnapshotsTogetherRequest {
             volumes: volumes.into_iter().cloned().collect(),
             name: id.clone(),
+            freeze: freeze.into(),
         };
         let made = self
             .engines
@@ -60,6 +66,7 @@ impl ControllerService {
             })
             .await?
             .snapshots;
+        self.enforce_freeze(freeze, &made).await?;
         tracing::info!(group = id, volumes = made.len(), "made");
         Ok(group(&id, &made))
     }

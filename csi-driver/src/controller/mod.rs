@@ -10,6 +10,7 @@
 mod backups;
 mod content;
 mod cuts;
+mod freeze;
 mod group;
 mod jobs;
 mod metadata;

@@ -8,6 +8,7 @@ use cairn_api::control::SnapshotState;
 use tonic::{Code, Status};
 
 use super::backups::{self, RATE, TARGET};
+use super::freeze::FREEZE;
 use super::pages::page;
 use super::parameters::SIDECARS;
 use super::size::signed;
@@ -109,12 +110,14 @@ impl ControllerService {
         if let Some(parameter) = request
             .parameters
             .keys()
-            .find(|name| !name.starts_with(SIDECARS) && ![TARGET, RATE].contains(&name.as_str()))
+            .find(|name| !name.starts_with(SIDECARS) && ![TARGET, RATE, FREEZE].contains(&name.as_str()))
         {
-            let reason =
-                format!("the snapshot class has a parameter '{parameter}': the valid ones are '{TARGET}' and '{RATE}'");
+            let reason = format!(
+                "the snapshot class has a parameter '{parameter}': the valid ones are '{FREEZE}', '{TARGET}' and '{RATE}'"
+            );
             return Err(Status::invalid_argument(reason));
         }
+        let freeze: api::Freeze = super::freeze::mode(&request.parameters)?;
         let bytes_per_s: Option<u64> = backups::rate(&request.parameters)?;
         if let Some(target) = request.parameters.get(TARGET) {
             return self.backups.make(target, volume, &name, bytes_per_s).await;
@@ -135,6 +138,7 @@ impl ControllerService {
         let request = api::CreateSnapshotRequest {
             volume: id.volume.clone(),
             name: id.name.clone(),
+            freeze: freeze.into(),
         };
         // To the snapshotter a lack of room is "may be going on", and the snapshot could not be given up.
         let made = self
@@ -147,6 +151,7 @@ impl ControllerService {
                 Code::ResourceExhausted => Status::failed_precondition(status.message()),
                 _ => status,
             })?;
+        self.enforce_freeze(freeze, std::slice::from_ref(&made)).await?;
         tracing::info!(snapshot = %id, "made");
         Ok(told(&made))
     }

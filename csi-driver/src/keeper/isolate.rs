@@ -19,7 +19,7 @@ const GROUPS: &str = "/proc/1/root/sys/fs/cgroup";
 const OLD: &str = "old";
 
 /// Leaves the container's control groups and session. What a kernel does not have is left out.
-pub(super) fn leave_container() {
+pub(crate) fn leave_container() {
     // It may lead a session already.
     let _ = setsid();
     let groups = |process: &str| fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();

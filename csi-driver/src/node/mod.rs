@@ -3,6 +3,7 @@
 mod busy;
 mod ephemeral;
 mod filesystem;
+pub(crate) mod freeze;
 mod mounts;
 mod options;
 mod read_only;
@@ -108,6 +109,7 @@ impl NodeService {
         loop {
             let mut left = BTreeSet::new();
             for volume in self.devices.volumes() {
+                tokio::spawn(crate::freezer::thaw_abandoned(self.devices.folder(&volume)));
                 let was_unfinished = unfinished.contains(&volume);
                 let look = look_at(Arc::clone(&self.devices), volume.clone(), was_unfinished);
                 match self.busy.run_housekeeping(&volume, look).await {

@@ -191,6 +191,9 @@ pub(super) async fn give_up(devices: &Devices, volume: &str, staging: &Path) -> 
 
 /// Unmounts the volume, and gives it back.
 pub(super) async fn unstage(devices: &Devices, volume: &str, staging: &Path) -> Result<(), Status> {
+    crate::freezer::thaw_abandoned(devices.folder(volume))
+        .await
+        .map_err(|_| Status::unavailable(format!("volume {volume} is frozen for a snapshot")))?;
     let path = staging.to_owned();
     wait(move || {
         if mounts::at(&path).map_err(failed(&path))?.is_some() {

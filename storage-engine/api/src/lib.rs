@@ -7,6 +7,7 @@ pub mod claims;
 pub mod client;
 #[cfg(feature = "grpc")]
 pub mod control;
+pub mod freeze;
 pub mod history;
 pub mod ids;
 pub mod iscsi;

@@ -161,6 +161,7 @@ fn decide_on_undo(catalogue: &Catalogue, command: &UndoCommand) -> Decision {
         UndoCommand::Purge(item, deleted_unix_s) => bin::purge(catalogue, *item, *deleted_unix_s),
         UndoCommand::Protect(group, change) => history::protect(catalogue, *group, change),
         UndoCommand::Keep(group, point) => history::keep(catalogue, *group, *point),
+        UndoCommand::Frozen(group, id) => Ok((Outcome::Done, snapshots::mark_frozen(catalogue, *group, *id))),
         UndoCommand::Cancel(group, undo) => Ok((Outcome::Done, history::cancel(catalogue, *group, *undo))),
         UndoCommand::Revert {
             group,

@@ -428,6 +428,8 @@ pub struct SnapshotRecord {
     pub binned: Option<Binned>,
     /// How it comes to be.
     pub kind: SnapshotKind,
+    /// Whether its filesystem was frozen while it was taken.
+    pub frozen: bool,
 }
 
 /// What a snapshot belongs to that is made together with others.

@@ -345,7 +345,7 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
 pub fn undo_commands() -> impl Strategy<Value = Command> {
     let name = prop::sample::select(vec!["a", "b"]);
     (
-        0..10,
+        0..11,
         2_u64..5,
         prop::option::of(1_u64..4),
         1_u64..3,
@@ -378,6 +378,7 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
                 ),
                 7 => UndoCommand::Keep(item.group, Point { unix_s, tag: 0 }.id()),
                 8 => UndoCommand::Cancel(item.group, SnapshotId(unix_s)),
+                9 => UndoCommand::Frozen(item.group, SnapshotId(unix_s)),
                 _ => UndoCommand::Revert {
                     group: item.group,
                     target: SnapshotId(unix_s),

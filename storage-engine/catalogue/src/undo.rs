@@ -64,6 +64,8 @@ pub enum UndoCommand {
     Keep(GroupId, SnapshotId),
     /// Records that the revert which began with this snapshot is to be cancelled: the snapshot becomes its own target.
     Cancel(GroupId, SnapshotId),
+    /// Records that a snapshot is of a frozen filesystem.
+    Frozen(GroupId, SnapshotId),
     /// Asks for a revert.
     Revert {
         /// The volume.

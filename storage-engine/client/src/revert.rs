@@ -71,6 +71,7 @@ pub async fn keep(engines: &Engines, volume: &str, plan: &RevertPlan) -> Result<
         let request: CreateSnapshotRequest = CreateSnapshotRequest {
             volume: volume.to_owned(),
             name: plan.to.clone(),
+            ..CreateSnapshotRequest::default()
         };
         engines
             .renewed()

@@ -3,6 +3,7 @@
 mod changes;
 mod crashes;
 mod files;
+mod freeze;
 mod handover;
 mod kubelet;
 mod pod;

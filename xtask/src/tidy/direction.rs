@@ -14,6 +14,7 @@ const LAYERS: [&[&str]; 13] = [
         "cairn-iscsi",
         "cairn-nbd",
         "cairn-ublk",
+        "cairn-fsfreeze",
         "cairn-sim",
         "cairn-benches",
     ],

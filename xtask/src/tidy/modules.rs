@@ -32,6 +32,7 @@ const CORE_ROWS: Rows = &[
 
 const CATALOGUE: &str = "storage-engine/catalogue/src";
 const CATALOGUE_ROWS: Rows = &[
+    &["undo"],
     &[
         "former",
         "generation",
@@ -41,7 +42,6 @@ const CATALOGUE_ROWS: Rows = &[
         "policy",
         "remains",
         "sharing",
-        "undo",
     ],
     &["records"],
     &["divergence", "group"],
@@ -144,7 +144,7 @@ const CSI_DRIVER_ROWS: Rows = &[
     &["capability"],
     &["attach", "condition", "identity", "points", "settings", "topology"],
     &["controller", "health", "keeper", "kubelet"],
-    &["device", "registration"],
+    &["device", "freezer", "registration"],
     &["node"],
     &["main"],
 ];

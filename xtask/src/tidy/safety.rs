@@ -1,4 +1,4 @@
-//! `unsafe` only in the crates that drive io_uring and in the cipher's, and justified there.
+//! `unsafe` only in the crates that drive io_uring or ioctls and in the cipher's, and justified there.
 
 use syn::visit::{self, Visit};
 
@@ -6,7 +6,8 @@ use super::Finding;
 use super::source::{Source, Tree};
 
 /// The crates that may use `unsafe`.
-const UNSAFE_CRATES: [&str; 3] = [
+const UNSAFE_CRATES: [&str; 4] = [
+    "csi-driver/fsfreeze",
     "storage-engine/reactor",
     "storage-engine/frontends/ublk",
     "storage-engine/crypto",

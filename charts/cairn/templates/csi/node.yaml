@@ -61,6 +61,9 @@ spec:
             {{- end }}
           env:
             - {name: CAIRN_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- if eq (toString .Values.csi.freeze) "false" }}
+            - {name: CAIRN_NO_FREEZE, value: "true"}
+            {{- end }}
             {{- if hasKey .Values.csi "trimIntervalSeconds" }}
             - {name: CAIRN_TRIM_INTERVAL_S, value: {{ .Values.csi.trimIntervalSeconds | int64 | quote }}}
             {{- end }}

@@ -1324,6 +1324,9 @@ pub struct Snapshot {
     /// A revert has made it, or has kept it as its target.
     #[prost(bool, tag = "12")]
     pub of_revert: bool,
+    /// Its filesystem was frozen while it was taken.
+    #[prost(bool, tag = "13")]
+    pub frozen: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1337,11 +1340,27 @@ pub struct SnapshotSpace {
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FreezeVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// of the attempt
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    #[prost(bool, tag = "3")]
+    pub thaw: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FreezeVolumeReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateSnapshotRequest {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "Freeze", tag = "3")]
+    pub freeze: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1352,6 +1371,8 @@ pub struct CreateSnapshotsTogetherRequest {
     /// of each of the snapshots
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "Freeze", tag = "3")]
+    pub freeze: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2396,6 +2417,39 @@ impl SnapshotState {
             "SNAPSHOT_STATE_CREATING" => Some(Self::Creating),
             "SNAPSHOT_STATE_READY" => Some(Self::Ready),
             "SNAPSHOT_STATE_DELETING" => Some(Self::Deleting),
+            _ => None,
+        }
+    }
+}
+/// Whether a filesystem that the CSI driver has mounted is frozen for a snapshot.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Freeze {
+    /// if possible
+    Unspecified = 0,
+    Never = 1,
+    /// no snapshot is begun otherwise; a freeze can still expire, so check `frozen` in the reply
+    Required = 2,
+}
+impl Freeze {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FREEZE_UNSPECIFIED",
+            Self::Never => "FREEZE_NEVER",
+            Self::Required => "FREEZE_REQUIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FREEZE_UNSPECIFIED" => Some(Self::Unspecified),
+            "FREEZE_NEVER" => Some(Self::Never),
+            "FREEZE_REQUIRED" => Some(Self::Required),
             _ => None,
         }
     }
@@ -3511,6 +3565,31 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "HoldVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Internal: freezes or thaws a volume's filesystem on this node. A thaw succeeds only if the freeze has lasted until then.
+        pub async fn freeze_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FreezeVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FreezeVolumeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/FreezeVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "FreezeVolume"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Internal: the engine whose replica leads a volume reports that it has made or deleted a snapshot.
         pub async fn report_snapshot(
             &mut self,
@@ -4555,6 +4634,14 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::HoldVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::HoldVolumeReply>, tonic::Status>;
+        /// Internal: freezes or thaws a volume's filesystem on this node. A thaw succeeds only if the freeze has lasted until then.
+        async fn freeze_volume(
+            &self,
+            request: tonic::Request<super::FreezeVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FreezeVolumeReply>,
+            tonic::Status,
+        >;
         /// Internal: the engine whose replica leads a volume reports that it has made or deleted a snapshot.
         async fn report_snapshot(
             &self,
@@ -6688,6 +6775,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HoldVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/FreezeVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct FreezeVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::FreezeVolumeRequest>
+                    for FreezeVolumeSvc<T> {
+                        type Response = super::FreezeVolumeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FreezeVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::freeze_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FreezeVolumeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -107,6 +107,7 @@ impl Cluster {
             let request = api::CreateSnapshotRequest {
                 volume: volume.clone(),
                 name: name.to_owned(),
+                freeze: api::Freeze::Unspecified.into(),
             };
             return Ok(vec![
                 self.call(&doing, async |client| client.create_snapshot(request.clone()).await)?,
@@ -115,6 +116,7 @@ impl Cluster {
         let request = api::CreateSnapshotsTogetherRequest {
             volumes: volumes.to_vec(),
             name: name.to_owned(),
+            freeze: api::Freeze::Unspecified.into(),
         };
         Ok(self
             .call(&doing, async |client| {

@@ -142,6 +142,7 @@ pub(super) fn to_wire(snapshot: &SnapshotRecord) -> wire::VolumeSnapshot {
         created_unix_s: snapshot.created_unix_s,
         phase: snapshot.phase.code(),
         binned: snapshot.binned.map(super::undo::binned_to_wire),
+        frozen: snapshot.frozen,
         kept_point,
         revert_target,
         index: snapshot.index.get(),
@@ -163,6 +164,7 @@ pub(super) fn from_wire(snapshot: wire::VolumeSnapshot) -> Result<SnapshotRecord
         created_unix_s: snapshot.created_unix_s,
         phase: SnapshotPhase::from_code(snapshot.phase).ok_or(CodecError::Field("phase"))?,
         binned: snapshot.binned.map(super::undo::binned_from_wire),
+        frozen: snapshot.frozen,
         kind: match (snapshot.kept_point, snapshot.revert_target) {
             (0, 0) => SnapshotKind::Plain,
             (point, 0) => SnapshotKind::Kept(SnapshotId(point)),

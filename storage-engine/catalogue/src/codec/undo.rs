@@ -70,6 +70,7 @@ pub(super) fn command_to_wire(command: UndoCommand) -> wire::Undo {
             ..of(Kind::Protect, group, None)
         },
         UndoCommand::Keep(group, point) => of(Kind::Keep, group, Some(point)),
+        UndoCommand::Frozen(group, snapshot) => of(Kind::Frozen, group, Some(snapshot)),
         UndoCommand::Cancel(group, undo) => of(Kind::Cancel, group, Some(undo)),
         UndoCommand::Revert {
             group,
@@ -104,6 +105,7 @@ pub(super) fn command_from_wire(message: wire::Undo) -> Result<UndoCommand, Code
         Kind::Purge => UndoCommand::Purge(item, message.unix_s),
         Kind::Protect => UndoCommand::Protect(item.group, protection_from_wire(message.protection)),
         Kind::Keep => UndoCommand::Keep(item.group, snapshot?),
+        Kind::Frozen => UndoCommand::Frozen(item.group, snapshot?),
         Kind::Cancel => UndoCommand::Cancel(item.group, snapshot?),
         Kind::Revert => UndoCommand::Revert {
             group: item.group,

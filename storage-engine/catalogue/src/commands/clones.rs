@@ -120,6 +120,7 @@ pub(crate) fn begin(
                 hidden: true,
                 binned: None,
                 kind: SnapshotKind::Plain,
+                frozen: false,
             };
             // The volume may grow before it is made: the clone is of what there is now.
             (id, volume.size_bytes, name.clone(), Some(record))

@@ -69,6 +69,7 @@ pub(crate) fn create(
             hidden: false,
             binned: None,
             kind: SnapshotKind::Plain,
+            frozen: false,
         }));
         cluster.next_snapshot = cluster.next_snapshot.next();
     }

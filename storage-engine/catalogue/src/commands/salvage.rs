@@ -137,6 +137,7 @@ pub(crate) fn found_snapshot(group: GroupId, id: SnapshotId) -> SnapshotRecord {
         hidden: false,
         binned: None,
         kind: SnapshotKind::Plain,
+        frozen: false,
     }
 }
 

@@ -73,6 +73,7 @@ pub(crate) fn create(
         hidden: false,
         binned: None,
         kind,
+        frozen: false,
     };
     let changes = vec![Change::Cluster(cluster), Change::Snapshot(snapshot)];
     Ok((Outcome::Snapshot(id), changes))
@@ -151,4 +152,14 @@ pub(crate) fn report(catalogue: &Catalogue, group: GroupId, id: SnapshotId, made
         Some(_) => return Ok((Outcome::Done, Vec::new())),
     };
     Ok((Outcome::Done, vec![change]))
+}
+
+pub(crate) fn mark_frozen(catalogue: &Catalogue, group: GroupId, id: SnapshotId) -> Vec<Change> {
+    let known: Option<&SnapshotRecord> = catalogue.snapshots.get(&(group, id));
+    Vec::from_iter(known.map(|known| {
+        Change::Snapshot(SnapshotRecord {
+            frozen: true,
+            ..known.clone()
+        })
+    }))
 }

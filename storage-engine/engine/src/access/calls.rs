@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 74] = [
+pub(crate) const CALLS: [(&str, Nature); 75] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -42,6 +42,7 @@ pub(crate) const CALLS: [(&str, Nature); 74] = [
     ("ExplainVolume", Reads),
     ("ExportVolume", Changes(&[Operator])),
     ("ForwardIscsi", Internal),
+    ("FreezeVolume", Internal),
     ("GetActivity", Reads),
     ("GetCatalogue", Reads),
     ("GetCluster", Reads),

@@ -13,6 +13,7 @@ mod diff;
 mod disk_removal;
 mod drains;
 pub mod encryption;
+mod freeze;
 mod health;
 mod hung;
 pub(crate) mod iscsi;
@@ -45,7 +46,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
 use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey};
-use crate::reconcile::{group_snapshots, hold, init, join, openings};
+use crate::reconcile::{hold, init, join, openings};
 use crate::state::Engine;
 pub use tunnel::Forwarded;
 
@@ -221,7 +222,7 @@ impl Control for ControlService {
 
     async fn create_snapshot(&self, request: Request<api::CreateSnapshotRequest>) -> Reply<api::Snapshot> {
         on_leader!(&self.engine, request, create_snapshot, |engine, request| {
-            snapshots::create(&engine, request)
+            to_the_end(async move { freeze::snapshot(&engine, request).await })
         })
     }
 
@@ -230,13 +231,14 @@ impl Control for ControlService {
         request: Request<api::CreateSnapshotsTogetherRequest>,
     ) -> Reply<api::ListSnapshotsReply> {
         on_leader!(&self.engine, request, create_snapshots_together, |engine, request| {
-            // It goes on if whoever asked goes away: half an attempt is one that has to be given up.
-            let task = tokio::spawn(async move { group_snapshots::create(&engine, &request).await });
-            async move {
-                task.await
-                    .unwrap_or_else(|error| Err(Status::internal(error.to_string())))
-            }
+            to_the_end(async move { freeze::group_snapshot(&engine, &request).await })
         })
+    }
+
+    async fn freeze_volume(&self, request: Request<api::FreezeVolumeRequest>) -> Reply<api::FreezeVolumeReply> {
+        freeze::serve(&self.engine, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn hold_volume(&self, request: Request<api::HoldVolumeRequest>) -> Reply<api::HoldVolumeReply> {
@@ -514,4 +516,13 @@ impl Control for ControlService {
     async fn register_node(&self, request: Request<api::RegisterNodeRequest>) -> Reply<api::RegisterNodeReply> {
         report::register_node(&self.engine, request).await
     }
+}
+
+/// Continues if the caller disconnects, which would otherwise leave filesystems frozen and writes held until they time out.
+async fn to_the_end<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
+    tokio::spawn(tracing::Instrument::in_current_span(work))
+        .await
+        .unwrap_or_else(|error| Err(Status::internal(error.to_string())))
 }

@@ -425,6 +425,7 @@ pub(crate) fn snapshot(
         size_bytes: snapshot.size_bytes,
         index: snapshot.index.get(),
         of_revert: snapshot.kind != SnapshotKind::Plain,
+        frozen: snapshot.frozen,
         kept_bytes: space.map(|space| space.kept_bytes),
         exclusive_bytes: space.map(|space| space.exclusive_bytes),
         together_id: snapshot.together.map_or(0, |together| together.first.get()),

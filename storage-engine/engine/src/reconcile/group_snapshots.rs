@@ -55,12 +55,11 @@ impl From<Status> for Failure {
     }
 }
 
-/// On the meta leader: makes all of them, or none.
+/// On the meta leader: makes all of them, or none. The caller holds the turn of `snapshot_attempts`.
 pub(crate) async fn create(
     engine: &Arc<Engine>,
     request: &api::CreateSnapshotsTogetherRequest,
 ) -> Result<api::ListSnapshotsReply, Status> {
-    let _turn = engine.snapshot_attempts.take_turn().await;
     let deadline = Instant::now() + PATIENCE;
     loop {
         match attempt(engine, request).await {

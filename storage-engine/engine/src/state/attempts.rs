@@ -1,6 +1,7 @@
 //! The group snapshot attempts that this process is running ([`crate::reconcile::group_snapshots`]).
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The attempts of this process.
@@ -26,6 +27,13 @@ impl SnapshotAttempts {
         let token = uuid::Uuid::new_v4().as_u64_pair().0;
         self.tokens().insert(token);
         SnapshotAttempt { of: self, token }
+    }
+
+    /// Begins an attempt at one snapshot, unless another is running.
+    pub(crate) fn begin_single(&self, volume: &str, name: &str) -> Option<SnapshotAttempt<'_>> {
+        let token: u64 = BuildHasherDefault::<DefaultHasher>::default().hash_one((volume, name));
+        let is_first: bool = self.tokens().insert(token);
+        is_first.then(|| SnapshotAttempt { of: self, token })
     }
 
     /// Whether an attempt with this token goes on here.

@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub mod channels;
 pub(crate) mod clients;
+pub(crate) mod freezes;
 mod observer;
 pub mod openings;
 mod planning;
@@ -111,6 +112,7 @@ pub struct Engine {
     pub(crate) adding: tokio::sync::Mutex<()>,
     /// Snapshots of several volumes that are made from here.
     pub(crate) snapshot_attempts: SnapshotAttempts,
+    pub(crate) freezes: freezes::Freezes,
     /// Wakes the background task that brings this engine in line with the catalogue.
     pub wake: Notify,
     /// Whether the identity is in doubt.
@@ -153,6 +155,7 @@ impl Engine {
             keys: Keyring::new(config.encryption.as_ref()),
             encrypting: tokio::sync::Mutex::new(()),
             snapshot_attempts: SnapshotAttempts::default(),
+            freezes: freezes::Freezes::default(),
             scout: Scout::new(disks.backend().places()),
             adding: tokio::sync::Mutex::new(()),
             rules: KnownRules::default(),

@@ -844,6 +844,8 @@ pub struct VolumeSnapshot {
     pub kept_point: u64,
     #[prost(uint64, tag = "12")]
     pub revert_target: u64,
+    #[prost(bool, tag = "13")]
+    pub frozen: bool,
 }
 /// The cluster's own record.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1004,6 +1006,7 @@ pub mod undo {
         Keep = 5,
         Revert = 6,
         Cancel = 7,
+        Frozen = 8,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1020,6 +1023,7 @@ pub mod undo {
                 Self::Keep => "KIND_KEEP",
                 Self::Revert => "KIND_REVERT",
                 Self::Cancel => "KIND_CANCEL",
+                Self::Frozen => "KIND_FROZEN",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1033,6 +1037,7 @@ pub mod undo {
                 "KIND_KEEP" => Some(Self::Keep),
                 "KIND_REVERT" => Some(Self::Revert),
                 "KIND_CANCEL" => Some(Self::Cancel),
+                "KIND_FROZEN" => Some(Self::Frozen),
                 _ => None,
             }
         }

@@ -1,0 +1,54 @@
+//! The snapshot class parameter `freeze`.
+
+use std::collections::HashMap;
+
+use cairn_api::control::{DeleteSnapshotRequest, Freeze, Snapshot};
+use tonic::Status;
+
+use super::ControllerService;
+use super::backups::TARGET;
+
+pub(super) const FREEZE: &str = "freeze";
+
+pub(super) fn mode(parameters: &HashMap<String, String>) -> Result<Freeze, Status> {
+    match parameters.get(FREEZE).map(String::as_str) {
+        None | Some("preferred") => Ok(Freeze::Unspecified),
+        Some(value) if parameters.contains_key(TARGET) => Err(Status::invalid_argument(format!(
+            "the snapshot class has {FREEZE}: '{value}', but a class with '{TARGET}' supports only 'preferred'"
+        ))),
+        Some("never") => Ok(Freeze::Never),
+        Some("required") => Ok(Freeze::Required),
+        Some(value) => Err(Status::invalid_argument(format!(
+            "the snapshot class has {FREEZE}: '{value}': use 'preferred', 'required' or 'never'"
+        ))),
+    }
+}
+
+impl ControllerService {
+    /// Deletes snapshots that had to be frozen and were not, so that the snapshotter's retry takes new ones. None was reported to it.
+    pub(super) async fn enforce_freeze(&self, mode: Freeze, taken: &[Snapshot]) -> Result<(), Status> {
+        let Some(unfrozen) = taken
+            .iter()
+            .find(|snapshot| mode == Freeze::Required && !snapshot.frozen)
+        else {
+            return Ok(());
+        };
+        // That one goes last, so that the rest of a group never passes for the whole.
+        for snapshot in taken.iter().filter(|other| *other != unfrozen).chain([unfrozen]) {
+            let request: DeleteSnapshotRequest = DeleteSnapshotRequest {
+                volume: snapshot.volume.clone(),
+                name: snapshot.name.clone(),
+                now: true,
+            };
+            self.engines
+                .call(request, |mut client, request| async move {
+                    client.delete_snapshot(request).await
+                })
+                .await?;
+        }
+        Err(Status::failed_precondition(format!(
+            "volume '{}' did not stay frozen for its snapshot, which the class requires: it will be retried",
+            unfrozen.volume
+        )))
+    }
+}

@@ -1,0 +1,248 @@
+//! Freezes filesystems around the creation of snapshots (RFC 0012).
+//!
+//! A snapshot is marked as frozen only if it did not exist once the freeze had begun, was complete before the thaw was requested, the
+//! node confirms that the freeze lasted until that request, and the attachment is the same. No clocks are compared.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
+use cairn_api::control as api;
+use cairn_api::freeze::ANSWER_TIME_MAX;
+use cairn_api::ids::SnapshotId;
+use cairn_catalogue::limits::check_snapshot_name;
+use cairn_catalogue::{Catalogue, Command, NodeRecord, SnapshotPhase, UndoCommand, VolumeRecord};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::snapshots;
+use crate::meta::group::MetaError;
+use crate::peers::survey::{self, Survey};
+use crate::peers::{lookup, rules};
+use crate::reconcile::group_snapshots;
+use crate::state::Engine;
+use crate::state::attempts::SnapshotAttempt;
+use crate::state::freezes::Key;
+
+/// Longer than the other engine waits, so that its reason arrives.
+const PATIENCE: Duration = ANSWER_TIME_MAX.saturating_add(Duration::from_millis(500));
+
+/// A volume and the node that has mounted it.
+struct Mounted {
+    volume: VolumeRecord,
+    node: NodeRecord,
+    client: ClientId,
+    token: u64,
+}
+
+/// On the engine of that node.
+pub(super) async fn serve(
+    engine: &Engine,
+    request: api::FreezeVolumeRequest,
+) -> Result<api::FreezeVolumeReply, Status> {
+    let key: Key = (request.volume, request.token);
+    let done: std::io::Result<()> = if request.thaw {
+        engine.freezes.thaw(&key).await
+    } else {
+        engine
+            .freezes
+            .freeze(Path::new(&engine.addresses.nbd_socket), key)
+            .await
+    };
+    done.map(|()| api::FreezeVolumeReply {})
+        .map_err(|error| Status::failed_precondition(error.to_string()))
+}
+
+pub(super) async fn snapshot(
+    engine: &Arc<Engine>,
+    request: api::CreateSnapshotRequest,
+) -> Result<api::Snapshot, Status> {
+    // A retry must not see the snapshot before its mark: its caller would discard it.
+    let attempt: Option<SnapshotAttempt<'_>> = engine.snapshot_attempts.begin_single(&request.volume, &request.name);
+    if attempt.is_none() && request.freeze() == api::Freeze::Required {
+        return Err(Status::aborted(format!(
+            "snapshot '{}' is being taken; retry",
+            request.name
+        )));
+    }
+    let take = async { Ok(vec![snapshots::create(engine, request.clone()).await?]) };
+    let mut taken: Vec<api::Snapshot> = around(
+        engine,
+        std::slice::from_ref(&request.volume),
+        &request.name,
+        request.freeze(),
+        take,
+    )
+    .await?;
+    Ok(taken.remove(0))
+}
+
+/// All volumes are frozen before any is held, because a freeze has to write.
+pub(super) async fn group_snapshot(
+    engine: &Arc<Engine>,
+    request: &api::CreateSnapshotsTogetherRequest,
+) -> Result<api::ListSnapshotsReply, Status> {
+    let _turn = engine.snapshot_attempts.take_turn().await;
+    let take = async { Ok(group_snapshots::create(engine, request).await?.snapshots) };
+    Ok(api::ListSnapshotsReply {
+        snapshots: around(engine, &request.volumes, &request.name, request.freeze(), take).await?,
+    })
+}
+
+async fn around(
+    engine: &Arc<Engine>,
+    volumes: &[String],
+    name: &str,
+    mode: api::Freeze,
+    take: impl Future<Output = Result<Vec<api::Snapshot>, Status>>,
+) -> Result<Vec<api::Snapshot>, Status> {
+    if mode == api::Freeze::Never {
+        return take.await;
+    }
+    check_snapshot_name(name).map_err(MetaError::from)?;
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let mut wanted: Vec<&VolumeRecord> = volumes
+        .iter()
+        .map(|volume| lookup::whole_volume(&catalogue, volume))
+        .collect::<Result<_, _>>()?;
+    wanted.retain(|volume| {
+        catalogue
+            .snapshot_by_name(volume.group, name)
+            .is_none_or(|own| own.phase != SnapshotPhase::Ready)
+    });
+    let locating: JoinSet<Result<Mounted, String>> = wanted
+        .into_iter()
+        .map(|volume| locate(Arc::clone(engine), volume.clone()))
+        .collect();
+    let located: Vec<Result<Mounted, String>> = locating.join_all().await;
+    require(mode, &located)?;
+    let freezing: JoinSet<Result<Mounted, String>> = located
+        .into_iter()
+        .flatten()
+        .map(|mounted| freeze(Arc::clone(engine), mounted))
+        .collect();
+    let frozen: Vec<Result<Mounted, String>> = freezing.join_all().await;
+    let before: Option<Arc<Catalogue>> = if frozen.iter().any(Result::is_ok) {
+        engine.meta.barrier().await.ok()
+    } else {
+        None
+    };
+    let mut taken: Result<Vec<api::Snapshot>, Status> = match require(mode, &frozen) {
+        Ok(()) => take.await,
+        Err(status) => Err(status),
+    };
+    let mut thawing: JoinSet<Option<SnapshotId>> = JoinSet::new();
+    for mounted in frozen.into_iter().flatten() {
+        let own: Option<SnapshotId> = taken
+            .iter()
+            .flatten()
+            .find(|own| own.volume_id == mounted.volume.group.get() && own.state() == api::SnapshotState::Ready)
+            .map(|own| SnapshotId(own.snapshot_id))
+            .filter(|id| {
+                before
+                    .as_ref()
+                    .is_some_and(|before| !before.snapshots.contains_key(&(mounted.volume.group, *id)))
+            });
+        thawing.spawn(thaw_and_mark(Arc::clone(engine), mounted, own));
+    }
+    let marked: Vec<Option<SnapshotId>> = thawing.join_all().await;
+    for snapshot in taken.iter_mut().flatten() {
+        snapshot.frozen |= marked.contains(&Some(SnapshotId(snapshot.snapshot_id)));
+    }
+    taken
+}
+
+fn require(mode: api::Freeze, results: &[Result<Mounted, String>]) -> Result<(), Status> {
+    let problem: Option<&String> = results
+        .iter()
+        .find_map(|result| result.as_ref().err())
+        .filter(|_| mode == api::Freeze::Required);
+    problem.map_or(Ok(()), |problem| {
+        Err(Status::failed_precondition(format!(
+            "cannot freeze {problem}; retry, or take the snapshot without requiring a freeze"
+        )))
+    })
+}
+
+async fn holder(engine: &Arc<Engine>, volume: &VolumeRecord) -> Option<ClientId> {
+    let found: Survey = survey::survey(engine, &engine.meta.view(), Some(volume)).await;
+    ClientId::of_holder(survey::leader_of(volume, &found)?.1.holder.parse().ok()?)
+}
+
+/// Finds the node whose plugin has the volume, for a pod or for a file server.
+async fn locate(engine: Arc<Engine>, volume: VolumeRecord) -> Result<Mounted, String> {
+    let client: ClientId = holder(&engine, &volume)
+        .await
+        .ok_or_else(|| format!("volume '{}': it is unavailable, or not mounted", volume.name))?;
+    let catalogue: Arc<Catalogue> = engine.meta.view();
+    let is_own = |node: &&NodeRecord| {
+        client.is_called(&node.name) || client.is_called(&format!("{FILE_SERVER_PREFIX}{}", node.name))
+    };
+    let reason: &str = match catalogue.nodes.values().find(is_own).cloned() {
+        None => "its client is not a node of this cluster",
+        Some(_) if !rules::are_known(&engine, &catalogue, rules::UNDO) => "not all engines are upgraded",
+        Some(node) => {
+            return Ok(Mounted {
+                volume,
+                node,
+                client,
+                token: uuid::Uuid::new_v4().as_u64_pair().1,
+            });
+        }
+    };
+    tracing::info!(volume = volume.name, reason, "not frozen for a snapshot");
+    Err(format!("volume '{}': {reason}", volume.name))
+}
+
+async fn freeze(engine: Arc<Engine>, mounted: Mounted) -> Result<Mounted, String> {
+    ask(&engine, &mounted, false).await.map_err(|status| {
+        format!(
+            "volume '{}' on node {}: {}",
+            mounted.volume.name,
+            mounted.node.name,
+            status.message()
+        )
+    })?;
+    Ok(mounted)
+}
+
+/// Returns the snapshot if it is marked.
+async fn thaw_and_mark(engine: Arc<Engine>, mounted: Mounted, snapshot: Option<SnapshotId>) -> Option<SnapshotId> {
+    ask(&engine, &mounted, true).await.ok()?;
+    let command: Command = Command::Undo(UndoCommand::Frozen(mounted.volume.group, snapshot?));
+    holder(&engine, &mounted.volume)
+        .await
+        .filter(|client| *client == mounted.client)?;
+    engine.meta.execute(&command).await.ok().and(snapshot)
+}
+
+async fn ask(engine: &Engine, mounted: &Mounted, thaw: bool) -> Result<(), Status> {
+    let request: api::FreezeVolumeRequest = api::FreezeVolumeRequest {
+        volume: mounted.volume.name.clone(),
+        token: mounted.token,
+        thaw,
+    };
+    let asked = async {
+        if mounted.node.id == engine.node() {
+            return serve(engine, request).await.map(drop);
+        }
+        engine
+            .channels
+            .client(&mounted.node.control_address)?
+            .freeze_volume(request)
+            .await
+            .map(drop)
+    };
+    timeout(PATIENCE, asked)
+        .await
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("its engine does not answer")))
+        .inspect_err(|status| {
+            tracing::info!(
+                volume = mounted.volume.name,
+                reason = status.message(),
+                "not frozen for a snapshot"
+            );
+        })
+}
