@@ -257,6 +257,14 @@ impl Core {
         }
     }
 
+    /// The client requests in flight for one volume: for checks.
+    pub fn operations(&self, group: GroupId) -> usize {
+        match &self.phase {
+            Phase::Running(running) => running.gateways.get(&group).map_or(0, Gateway::operations),
+            _ => 0,
+        }
+    }
+
     /// Whether volumes are held for clients of this core, or are being given back.
     pub fn holds_volumes(&self) -> bool {
         matches!(&self.phase, Phase::Running(running) if running.gateways.values().any(|gateway| !gateway.is_idle()))

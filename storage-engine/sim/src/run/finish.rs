@@ -117,7 +117,10 @@ impl ScenarioRun<'_> {
     /// would be taken from the time of the next.
     fn serve(&mut self, healed: &[usize]) {
         // A holder that has not healed rightly keeps its volume while it completes its last requests. The time counts from the last one.
-        let (mut began, mut draining): (u64, usize) = (self.cluster.now, self.operations_beyond(healed));
+        let mut began: Vec<u64> = vec![self.cluster.now; self.users.len()];
+        let mut draining: Vec<usize> = (0..self.users.len())
+            .map(|volume| self.operations_beyond(volume, healed))
+            .collect();
         let received: Vec<u64> = self.cluster.nodes.iter().map(|node| node.caught_up_bytes).collect();
         let end = |run: &Self, began: u64| {
             let paced = healed.iter().map(|node| run.paced_ns(*node, received[*node]));
@@ -143,18 +146,24 @@ impl ScenarioRun<'_> {
                 .iter()
                 .all(|client| client.under_way() == 0)
         };
-        while !waiting.is_empty() && self.cluster.now < end(self, began) {
-            let left: Duration = Duration::from_nanos(end(self, began) - self.cluster.now);
-            self.run_until(left, |run| {
-                let operations: usize = run.operations_beyond(healed);
-                if operations < draining {
-                    (began, draining) = (run.cluster.now, operations);
+        let mut late: Vec<(usize, usize)> = Vec::new();
+        while let Some((deadline, first)) = waiting.keys().map(|volume| (end(self, began[*volume]), *volume)).min() {
+            if self.cluster.now >= deadline {
+                late.extend(waiting.remove_entry(&first));
+                continue;
+            }
+            self.run_until(Duration::from_nanos(deadline - self.cluster.now), |run| {
+                for &volume in waiting.keys() {
+                    let operations: usize = run.operations_beyond(volume, healed);
+                    if operations < draining[volume] {
+                        (began[volume], draining[volume]) = (run.cluster.now, operations);
+                    }
                 }
                 waiting.keys().any(|volume| is_answered(run, *volume))
             });
             waiting.retain(|volume, node| !is_answered(self, *volume) || self.probe_again(*volume, *node));
         }
-        for (volume, node) in waiting {
+        for (volume, node) in late {
             let stuck: Vec<String> = self.users[volume]
                 .load
                 .clients
@@ -172,8 +181,8 @@ impl ScenarioRun<'_> {
         }
     }
 
-    /// The client requests under way in the gateways of the other nodes.
-    fn operations_beyond(&self, healed: &[usize]) -> usize {
+    /// A volume's client requests under way in the gateways of the other nodes.
+    fn operations_beyond(&self, volume: usize, healed: &[usize]) -> usize {
         let others = self
             .cluster
             .nodes
@@ -181,8 +190,8 @@ impl ScenarioRun<'_> {
             .enumerate()
             .filter(|(number, _)| !healed.contains(number));
         others
-            .filter_map(|(_, node)| node.core.as_ref()?.load())
-            .map(|load| load.operations)
+            .filter_map(|(_, node)| node.core.as_ref())
+            .map(|core| core.operations(self.users[volume].load.spec.group))
             .sum()
     }
 
