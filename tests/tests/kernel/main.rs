@@ -182,7 +182,8 @@ fn expand(cluster: &Cluster, kubelet: &Kubelet, bytes: u64) -> Result<()> {
 fn ends(cluster: &Cluster, guest: &Machine, kubelet: &Kubelet, way: Way) -> Result<()> {
     let dir = kubelet.target().display().to_string();
     cluster.cairn().args(["volume", "detach", "volume", "--force"]).ok()?;
-    let late = format!("timeout 20 dash -c 'echo late >{dir}/late && sync {dir}/late' && exit 9; test $? = 1");
+    // 1 if the flush fails, 2 if the creation already does; a timeout is 124.
+    let late = format!("timeout 20 dash -c 'echo late >{dir}/late && sync {dir}/late' && exit 9; test $? -le 2");
     guest.run(&late).context("a fenced volume takes writes, or hangs")?;
     kubelet.stop()?;
     let left = guest.run(&format!("ls {} 2>/dev/null || true", way.traces()))?;
