@@ -792,7 +792,7 @@ impl Running {
         }
         loop {
             self.exchange();
-            if self.dirty.is_empty() && self.opening.is_none() {
+            if !self.flattener.is_idle() && self.dirty.is_empty() && self.opening.is_none() {
                 self.dirty
                     .extend(self.flattener.step(&mut self.shared, &mut self.groups));
             }

@@ -39,6 +39,10 @@ impl Flattener {
         (!self.due.is_empty()).then_some(self.next)
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        self.due.is_empty()
+    }
+
     /// Takes the turns that are due; gives the groups that have something new to do.
     pub(crate) fn step(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) -> BTreeSet<GroupId> {
         let mut begun = BTreeSet::new();

@@ -50,7 +50,7 @@ impl Merger {
     /// Takes the step that is due.
     pub(crate) fn step(&mut self, shared: &mut Shared, groups: &mut BTreeMap<GroupId, Group>) {
         let now = shared.now;
-        if now < self.next {
+        if self.groups.is_empty() || now < self.next {
             return;
         }
         let behind = self.groups.range(self.last.next()..).next();
