@@ -3,6 +3,7 @@
 //! A snapshot is marked as frozen only if it did not exist once the freeze had begun, was complete before the thaw was requested, the
 //! node confirms that the freeze lasted until that request, and the attachment is the same. No clocks are compared.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
 use cairn_api::control as api;
 use cairn_api::freeze::ANSWER_TIME_MAX;
 use cairn_api::ids::SnapshotId;
+use cairn_catalogue::limits::TOGETHER_MAX;
 use cairn_catalogue::limits::check_snapshot_name;
 use cairn_catalogue::{Catalogue, Command, NodeRecord, SnapshotPhase, UndoCommand, VolumeRecord};
 use tokio::task::JoinSet;
@@ -98,7 +100,9 @@ async fn around(
     mode: api::Freeze,
     take: impl Future<Output = Result<Vec<api::Snapshot>, Status>>,
 ) -> Result<Vec<api::Snapshot>, Status> {
-    if mode == api::Freeze::Never {
+    // The catalogue refuses such a group, so nothing is frozen for it.
+    let is_invalid: bool = volumes.len() > TOGETHER_MAX || BTreeSet::from_iter(volumes).len() < volumes.len();
+    if mode == api::Freeze::Never || is_invalid {
         return take.await;
     }
     check_snapshot_name(name).map_err(MetaError::from)?;
