@@ -3,6 +3,9 @@
 /// The start of the name of a PVC that `cairn migrate` copies to. The uid of the original follows.
 pub const MIGRATION_PREFIX: &str = "cairn-migrate-";
 
+/// The start of the name of the snapshots that a `VolumeBranch` takes. Its uid follows.
+pub const BRANCH_PREFIX: &str = "cairn-branch-";
+
 /// Labels and annotations that deployment tools leave on what they apply. Flux also leaves Helm's, so it comes first.
 const MARKS: [(&str, &str); 5] = [
     ("kustomize.toolkit.fluxcd.io/name", "Flux"),

@@ -18,6 +18,9 @@ pub const CLIENT_NAME_BYTES_MAX: usize = 253;
 /// Before its node's name, the client name of a shared filesystem's file server.
 pub const FILE_SERVER_PREFIX: &str = "file-server.";
 
+/// The client that holds a volume while it is the standby of a copy (RFC 0013). Its generations are random tokens without an order.
+pub const STANDBY: &str = "standby.cairn.storage";
+
 const DIGEST_BITS: u32 = 60;
 const VERSION: u8 = 0x80;
 const VARIANT: u64 = 1 << 63;
@@ -63,6 +66,14 @@ impl ClientId {
         }
     }
 
+    /// [`STANDBY`], with a token made of a random number.
+    pub const fn standby(random: u64) -> Self {
+        Self {
+            digest: digest(STANDBY),
+            generation: random % GENERATION_MAX + 1,
+        }
+    }
+
     /// The generation.
     pub const fn generation(self) -> u64 {
         self.generation
@@ -80,7 +91,7 @@ impl ClientId {
 
     /// As the holder of a volume.
     pub fn to_holder(self) -> NodeId {
-        let upper = (self.digest >> 12 << 16) | (u64::from(VERSION) << 8) | (self.digest & 0xfff);
+        let upper = upper_half(self.digest);
         let lower = VARIANT | self.generation;
         NodeId::from_bytes(((u128::from(upper) << 64) | u128::from(lower)).to_be_bytes())
     }
@@ -100,10 +111,24 @@ impl ClientId {
     }
 }
 
+/// Whether a volume's holder is [`STANDBY`].
+#[inline]
+pub fn is_standby(holder: NodeId) -> bool {
+    holder
+        .to_bytes()
+        .starts_with(&const { upper_half(digest(STANDBY)).to_be_bytes() })
+}
+
+const fn upper_half(digest: u64) -> u64 {
+    (digest >> 12 << 16) | ((VERSION as u64) << 8) | (digest & 0xfff)
+}
+
 /// FNV-1a (Fowler, Noll, Vo), folded to the bits that there are.
-pub(crate) fn digest(name: &str) -> u64 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+pub(crate) const fn digest(name: &str) -> u64 {
+    let (mut hash, mut rest): (u64, &[u8]) = (0xcbf2_9ce4_8422_2325, name.as_bytes());
+    while let [byte, later @ ..] = rest {
+        (hash, rest) = ((hash ^ *byte as u64).wrapping_mul(0x0000_0100_0000_01b3), later);
+    }
     (hash ^ (hash >> DIGEST_BITS)) & ((1 << DIGEST_BITS) - 1)
 }
 

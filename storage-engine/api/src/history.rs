@@ -104,6 +104,12 @@ impl Revert {
     }
 }
 
+/// Whether a volume with this holder may be halfway between two states. It is not read, and not even a salvage detaches it.
+#[inline]
+pub fn is_rewriting(holder: NodeId) -> bool {
+    Revert::of_holder(holder).is_some() || crate::client::is_standby(holder)
+}
+
 /// What a volume's label [`crate::labels::ROLLOUT`] says.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rollout {

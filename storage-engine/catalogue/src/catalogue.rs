@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_api::client::{ClientId, FILE_SERVER_PREFIX};
+use cairn_api::client::{ClientId, FILE_SERVER_PREFIX, STANDBY, is_standby};
 use cairn_api::history::{REVERT_HOLDER, Revert};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, REGIONS_MAX, SnapshotId};
 use cairn_core::event::Member;
@@ -112,6 +112,9 @@ impl Catalogue {
     pub fn holder_name(&self, holder: NodeId) -> String {
         if Revert::of_holder(holder).is_some() {
             return REVERT_HOLDER.to_owned();
+        }
+        if is_standby(holder) {
+            return STANDBY.to_owned();
         }
         let client = ClientId::of_holder(holder);
         let is_called = |name: &str| client.is_some_and(|client| client.is_called(name));

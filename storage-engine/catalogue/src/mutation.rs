@@ -49,6 +49,8 @@ pub enum Mutation {
     OldMembersKept,
     /// Replicas that return after a salvage do not correct the catalogue.
     ReturnedUnheard,
+    /// A late purge hits a volume that was undeleted and deleted again.
+    LatePurgeHits,
 }
 
 #[cfg(feature = "mutations")]

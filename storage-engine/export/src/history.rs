@@ -106,7 +106,9 @@ impl History {
                 // A salvage fences all earlier writers.
                 if end.epoch < first_epoch(end.members.generation()) {
                     end.epoch = first_epoch(end.members.generation());
-                    end.holder = Revert::of_holder(end.holder).map_or(NodeId::NIL, Revert::to_holder);
+                    if !cairn_api::history::is_rewriting(end.holder) {
+                        end.holder = NodeId::NIL;
+                    }
                 }
             }
             EntryHeader::Resize { size_blocks } => end.size_blocks = end.size_blocks.max(size_blocks),

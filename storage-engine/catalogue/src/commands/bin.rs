@@ -3,13 +3,14 @@
 //! What is in the bin is hidden, and is one more reason for which [`deletion`] retains a hidden record. Purging only removes that reason.
 
 use cairn_api::ids::{GroupId, SnapshotId};
-use cairn_api::labels::ORPHANED;
+use cairn_api::labels::{COPY_LEASE, ORPHANED};
 
 use super::settings::living;
 use super::{deletion, encryption, snapshots};
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal};
 use crate::limits::{check_snapshot_name, check_volume};
+use crate::mutation::mutated;
 use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::undo::{Binned, Item};
 
@@ -92,6 +93,8 @@ pub(crate) fn undelete_volume(catalogue: &Catalogue, group: GroupId, name: &str)
     }
     (volume.hidden, volume.name) = (false, name.to_owned());
     volume.policy.labels.remove(ORPHANED);
+    // Its copy may have gone on without it, and would never renew that.
+    volume.policy.labels.remove(COPY_LEASE);
     let is_newest = |own: &&SnapshotRecord| {
         !catalogue
             .snapshots_of(group)
@@ -144,7 +147,7 @@ pub(crate) fn purge(catalogue: &Catalogue, item: Item, deleted_unix_s: u64) -> D
     let group: GroupId = item.group;
     if !catalogue
         .bin_of(group)
-        .any(|(binned, own)| own == item && binned.deleted_unix_s == deleted_unix_s)
+        .any(|(binned, own)| own == item && (binned.deleted_unix_s == deleted_unix_s || mutated!(LatePurgeHits)))
     {
         return Err(not_there());
     }

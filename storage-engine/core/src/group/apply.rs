@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use cairn_api::block::BlockError;
-use cairn_api::history::Revert;
+use cairn_api::history::is_rewriting;
 use cairn_api::ids::{Epoch, LogIndex, NodeId};
 use cairn_format::entry::EntryHeader;
 use cairn_format::member::MemberChange;
@@ -95,7 +95,9 @@ pub(crate) fn apply_header(
                 && !mutated!(seeded, SalvageKeepsWriters)
             {
                 *epoch = first_epoch(salvage.generation);
-                *holder = Revert::of_holder(*holder).map_or(NodeId::NIL, Revert::to_holder);
+                if !is_rewriting(*holder) {
+                    *holder = NodeId::NIL;
+                }
             }
             ApplyOutcome::Members(*change)
         }

@@ -56,7 +56,8 @@ impl Group {
             tag => points.iter().any(|own| own.tag == tag),
         };
         self.drop_points(shared, dropped);
-        let is_incomplete: bool = self.revert().is_some() || self.map.base().is_some_and(|base| base.is_backup());
+        let is_incomplete: bool =
+            cairn_api::history::is_rewriting(self.holder) || self.map.base().is_some_and(|base| base.is_backup());
         if is_incomplete || is_redundant || !self.has_headroom(shared) {
             return shared.end_command(id, Ok(CommandReply::Done));
         }

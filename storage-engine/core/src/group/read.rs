@@ -9,6 +9,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_api::block::{Allocation, BlockError, StatusExtent};
+use cairn_api::client::is_standby;
+use cairn_api::history::is_rewriting;
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_format::peer::{BlockPiece, GatewayResult, RepairSource};
@@ -166,7 +168,7 @@ impl Group {
             .unapplied_write_to(shared, &(lba.0..lba.0 + blocks as u64))
             .is_none();
         let may_read: bool = is_current
-            && self.revert().is_none()
+            && !is_rewriting(self.holder)
             && self.leads_with_all_applied()
             && shared.now < self.lease_end(shared)?;
         may_read.then(|| self.map.locate(lba, blocks, page))?
@@ -362,6 +364,9 @@ impl Group {
     pub(super) fn view(&self, snapshot: Option<SnapshotId>, lba: Lba, blocks: u64) -> Result<View<'_>, BlockError> {
         let Some(snapshot) = snapshot else {
             return match self.revert() {
+                None if is_standby(self.holder) => {
+                    Err(BlockError::Io("the volume is a standby: read a snapshot".to_owned()))
+                }
                 None => Ok(self.map.now()),
                 Some(_) => Err(BlockError::Io("the volume is being reverted".to_owned())),
             };

@@ -3,7 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::BlockError;
-use cairn_api::client::ClientId;
+use cairn_api::client::{ClientId, is_standby};
+use cairn_api::history::is_rewriting;
 use cairn_api::ids::{Epoch, LogIndex, NodeId, ReplicaId, Term};
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::checksum::block_crcs;
@@ -333,6 +334,10 @@ impl Group {
                     holder: self.holder.to_string(),
                 })
             }
+            AttachMode::Resume if is_standby(self.holder) => (!is_own).then_some(fenced),
+            _ if is_standby(self.holder) => (!is_standby(holder)).then(|| BlockError::Busy {
+                holder: self.holder.to_string(),
+            }),
             AttachMode::Force => None,
             _ if is_own || gives_way => None,
             AttachMode::Resume => (!mutated!(shared.seeded, ResumesAfterTheft)).then_some(fenced),
@@ -353,7 +358,7 @@ impl Group {
         if !self.may_propose(shared, origin) {
             return;
         }
-        if epoch != self.epoch || self.revert().is_some() {
+        if epoch != self.epoch || is_rewriting(self.holder) {
             // Another attachment rules by now: there is nothing to give back.
             return shared.reply(self.spec.group, origin, GatewayResult::Done);
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::client::{ClientId, HELD_GENERATION};
+use cairn_api::client::{ClientId, HELD_GENERATION, STANDBY};
 use cairn_api::control as api;
 use cairn_api::history::REVERT_HOLDER;
 use cairn_api::ids::{Epoch, NodeId};
@@ -97,7 +97,7 @@ pub(super) async fn attach(
     engine.clients.note(&request.client);
     let catalogue = route::catalogue_with_volume(engine, &request.name).await?;
     let volume = lookup::volume(&catalogue, &request.name)?;
-    if before.is_none() {
+    if before.is_none() && request.client != STANDBY {
         super::sharing::require_unshared(engine, volume).await?;
     }
     let handing = before.map_or_else(
@@ -234,6 +234,8 @@ fn with_names(engine: &Engine, text: String) -> String {
 pub(super) fn holder_words(catalogue: &Catalogue, name: &str) -> String {
     if name == REVERT_HOLDER {
         "a revert, which ends by itself or with `cairn volume revert NAME --cancel`".to_owned()
+    } else if name == STANDBY {
+        "its copy, which has fenced it (see `cairn copy status`)".to_owned()
     } else if catalogue.node_by_name(name).is_some() {
         format!("node '{name}'")
     } else if name.parse::<NodeId>().is_ok() {

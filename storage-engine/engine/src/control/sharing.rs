@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::block::BlockError;
-use cairn_api::client::ClientId;
+use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, Epoch, GroupId};
 use cairn_catalogue::{Catalogue, Command, Sharer, Sharing, SharingChange, VolumeRecord};
@@ -130,12 +130,14 @@ pub(super) async fn detach(
     let asked: &api::DetachVolumeRequest = request.get_ref();
     let catalogue: Arc<Catalogue> = route::catalogue_with_volume(engine, &asked.name).await?;
     let volume: &VolumeRecord = lookup::volume(&catalogue, &asked.name)?;
-    if volume.sharing.is_active() && !volume.deleting {
-        return on_leader!(engine, request, detach_volume, |engine, request| withdraw(
-            &engine, request
-        ));
+    if asked.client != STANDBY {
+        if volume.sharing.is_active() && !volume.deleting {
+            return on_leader!(engine, request, detach_volume, |engine, request| withdraw(
+                &engine, request
+            ));
+        }
+        require_unshared(engine, volume).await?;
     }
-    require_unshared(engine, volume).await?;
     let epoch: u64 = attach::detach(engine, volume, asked).await?;
     Ok(Response::new(api::DetachVolumeReply { epoch }))
 }

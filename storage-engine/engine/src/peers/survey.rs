@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::client::{STANDBY, is_standby};
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_catalogue::observation::BEHIND_MAX;
@@ -353,6 +354,7 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
             origin.filled_bytes = status.filled_bytes.min(origin.size_bytes);
         }
         message.attached_to = match (&volume.sharing.iscsi, &volume.sharing.writer) {
+            _ if status.holder.parse().is_ok_and(is_standby) => STANDBY.to_owned(),
             (Some(_), Some(serving)) => format!("iSCSI on {}", serving.name),
             (Some(_), None) => "iSCSI".to_owned(),
             (None, Some(writer)) => writer.name.clone(),

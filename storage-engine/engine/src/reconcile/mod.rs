@@ -8,6 +8,7 @@ mod addresses;
 mod bin;
 mod catalogue_log;
 mod clones;
+mod copy_leases;
 mod disk_ends;
 mod expand;
 mod failure_detector;

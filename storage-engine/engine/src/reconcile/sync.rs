@@ -62,6 +62,7 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<super::disk_ends::DiskEnds>(Arc::clone(&engine)),
         watch::run::<super::bin::BinDriver>(Arc::clone(&engine)),
         watch::run::<super::points::PointDriver>(Arc::clone(&engine)),
+        watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine)),
         watch::run::<tell::Teller>(Arc::clone(&engine))
     );
 }

@@ -1,0 +1,116 @@
+//! Fences the volumes of a primary whose worker has not renewed their lease (RFC 0013). So `fenceAfter` also holds if the worker is dead.
+//!
+//! Every engine times every lease on its monotonic clock, and the engine that leads the volume acts. A lease that was there when the
+//! engine started is shortened by its age on the wall clock, which never extends one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_api::client::{ClientId, is_standby};
+use cairn_api::ids::GroupId;
+use cairn_api::labels::{COPY, COPY_LEASE};
+use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_core::event::{Command, Handing};
+
+use super::watch::Task;
+use crate::clock::now_unix_s;
+use crate::peers::route;
+use crate::peers::survey::{self, Survey};
+use crate::state::Engine;
+
+struct Lease {
+    label: String,
+    seen: Instant,
+    length: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct CopyLeases(BTreeMap<GroupId, Lease>);
+
+fn label(volume: &VolumeRecord) -> Option<&String> {
+    let labels: &BTreeMap<String, String> = &volume.policy.labels;
+    labels
+        .get(COPY_LEASE)
+        .filter(|_| labels.contains_key(COPY) && !volume.deleting && !volume.hidden)
+}
+
+impl Lease {
+    fn after(before: Option<Self>, label: &str, now_unix_s: u64) -> Option<Self> {
+        if before.as_ref().is_some_and(|before| before.label == label) {
+            return before;
+        }
+        let (seconds, written): (&str, &str) = label.split_once(',')?;
+        let age_s: u64 = if before.is_some() {
+            0
+        } else {
+            now_unix_s.saturating_sub(written.parse().ok()?)
+        };
+        Some(Self {
+            label: label.to_owned(),
+            seen: Instant::now(),
+            length: Duration::from_secs(seconds.parse::<u64>().ok()?.saturating_sub(age_s)),
+        })
+    }
+}
+
+impl Task for CopyLeases {
+    const BUSY_PAUSE: Duration = Duration::from_secs(1);
+    const IDLE_PAUSE: Duration = Duration::from_secs(30);
+
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let view: Arc<Catalogue> = engine.meta.view();
+        let mut before: BTreeMap<GroupId, Lease> = std::mem::take(&mut self.0);
+        let mut fencing: tokio::task::JoinSet<Option<()>> = tokio::task::JoinSet::new();
+        for volume in view.volumes.values() {
+            if let Some(lease) =
+                label(volume).and_then(|label| Lease::after(before.remove(&volume.group), label, now_unix_s()))
+            {
+                if lease.seen.elapsed() >= lease.length
+                    && volume.replicas.iter().any(|replica| replica.node == engine.node())
+                {
+                    fencing.spawn(fence(Arc::clone(engine), volume.clone()));
+                }
+                self.0.insert(volume.group, lease);
+            }
+        }
+        fencing.join_all().await;
+        !self.0.is_empty()
+    }
+}
+
+async fn fence(engine: Arc<Engine>, volume: VolumeRecord) -> Option<()> {
+    let seen: Survey = survey::survey(&engine, &engine.meta.view(), Some(&volume)).await;
+    let (leader, _) =
+        survey::leader_of(&volume, &seen).filter(|(_, status)| !status.holder.parse().is_ok_and(is_standby))?;
+    let thread = engine.disks.thread_of(leader.disk)?;
+    // This engine may not have heard of a renewal yet.
+    let current: Arc<Catalogue> = route::catalogue_soon(&engine).await.ok()?;
+    if label(current.volumes.get(&volume.group)?) == label(&volume) {
+        tracing::warn!(
+            volume = volume.name,
+            "fencing: its copy has not confirmed in time that this cluster is the primary"
+        );
+        let handing: Handing = Handing::take(ClientId::standby(uuid::Uuid::new_v4().as_u64_pair().1), true);
+        thread.command(
+            Command::Attach {
+                spec: volume.present_spec(),
+                handing,
+            },
+            Box::new(drop),
+        );
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wall_clock_only_shortens_a_lease_found_at_the_start() {
+        let length = |before: Option<Lease>, now: u64| Lease::after(before, "60,1000", now).unwrap().length.as_secs();
+        assert_eq!([0, 1010, 5000].map(|now| length(None, now)), [60, 50, 0]);
+        assert_eq!(length(Lease::after(None, "60,990", 990), 5000), 60);
+    }
+}
