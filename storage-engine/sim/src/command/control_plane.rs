@@ -9,7 +9,7 @@ use crate::args::Arguments;
 
 /// Each mistake, with a seed that caught it.
 #[cfg(feature = "mutations")]
-const MUTANTS: [(Mutation, u64); 16] = [
+const MUTANTS: [(Mutation, u64); 17] = [
     (Mutation::CancelledWhileSwitching, 15),
     (Mutation::SwitchUnannounced, 2),
     (Mutation::NumberLeftUnused, 18),
@@ -26,6 +26,7 @@ const MUTANTS: [(Mutation, u64); 16] = [
     (Mutation::OldCatalogueTaken, 1),
     (Mutation::OldMembersKept, 1),
     (Mutation::ReturnedUnheard, 6),
+    (Mutation::LatePurgeHits, 8),
 ];
 
 /// Does what was asked for; false if something was violated.

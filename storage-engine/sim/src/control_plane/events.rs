@@ -55,7 +55,7 @@ impl World {
         ));
     }
 
-    fn any_node(&mut self) -> Option<usize> {
+    pub(super) fn any_node(&mut self) -> Option<usize> {
         let serving: Vec<usize> = self.serving();
         let any: Option<usize> = serving.get(self.rng.pick(serving.len())).copied();
         self.leader().filter(|_| self.rng.chance(20)).or(any)
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Whether every group bears the loss, and the last one was noticed: two at once are taken for an outage, for an hour.
-    fn can_lose(&self, node: usize) -> bool {
+    pub(super) fn can_lose(&self, node: usize) -> bool {
         let catalogue = self.catalogue();
         let dead: Vec<DiskId> = (0..self.machines.len())
             .filter(|other| self.machines[*other].is_dead)
@@ -131,7 +131,7 @@ impl World {
     }
 
     /// A machine fails, or only its disk.
-    fn fail(&mut self, node: usize, is_for_good: bool) {
+    pub(super) fn fail(&mut self, node: usize, is_for_good: bool) {
         self.stop(node);
         let is_disk: bool = self.rng.chance(30);
         if self.rng.chance(30) {
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Cuts a node off, with another one or alone.
-    fn split(&mut self, node: usize) {
+    pub(super) fn split(&mut self, node: usize) {
         let cut: Vec<usize> = self.any_node().into_iter().chain([node]).collect();
         self.cut_off(&cut);
         self.note("event: the network splits", cut);

@@ -9,11 +9,13 @@
 //! | `events` | machine and disk failures, partitions, drains, retirements, and the creation and moves of volumes |
 //! | `disks` | disk removal, and moves to another pool |
 //! | `disaster` | quorum loss and salvage of the meta group, and the return of its old members |
+//! | `bin` | a volume that is deleted and undeleted amid failures |
 //! | `checks` | the invariants during a run and at its end |
 //!
 //! gRPC and the daemon's tasks are not simulated. A call between engines is answered at once or not at all, but its proposal may be
 //! delayed, and copies of the catalogue may be stale. Each node has one disk.
 
+mod bin;
 mod checks;
 mod copies;
 mod disaster;
@@ -122,6 +124,9 @@ pub fn run(seed: u64, is_printing: bool) -> Result<Counts, Violation> {
             }
         }
         world.finish();
+        if !is_doomed && world.rng.chance(30) && world.delete_and_undelete().is_some() {
+            world.finish();
+        }
         world
             .counts
             .insert("simulated seconds".to_owned(), world.tick / TICKS_PER_S);
