@@ -61,6 +61,14 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Also shows the zeros that hide data of the layers `below`.
+    pub(crate) fn above(repository: &'a Repository, layers: &[Layer], below: &[Layer]) -> Self {
+        Self {
+            keeps_zeros: !below.is_empty(),
+            ..Self::new(repository, layers)
+        }
+    }
+
     /// The next chunk that any layer knows.
     pub(crate) fn peek(&mut self) -> Result<Option<u64>> {
         let mut first: Option<u64> = None;
@@ -182,10 +190,7 @@ impl<'a> LayerWriter<'a> {
             .find(|count| layers[*count].extents > 2 * above(*count))
             .unwrap_or(layers.len());
         let (merged, kept) = layers.split_at(count);
-        let mut view = View {
-            keeps_zeros: !kept.is_empty(),
-            ..View::new(self.repository, merged)
-        };
+        let mut view = View::above(self.repository, merged, kept);
         while let Some(extents) = view.next()? {
             self.extend(&extents)?;
         }

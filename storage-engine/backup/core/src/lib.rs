@@ -8,6 +8,7 @@
 //! | `choice`, `presence`, `evidence` | which backup is meant, whether its objects are there, and which objects may go |
 //! | `layers`, `index`, `fetch` | locating and reading a backup's blocks |
 //! | [`backup`], [`restore`], [`collect`], `scrub` | the jobs |
+//! | [`copy`] | a standby of some volumes in another cluster |
 //!
 //! `docs/internals/backup-format.md` describes the format, and [`collect`] explains why jobs need no locks.
 #![forbid(unsafe_code)]
@@ -15,6 +16,7 @@
 pub mod backup;
 mod choice;
 pub mod collect;
+pub mod copy;
 mod error;
 mod evidence;
 mod fetch;

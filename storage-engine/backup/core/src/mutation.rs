@@ -13,6 +13,11 @@ pub(crate) enum Mutation {
     HoldIgnored,
     ReceiptIgnored,
     StraysDeleted,
+    OldEpochFollowed,
+    CommonRoundDeleted,
+    PromotedMidRound,
+    LastRoundUnfenced,
+    DivergenceDropped,
 }
 
 #[cfg(test)]

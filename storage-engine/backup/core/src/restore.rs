@@ -11,7 +11,7 @@ use crate::notes::WRONG_DIGEST;
 use crate::repository::Repository;
 
 /// What is fetched between two checkpoints: 1 GiB, whose extents take at most 35 MiB.
-const WINDOW_BLOCKS: u64 = if cfg!(test) { 40 } else { 256 << 10 };
+pub(crate) const WINDOW_BLOCKS: u64 = if cfg!(test) { 40 } else { 256 << 10 };
 
 /// How far a restore is.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

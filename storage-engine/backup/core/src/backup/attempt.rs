@@ -26,6 +26,9 @@ const NEIGHBOURS_MAX: usize = 32;
 /// A pack of which less than a quarter is still needed is stored anew, unless it never had so many blocks in use.
 const SPARSE_BLOCKS_MIN: u64 = if cfg!(test) { 8 } else { 1024 };
 
+/// Frequent backups leave many packs of which little is needed. Beyond so many, the smaller half is merged.
+const SMALL_PACKS_MAX: usize = if cfg!(test) { 40 } else { 128 };
+
 pub(super) struct Attempt<'a> {
     repository: &'a Repository,
     request: &'a Request,
@@ -80,6 +83,7 @@ impl<'a> Attempt<'a> {
             .filter(|PackUse(_, now, most)| *most >= SPARSE_BLOCKS_MIN && now * 4 < *most);
         let replaced: BTreeSet<ObjectId> = sparse
             .map(|used| used.0)
+            .chain(smallest(used))
             .chain(self.avoided.packs.iter().copied())
             .collect();
         let footer = Footer {
@@ -212,6 +216,17 @@ impl<'a> Attempt<'a> {
         }
         Ok(first.unwrap_or_default())
     }
+}
+
+fn smallest(used: &[PackUse]) -> impl Iterator<Item = ObjectId> {
+    let mut small: Vec<&PackUse> = used.iter().filter(|used| used.1 < SPARSE_BLOCKS_MIN).collect();
+    small.sort_by_key(|used| used.1);
+    small.truncate(if small.len() > SMALL_PACKS_MAX {
+        SMALL_PACKS_MAX / 2
+    } else {
+        0
+    });
+    small.into_iter().map(|used| used.0)
 }
 
 fn copy(mut plan: Plan<'_>, source: &dyn Source, packer: &mut Packer<'_>) -> Result<()> {

@@ -279,3 +279,11 @@ fn the_manifest_of_the_largest_volume_fits_an_object() {
     );
     assert!(scene.repository.key.open("large", &sealed) == Ok(plain));
 }
+
+#[test]
+fn frequent_small_backups_do_not_need_a_pack_each() {
+    let mut scene: Scene = Scene::new();
+    let first: usize = scene.back_up().unwrap().manifest.packs.len();
+    let made: Vec<Committed> = (0..100).map(|block| scene.change(block * 5)).collect();
+    assert!(made[99].manifest.packs.len() < first + 60 && scene.holds_volume(&made[99]));
+}

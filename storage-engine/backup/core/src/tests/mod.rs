@@ -3,8 +3,10 @@
 mod cases;
 mod choices;
 mod collections;
+mod copies;
 mod losses;
 mod scene;
 mod simulation;
+mod sites;
 mod volume;
 mod world;

@@ -1,0 +1,98 @@
+//! Makes the volumes' fences match the role.
+//!
+//! A worker takes a token first, and reads the role afterwards. Whoever acts on a later role takes a later token, so a worker that was
+//! paused for any time can neither write nor let clients in.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Replicator;
+use super::records::{Phase, Role};
+use super::site::VolumeState;
+use crate::error::{Error, Result};
+
+pub(super) type Tokens = BTreeMap<String, u64>;
+
+impl Replicator<'_> {
+    /// Renews a primary's leases and lets its clients in, or fences a former primary's. It is quick, and may run beside a long round.
+    pub fn guard(self) -> Result<Role> {
+        let asked_s: u64 = self.site.now_s();
+        let role: Option<Role> = self.journal.last_role()?;
+        // Also if the new primary has deleted the copy since.
+        if let Some(role) = &role
+            && let Some(tenure) = role.tenures.get(self.site.id())
+        {
+            self.site
+                .each(&tenure.volumes, &|volume| self.guard_volume(role, volume, asked_s))?;
+        }
+        self.journal.living(role)
+    }
+
+    /// Only renews the leases, for which no volume has to be available.
+    pub fn renew(self) -> Result<()> {
+        let (asked_s, role): (u64, Role) = (self.site.now_s(), self.journal.role()?);
+        if role.phase_of(self.site.id()) != Some(Phase::Primary) || role.settings.fence_after_s == 0 {
+            return Ok(());
+        }
+        self.site
+            .each(&role.settings.volumes, &|volume| self.lease(&role, volume, asked_s))
+    }
+
+    /// It counts from before the role was read.
+    fn lease(self, role: &Role, volume: &str, asked_s: u64) -> Result<()> {
+        let left_s: u64 = role.settings.fence_after_s.saturating_sub(self.site.now_s() - asked_s);
+        if left_s * 3 < role.settings.fence_after_s {
+            return Err(Error::Unavailable(format!(
+                "the lease of volume '{volume}' was not renewed: the store or the cluster is too slow"
+            )));
+        }
+        self.site.lease(volume, left_s)
+    }
+
+    fn guard_volume(self, role: &Role, volume: &str, asked_s: u64) -> Result<()> {
+        let only: BTreeSet<String> = [volume.to_owned()].into();
+        match (role.phase_of(self.site.id()), self.site.state(volume)?) {
+            (_, VolumeState::Outside) | (Some(Phase::Deleted), _) | (Some(Phase::Demoting), VolumeState::Open) => {
+                Ok(())
+            }
+            (Some(Phase::Primary), state) => {
+                self.lease(role, volume, asked_s)?;
+                self.site.set_following(volume, false)?;
+                if state == VolumeState::Fenced {
+                    self.site.unfence(volume, self.fence(role, &only, false)?[volume])?;
+                }
+                Ok(())
+            }
+            (_, VolumeState::Open) => self.fence(role, &only, true).map(drop),
+            (_, VolumeState::Fenced) => self.site.lease(volume, 0),
+        }
+    }
+
+    /// Takes tokens that are valid for this role.
+    pub(super) fn fence(self, role: &Role, volumes: &BTreeSet<String>, force: bool) -> Result<Tokens> {
+        let mut tokens: Tokens = Tokens::new();
+        for volume in volumes {
+            self.require_member(volume)?;
+            let token: u64 = match self.site.fence(volume, false) {
+                Err(Error::Conflict(_)) if force => self
+                    .journal
+                    .confirm(role)
+                    .and_then(|()| self.site.fence(volume, true))?,
+                token => token?,
+            };
+            // It may have been released meanwhile.
+            self.require_member(volume)?;
+            tokens.insert(volume.clone(), token);
+        }
+        self.journal.confirm(role).map(|()| tokens)
+    }
+
+    pub(super) fn require_member(self, volume: &str) -> Result<()> {
+        if self.site.state(volume)? == VolumeState::Outside {
+            return Err(Error::NotFound(format!(
+                "volume '{volume}' was deleted or released: choose the volumes of copy '{}' again with `cairn copy set`",
+                self.journal.name
+            )));
+        }
+        Ok(())
+    }
+}

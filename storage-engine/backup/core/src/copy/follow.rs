@@ -1,0 +1,232 @@
+//! The standby's rounds.
+//!
+//! Nothing is assumed about a volume's current content. It is first reset to a snapshot whose content is on record, and then gets the
+//! difference from there. The same steps therefore resume after a crash, undo half a round, and take a former primary back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Replicator;
+use super::difference::Difference;
+use super::fencing::Tokens;
+use super::records::{DIVERGED_PREFIX, Member, PARTIAL, Phase, Position, Record, Role, Round, Tenure, Work};
+use super::rewrite::{Rewriter, is_unchanged};
+use crate::error::{Error, Result, twice};
+use crate::format::Manifest;
+use crate::mutation::Mutation;
+use crate::notes::WRONG_DIGEST;
+use crate::repository::Repository;
+
+/// The newest round of the current history.
+fn newest<'a>(role: &'a Role, records: &'a BTreeMap<String, Record>) -> Option<&'a Round> {
+    let rounds = records.values().filter_map(Record::round).chain(&role.round);
+    rounds
+        .filter(|round| role.admits(round) || Mutation::OldEpochFollowed.is_on())
+        .max_by_key(|round| round.number)
+}
+
+impl Replicator<'_> {
+    pub(super) fn follow(self, role: &Role) -> Result<()> {
+        let records: BTreeMap<String, Record> = self.journal.records()?;
+        let own: Record = records.get(self.site.id()).cloned().unwrap_or_default();
+        let (round, positions): (&Round, BTreeMap<String, Position>) = match (&own.work, newest(role, &records)) {
+            // A long download is finished first, or it might never end.
+            (Some(Work::Download(round, positions)), _) if role.admits(round) && !positions.is_empty() => {
+                (round, positions.clone())
+            }
+            (_, Some(round))
+                if own.round() != Some(round) || role.phase_of(self.site.id()) == Some(Phase::Promoting) =>
+            {
+                (round, BTreeMap::new())
+            }
+            _ => return Ok(()),
+        };
+        self.download(role, &own, round, positions)
+    }
+
+    pub(super) fn download(
+        self,
+        role: &Role,
+        own: &Record,
+        round: &Round,
+        positions: BTreeMap<String, Position>,
+    ) -> Result<()> {
+        for (volume, member) in &round.members {
+            self.site.provide(volume, &member.shape, member.id()?.size_bytes)?;
+        }
+        let tokens: Tokens = self.fence(role, &round.members.keys().cloned().collect(), true)?;
+        let mut download: Download<'_> = Download {
+            copy: self,
+            role,
+            round,
+            tokens,
+            record: own.clone(),
+        };
+        round.members.keys().try_for_each(|volume| download.preserve(volume))?;
+        let is_new: bool = positions.is_empty() && own.round() != Some(round);
+        download.record.work = Some(Work::Download(round.clone(), positions));
+        self.save(&mut download.record)?;
+        // The primary deletes a round only after it has recorded the next, and has then read this record.
+        if is_new && newest(role, &self.journal.records()?) != Some(round) {
+            return Err(self.journal.overtaken());
+        }
+        round
+            .members
+            .keys()
+            .try_for_each(|volume| self.site.set_following(volume, true))?;
+        download.finish()
+    }
+}
+
+struct Download<'a> {
+    copy: Replicator<'a>,
+    role: &'a Role,
+    round: &'a Round,
+    tokens: Tokens,
+    record: Record,
+}
+
+impl Download<'_> {
+    /// Keeps what clients have written here in a snapshot, unless it is exactly what the new primary started from.
+    fn preserve(&mut self, volume: &str) -> Result<()> {
+        let (site, role) = (self.copy.site, self.role);
+        let tenure: Option<&Tenure> = role.tenures.get(site.id());
+        let lineage: (u64, u64) = self.round.members[volume].lineage;
+        let preserved: Option<u64> = self
+            .record
+            .preserved
+            .get(volume)
+            .filter(|own| own.1 == lineage)
+            .map(|own| own.0);
+        if preserved > tenure.map(|own| own.epoch) || Mutation::DivergenceDropped.is_on() {
+            return Ok(());
+        }
+        let name: String = format!("{DIVERGED_PREFIX}{}-{:.8}", role.epoch, self.record.writer.to_string());
+        site.cut(&[volume.to_owned()].into(), &name)?;
+        let common: Option<(&Member, &str)> = self
+            .copy
+            .held(&self.record, volume)?
+            .filter(|(held, _)| held.lineage == lineage)
+            .filter(|_| self.record.round().map(|round| round.number) == tenure.and_then(|own| own.handed_over));
+        if is_unchanged(site, volume, common.map(|(_, snapshot)| snapshot), &name)? {
+            site.delete_snapshot(volume, &name)?;
+        }
+        self.record.preserved.insert(volume.to_owned(), (role.epoch, lineage));
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        for (volume, member) in &self.round.members {
+            if let Err(error) = self.update(volume, member) {
+                if matches!(error, Error::Damaged { .. }) {
+                    // The primary's next round does without that object.
+                    self.copy.journal.repository.note_damage(&error, member.id()?.session)?;
+                    self.record.work = None;
+                    self.copy.save(&mut self.record)?;
+                }
+                return Err(error);
+            }
+        }
+        let volumes: BTreeSet<String> = self.tokens.keys().cloned().collect();
+        self.record.complete = Some((self.round.clone(), self.cut(&volumes, "")?));
+        self.record.work = None;
+        self.record.preserved.retain(|volume, _| volumes.contains(volume));
+        self.copy.save(&mut self.record)?;
+        volumes
+            .iter()
+            .try_for_each(|volume| self.copy.prune(self.role, &self.record, volume))
+    }
+
+    /// Takes snapshots that hold no other worker's writes.
+    fn cut(&self, volumes: &BTreeSet<String>, suffix: &str) -> Result<String> {
+        let name: String = self.copy.new_name(self.role, &self.record)? + suffix;
+        self.copy.site.cut(volumes, &name)?;
+        volumes
+            .iter()
+            .try_for_each(|volume| self.copy.site.confirm(volume, self.tokens[volume]))?;
+        Ok(name)
+    }
+
+    fn position(&self, volume: &str) -> Result<Position> {
+        if let Some(Work::Download(_, positions)) = &self.record.work
+            && let Some(
+                position @ Position {
+                    snapshot: Some(name), ..
+                },
+            ) = positions.get(volume)
+            && self.copy.site.snapshots(volume)?.contains_key(name)
+        {
+            return Ok(position.clone());
+        }
+        let (base, snapshot) = self
+            .copy
+            .held(&self.record, volume)?
+            .map(|(member, name)| (member.backup.clone(), name.to_owned()))
+            .unzip();
+        Ok(Position {
+            snapshot,
+            base,
+            ..Position::default()
+        })
+    }
+
+    fn update(&mut self, volume: &str, member: &Member) -> Result<()> {
+        let from: Position = self.position(volume)?;
+        if from.base.as_ref() == Some(&member.backup) {
+            return self.reset(volume, &from);
+        }
+        let target: Manifest = self.copy.journal.repository.manifest(&member.id()?)?;
+        let has_base: bool = from.base.is_some();
+        match self.write(volume, &target, from) {
+            Err(Error::Damaged { key, how })
+                if has_base && (how == WRONG_DIGEST || target.keys().all(|own| own != key)) =>
+            {
+                self.write(volume, &target, Position::default())
+            }
+            written => written,
+        }
+    }
+
+    fn reset(&self, volume: &str, to: &Position) -> Result<()> {
+        let present: String = self.cut(&[volume.to_owned()].into(), PARTIAL)?;
+        self.copy.prune(self.role, &self.record, volume)?;
+        Rewriter::new(self.copy.site, volume, self.tokens[volume]).reset(to.snapshot.as_deref(), &present)
+    }
+
+    fn write(&mut self, volume: &str, target: &Manifest, mut at: Position) -> Result<()> {
+        let repository: &Repository = &self.copy.journal.repository;
+        let base: Option<Manifest> = at
+            .base
+            .as_ref()
+            .map(|key| twice(|| repository.read_manifest(key)))
+            .transpose()?;
+        self.reset(volume, &at)?;
+        let mut difference: Difference<'_> = Difference::new(
+            repository,
+            base.as_ref().map_or(&[], |base| &base.layers),
+            &target.layers,
+        );
+        let mut rewriter: Rewriter<'_> = Rewriter::new(self.copy.site, volume, self.tokens[volume]);
+        loop {
+            let before: Option<&str> = at.snapshot.as_deref().filter(|_| base.is_some());
+            rewriter.apply(repository, &difference.window(&mut at.chunk)?, before, &mut at.added)?;
+            if difference.peek()?.is_none() {
+                break;
+            }
+            at.snapshot = Some(self.cut(&[volume.to_owned()].into(), PARTIAL)?);
+            if let Some(Work::Download(_, positions)) = &mut self.record.work {
+                positions.insert(volume.to_owned(), at.clone());
+            }
+            self.copy.save(&mut self.record)?;
+            self.copy.prune(self.role, &self.record, volume)?;
+        }
+        at.added.add(base.map(|base| base.digest).unwrap_or_default());
+        let key: String = target
+            .layers
+            .first()
+            .map(|layer| layer.first.layer())
+            .unwrap_or_default();
+        (at.added == target.digest)
+            .then_some(())
+            .ok_or(Error::Damaged { key, how: WRONG_DIGEST })
+    }
+}

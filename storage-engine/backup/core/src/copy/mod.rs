@@ -1,0 +1,75 @@
+//! A copy of a group of volumes in another cluster, through a repository. RFC 0013 has the argument.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `records`, `journal` | what the repository says about a copy |
+//! | `site` | what a copy needs from its cluster |
+//! | `roles` | creation, demotion and promotion |
+//! | `fencing` | makes the volumes' fences match the role |
+//! | `send` | the primary's rounds |
+//! | `follow`, `difference`, `rewrite` | the standby's rounds |
+//! | `release` | takes volumes out of a copy, without the repository |
+
+mod difference;
+mod fencing;
+mod follow;
+mod journal;
+mod records;
+mod release;
+mod rewrite;
+mod roles;
+mod send;
+mod site;
+
+pub use journal::Journal;
+pub use records::{DIVERGED_PREFIX, Member, Phase, Role, Round, Settings, Shape, is_for_copy};
+pub use release::release;
+pub use roles::Promotion;
+pub use site::{Patch, Site, Snapshot, VolumeState};
+
+use crate::error::Result;
+use crate::mutation::Mutation;
+
+/// One cluster's side of a copy. It keeps no state, so any call may be interrupted, repeated, or run beside another worker's.
+#[derive(Clone, Copy)]
+pub struct Replicator<'a> {
+    /// The copy.
+    pub journal: &'a Journal,
+    /// The cluster.
+    pub site: &'a dyn Site,
+}
+
+impl Replicator<'_> {
+    /// Does what this cluster's role asks for now. A primary sends a round only if one `is_due`.
+    pub fn step(self, is_due: bool) -> Result<()> {
+        let role: Role = self.guard()?;
+        match role.phase_of(self.site.id()) {
+            Some(Phase::Primary) if is_due => self.send(&role).map(drop),
+            Some(Phase::Primary) => Ok(()),
+            Some(Phase::Demoting) => {
+                if !Mutation::LastRoundUnfenced.is_on() {
+                    self.fence(&role, &role.settings.volumes, true)?;
+                }
+                let round: Option<Round> = Some(self.send(&role)?);
+                self.journal.advance(Role {
+                    phase: Phase::Demoted,
+                    round,
+                    ..role
+                })
+            }
+            Some(Phase::Promoting) => {
+                if !Mutation::PromotedMidRound.is_on() {
+                    self.follow(&role)?;
+                }
+                self.site.wait(role.wait_s);
+                self.journal.advance(Role {
+                    phase: Phase::Primary,
+                    wait_s: 0,
+                    ..role
+                })?;
+                self.guard().map(drop)
+            }
+            Some(Phase::Demoted | Phase::Deleted) | None => self.follow(&role),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Writes to a fenced volume: back to one of its snapshots, or forward to a backup.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::site::{Patch, Site};
+use crate::backup::{Side, Source};
+use crate::error::{Error, Result};
+use crate::fetch::fetch;
+use crate::format::{BLOCK_BYTES, CHUNK_BLOCKS, Digest, Extent, Run};
+use crate::repository::Repository;
+
+/// What is read or written at once.
+const BATCH_RUNS: usize = if cfg!(test) { 3 } else { 128 };
+const BATCH_BYTES: usize = 4 << 20;
+/// Changed ranges that are kept in memory: 64 MiB.
+const RANGES_MAX: usize = if cfg!(test) { 30 } else { 4 << 20 };
+
+/// Whether nothing was written between two snapshots, or at all if there is no `base`.
+pub(super) fn is_unchanged(site: &dyn Site, volume: &str, base: Option<&str>, snapshot: &str) -> Result<bool> {
+    Ok(site
+        .source(volume, base, snapshot)?
+        .changes(base.is_some(), 0)
+        .next()
+        .transpose()?
+        .is_none())
+}
+
+fn blocks(run: Run) -> Range<u64> {
+    run.block..run.block + u64::from(run.blocks)
+}
+
+/// Reads a snapshot in batches.
+struct Reader<'a> {
+    source: Box<dyn Source + 'a>,
+    end: u64,
+    runs: Vec<Run>,
+}
+
+impl<'a> Reader<'a> {
+    fn open(site: &'a dyn Site, volume: &str, snapshot: &str) -> Result<Self> {
+        let size_bytes: Option<u64> = site.snapshots(volume)?.get(snapshot).map(|own| own.size_bytes);
+        let size_bytes: u64 =
+            size_bytes.ok_or_else(|| Error::Conflict(format!("snapshot {volume}@{snapshot} was deleted meanwhile")))?;
+        Ok(Self {
+            source: site.source(volume, None, snapshot)?,
+            end: size_bytes / BLOCK_BYTES,
+            runs: Vec::new(),
+        })
+    }
+
+    /// Visits each range with its content. What lies beyond the snapshot's end is zeros.
+    fn read(
+        mut self,
+        ranges: impl Iterator<Item = Result<Range<u64>>>,
+        mut visit: impl FnMut(Patch) -> Result<()>,
+    ) -> Result<()> {
+        for range in ranges {
+            let Range { mut start, end } = range?;
+            while start < end.min(self.end) {
+                let count: u64 = (end.min(self.end) - start).min(CHUNK_BLOCKS - start % CHUNK_BLOCKS);
+                self.runs.push(Run {
+                    block: start,
+                    blocks: count.try_into().map_err(Error::internal)?,
+                });
+                start += count;
+                if self.runs.len() == BATCH_RUNS || self.bytes() >= BATCH_BYTES {
+                    self.flush(&mut visit)?;
+                }
+            }
+            if start < end {
+                visit((start..end, Bytes::new()))?;
+            }
+        }
+        self.flush(&mut visit)
+    }
+
+    fn bytes(&self) -> usize {
+        self.runs.iter().map(|run| run.bytes()).sum()
+    }
+
+    fn flush(&mut self, visit: &mut impl FnMut(Patch) -> Result<()>) -> Result<()> {
+        let mut data: Bytes = self.source.read(Side::New, self.runs.clone()).wait()?;
+        self.runs
+            .drain(..)
+            .try_for_each(|run| visit((blocks(run), data.split_to(run.bytes()))))
+    }
+}
+
+pub(super) struct Rewriter<'a> {
+    site: &'a dyn Site,
+    volume: &'a str,
+    token: u64,
+    batch: Vec<Patch>,
+}
+
+impl<'a> Rewriter<'a> {
+    pub(super) fn new(site: &'a dyn Site, volume: &'a str, token: u64) -> Self {
+        Self {
+            site,
+            volume,
+            token,
+            batch: Vec::new(),
+        }
+    }
+
+    fn push(&mut self, (blocks, data): Patch) -> Result<()> {
+        self.batch.push((
+            blocks,
+            if data.iter().all(|byte| *byte == 0) {
+                Bytes::new()
+            } else {
+                data
+            },
+        ));
+        if self.batch.len() == BATCH_RUNS || self.batch.iter().map(|(_, data)| data.len()).sum::<usize>() >= BATCH_BYTES
+        {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        match &std::mem::take(&mut self.batch)[..] {
+            [] => Ok(()),
+            batch => self.site.write(self.volume, self.token, batch),
+        }
+    }
+
+    /// Undoes what was written after the snapshot `to`, or all of it. The snapshot `present` has the volume's current content.
+    /// It is deleted before the writes if possible, because an overwrite then needs no space, and the disk may be full.
+    pub(super) fn reset(&mut self, to: Option<&str>, present: &str) -> Result<()> {
+        let source: Box<dyn Source> = self.site.source(self.volume, to, present)?;
+        let mut ranges = source
+            .changes(to.is_some(), 0)
+            .map(|change| change.map(|change| change.blocks))
+            .fuse();
+        let first: Vec<Range<u64>> = ranges.by_ref().take(RANGES_MAX).collect::<Result<_>>()?;
+        if first.len() < RANGES_MAX {
+            self.site.delete_snapshot(self.volume, present)?;
+        }
+        let mut ranges = first.into_iter().map(Ok).chain(ranges);
+        match to {
+            Some(to) => Reader::open(self.site, self.volume, to)?.read(ranges, |patch| self.push(patch))?,
+            None => ranges.try_for_each(|range| self.push((range?, Bytes::new())))?,
+        }
+        self.flush()
+    }
+
+    /// Writes extents over what the snapshot `before` shows, and updates the digest.
+    pub(super) fn apply(
+        &mut self,
+        repository: &Repository,
+        extents: &[Extent],
+        before: Option<&str>,
+        digest: &mut Digest,
+    ) -> Result<()> {
+        if let Some(before) = before {
+            let mut replaced: Digest = Digest::default();
+            Reader::open(self.site, self.volume, before)?.read(
+                extents.iter().map(|extent| Ok(blocks(extent.run))),
+                |(blocks, data)| {
+                    repository.digest(&mut replaced, blocks.start, &data);
+                    Ok(())
+                },
+            )?;
+            digest.subtract(replaced);
+        }
+        extents
+            .iter()
+            .filter(|extent| extent.place.is_none())
+            .try_for_each(|extent| self.push((blocks(extent.run), Bytes::new())))?;
+        fetch(repository, extents, |run: Run, data: Bytes| {
+            repository.digest(digest, run.block, &data);
+            self.push((blocks(run), data))
+        })?;
+        self.flush()
+    }
+}

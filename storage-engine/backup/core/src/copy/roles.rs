@@ -1,0 +1,233 @@
+//! What users ask of a copy. Each request is one new role, which [`Replicator::step`] then carries out.
+
+use std::collections::BTreeSet;
+
+use super::Replicator;
+use super::records::{Phase, Record, Role, Round, Settings};
+use super::release::dismiss;
+use super::site::VolumeState;
+use crate::error::{Error, Result};
+
+/// Beyond a lease: for its last renewal to arrive, and for the engines to fence.
+const LEASE_MARGIN_S: u64 = 20;
+
+/// A promotion that is ready to be made.
+pub struct Promotion {
+    role: Role,
+    /// What the volumes will hold.
+    pub round: Round,
+    /// Why a newer round is not used.
+    pub obstacle: Option<Error>,
+}
+
+impl Promotion {
+    /// The volumes that have joined since the round, and are not here.
+    pub fn missing(&self) -> Vec<&str> {
+        self.role
+            .settings
+            .volumes
+            .iter()
+            .filter(|volume| !self.round.members.contains_key(*volume))
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Whether the round has all writes of the former primary.
+    pub fn is_lossless(&self) -> bool {
+        self.role.phase == Phase::Demoted && self.role.admits(&self.round)
+    }
+}
+
+impl Replicator<'_> {
+    fn not_primary(self, role: &Role) -> Error {
+        Error::Conflict(format!(
+            "this cluster is not the primary of copy '{}': cluster {} is in the phase {:?}",
+            self.journal.name, role.site, role.phase
+        ))
+    }
+
+    /// Creates the copy, with this cluster as its primary.
+    pub fn create(self, settings: &Settings) -> Result<()> {
+        settings.check()?;
+        self.journal.repository.check_writable()?;
+        let epoch: u64 = match self.journal.last_role()? {
+            None => 0,
+            Some(role) if role.phase == Phase::Deleted => self.journal.clear(&role).map(|()| role.epoch)?,
+            Some(role) if role.phase_of(self.site.id()) == Some(Phase::Primary) && role.settings == *settings => {
+                return Ok(());
+            }
+            Some(_) => {
+                return Err(Error::Conflict(format!(
+                    "copy '{}' already exists at this target: choose another name, or change it with `cairn copy set`",
+                    self.journal.name
+                )));
+            }
+        };
+        self.enrol(settings, None)?;
+        self.journal.advance(Role {
+            epoch,
+            site: self.site.id().to_owned(),
+            phase: Phase::Primary,
+            settings: settings.clone(),
+            round: None,
+            since: epoch + 1,
+            wait_s: 0,
+            tenures: [].into(),
+        })
+    }
+
+    /// Changes the settings, on the primary. Volumes that are left out stay in both clusters.
+    pub fn configure(self, settings: &Settings) -> Result<()> {
+        settings.check()?;
+        let role: Role = self.journal.role()?;
+        if role.phase_of(self.site.id()) != Some(Phase::Primary) {
+            return Err(self.not_primary(&role));
+        }
+        self.enrol(settings, Some(&role.settings))?;
+        if role.settings == *settings {
+            return Ok(());
+        }
+        self.guard()?;
+        role.settings
+            .volumes
+            .difference(&settings.volumes)
+            .try_for_each(|volume| dismiss(self.site, volume))?;
+        self.journal.advance(Role {
+            settings: settings.clone(),
+            ..role
+        })
+    }
+
+    /// A fenced volume outside the group may hold half a round, or another history.
+    fn enrol(self, settings: &Settings, before: Option<&Settings>) -> Result<()> {
+        for volume in &settings.volumes {
+            if before.is_none_or(|before| !before.volumes.contains(volume))
+                && self.site.state(volume)? == VolumeState::Fenced
+            {
+                return Err(Error::Conflict(format!(
+                    "volume '{volume}' is a former standby: run `cairn copy release {volume}` first"
+                )));
+            }
+        }
+        self.site.enrol(&settings.volumes)
+    }
+
+    /// Begins a planned failover. Without `force`, it is refused while a client uses one of the volumes.
+    pub fn demote(self, force: bool) -> Result<()> {
+        let role: Role = self.journal.role()?;
+        match role.phase_of(self.site.id()) {
+            Some(Phase::Primary) => {}
+            Some(Phase::Demoting | Phase::Demoted) => return Ok(()),
+            _ => return Err(self.not_primary(&role)),
+        }
+        if !force && self.journal.rounds()?.keys().all(|site| site == self.site.id()) {
+            return Err(Error::Locked(format!(
+                "no standby of copy '{}' has a complete round: wait for that, or add --force",
+                self.journal.name
+            )));
+        }
+        if !force && let Err(refusal) = self.fence(&role, &role.settings.volumes, false) {
+            return self.guard().and(Err(refusal));
+        }
+        self.journal.advance(Role {
+            phase: Phase::Demoting,
+            ..role
+        })
+    }
+
+    /// Catches up for a promotion. `None` if this cluster needs none; an unfinished demotion of its own is cancelled.
+    pub fn prepare_promotion(self, force: bool) -> Result<Option<Promotion>> {
+        let role: Role = self.journal.role()?;
+        match role.phase_of(self.site.id()) {
+            Some(Phase::Primary | Phase::Promoting) => return Ok(None),
+            Some(Phase::Demoting) => {
+                return self
+                    .journal
+                    .advance(Role {
+                        phase: Phase::Primary,
+                        ..role
+                    })
+                    .map(|()| None);
+            }
+            _ if force || role.phase == Phase::Demoted => self.guard()?,
+            _ => {
+                return Err(Error::Locked(format!(
+                    "cluster {} has not handed copy '{}' over: run `cairn copy demote` there, or add --force if that cluster is lost",
+                    role.site, self.journal.name
+                )));
+            }
+        };
+        // The first pass may only finish an older round.
+        let obstacle: Option<Error> = match self.follow(&role).and_then(|()| self.follow(&role)) {
+            Err(error) if !force || matches!(error, Error::Unavailable(_) | Error::Conflict(_)) => return Err(error),
+            followed => followed.err(),
+        };
+        let own: Record = self.own_record(&role)?;
+        let Some(round) = own.round().cloned() else {
+            return Err(obstacle.unwrap_or_else(|| {
+                Error::NotFound(format!("copy '{}' has no complete round yet", self.journal.name))
+            }));
+        };
+        // What cannot be done must fail before the role is taken, which fences the primary.
+        let mut is_ready: bool = obstacle.is_none();
+        for volume in round.members.keys() {
+            is_ready &= self.site.state(volume)? != VolumeState::Outside && self.held(&own, volume)?.is_some();
+        }
+        if !is_ready {
+            self.download(&role, &own, &round, [].into())?;
+        }
+        let promotion: Promotion = Promotion { role, round, obstacle };
+        (force || promotion.is_lossless())
+            .then_some(Some(promotion))
+            .ok_or_else(|| self.journal.overtaken())
+    }
+
+    /// Takes the role, unless it has changed since the promotion was prepared.
+    pub fn promote(self, Promotion { mut role, round, .. }: Promotion) -> Result<()> {
+        role.tenures
+            .entry(role.site.clone())
+            .and_modify(|tenure| tenure.handed_over = Some(round.number));
+        let sent: BTreeSet<String> = round.members.keys().cloned().collect();
+        let volumes: BTreeSet<String> = Some(&sent & &role.settings.volumes)
+            .filter(|still| !still.is_empty())
+            .unwrap_or(sent);
+        let is_leased: bool = role.settings.fence_after_s > 0 && role.phase != Phase::Demoted;
+        self.journal.advance(Role {
+            site: self.site.id().to_owned(),
+            phase: Phase::Promoting,
+            since: role.epoch + 1,
+            wait_s: if is_leased {
+                role.settings.fence_after_s + LEASE_MARGIN_S
+            } else {
+                0
+            },
+            settings: Settings {
+                volumes,
+                ..role.settings
+            },
+            round: Some(round),
+            ..role
+        })
+    }
+
+    /// Ends the copy, on the primary. Its volumes stay, and are returned.
+    /// With `force` any cluster may, and the primary is then fenced.
+    pub fn delete(self, force: bool) -> Result<BTreeSet<String>> {
+        let role: Role = match self.journal.last_role()? {
+            Some(role) if role.phase == Phase::Deleted => return self.journal.clear(&role).map(|()| BTreeSet::new()),
+            _ => self.guard()?,
+        };
+        let released: BTreeSet<String> = match role.phase_of(self.site.id()) {
+            Some(Phase::Primary) => role.settings.volumes.clone(),
+            _ if force => BTreeSet::new(),
+            _ => return Err(self.not_primary(&role)),
+        };
+        released.iter().try_for_each(|volume| dismiss(self.site, volume))?;
+        self.journal.advance(Role {
+            phase: Phase::Deleted,
+            site: self.site.id().to_owned(),
+            ..role.clone()
+        })?;
+        self.journal.clear(&role).map(|()| released)
+    }
+}

@@ -1,0 +1,85 @@
+//! What a copy needs from a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::records::Shape;
+use crate::backup::Source;
+use crate::error::Result;
+use crate::format::Id;
+
+/// What a volume is to a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum VolumeState {
+    /// It does not exist, or is not part of this copy.
+    Outside,
+    /// Clients can write to it.
+    Open,
+    /// Only the worker with the latest token can.
+    Fenced,
+}
+
+/// A complete snapshot.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    /// See [`crate::format::Subject::snapshot`].
+    pub identity: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// When it was taken.
+    pub unix_s: u64,
+}
+
+/// Blocks and their new content, which is empty for zeros.
+pub type Patch = (Range<u64>, Bytes);
+
+/// A cluster, for one copy. Repeating a call does no harm.
+pub trait Site: Sync {
+    /// The cluster's id.
+    fn id(&self) -> &str;
+    /// A random id.
+    fn new_id(&self) -> Result<Id>;
+    /// A monotonic clock.
+    fn now_s(&self) -> u64;
+    /// Waits for the former primary's lease to end.
+    fn wait(&self, seconds: u64);
+    /// Does something for every volume, so that one which hangs or fails does not hold up the others.
+    fn each(&self, volumes: &BTreeSet<String>, work: &(dyn Fn(&str) -> Result<()> + Sync)) -> Result<()>;
+
+    /// What a volume is to this copy.
+    fn state(&self, volume: &str) -> Result<VolumeState>;
+    /// What the other cluster needs to create it.
+    fn shape(&self, volume: &str) -> Result<Shape>;
+    /// Makes volumes part of the copy, or none if one cannot be.
+    fn enrol(&self, volumes: &BTreeSet<String>) -> Result<()>;
+    /// Takes one out of it.
+    fn dismiss(&self, volume: &str) -> Result<()>;
+    /// Records whether the copy writes to it, so that it may hold half a round.
+    fn set_following(&self, volume: &str, is_following: bool) -> Result<()>;
+    /// What was recorded so.
+    fn is_following(&self, volume: &str) -> Result<bool>;
+    /// Creates or expands a standby volume. Refuses a volume of that name that has other data.
+    fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()>;
+
+    /// Fences clients and other workers, and returns a new token. Without `force`, a live client makes it fail with a conflict.
+    fn fence(&self, volume: &str, force: bool) -> Result<u64>;
+    /// Fails unless this is still the latest token.
+    fn confirm(&self, volume: &str, token: u64) -> Result<()>;
+    /// Lets clients in, if this is still the latest token.
+    fn unfence(&self, volume: &str, token: u64) -> Result<()>;
+    /// Has the cluster fence a member after so long, unless this is repeated. With 0 it never does.
+    fn lease(&self, volume: &str, seconds: u64) -> Result<()>;
+    /// Writes durably, as long as this is the latest token.
+    fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()>;
+
+    /// Takes a snapshot of each volume at one instant, unless they exist.
+    fn cut(&self, volumes: &BTreeSet<String>, name: &str) -> Result<()>;
+    /// A volume's snapshots by name.
+    fn snapshots(&self, volume: &str) -> Result<BTreeMap<String, Snapshot>>;
+    /// Deletes one, if it exists.
+    fn delete_snapshot(&self, volume: &str, name: &str) -> Result<()>;
+    /// Opens a snapshot, and perhaps an earlier one.
+    fn source(&self, volume: &str, base: Option<&str>, snapshot: &str) -> Result<Box<dyn Source + '_>>;
+}

@@ -1,0 +1,367 @@
+//! Two clusters with up to two workers each fail over and back, planned and forced, while clients write and workers are killed.
+//! `CAIRN_BACKUP_SEEDS` asks for more seeds.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex};
+
+use super::sites::{Clusters, Content, Disk, Model, content, roles};
+use super::world::World;
+use crate::copy::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings, release};
+use crate::mutation::{Mutation, SEEDED};
+use crate::{Error, Result};
+
+const SEEDS: u64 = 60;
+const JOBS: usize = 30;
+const SITES: [&str; 2] = ["east", "west"];
+const VOLUMES: [&str; 2] = ["data", "wal"];
+
+fn volumes() -> BTreeSet<String> {
+    VOLUMES.map(str::to_owned).into()
+}
+
+fn promote(copy: Replicator<'_>, force: bool) -> Result<()> {
+    copy.prepare_promotion(force)?
+        .map_or(Ok(()), |promotion| copy.promote(promotion))?;
+    copy.step(false)
+}
+
+struct Run {
+    world: Arc<World>,
+    clusters: Mutex<Clusters>,
+}
+
+impl Run {
+    fn new(seed: u64) -> Self {
+        let run: Self = Self {
+            world: World::new(seed),
+            clusters: Mutex::default(),
+        };
+        run.clusters
+            .lock()
+            .unwrap()
+            .disks
+            .extend(volumes().into_iter().map(|volume| {
+                (
+                    ("east", volume),
+                    Disk {
+                        since: 1,
+                        ..Disk::default()
+                    },
+                )
+            }));
+        (0..12).for_each(|_| run.write("east", 30));
+        run.at("east", 0, |copy| {
+            copy.create(&Settings {
+                volumes: volumes(),
+                interval_s: 60,
+                fence_after_s: 0,
+            })
+        })
+        .unwrap();
+        run
+    }
+
+    fn pick(&self, bound: usize) -> usize {
+        self.world.state().rng.pick(bound)
+    }
+
+    fn model(&self, site: &'static str, client: usize) -> Model<'_> {
+        Model {
+            world: &self.world,
+            clusters: &self.clusters,
+            site,
+            client,
+        }
+    }
+
+    fn at<T>(&self, site: &'static str, client: usize, job: impl FnOnce(Replicator<'_>) -> Result<T>) -> Result<T> {
+        job(Replicator {
+            journal: &Journal::new(self.world.repository(client), "shop")?,
+            site: &self.model(site, client),
+        })
+    }
+
+    /// Clients write wherever they are let in.
+    fn write(&self, site: &str, blocks: usize) {
+        let mut clusters = self.clusters.lock().unwrap();
+        for (_, disk) in clusters
+            .disks
+            .iter_mut()
+            .filter(|(key, disk)| key.0 == site && disk.token.is_none() && disk.since > 0)
+        {
+            let first: usize = self.pick(200);
+            disk.head.write(
+                first..first + blocks,
+                (self.pick(5) * self.pick(1000)).try_into().unwrap(),
+            );
+            (disk.seen, disk.is_dirty) = (content(&disk.head), true);
+        }
+    }
+
+    fn contents(&self, site: &'static str) -> [Content; 2] {
+        VOLUMES.map(|volume| content(&self.clusters.lock().unwrap().disks[&(site, volume.to_owned())].head))
+    }
+
+    fn work(&self, client: usize) {
+        let model: Model<'_> = self.model(SITES[client % 2], client);
+        for _ in 0..JOBS {
+            let life: u64 = if self.pick(3) == 0 {
+                self.pick(150) as u64
+            } else {
+                u64::MAX
+            };
+            (0..self.pick(if client < 2 { 50 } else { 400 })).for_each(|_| drop(model.turn()));
+            self.world.state().lives.insert(client, life);
+            let result: Result<()> = self.at(model.site, client, |copy| match self.pick(12) {
+                0 => copy.demote(self.pick(2) == 0),
+                1 | 2 => promote(copy, false),
+                3 => promote(copy, true),
+                4 => copy
+                    .journal
+                    .repository
+                    .collect(self.world.collection(u64::MAX, false))
+                    .map(drop),
+                _ => copy.step(true),
+            });
+            model.check(
+                !matches!(result, Err(Error::Failed(_) | Error::Invalid(_))),
+                &format!("{result:?}"),
+            );
+            self.world.state().lives.remove(&client);
+            SITES.iter().for_each(|site| self.write(site, [1, 2, 50][self.pick(3)]));
+            self.check_handover(&model);
+            self.check_common_round(&model).unwrap_or_default();
+        }
+    }
+
+    fn check_handover(&self, model: &Model<'_>) {
+        if let Some(Role {
+            phase: Phase::Demoted,
+            site,
+            round: Some(round),
+            ..
+        }) = roles(&self.world).pop()
+        {
+            let clusters = self.clusters.lock().unwrap();
+            let mut disks = clusters.disks.iter().filter(|(key, _)| key.0 == site);
+            model.check(
+                disks.all(|(key, disk)| clusters.content_of(&round, &key.1) == Some(&content(&disk.head))),
+                "a planned failover loses writes",
+            );
+        }
+    }
+
+    /// The backups of a round exist for as long as a cluster has no newer one.
+    fn check_common_round(&self, model: &Model<'_>) -> Result<()> {
+        self.at(model.site, model.client, |copy| {
+            for (site, round) in copy.journal.rounds()? {
+                let is_whole: bool = round
+                    .members
+                    .values()
+                    .all(|member| self.world.state().manifests.contains_key(&member.backup));
+                model.check(
+                    is_whole || copy.journal.rounds()?.get(&site) != Some(&round),
+                    "a common round is deleted",
+                );
+            }
+            Ok(())
+        })
+    }
+
+    fn sync(&self) {
+        SITES
+            .repeat(3)
+            .into_iter()
+            .for_each(|site| self.at(site, 0, |copy| copy.step(true)).unwrap());
+    }
+
+    /// Without faults both clusters agree, and keep one round each.
+    fn finish(&self) {
+        while self.world.state().land_late_request() {}
+        let site: &str = SITES[usize::from(roles(&self.world).pop().unwrap().site == "west")];
+        self.at(site, 0, |copy| promote(copy, false)).unwrap();
+        self.sync();
+        let model: Model<'_> = self.model(site, 0);
+        model.check(self.contents("east") == self.contents("west"), "the clusters differ");
+        for (key, disk) in &self.clusters.lock().unwrap().disks {
+            model.check(
+                disk.token.is_none() == (key.0 == site),
+                "a fence does not match the role",
+            );
+            model.check(
+                disk.snapshots
+                    .keys()
+                    .filter(|name| !name.starts_with(DIVERGED_PREFIX))
+                    .count()
+                    == 1,
+                "snapshots are left over",
+            );
+        }
+        let backups: usize = self.world.state().manifests.len();
+        model.check(backups <= 2 * VOLUMES.len(), "backups are left over");
+    }
+}
+
+/// The first violation, and the number of promotions.
+fn simulate(seed: u64, mutation: Option<Mutation>) -> (Option<String>, usize) {
+    let run: &Run = &Run::new(seed);
+    let workers: usize = 2 + run.pick(3);
+    run.world.state().running = (0..workers).collect();
+    std::thread::scope(|scope| {
+        for client in 0..workers {
+            scope.spawn(move || {
+                SEEDED.set(mutation);
+                drop(run.world.await_turn(client));
+                let ended = catch_unwind(AssertUnwindSafe(|| run.work(client)));
+                run.world.leave(client);
+                assert!(ended.is_ok(), "seed {seed}");
+            });
+        }
+    });
+    run.finish();
+    let promotions: usize = roles(&run.world)
+        .iter()
+        .filter(|role| role.phase == Phase::Promoting)
+        .count();
+    let violation: Option<String> = run.world.state().violations.first().cloned();
+    (violation, promotions)
+}
+
+#[test]
+fn whatever_is_killed_no_history_is_mixed_or_dropped() {
+    let seeds: u64 = std::env::var("CAIRN_BACKUP_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
+    let mut promotions: usize = 0;
+    for seed in 1..=seeds {
+        let (violation, count) = simulate(seed, None);
+        assert_eq!(violation, None, "seed {seed}");
+        promotions += count;
+    }
+    eprintln!("{seeds} seeds, {promotions} promotions");
+    assert!(promotions as u64 > seeds);
+}
+
+#[test]
+fn seeded_mistakes_are_caught() {
+    use Mutation::{CommonRoundDeleted, DivergenceDropped, LastRoundUnfenced, OldEpochFollowed, PromotedMidRound};
+    for mutation in [
+        OldEpochFollowed,
+        CommonRoundDeleted,
+        PromotedMidRound,
+        LastRoundUnfenced,
+        DivergenceDropped,
+    ] {
+        let caught: Option<(u64, String)> = (1..=200).find_map(|seed| Some((seed, simulate(seed, Some(mutation)).0?)));
+        eprintln!("{mutation:?}: {caught:?}");
+        assert!(caught.is_some(), "{mutation:?} is not caught");
+    }
+}
+
+#[test]
+fn a_failback_writes_only_what_either_side_has_changed() {
+    let run: Run = Run::new(1);
+    run.sync();
+    run.write("east", 3);
+    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    run.write("west", 2);
+    run.clusters.lock().unwrap().copied_blocks = 0;
+    run.finish();
+    assert!(run.clusters.lock().unwrap().copied_blocks <= VOLUMES.len() * (3 + 2));
+    assert_eq!(run.world.state().violations.first(), None);
+}
+
+#[test]
+fn a_release_gives_a_whole_round_wherever_the_download_was_killed() {
+    for life in 1.. {
+        let run: Run = Run::new(2);
+        run.sync();
+        run.write("east", 100);
+        let rounds: [[Content; 2]; 2] = SITES.map(|site| run.contents(site));
+        run.at("east", 0, |copy| copy.step(true)).unwrap();
+        run.world.state().lives.insert(0, life);
+        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
+        run.world.state().lives.clear();
+        run.world.state().objects.clear();
+        for disk in run.clusters.lock().unwrap().disks.values_mut() {
+            disk.snapshots.retain(|name, _| !name.ends_with(".partial"));
+        }
+        release(&run.model("west", 0), &volumes()).unwrap();
+        assert!(rounds.contains(&run.contents("west")), "killed at request {life}");
+        if followed.is_ok() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn lost_objects_are_sent_again_or_a_promotion_takes_the_round_before() {
+    for (folder, promotes) in ["packs/", "layers/", "backups/"]
+        .into_iter()
+        .flat_map(|folder| [(folder, false), (folder, true)])
+    {
+        let run: Run = Run::new(3);
+        run.sync();
+        (0..5).for_each(|_| run.write("east", 20));
+        let expected: [Content; 2] = run.contents(SITES[usize::from(promotes)]);
+        run.at("east", 0, |copy| copy.step(true)).unwrap();
+        run.world.state().objects.retain(|key, _| !key.starts_with(folder));
+        assert!(matches!(
+            run.at("west", 0, |copy| copy.step(true)),
+            Err(Error::Damaged { .. })
+        ));
+        if promotes {
+            run.at("west", 0, |copy| promote(copy, true)).unwrap();
+        }
+        SITES
+            .repeat(6)
+            .into_iter()
+            .for_each(|site| drop(run.at(site, 0, |copy| copy.step(true))));
+        assert!(
+            SITES.iter().all(|site| run.contents(site) == expected),
+            "{folder} {promotes}"
+        );
+    }
+}
+
+#[test]
+fn a_new_volume_of_the_same_name_does_not_erase_the_standbys() {
+    let run: Run = Run::new(4);
+    run.sync();
+    let [before, _] = run.contents("west");
+    run.clusters.lock().unwrap().disks.insert(
+        ("east", "data".to_owned()),
+        Disk {
+            since: 1,
+            ..Disk::default()
+        },
+    );
+    run.write("east", 1);
+    run.finish();
+    assert_eq!(run.world.state().violations.first(), None);
+    let disk: &Disk = &run.clusters.lock().unwrap().disks[&("west", "data".to_owned())];
+    assert!(disk.snapshots.values().any(|(_, kept)| content(kept) == before));
+}
+
+#[test]
+fn a_former_primary_is_fenced_although_the_copy_was_deleted() {
+    let run: Run = Run::new(5);
+    assert!(
+        matches!(run.at("east", 0, |copy| copy.demote(false)), Err(Error::Locked(_))),
+        "it has no standby"
+    );
+    run.sync();
+    run.at("west", 0, |copy| promote(copy, true).and_then(|()| copy.delete(false)))
+        .unwrap();
+    assert!(matches!(
+        run.at("east", 0, |copy| copy.step(true)),
+        Err(Error::NotFound(_))
+    ));
+    assert!(
+        run.clusters
+            .lock()
+            .unwrap()
+            .disks
+            .iter()
+            .all(|(key, disk)| disk.token.is_some() == (key.0 == "east"))
+    );
+}

@@ -1,0 +1,311 @@
+//! Clusters in memory for the simulation of copies. Each call is a point at which its worker may be paused or killed.
+//!
+//! They check what a copy promises: clients see only the round that their cluster was promoted to, and no client's write is overwritten
+//! unless a snapshot or a handed-over round has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+
+use super::volume::{Pair, Volume};
+use super::world::World;
+use crate::backup::{Changes, Side, Source};
+use crate::copy::{DIVERGED_PREFIX, Patch, Role, Round, Shape, Site, Snapshot, VolumeState};
+use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Id, Run};
+use crate::store::Span;
+use crate::{Error, Pending, Result};
+
+pub(super) type Content = BTreeMap<usize, u16>;
+
+pub(super) fn content(volume: &Volume) -> Content {
+    volume
+        .values
+        .iter()
+        .copied()
+        .enumerate()
+        .filter(|(_, value)| *value != 0)
+        .collect()
+}
+
+#[derive(Default)]
+pub(super) struct Disk {
+    pub(super) head: Volume,
+    pub(super) token: Option<u64>,
+    /// With the number of their cut, which stands for its time.
+    pub(super) snapshots: BTreeMap<String, (u64, Volume)>,
+    /// Whether a client was the last to write.
+    pub(super) is_dirty: bool,
+    /// What clients have last seen.
+    pub(super) seen: Content,
+    /// The last promotion that it was opened for.
+    pub(super) since: u64,
+    pub(super) is_dismissed: bool,
+    pub(super) is_following: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Clusters {
+    pub(super) disks: BTreeMap<(&'static str, String), Disk>,
+    cuts: BTreeMap<(u64, String), Content>,
+    counter: u64,
+    pub(super) copied_blocks: usize,
+}
+
+impl Clusters {
+    pub(super) fn content_of(&self, round: &Round, volume: &str) -> Option<&Content> {
+        self.cuts.get(&(round.unix_s, volume.to_owned()))
+    }
+}
+
+/// All roles, read without a request.
+pub(super) fn roles(world: &Arc<World>) -> Vec<Role> {
+    let (repository, state) = (world.repository(0), world.state());
+    let objects = state.objects.iter().filter(|(key, _)| key.contains("/roles/"));
+    objects
+        .map(|(key, (sealed, _))| serde_json::from_slice(&repository.key.open(key, sealed).unwrap()).unwrap())
+        .collect()
+}
+
+pub(super) struct Model<'a> {
+    pub(super) world: &'a Arc<World>,
+    pub(super) clusters: &'a Mutex<Clusters>,
+    pub(super) site: &'static str,
+    pub(super) client: usize,
+}
+
+fn fenced() -> Error {
+    Error::Conflict("fenced".to_owned())
+}
+
+impl Model<'_> {
+    pub(super) fn turn(&self) -> Result<MutexGuard<'_, Clusters>> {
+        self.world.repository(self.client).store.read("", Span::Whole).wait()?;
+        let mut clusters = self.clusters.lock().unwrap();
+        clusters.counter += 1;
+        Ok(clusters)
+    }
+
+    fn with<T>(&self, volume: &str, work: impl FnOnce(&mut Disk, &mut Clusters) -> Result<T>) -> Result<T> {
+        let mut clusters = self.turn()?;
+        let (key, mut disk) = clusters.disks.remove_entry(&(self.site, volume.to_owned())).unwrap();
+        let result: Result<T> = work(&mut disk, &mut clusters);
+        clusters.disks.insert(key, disk);
+        result
+    }
+
+    pub(super) fn check(&self, holds: bool, what: &str) {
+        self.world
+            .state()
+            .violations
+            .extend((!holds).then(|| format!("{}: {what}", self.site)));
+    }
+}
+
+impl Site for Model<'_> {
+    fn id(&self) -> &str {
+        self.site
+    }
+
+    fn new_id(&self) -> Result<Id> {
+        Ok(self.world.new_id())
+    }
+
+    fn now_s(&self) -> u64 {
+        0
+    }
+
+    fn wait(&self, _: u64) {}
+
+    fn state(&self, volume: &str) -> Result<VolumeState> {
+        Ok(
+            match self
+                .turn()?
+                .disks
+                .get(&(self.site, volume.to_owned()))
+                .filter(|disk| !disk.is_dismissed)
+            {
+                None => VolumeState::Outside,
+                Some(Disk { token: None, .. }) => VolumeState::Open,
+                Some(_) => VolumeState::Fenced,
+            },
+        )
+    }
+
+    fn each(&self, volumes: &BTreeSet<String>, work: &(dyn Fn(&str) -> Result<()> + Sync)) -> Result<()> {
+        volumes.iter().try_for_each(|volume| work(volume))
+    }
+
+    fn set_following(&self, volume: &str, is_following: bool) -> Result<()> {
+        self.with(volume, |disk, _| {
+            Ok(std::mem::replace(&mut disk.is_following, is_following))
+        })
+        .map(drop)
+    }
+
+    fn is_following(&self, volume: &str) -> Result<bool> {
+        self.with(volume, |disk, _| Ok(disk.is_following))
+    }
+
+    fn shape(&self, _: &str) -> Result<Shape> {
+        Ok(Shape::default())
+    }
+
+    fn enrol(&self, _: &BTreeSet<String>) -> Result<()> {
+        Ok(())
+    }
+
+    fn dismiss(&self, volume: &str) -> Result<()> {
+        self.with(volume, |disk, _| {
+            disk.is_dismissed = true;
+            Ok(())
+        })
+    }
+
+    fn provide(&self, volume: &str, _: &Shape, size_bytes: u64) -> Result<()> {
+        let end: usize = (size_bytes / BLOCK_BYTES).try_into().unwrap();
+        self.turn()?
+            .disks
+            .entry((self.site, volume.to_owned()))
+            .or_default()
+            .head
+            .write(end..end, 0);
+        Ok(())
+    }
+
+    fn fence(&self, volume: &str, _: bool) -> Result<u64> {
+        self.with(volume, |disk, clusters| Ok(*disk.token.insert(clusters.counter)))
+    }
+
+    fn confirm(&self, volume: &str, token: u64) -> Result<()> {
+        self.with(volume, |disk, _| {
+            (disk.token == Some(token)).then_some(()).ok_or_else(fenced)
+        })
+    }
+
+    fn unfence(&self, volume: &str, token: u64) -> Result<()> {
+        self.with(volume, |disk, clusters| {
+            if disk.token.take_if(|own| *own == token).is_some() && !disk.is_dismissed {
+                let role: Role = roles(self.world)
+                    .into_iter()
+                    .rfind(|role| role.phase_of(self.site) == Some(crate::copy::Phase::Primary))
+                    .unwrap();
+                if std::mem::replace(&mut disk.since, role.since) != role.since {
+                    disk.seen = clusters.content_of(&role.round.unwrap(), volume).unwrap().clone();
+                }
+                self.check(
+                    content(&disk.head) == disk.seen,
+                    "clients get other content than was promised",
+                );
+            }
+            Ok(())
+        })
+    }
+
+    fn lease(&self, _: &str, _: u64) -> Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()> {
+        self.with(volume, |disk, clusters| {
+            disk.token.filter(|own| *own == token).ok_or_else(fenced)?;
+            if std::mem::take(&mut disk.is_dirty) {
+                let is_kept: bool = disk
+                    .snapshots
+                    .iter()
+                    .any(|(name, (_, own))| name.starts_with(DIVERGED_PREFIX) && content(own) == disk.seen);
+                let mut handed = roles(self.world)
+                    .into_iter()
+                    .filter(|role| role.epoch == role.since)
+                    .filter_map(|role| role.round);
+                self.check(
+                    is_kept
+                        || disk.seen.is_empty()
+                        || handed.any(|round| clusters.content_of(&round, volume) == Some(&disk.seen)),
+                    "a history is dropped",
+                );
+            }
+            for (blocks, data) in patches {
+                for (at, block) in blocks.clone().map(|block| usize::try_from(block).unwrap()).enumerate() {
+                    self.check(block < disk.head.values.len(), "a write is beyond the end");
+                    disk.head.write(
+                        block..block + 1,
+                        data.chunks(BLOCK)
+                            .nth(at)
+                            .map_or(0, |own| u16::from_le_bytes([own[0], own[1]])),
+                    );
+                    clusters.copied_blocks += 1;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn cut(&self, volumes: &BTreeSet<String>, name: &str) -> Result<()> {
+        let Clusters {
+            disks, cuts, counter, ..
+        } = &mut *self.turn()?;
+        let existing: usize = volumes
+            .iter()
+            .filter(|volume| disks[&(self.site, (*volume).clone())].snapshots.contains_key(name))
+            .count();
+        if existing > 0 {
+            return (existing == volumes.len()).then_some(()).ok_or_else(fenced);
+        }
+        for volume in volumes {
+            let disk: &mut Disk = disks.get_mut(&(self.site, volume.clone())).unwrap();
+            disk.snapshots.insert(name.to_owned(), (*counter, disk.head.clone()));
+            cuts.insert((*counter, volume.clone()), content(&disk.head));
+        }
+        Ok(())
+    }
+
+    fn snapshots(&self, volume: &str) -> Result<BTreeMap<String, Snapshot>> {
+        let describe = |(cut, own): &(u64, Volume)| Snapshot {
+            identity: format!("{volume}-{cut}"),
+            size_bytes: own.values.len() as u64 * BLOCK_BYTES,
+            unix_s: *cut,
+        };
+        self.with(volume, |disk, _| {
+            Ok(disk
+                .snapshots
+                .iter()
+                .map(|(name, own)| (name.clone(), describe(own)))
+                .collect())
+        })
+    }
+
+    fn delete_snapshot(&self, volume: &str, name: &str) -> Result<()> {
+        self.with(volume, |disk, _| Ok(disk.snapshots.remove(name))).map(drop)
+    }
+
+    fn source(&self, volume: &str, base: Option<&str>, snapshot: &str) -> Result<Box<dyn Source + '_>> {
+        let unused: BackupId = BackupId::parse(&format!("backups/a/a-1-1-1-{}", Id::default())).unwrap();
+        let opened: Opened = self.with(volume, |disk, _| {
+            let find = |name: &str| disk.snapshots.get(name).map(|(_, own)| own.clone()).ok_or_else(fenced);
+            Ok(Opened(
+                find(snapshot)?,
+                base.map(find).transpose()?.map(|base| (unused, base)),
+            ))
+        })?;
+        Ok(Box::new(opened))
+    }
+}
+
+struct Opened(Volume, Option<(BackupId, Volume)>);
+
+impl Source for Opened {
+    fn changes(&self, is_since_base: bool, first: u64) -> Changes<'_> {
+        Box::new(Vec::from_iter(Pair(&self.0, self.1.as_ref()).changes(is_since_base, first)).into_iter())
+    }
+
+    fn read(&self, side: Side, runs: Vec<Run>) -> Pending<Bytes> {
+        Pair(&self.0, self.1.as_ref()).read(side, runs)
+    }
+
+    fn confirm(&self, _: bool) -> Result<()> {
+        Ok(())
+    }
+
+    fn progress(&self, _: u64) {}
+}
