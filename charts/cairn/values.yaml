@@ -109,6 +109,19 @@ backups:
     # 256 MiB each for the worker's job, for restores, and for a `cairn backup` that you run in the pod.
     limits: {memory: 768Mi}
 
+# Commands that pods name for before and after scheduled snapshots and backups (docs/kubernetes/hooks.md).
+hooks:
+  # The existing namespaces in whose pods the operator and the backup pod may run commands.
+  namespaces: []
+
+# Clones and restores across namespaces (docs/kubernetes/branch.md). The operator may then create PVCs.
+branches:
+  enabled: false
+
+# Standby copies in another cluster (docs/operations/copies.md). The backup pod may then create PersistentVolumes and PVCs.
+copies:
+  enabled: false
+
 # Scraping, alerts and Grafana dashboards, if the Prometheus Operator's CRDs are installed
 # (docs/operations/monitoring.md).
 monitoring:

@@ -1,16 +1,16 @@
 //! From a parsed command line to the code that runs it. It stands above [`crate::commands`], which the dashboard and `cairn dev` use too.
 
 use crate::args::{
-    AuthorityCommand, Cli, ClusterCommand, Command, ContextCommand, DiskCommand, KeyCommand, NodeCommand,
-    SnapshotCommand, VolumeCommand,
+    AuthorityCommand, Cli, ClusterCommand, Command, ContextCommand, CopyArgs, DiskCommand, GlobalArgs, KeyCommand,
+    NodeCommand, SnapshotCommand, VolumeCommand,
 };
 use crate::commands::{
     access, add, attach, backup, bin, cluster, device, disk, disk_removal, iscsi, key, manual, moves, node, replace,
     replicas, revert, salvage, scrub, snapshot, volume, watch,
 };
 use crate::context::Context;
-use crate::error::CliError;
-use crate::kubernetes::{claims, migrate, undelete, undo};
+use crate::error::{CliError, Kind};
+use crate::kubernetes::{branch, claims, migrate, undelete, undo};
 use crate::output::Output;
 use crate::{dashboard, preflight, report};
 #[cfg(target_os = "linux")]
@@ -32,12 +32,11 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         Command::Bin(command) => bin::run(&context()?, command).await,
         Command::Undelete(args) => undelete::run(&cli.global, args),
         Command::Undo(args) => undo::run(&cli.global, args),
+        Command::Branch(args) => branch::run(&cli.global, args),
+        Command::Copy(args) => run_copy(&cli.global, args),
+
         Command::Backup(command) => backup::run(&cli.global, command),
-        Command::Cluster(ClusterCommand::Init(args)) => cluster::init(&context()?, &cli.global, args).await,
-        Command::Cluster(ClusterCommand::Add(args)) => add::add(&context()?, args).await,
-        Command::Cluster(ClusterCommand::Remove(args)) => cluster::remove(&context()?, args).await,
-        Command::Cluster(ClusterCommand::Salvage(args)) => salvage::cluster(&context()?, args).await,
-        Command::Cluster(ClusterCommand::Status) => cluster::status(&context()?).await,
+        Command::Cluster(command) => run_cluster(&context()?, &cli.global, command).await,
         Command::Node(NodeCommand::List) => node::list(&context()?).await,
         Command::Node(NodeCommand::Drain(args)) => node::drain(&context()?, args).await,
         Command::Node(NodeCommand::Return { node }) => node::end_drain(&context()?, node).await,
@@ -66,12 +65,7 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         Command::Manual { dir } => manual::write(dir),
         Command::Preflight(args) => preflight::run(&cli.global, args),
         Command::Migrate(args) => migrate::run(&cli.global, args).await,
-        #[cfg(target_os = "linux")]
-        Command::Copy {
-            source,
-            target,
-            sector_sizes,
-        } => migrate::copy::run(source, target, *sector_sizes),
+
         #[cfg(target_os = "linux")]
         Command::Dev(args) => dev::run(&cli.global, args).await,
         #[cfg(target_os = "linux")]
@@ -85,7 +79,7 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
         #[cfg(target_os = "linux")]
         Command::Disk(DiskCommand::Export(args)) => Err(crate::disk_export::run(args, output)),
         #[cfg(not(target_os = "linux"))]
-        Command::Copy { .. } | Command::Dev(_) | Command::Disk(_) => Err(crate::error::needs_linux()),
+        Command::Dev(_) | Command::Disk(_) => Err(crate::error::needs_linux()),
     }
 }
 
@@ -94,6 +88,29 @@ fn format(output: Output, args: &crate::args::FormatArgs) -> Result<(), CliError
     output.show(&local::format(args)?)?;
     local::space_warning(&args.path).inspect(|warning| crate::output::remark(warning));
     Ok(())
+}
+
+fn run_copy(global: &GlobalArgs, args: &CopyArgs) -> Result<(), CliError> {
+    match (&args.command, &args.source, &args.target) {
+        (Some(command), ..) => backup::run_copy(global, command),
+        #[cfg(target_os = "linux")]
+        (None, Some(source), Some(target)) => migrate::copy::run(source, target, args.sector_sizes),
+        _ => Err(CliError::new(
+            Kind::Usage,
+            "a subcommand is missing",
+            "cairn copy --help",
+        )),
+    }
+}
+
+async fn run_cluster(context: &Context, global: &GlobalArgs, command: &ClusterCommand) -> Result<(), CliError> {
+    match command {
+        ClusterCommand::Init(args) => cluster::init(context, global, args).await,
+        ClusterCommand::Add(args) => add::add(context, args).await,
+        ClusterCommand::Remove(args) => cluster::remove(context, args).await,
+        ClusterCommand::Salvage(args) => salvage::cluster(context, args).await,
+        ClusterCommand::Status => cluster::status(context).await,
+    }
 }
 
 async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), CliError> {

@@ -4,10 +4,7 @@ use std::time::SystemTime;
 
 use cairn_api::history::UNDO_PREFIX;
 use cairn_api::units::parse_time;
-
-pub(crate) fn now_unix_s() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
-}
+pub(crate) use cairn_backup::now_unix_s;
 
 /// Reads `15m ago`.
 pub(crate) fn relative(text: &str) -> Option<u64> {

@@ -31,6 +31,12 @@ pub(crate) struct OperatorArgs {
     /// Move a volume to the bin when it has had no PersistentVolume for this long, such as 7d. Never, unless set.
     #[arg(long, env = "CAIRN_ORPHANS_TO_BIN_AFTER", value_name = "TIME", value_parser = parse_wait)]
     pub(crate) orphans_to_bin_after: Option<std::time::Duration>,
+    /// The namespaces whose pods' snapshot hooks are run.
+    #[arg(long, env = "CAIRN_HOOK_NAMESPACES", value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) hook_namespaces: Vec<String>,
+    /// Carry out VolumeBranch objects.
+    #[arg(long, env = "CAIRN_BRANCHES")]
+    pub(crate) branches: bool,
 }
 
 /// Where the pod for backups runs, and with what.
@@ -51,6 +57,12 @@ pub(crate) struct BackupArgs {
     /// Listen address for /metrics and /healthz.
     #[arg(long, default_value = "[::]:7413", value_name = "ADDRESS")]
     pub(crate) metrics: std::net::SocketAddr,
+    /// The namespaces whose pods' snapshot hooks are run.
+    #[arg(long, env = "CAIRN_HOOK_NAMESPACES", value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) hook_namespaces: Vec<String>,
+    /// Carry out VolumeCopy objects.
+    #[arg(long, env = "CAIRN_COPIES")]
+    pub(crate) copies: bool,
 }
 
 fn parse_wait(text: &str) -> Result<std::time::Duration, &'static str> {

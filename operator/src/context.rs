@@ -18,6 +18,7 @@ use crate::backoff::Backoff;
 use crate::cache::Cache;
 use crate::conditions::{Finding, State};
 pub(crate) use crate::error::Error;
+use crate::hooks::Hooks;
 use crate::metrics::Metrics;
 use crate::pki::certificates::Certificates;
 
@@ -38,6 +39,7 @@ pub(crate) struct Context {
     pub(crate) certificates: Certificates,
     pub(crate) cache: Cache,
     pub(crate) backoff: Backoff,
+    pub(crate) hooks: Hooks,
     pub(crate) metrics: Metrics,
     /// Held by who decides that an engine may be away, until that shows ([`crate::budgets`]).
     pub(crate) stopping: Mutex<()>,
@@ -65,6 +67,7 @@ impl Context {
             certificates: Certificates::open(&client, &args).await?,
             cache: Cache::start(&watching, &args.namespace).await,
             backoff: Backoff::default(),
+            hooks: Hooks::new("snapshots", &args.hook_namespaces).await?,
             recorder: Recorder::new(client.clone(), reporter),
             metrics: Metrics::default(),
             stopping: Mutex::new(()),

@@ -5,6 +5,8 @@
 //! | [`crds`] | defines the custom resources |
 //! | [`cluster`], [`node`], [`pool`] | reconcile `StorageCluster`, `StorageNode` and `StoragePool` |
 //! | [`schedule`] | takes scheduled snapshots |
+//! | [`hooks`] | runs commands in pods around scheduled snapshots and backups |
+//! | [`branch`] | clones and restores PVCs into another namespace |
 //! | [`backups`] | reconciles backup targets and schedules, in a separate pod |
 //! | [`pki`], [`certificate_renewal`] | issue and renew the certificates for mutual TLS between engines and their clients |
 //! | [`failover`] | releases the volumes of a failed node |
@@ -17,10 +19,12 @@
 mod args;
 mod backoff;
 mod backups;
+mod branch;
 mod budgets;
 mod cache;
 mod certificate_renewal;
 mod changed_blocks;
+mod claims;
 mod cluster;
 mod conditions;
 mod context;
@@ -32,6 +36,7 @@ mod error;
 mod failover;
 mod hash;
 mod health;
+mod hooks;
 mod leader;
 mod metrics;
 mod node;

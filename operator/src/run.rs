@@ -13,8 +13,8 @@ use crate::args::OperatorArgs;
 use crate::context::Context;
 use crate::leader::Holder;
 use crate::{
-    certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node, pool, revert,
-    schedule, volume,
+    branch, certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node, pool,
+    revert, schedule, volume,
 };
 
 /// A connection can die silently, such as one that was opened before the node had its routes. The limit includes the TLS handshake.
@@ -118,6 +118,8 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
                 pool::run(context.clone()),
                 schedule::run(context.clone()),
                 revert::run(context.clone()),
+                branch::run(context.clone()),
+                context.hooks.recover(),
                 volume::run(context.clone()),
                 drain::run(context.clone(), &absences),
             );

@@ -19,3 +19,11 @@ tests:
       - {eval_time: 216h, expr: *firing, exp_samples: []}
       - {eval_time: 218h, expr: *firing, exp_samples: [{labels: '{alertname="CairnBackupUnverified", schedule="unproved"}', value: 1}]}
       - {eval_time: 226h, expr: *firing, exp_samples: [{labels: '{alertname="CairnBackupWorkerDown"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'cairn_copy_standby_timestamp_seconds{copy="db"}', values: 0+60x10 600+0x20}
+      - {series: 'cairn_copy_interval_seconds{copy="db"}', values: 60+0x30}
+      - {series: 'up{job="cairn-system/cairn-backup"}', values: 1+0x30}
+    promql_expr_test:
+      - {eval_time: 15m, expr: *firing, exp_samples: []}
+      - {eval_time: 25m, expr: *firing, exp_samples: [{labels: '{alertname="CairnCopyOverdue"}', value: 1}]}

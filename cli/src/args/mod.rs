@@ -2,7 +2,9 @@
 
 mod access;
 mod backup;
+mod branch;
 mod cluster;
+mod copy;
 mod dev;
 mod disk;
 mod key;
@@ -20,7 +22,9 @@ pub use access::{
     LoginArgs,
 };
 pub use backup::{BackupCommand, BackupCreateArgs, IdentityKind, RestoreArgs, StoreKind, TargetAddArgs, TargetCommand};
+pub use branch::BranchArgs;
 pub use cluster::{AddArgs, ClusterCommand, ClusterSalvageArgs, InitArgs, RemoveArgs};
+pub use copy::{CopyArgs, CopyCommand, CopyPath, CopySettingsArgs, CopyWorkerArgs};
 pub use dev::{BASE_PORT_DEFAULT, DISK_SIZE_DEFAULT, DevArgs, ENGINES_DEFAULT};
 pub use disk::{
     AddDiskArgs, ClearArgs, DevicesArgs, DiskCommand, DiskExportArgs, FormatArgs, ListArgs, MoveDiskArgs, PoolsArgs,
@@ -353,21 +357,19 @@ pub enum Command {
   kubectl cairn undo statefulset/db -n shop
   kubectl cairn undo statefulset/db -n shop --to 2026-03-01T11:59Z     only the data")]
     Undo(UndoArgs),
-    /// Copy and verify for `cairn migrate`, in its pod
-    #[command(
-        hide = true,
-        after_help = "Examples:
-  cairn copy /source /target"
-    )]
-    Copy {
-        /// A directory or a device.
-        source: PathBuf,
-        /// The destination, whose content is replaced.
-        target: PathBuf,
-        /// Print the sector sizes of both as JSON, and copy nothing.
-        #[arg(long)]
-        sector_sizes: bool,
-    },
+    /// Clone a namespace's PVCs into another namespace, as of one instant
+    ///
+    /// The source namespace needs a VolumeGrant for the other one, and the chart the value `branches.enabled`.
+    #[command(after_help = "Examples:
+  kubectl cairn branch shop --to staging
+  kubectl cairn branch shop --to staging --snapshot monday --as data")]
+    Branch(BranchArgs),
+    /// Keep a standby copy of volumes in another cluster, and fail over to it
+    #[command(after_help = "Examples:
+  cairn copy create vault/shop data wal      in the primary cluster
+  cairn copy run vault/shop                  in both clusters
+  cairn copy status vault")]
+    Copy(CopyArgs),
     /// Run a whole cluster in one directory of this machine, to try Cairn out
     ///
     /// Creates DIR/a, DIR/b and DIR/c, each with a configuration file, a disk file and a log. Starts an engine in each,

@@ -1,6 +1,8 @@
 //! Derives a cluster's problems, as [the problem catalogue](cairn_client::problems) defines them, from its state. It does no I/O.
 
+use cairn_api::client::STANDBY;
 use cairn_api::control::{DiskActivity, EngineActivity};
+use cairn_api::labels::COPY_LEASE;
 use cairn_api::units::ByteSize;
 use cairn_client::problems;
 
@@ -50,7 +52,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     volumes(
         &mut found,
         look,
-        "unavailable",
+        |volume| volume.health == "unavailable",
         "VolumesUnavailable",
         ["is unavailable", "are unavailable"],
     );
@@ -74,6 +76,13 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
             disk(&mut found, one, look.disks.get(&one.disk_id));
         }
     }
+    volumes(
+        &mut found,
+        look,
+        has_lost_lease,
+        "CopyFenced",
+        ["is fenced", "are fenced"],
+    );
     salvages(&mut found, look);
     for name in &look.lost {
         found.add(
@@ -86,7 +95,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     volumes(
         &mut found,
         look,
-        "degraded",
+        |volume| volume.health == "degraded",
         "VolumesDegraded",
         ["is degraded", "are degraded"],
     );
@@ -101,13 +110,8 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     found.0
 }
 
-fn volumes(found: &mut Found, look: &ClusterState, health: &str, id: &str, verb: [&str; 2]) {
-    let all: Vec<&VolumeView> = look
-        .cluster
-        .volumes
-        .iter()
-        .filter(|volume| volume.health == health)
-        .collect();
+fn volumes(found: &mut Found, look: &ClusterState, is_meant: fn(&VolumeView) -> bool, id: &str, verb: [&str; 2]) {
+    let all: Vec<&VolumeView> = look.cluster.volumes.iter().filter(|volume| is_meant(volume)).collect();
     let Some(first) = all.first() else { return };
     let mut names: String = Vec::from_iter(all.iter().take(NAMED_MAX).map(|volume| volume.title())).join(", ");
     if all.len() > NAMED_MAX {
@@ -119,6 +123,11 @@ fn volumes(found: &mut Found, look: &ClusterState, health: &str, id: &str, verb:
         verb[usize::from(all.len() > 1)]
     );
     found.add(id, sentence, &[("VOLUME", first.word())]);
+}
+
+/// A standby has no lease.
+fn has_lost_lease(volume: &VolumeView) -> bool {
+    volume.attached_to.as_deref() == Some(STANDBY) && volume.labels.contains_key(COPY_LEASE)
 }
 
 fn salvages(found: &mut Found, look: &ClusterState) {

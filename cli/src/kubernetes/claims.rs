@@ -2,7 +2,7 @@
 
 use cairn_api::{control, labels};
 
-use crate::args::{BackupCommand, Cli, Command, SnapshotCommand, VolumeCommand};
+use crate::args::{BackupCommand, Cli, Command, CopyCommand, SnapshotCommand, VolumeCommand};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 
@@ -30,6 +30,11 @@ fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
         Command::Snapshot(SnapshotCommand::Diff(args)) => vec![&mut args.volume],
         Command::Snapshot(SnapshotCommand::Delete(args)) => vec![&mut args.snapshot.volume],
         Command::Backup(BackupCommand::Create(args)) => args.volumes.iter_mut().collect(),
+        Command::Copy(args) => match &mut args.command {
+            Some(CopyCommand::Create(args) | CopyCommand::Set(args)) => args.volumes.iter_mut().collect(),
+            Some(CopyCommand::Release { volumes, .. }) => volumes.iter_mut().collect(),
+            _ => Vec::new(),
+        },
         Command::Audit(args) => args.volume.iter_mut().collect(),
         _ => Vec::new(),
     }

@@ -1,5 +1,6 @@
 //! The command on Kubernetes: the `kubectl` plugin, volumes by the names of their PVCs, and migration of PVCs to Cairn.
 
+pub(crate) mod branch;
 pub(crate) mod claims;
 pub(crate) mod kubectl;
 pub(crate) mod migrate;

@@ -4,7 +4,7 @@
 //! would delete it once more.
 
 use cairn_backup::time_text;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::kubectl::{DRIVER, Kubectl};
 use super::plugin::pod::Pod;
@@ -166,26 +166,10 @@ fn check(kubectl: &Kubectl, entry: &BinEntryView) -> Result<(), CliError> {
 
 /// The PersistentVolume and the PVC, each reserved for the other.
 fn objects(entry: &BinEntryView, namespace: &str) -> [Value; 2] {
-    let (note, size): (&Value, Value) = (
+    cairn_backup::claims::objects(
         note(entry),
-        json!({"storage": format!("{}Ki", entry.size_bytes / 1024)}),
-    );
-    let mut spec: Value = Value::Object(note["spec"].as_object().cloned().unwrap_or_default());
-    let claim: Value = json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"name": claim_of(entry), "labels": note["labels"], "annotations": note["annotations"]},
-        "spec": {
-            "storageClassName": spec["storageClassName"].as_str().unwrap_or_default(), "accessModes": spec["accessModes"],
-            "volumeMode": spec["volumeMode"], "volumeAttributesClassName": spec["volumeAttributesClassName"],
-            "volumeName": entry.volume, "resources": {"requests": {"storage": note.get("request").unwrap_or(&size["storage"])}},
-        },
-    });
-    spec["capacity"] = size;
-    spec["claimRef"] = json!({"name": claim_of(entry), "namespace": namespace});
-    spec["csi"] = json!({"driver": DRIVER, "volumeHandle": entry.volume, "fsType": note["fsType"], "volumeAttributes": note["attributes"]});
-    let metadata: Value = json!({"name": entry.volume, "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER}});
-    [
-        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}),
-        claim,
-    ]
+        (namespace, claim_of(entry)),
+        &entry.volume,
+        entry.size_bytes,
+    )
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use cairn_api::claims::BRANCH_PREFIX;
 use cairn_api::control as api;
 use cairn_api::control::SnapshotState;
 use tonic::{Code, Status};
@@ -58,8 +59,9 @@ pub(super) fn told(snapshot: &api::Snapshot) -> csi::Snapshot {
         source_volume_id: id.volume,
         creation_time: Some(created(snapshot)),
         ready_to_use: snapshot.state() == SnapshotState::Ready,
-        // All that were made together have the name of their group.
-        group_snapshot_id: if snapshot.together_id == 0 {
+        // All that were made together have the name of their group. Kubernetes imports no snapshot of a group
+        // that it does not know, so a branch has none.
+        group_snapshot_id: if snapshot.together_id == 0 || id.name.starts_with(BRANCH_PREFIX) {
             String::new()
         } else {
             id.name

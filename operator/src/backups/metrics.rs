@@ -4,18 +4,19 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use cairn_backup::copy::{INTERVAL_METRIC, STANDBY_METRIC};
 use kube::ResourceExt as _;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::crds::{BackupSchedule, BackupScheduleStatus, BackupTarget};
+use crate::crds::{BackupSchedule, BackupScheduleStatus, BackupTarget, VolumeCopy, VolumeCopyStatus};
 
 type Labels = Vec<(&'static str, String)>;
 
 #[derive(Clone, Default)]
-pub(super) struct Metrics(Arc<Mutex<Registry>>);
+pub(super) struct Metrics(Arc<Mutex<Registry>>, [Family<Labels, Gauge>; 2]);
 
 impl Metrics {
     pub(super) fn set(&self, targets: &[BackupTarget], schedules: &[BackupSchedule]) {
@@ -56,7 +57,30 @@ impl Metrics {
             "1 while the target is reachable and has no corrupt backup",
             ready,
         );
+        registry.register(
+            "cairn_copy_standby_timestamp_seconds",
+            STANDBY_METRIC[1],
+            self.1[0].clone(),
+        );
+        registry.register("cairn_copy_interval_seconds", INTERVAL_METRIC[1], self.1[1].clone());
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = registry;
+    }
+
+    pub(super) fn set_copies(&self, copies: &[VolumeCopy]) {
+        // A scrape must not find them cleared.
+        let _registry = self.0.lock();
+        self.1.iter().for_each(Family::clear);
+        for copy in copies {
+            let labels: Labels = vec![
+                ("namespace", copy.namespace().unwrap_or_default()),
+                ("copy", copy.name_any()),
+            ];
+            let status: VolumeCopyStatus = copy.status.clone().unwrap_or_default();
+            self.1[0]
+                .get_or_create(&labels)
+                .set(status.standby_time.map_or(0, |time| time.0.as_second()));
+            self.1[1].get_or_create(&labels).set(status.interval_seconds);
+        }
     }
 
     pub(super) fn text(&self) -> String {

@@ -40,7 +40,8 @@ pub(super) async fn show(pod: &Pod, plan: &Plan, all: &[Listed]) -> Result<()> {
                 .claims
                 .iter()
                 .find(|claim| claim.volume == id.volume)
-                .map(|claim| claim.name.clone()),
+                .map(|claim| claim.name.clone())
+                .or_else(|| shown.get(&name)?.claim.clone()),
             size_bytes: id.size_bytes.cast_signed(),
             created: Some(time(id.created_unix_s)),
             verified: verified_unix_s.map(time),

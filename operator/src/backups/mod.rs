@@ -4,7 +4,7 @@
 //! work is derived from the names of the existing backups ([`plan`]), so a new pod resumes where the last one stopped, and two pods do no
 //! harm.
 
-mod claims;
+mod copies;
 mod metrics;
 mod mirrors;
 mod plan;
@@ -56,16 +56,19 @@ pub(crate) fn run(args: BackupArgs) -> Result<()> {
 
 async fn live(args: BackupArgs, metrics: &Metrics) -> Result<()> {
     let client: Client = run::client(&Config::infer().await?, ANSWER_TIME_MAX)?;
-    let (pod, mut targets, mut worker) = (Pod::new(client, args)?, Targets::default(), Worker::default());
+    let (pod, mut targets, mut worker) = (Pod::new(client, args).await?, Targets::default(), Worker::default());
     let _restorer = pod.attend_restores();
-    loop {
-        if let Err(error) = look(&pod, &mut targets, &mut worker, metrics).await {
-            tracing::warn!(error = format!("{error:#}"), "cannot reconcile backups; retrying");
+    let jobs = async {
+        loop {
+            if let Err(error) = look(&pod, &mut targets, &mut worker, metrics).await {
+                tracing::warn!(error = format!("{error:#}"), "cannot reconcile backups; retrying");
+            }
+            if let Some(target) = worker.work_for(PAUSE).await {
+                targets.outdate(&target);
+            }
         }
-        if let Some(target) = worker.work_for(PAUSE).await {
-            targets.outdate(&target);
-        }
-    }
+    };
+    tokio::join!(jobs, pod.hooks.recover(), copies::run(&pod, metrics)).0
 }
 
 async fn look(pod: &Pod, targets: &mut Targets, worker: &mut Worker, metrics: &Metrics) -> Result<()> {

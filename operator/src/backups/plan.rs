@@ -8,8 +8,8 @@ use cairn_backup::{BackupId, Listed, name_at};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
-use super::claims::Claim;
 use super::pod::time;
+use crate::claims::Claim;
 use crate::crds::{BackupSchedule, Frequency};
 use crate::hash::hash;
 use crate::schedule::{Calendar, ScheduledSnapshot};
@@ -177,6 +177,7 @@ impl Plan {
             claim: String::new(),
             at: time(backup.id.created_unix_s).0,
             is_good: counts_damaged || !backup.is_damaged,
+            is_cut: true,
             problem: None,
         };
         let dates: Vec<ScheduledSnapshot> = backups.iter().map(dated).collect();

@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use crate::args::BackupArgs;
 use crate::conditions::{Finding, conditions, news};
 use crate::context::tell;
+use crate::hooks::Hooks;
 
 /// The manager of the fields that it writes.
 pub(super) const MANAGER: &str = "cairn-backup";
@@ -27,6 +28,8 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 pub(super) struct Pod {
     pub(super) client: Client,
     pub(super) namespace: String,
+    pub(super) hooks: Hooks,
+    pub(super) has_copies: bool,
     /// Those that `cairn` finds in this pod.
     pub(super) files: cairn_backup::Targets,
     engines: Engines,
@@ -34,7 +37,7 @@ pub(super) struct Pod {
 }
 
 impl Pod {
-    pub(super) fn new(client: Client, args: BackupArgs) -> Result<Self> {
+    pub(super) async fn new(client: Client, args: BackupArgs) -> Result<Self> {
         let context: String = format!(
             "current = \"here\"\n[contexts.here]\nengines = {}\nidentity = {}\n",
             json!([args.engines]),
@@ -45,6 +48,8 @@ impl Pod {
             recorder: Recorder::new(client.clone(), MANAGER.into()),
             client,
             namespace: args.namespace,
+            hooks: Hooks::new("backups", &args.hook_namespaces).await?,
+            has_copies: args.copies,
             files: cairn_backup::Targets(args.config.with_file_name("backup-targets")),
             engines: Engines::new(vec![args.engines], PATIENCE)
                 .known_by(Some(Credentials::load(Paths::in_folder(&args.identity))?)),

@@ -1,14 +1,18 @@
 //! One run of a backup schedule: back up, verify by test restore, apply retention. A failure for one PVC does not block the others.
 
 use anyhow::{Context as _, Result};
-use cairn_backup::{BackupId, Cluster, Error, KUBERNETES_LABEL, Listed, Made, Order, Repository, Target, now_unix_s};
+use cairn_backup::{
+    AroundCut, BackupId, Cluster, Error, KUBERNETES_LABEL, Listed, Made, Order, Repository, Target, now_unix_s,
+};
+use kube::ResourceExt as _;
 use tokio::runtime::Handle;
 
-use super::claims::Claim;
 use super::plan::Plan;
 use super::pod::PATIENCE;
+use crate::claims::Claim;
+use crate::hooks::{Hooks, Quiesced};
 
-pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Handle) -> Result<()> {
+pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, hooks: &Hooks, runtime: &Handle) -> Result<()> {
     let repository: Repository = target.open(runtime, PATIENCE)?;
     if plan.schedule.spec.lock_days > 0 {
         target.location.require_locks(runtime, PATIENCE)?;
@@ -21,7 +25,7 @@ pub(super) fn run(plan: &Plan, cluster: &Cluster, target: &Target, runtime: &Han
     };
     let mut results: Vec<Result<()>> = groups
         .into_iter()
-        .map(|claims| back_up(plan, cluster, &repository, claims))
+        .map(|claims| back_up(plan, cluster, &repository, claims, hooks, runtime))
         .collect();
     let made: usize = results.len();
     if made > 0 {
@@ -47,7 +51,14 @@ fn bytes_per_s(plan: &Plan) -> Option<u64> {
     plan.schedule.spec.mib_per_second.map(|mib| u64::from(mib) << 20)
 }
 
-fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Claim]) -> Result<()> {
+fn back_up(
+    plan: &Plan,
+    cluster: &Cluster,
+    repository: &Repository,
+    claims: &[Claim],
+    hooks: &Hooks,
+    runtime: &Handle,
+) -> Result<()> {
     let spec = &plan.schedule.spec;
     let order = Order {
         volumes: claims
@@ -66,8 +77,16 @@ fn back_up(plan: &Plan, cluster: &Cluster, repository: &Repository, claims: &[Cl
         keeps_existing: true,
     };
     let names: Vec<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
+    let with_hooks: AroundCut<'_> = &|cut| {
+        let failed = |error: anyhow::Error| Error::Failed(format!("{error:#}"));
+        let quiesced: Quiesced = runtime
+            .block_on(hooks.before(&plan.schedule.namespace().unwrap_or_default(), &names))
+            .map_err(failed)?;
+        let taken = cut();
+        runtime.block_on(hooks.after(quiesced)).map_err(failed).and(taken)
+    };
     for Made { backup, .. } in cluster
-        .back_up(repository, &order, &|_, _, _| {})
+        .back_up_with(repository, &order, &|_, _, _| {}, with_hooks)
         .with_context(|| format!("no backup of {}", names.join(", ")))?
     {
         tracing::info!(backup = %backup.id, figures = ?backup.manifest.figures, warnings = ?backup.warnings, "made");

@@ -11,10 +11,12 @@ use super::plan::Plan;
 use super::pod::{MANAGER, Pod, time};
 use super::targets::{Open, Targets};
 use super::worker::{Job, Worker};
-use super::{claims, mirrors, round};
+use super::{mirrors, round};
+use crate::claims;
 use crate::conditions::{Finding, State, ready};
 use crate::context::write_status;
 use crate::crds::{BackupSchedule, BackupScheduleStatus};
+use crate::hooks::Hooks;
 use crate::schedule::Calendar;
 
 pub(super) async fn look(pod: &Pod, schedule: &BackupSchedule, targets: &Targets, worker: &mut Worker) -> Result<()> {
@@ -54,7 +56,12 @@ async fn follow(
     let plan = Plan::new(
         schedule,
         calendar,
-        claims::find(&pod.client, schedule).await?,
+        claims::find(
+            &pod.client,
+            &schedule.namespace().unwrap_or_default(),
+            &schedule.spec.claims,
+        )
+        .await?,
         cluster.id(),
         now,
     );
@@ -85,11 +92,12 @@ async fn follow(
             open.target.clone(),
             format!("{} {} {:?}", plan.due, plan.claims.len(), schedule.metadata.generation),
         );
+        let hooks: Hooks = pod.hooks.clone();
         worker.offer(Job {
             owner,
             occasion,
             target: schedule.spec.target.clone(),
-            work: Box::new(move |runtime| round::run(&plan, &cluster, &target, runtime)),
+            work: Box::new(move |runtime| round::run(&plan, &cluster, &target, &hooks, runtime)),
         });
     }
     Ok(findings)

@@ -9,7 +9,9 @@
 )]
 
 mod backup;
+mod branch;
 mod cluster;
+mod copy;
 mod node;
 mod pool;
 mod revert;
@@ -27,10 +29,12 @@ pub(crate) use backup::{
     Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, BackupTarget, BackupTargetStatus, Frequency,
     TargetIdentity,
 };
+pub(crate) use branch::{BranchedVolume, VolumeBranch, VolumeBranchSpec, VolumeBranchStatus, VolumeGrant};
 pub(crate) use cluster::StorageClusterSpec;
 #[cfg(test)]
 pub(crate) use cluster::Vault;
 pub(crate) use cluster::{Encryption, StorageCluster, StorageClusterStatus};
+pub(crate) use copy::{InitialRole, VolumeCopy, VolumeCopyStatus};
 pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, StorageNodeStatus};
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
@@ -42,7 +46,7 @@ pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
 pub(crate) use volume::{IscsiSpec, IscsiStatus, ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
-fn all() -> [(&'static str, CustomResourceDefinition); 9] {
+fn all() -> [(&'static str, CustomResourceDefinition); 12] {
     [
         ("backups.yaml", Backup::crd()),
         ("backupschedules.yaml", BackupSchedule::crd()),
@@ -51,6 +55,9 @@ fn all() -> [(&'static str, CustomResourceDefinition); 9] {
         ("storageclusters.yaml", StorageCluster::crd()),
         ("storagenodes.yaml", StorageNode::crd()),
         ("storagepools.yaml", StoragePool::crd()),
+        ("volumebranches.yaml", VolumeBranch::crd()),
+        ("volumecopies.yaml", VolumeCopy::crd()),
+        ("volumegrants.yaml", VolumeGrant::crd()),
         ("volumereverts.yaml", VolumeRevert::crd()),
         ("volumes.yaml", Volume::crd()),
     ]

@@ -88,6 +88,7 @@ fn read(snapshot: &DynamicObject) -> Option<ScheduledSnapshot> {
         claim: text("/spec/source/persistentVolumeClaimName")?.to_owned(),
         at: snapshot.creation_timestamp()?.0,
         is_good: snapshot.data.pointer("/status/readyToUse") == Some(&json!(true)),
+        is_cut: text("/status/creationTime").is_some(),
         problem: text("/status/error/message").map(str::to_owned),
     })
 }
@@ -132,6 +133,26 @@ pub(super) async fn make(
     Ok(())
 }
 
+/// Deletes the snapshot for the time `due`, and says whether there still was one.
+pub(super) async fn discard(
+    context: &Context,
+    schedule: &SnapshotSchedule,
+    claim: &Claim,
+    due: Timestamp,
+) -> Result<bool, Error> {
+    let (namespace, schedule): (String, String) = (schedule.namespace().unwrap_or_default(), schedule.name_any());
+    for name in names(claim, &schedule, due) {
+        if snapshots(context, &namespace)
+            .get_opt(&name)
+            .await?
+            .is_some_and(|there| is_of(&there, &schedule, claim))
+        {
+            return delete(context, &namespace, &name).await.map(|()| true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether a snapshot is of this schedule and claim.
 fn is_of(snapshot: &DynamicObject, schedule: &str, claim: &Claim) -> bool {
     let source = snapshot.data.pointer("/spec/source/persistentVolumeClaimName");
@@ -140,7 +161,7 @@ fn is_of(snapshot: &DynamicObject, schedule: &str, claim: &Claim) -> bool {
 }
 
 /// The first says of what it is, why, and of when. The second is nobody else's.
-fn names(claim: &Claim, schedule: &str, due: Timestamp) -> Vec<String> {
+pub(super) fn names(claim: &Claim, schedule: &str, due: Timestamp) -> Vec<String> {
     let time = due.strftime("%Y%m%d-%H%M");
     let names = [&claim.name, &claim.uid].map(|of| format!("{of}-{schedule}-{time}"));
     names.into_iter().filter(|name| name.len() <= NAME_BYTES_MAX).collect()

@@ -7,6 +7,7 @@ mod calendar;
 mod claims;
 mod metrics;
 mod retention;
+mod round;
 mod snapshot;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use kube::runtime::watcher;
 
 pub(crate) use self::calendar::Calendar;
 use self::claims::Claim;
+use self::round::Attempts;
 pub(crate) use self::snapshot::ScheduledSnapshot;
 use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, RETRY_PAUSE, write_status};
@@ -45,13 +47,22 @@ pub(crate) async fn run(context: Arc<Context>) {
     let controller = Controller::new(schedules, watcher::Config::default());
     let (port, store) = (context.metrics.clone(), controller.store());
     let _telling = port.tell("schedules", move || metrics::text(&store.state()));
+    let attempts: Arc<Attempts> = Arc::default();
     controller
-        .run(reconcile, on_error, context)
+        .run(
+            |schedule, context| reconcile(schedule, context, Arc::clone(&attempts)),
+            on_error,
+            context,
+        )
         .for_each(async |_| ())
         .await;
 }
 
-async fn reconcile(schedule: Arc<SnapshotSchedule>, context: Arc<Context>) -> Result<Action, Error> {
+async fn reconcile(
+    schedule: Arc<SnapshotSchedule>,
+    context: Arc<Context>,
+    attempts: Arc<Attempts>,
+) -> Result<Action, Error> {
     let now = Timestamp::now();
     let old = schedule.status.clone().unwrap_or_default();
     let mut new = SnapshotScheduleStatus {
@@ -60,7 +71,7 @@ async fn reconcile(schedule: Arc<SnapshotSchedule>, context: Arc<Context>) -> Re
         ..old.clone()
     };
     let (findings, pause) = match Calendar::new(&schedule.spec.schedule, schedule.spec.time_zone.as_deref()) {
-        Ok(calendar) => carry_out(&context, &schedule, &calendar, now, &mut new).await?,
+        Ok(calendar) => carry_out(&context, &attempts, &schedule, &calendar, now, &mut new).await?,
         Err(problem) => (
             vec![Finding::new("Ready", State::Bad, "ScheduleInvalid", problem)],
             LATER,
@@ -77,6 +88,7 @@ async fn reconcile(schedule: Arc<SnapshotSchedule>, context: Arc<Context>) -> Re
 /// Makes what is due, deletes what may go, and judges.
 async fn carry_out(
     context: &Context,
+    attempts: &Attempts,
     schedule: &SnapshotSchedule,
     calendar: &Calendar,
     now: Timestamp,
@@ -94,11 +106,12 @@ async fn carry_out(
     let made = schedule.creation_timestamp().map_or(now, |time| time.0);
     let since = status.last_scheduled.as_ref().map_or(made, |time| time.0);
     let due = calendar.due(since, now).filter(|_| !spec.suspend);
+    let mut failure: Option<anyhow::Error> = None;
     if let Some(due) = due {
-        for claim in &claims {
-            claims::make(context, schedule, claim, due).await?;
+        failure = Box::pin(attempts.take(context, schedule, &claims, due)).await.err();
+        if failure.is_none() {
+            status.last_scheduled = Some(Time(due));
         }
-        status.last_scheduled = Some(Time(due));
         taken = claims::taken(context, &namespace, &name).await?.unwrap_or_default();
     }
     if !spec.suspend {
@@ -115,8 +128,21 @@ async fn carry_out(
     status.last_success = last.min().map(Time);
     let first_due: Option<Timestamp> = served_until(schedule, status).and_then(|since| calendar.next(since));
     let (recent, is_all_ready) = recent(&claims, &taken, asked, first_due, now);
-    let pause = if is_all_ready { LATER } else { SOON };
-    let good = match (&status.next, spec.suspend) {
+    let pause = if is_all_ready && failure.is_none() { LATER } else { SOON };
+    let recent: Finding = failure.map_or(recent, |error| {
+        Finding::new("Recent", State::Bad, "Failed", format!("{error:#}"))
+    });
+    let good: Finding = outlook(status.next.as_ref(), spec.suspend);
+    let until = status.next.as_ref().map(|next| next.0.duration_since(now));
+    let until = until.and_then(|until| Duration::try_from(until).ok()).unwrap_or(LATER);
+    Ok((
+        vec![ready(std::slice::from_ref(&recent), good), recent],
+        pause.min(until),
+    ))
+}
+
+fn outlook(next: Option<&Time>, is_suspended: bool) -> Finding {
+    match (next, is_suspended) {
         (_, true) => Finding::new(
             "Ready",
             State::Underway,
@@ -135,13 +161,7 @@ async fn carry_out(
             "NeverDue",
             "there is no day and time that the schedule matches",
         ),
-    };
-    let until = status.next.as_ref().map(|next| next.0.duration_since(now));
-    let until = until.and_then(|until| Duration::try_from(until).ok()).unwrap_or(LATER);
-    Ok((
-        vec![ready(std::slice::from_ref(&recent), good), recent],
-        pause.min(until),
-    ))
+    }
 }
 
 /// Deletes what nothing asks to keep.

@@ -83,6 +83,7 @@ mod tests {
             claim: "data".to_owned(),
             at,
             is_good,
+            is_cut: is_good,
             problem: None,
         }
     }

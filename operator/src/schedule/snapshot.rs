@@ -9,6 +9,8 @@ pub(crate) struct ScheduledSnapshot {
     pub(crate) claim: String,
     pub(crate) at: Timestamp,
     pub(crate) is_good: bool,
+    /// Its instant has passed, although a backup may still be uploading.
+    pub(crate) is_cut: bool,
     /// Why it is not, if the snapshotter says so.
     pub(crate) problem: Option<String>,
 }

@@ -67,7 +67,7 @@ pub(crate) struct Options {
     /// Only ReadWriteMany volumes and an iSCSI export. No other run has them.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only"])]
     shared_only: bool,
-    /// Only the bin, reverts and rollbacks. No other run has them.
+    /// Only the bin, reverts, rollbacks, hooks, branches and copies. No other run has them.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only", "shared_only"])]
     undo_only: bool,
     /// Leaves the last cluster up.

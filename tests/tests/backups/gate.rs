@@ -24,6 +24,8 @@ pub(crate) struct Rules {
     pub(crate) answer: Option<String>,
     /// Objects that came without a checksum.
     pub(crate) unchecked: usize,
+    /// Added to each part of a request.
+    pub(crate) delay: Duration,
 }
 
 #[derive(Clone)]
@@ -95,6 +97,8 @@ impl Gate {
         thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
         let mut buffer: Vec<u8> = vec![0; 64 << 10];
         while let Ok(length @ 1..) = client.read(&mut buffer) {
+            let delay: Duration = self.rules().delay;
+            thread::sleep(delay);
             if let Some(answer) = &self.rules().answer {
                 client.write_all(answer.as_bytes())?;
                 break;

@@ -2,7 +2,9 @@
 #![forbid(unsafe_code)]
 
 mod at_once;
+mod copies;
 mod csi;
+mod failovers;
 mod gate;
 mod identities;
 mod kills;
@@ -15,6 +17,7 @@ mod protocol;
 mod records;
 mod refusals;
 mod sharing;
+mod sites;
 mod stored;
 mod stores;
 mod upkeep;

@@ -29,6 +29,17 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get]
+  {{- if (.Values.copies).enabled }}
+  - apiGroups: [cairn.storage]
+    resources: [volumecopies]
+    verbs: [list]
+  - apiGroups: [cairn.storage]
+    resources: [volumecopies/status]
+    verbs: [patch]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims, persistentvolumes]
+    verbs: [get, create]
+  {{- end }}
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
@@ -64,4 +75,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: cairn-backup}
 subjects:
   - {kind: ServiceAccount, name: cairn-backup, namespace: {{ .Release.Namespace }}}
+{{- else if (.Values.copies).enabled }}
+{{- fail "copies.enabled needs backups.enabled" }}
 {{- end }}

@@ -38,6 +38,12 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/usr/local/bin/cairn-operator, backups]
           env:
+            {{- with (.Values.hooks).namespaces }}
+            - {name: CAIRN_HOOK_NAMESPACES, value: {{ join "," (uniq .) | quote }}}
+            {{- end }}
+            {{- if (.Values.copies).enabled }}
+            - {name: CAIRN_COPIES, value: "true"}
+            {{- end }}
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_CONFIG, value: /run/cairn-backup/config.toml}
           securityContext:

@@ -54,6 +54,16 @@ spec:
             {{- with $.Values.monitoring.runbookUrl }}
             runbook_url: {{ printf "%s#backuptargetnotready" . | quote }}
             {{- end }}
+        - alert: CairnCopyOverdue
+          expr: time() - cairn_copy_standby_timestamp_seconds > cairn_copy_interval_seconds + 60
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The standby of a copy has missed its rounds.
+            description: "`cairn runbook CopyOverdue` says what to do."
+            {{- with $.Values.monitoring.runbookUrl }}
+            runbook_url: {{ printf "%s#copyoverdue" . | quote }}
+            {{- end }}
         - alert: CairnBackupWorkerDown
           expr: absent(up{job="{{ .Release.Namespace }}/cairn-backup"} == 1)
           for: 15m

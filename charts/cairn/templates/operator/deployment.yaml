@@ -57,6 +57,12 @@ spec:
             {{- with .Values.operator.orphansToBinAfter }}
             - {name: CAIRN_ORPHANS_TO_BIN_AFTER, value: {{ quote . }}}
             {{- end }}
+            {{- with (.Values.hooks).namespaces }}
+            - {name: CAIRN_HOOK_NAMESPACES, value: {{ join "," (uniq .) | quote }}}
+            {{- end }}
+            {{- if (.Values.branches).enabled }}
+            - {name: CAIRN_BRANCHES, value: "true"}
+            {{- end }}
             - {name: CAIRN_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: CAIRN_POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: CAIRN_DEPLOYMENT, value: cairn-operator}

@@ -1,6 +1,7 @@
 //! `cairn backup …`: this process is the worker.
 
 mod claims;
+mod copy;
 mod create;
 mod delete;
 mod inspect;
@@ -9,19 +10,30 @@ mod known;
 mod restore;
 mod targets;
 
-use crate::args::{BackupCommand, GlobalArgs, TargetCommand};
+use crate::args::{BackupCommand, CopyCommand, GlobalArgs, TargetCommand};
 use crate::error::CliError;
 use job::Job;
 
-/// On a thread of its own, since the worker blocks.
 pub(crate) fn run(global: &GlobalArgs, command: &BackupCommand) -> Result<(), CliError> {
+    as_worker(global, |job| carry_out(job, command))
+}
+
+pub(crate) fn run_copy(global: &GlobalArgs, command: &CopyCommand) -> Result<(), CliError> {
+    as_worker(global, |job| copy::run(job, command))
+}
+
+/// On a thread of its own, since the worker blocks.
+fn as_worker(
+    global: &GlobalArgs,
+    command: impl FnOnce(&Job<'_>) -> Result<(), CliError> + Send,
+) -> Result<(), CliError> {
     let work = || {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build();
         let runtime = runtime.map_err(|error| CliError::failed(format!("cannot start threads: {error}"), ""))?;
-        let result: Result<(), CliError> = Job::new(global, runtime.handle()).and_then(|job| carry_out(&job, command));
+        let result: Result<(), CliError> = Job::new(global, runtime.handle()).and_then(|job| command(&job));
         // After a failure, requests may still wait for who is away.
         runtime.shutdown_background();
         result

@@ -12,7 +12,7 @@ use std::process::{ExitCode, ExitStatus};
 
 use clap::Parser as _;
 
-use crate::args::{Cli, Command, DiskCommand};
+use crate::args::{Cli, Command, CopyArgs, DiskCommand};
 use crate::error::CliError;
 use crate::kubernetes::kubectl::{Kubectl, cannot_run};
 use pod::Pod;
@@ -47,6 +47,7 @@ pub fn forwards(command: &Command) -> bool {
                 | Backup(_)
                 | Bin(_)
                 | Cluster(_)
+                | Command::Copy(CopyArgs { command: Some(_), .. })
                 | Dashboard(_)
                 | Disk(_)
                 | Key(_)
@@ -67,7 +68,7 @@ pub fn forward(cli: &Cli) -> Result<ExitCode, CliError> {
     if let Command::Disk(DiskCommand::Export(args)) = &cli.command {
         return export::run(&kubectl, &cli.global, args);
     }
-    let component: &str = if matches!(cli.command, Command::Backup(_)) {
+    let component: &str = if matches!(cli.command, Command::Backup(_) | Command::Copy(_)) {
         "backup"
     } else {
         "engine"

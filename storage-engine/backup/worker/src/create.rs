@@ -22,6 +22,9 @@ pub const KUBERNETES_LABEL: &str = "cairn.storage/objects";
 /// Beyond so much data, a worker may need more memory than the chart gives it: it holds the names of all packs.
 const LARGE_BYTES: u64 = 12 << 40;
 
+/// Calls the function that takes the snapshots. It is not used when a backup is resumed.
+pub type AroundCut<'a> = &'a dyn Fn(&dyn Fn() -> Result<Vec<api::Snapshot>>) -> Result<Vec<api::Snapshot>>;
+
 /// What is to be backed up.
 #[derive(Clone, Default, Debug)]
 pub struct Order {
@@ -56,6 +59,11 @@ fn memory_warning(manifest: &Manifest) -> Option<String> {
     })
 }
 
+/// An even number is one on its way to another.
+pub(crate) fn replicas_of(volume: &api::Volume) -> u32 {
+    u32::try_from(volume.replicas.len() | 1).unwrap_or(5).min(5)
+}
+
 fn unpruned(error: &Error) -> String {
     format!("earlier snapshots stay until the next backup: {error}")
 }
@@ -69,7 +77,18 @@ impl Cluster {
 
     /// See the module.
     pub fn back_up(&self, repository: &Repository, order: &Order, progress: Progress<'_>) -> Result<Vec<Made>> {
-        let (snapshots, is_resumed): (Vec<api::Snapshot>, bool) = self.prepare(repository, order)?;
+        self.back_up_with(repository, order, progress, &|cut| cut())
+    }
+
+    /// The same, with something to do before and after the snapshots.
+    pub fn back_up_with(
+        &self,
+        repository: &Repository,
+        order: &Order,
+        progress: Progress<'_>,
+        around: AroundCut<'_>,
+    ) -> Result<Vec<Made>> {
+        let (snapshots, is_resumed): (Vec<api::Snapshot>, bool) = self.prepare(repository, order, around)?;
         let track = |snapshots: &[api::Snapshot], stage: Stage<'_>| {
             snapshots
                 .iter()
@@ -123,7 +142,12 @@ impl Cluster {
     }
 
     /// The snapshots that are still to be backed up, and whether they are those of an earlier run.
-    fn prepare(&self, repository: &Repository, order: &Order) -> Result<(Vec<api::Snapshot>, bool)> {
+    fn prepare(
+        &self,
+        repository: &Repository,
+        order: &Order,
+        around: AroundCut<'_>,
+    ) -> Result<(Vec<api::Snapshot>, bool)> {
         repository.check_writable()?;
         check_name("backup", &order.name)?;
         let name: String = name_for(repository, &order.name);
@@ -167,7 +191,7 @@ impl Cluster {
         there
             .iter()
             .try_for_each(|stale| self.delete_snapshot(&stale.volume, &name))?;
-        Ok((self.cut(&lacking, &name)?, false))
+        Ok((around(&|| self.cut(&lacking, &name, api::Freeze::Unspecified))?, false))
     }
 
     /// Whether this very backup is there. Another one of its name is refused.
@@ -203,7 +227,11 @@ impl Cluster {
     pub fn cut_for(&self, repository: &Repository, volume: &str, backup: &str) -> Result<api::Snapshot> {
         repository.check_writable()?;
         Ok(self
-            .cut(&[self.source(volume)?.name], &name_for(repository, backup))?
+            .cut(
+                &[self.source(volume)?.name],
+                &name_for(repository, backup),
+                api::Freeze::Unspecified,
+            )?
             .remove(0))
     }
 
@@ -216,8 +244,11 @@ impl Cluster {
         progress: Progress<'_>,
     ) -> Result<Committed> {
         let volume: api::Volume = self.volume(&snapshot.volume)?;
+        let replicas: u32 = replicas_of(&volume);
         let mut labels: BTreeMap<String, String> = volume.labels.into_iter().collect();
-        labels.retain(|key, _| !key.starts_with(failures::LABELS) && key != latest::LABEL);
+        labels.retain(|key, _| {
+            !key.starts_with(failures::LABELS) && key != latest::LABEL && !key.starts_with(cairn_api::labels::COPY)
+        });
         labels.extend(order.volumes.get(&volume.name).cloned().unwrap_or_default());
         let mut request = Request {
             name: order.name.clone(),
@@ -226,8 +257,7 @@ impl Cluster {
             subject: Subject {
                 cluster: self.id().to_owned(),
                 snapshot: self.identity(snapshot),
-                // An even number is one on its way to another.
-                replicas: u32::try_from(volume.replicas.len() | 1).unwrap_or(5).min(5),
+                replicas,
                 encrypted: volume.encryption.is_some(),
                 together: order.volumes.keys().cloned().collect(),
                 labels,

@@ -119,7 +119,7 @@ impl Export {
 }
 
 /// By the engine's own socket if it is this machine's, else through the control API.
-async fn connect(client: &mut Client) -> std::result::Result<tunnel::Socket, Status> {
+pub(crate) async fn connect(client: &mut Client) -> std::result::Result<tunnel::Socket, Status> {
     #[cfg(unix)]
     if let Some(socket) = local_socket(client).await? {
         return Ok(socket);
@@ -143,7 +143,7 @@ async fn local_socket(client: &mut Client) -> std::result::Result<Option<tunnel:
 }
 
 /// The limit is on each step, since a window that is paced may take long.
-async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(REPLY_TIME_MAX, step).await?
 }
 

@@ -6,7 +6,9 @@
 #![forbid(unsafe_code)]
 
 mod adding;
+pub mod claims;
 mod cluster;
+pub mod copy;
 mod create;
 mod export;
 mod failures;
@@ -24,7 +26,7 @@ pub use cairn_backup_core::format::{BackupId, Figures, Manifest, Origin, Recover
 pub use cairn_backup_core::{Candidate, Error, Filter, Hold, Listed, Matches, Repository, Result};
 pub use cairn_backup_store::{Bucket, Credentials, Identity, Provider, now_unix_s};
 pub use cluster::{Cluster, Progress};
-pub use create::{KUBERNETES_LABEL, Made, Order};
+pub use create::{AroundCut, KUBERNETES_LABEL, Made, Order};
 pub use failures::has_failed_backup;
 pub use latest::LastBackup;
 pub use path::BackupPath;

@@ -31,11 +31,12 @@ pub(crate) fn name_for(repository: &Repository, backup: &str) -> String {
     )
 }
 
-/// Whether a snapshot is one of these, of any repository.
+/// Whether a snapshot is one of these, of any repository, or holds a copy's round.
 pub fn is_for_backup(snapshot: &str) -> bool {
     let is_hash = |part: &str, digits: usize| part.len() == digits && part.bytes().all(|byte| byte.is_ascii_hexdigit());
     let parts: Option<(&str, &str)> = snapshot.strip_prefix("backup-").and_then(|rest| rest.split_once('-'));
     parts.is_some_and(|(repository, name)| is_hash(repository, 8) && is_hash(name, 16))
+        || cairn_backup_core::copy::is_for_copy(snapshot)
 }
 
 impl Cluster {
@@ -101,13 +102,13 @@ impl Cluster {
     }
 
     /// Makes one of each volume, all at one instant.
-    pub(crate) fn cut(&self, volumes: &[String], name: &str) -> Result<Vec<api::Snapshot>> {
+    pub(crate) fn cut(&self, volumes: &[String], name: &str, freeze: api::Freeze) -> Result<Vec<api::Snapshot>> {
         let doing: String = format!("cannot make a snapshot of {}", volumes.join(", "));
         if let [volume] = volumes {
             let request = api::CreateSnapshotRequest {
                 volume: volume.clone(),
                 name: name.to_owned(),
-                freeze: api::Freeze::Unspecified.into(),
+                freeze: freeze.into(),
             };
             return Ok(vec![
                 self.call(&doing, async |client| client.create_snapshot(request.clone()).await)?,
@@ -116,7 +117,7 @@ impl Cluster {
         let request = api::CreateSnapshotsTogetherRequest {
             volumes: volumes.to_vec(),
             name: name.to_owned(),
-            freeze: api::Freeze::Unspecified.into(),
+            freeze: freeze.into(),
         };
         Ok(self
             .call(&doing, async |client| {

@@ -16,8 +16,8 @@ use crate::export::Export;
 
 pub(crate) struct Snapshots<'a> {
     cluster: &'a Cluster,
-    snapshot: &'a api::Snapshot,
-    base: Option<&'a api::Snapshot>,
+    snapshot: api::Snapshot,
+    base: Option<api::Snapshot>,
     export: Arc<Export>,
     base_export: Option<Arc<Export>>,
     progress: Progress<'a>,
@@ -30,15 +30,15 @@ pub(crate) struct Snapshots<'a> {
 impl<'a> Snapshots<'a> {
     pub(crate) fn new(
         cluster: &'a Cluster,
-        snapshot: &'a api::Snapshot,
-        base: Option<&'a api::Snapshot>,
+        snapshot: &api::Snapshot,
+        base: Option<&api::Snapshot>,
         progress: Progress<'a>,
         bytes_per_s: Option<u64>,
     ) -> Self {
         Self {
             cluster,
-            snapshot,
-            base,
+            snapshot: snapshot.clone(),
+            base: base.cloned(),
             export: Export::new(cluster, snapshot, bytes_per_s),
             base_export: base.map(|base| Export::new(cluster, base, bytes_per_s)),
             progress,
@@ -53,6 +53,7 @@ impl<'a> Snapshots<'a> {
             volume: self.snapshot.volume.clone(),
             from: self
                 .base
+                .as_ref()
                 .filter(|_| is_since_base)
                 .map(|base| base.name.clone())
                 .unwrap_or_default(),
@@ -74,7 +75,7 @@ impl<'a> Snapshots<'a> {
     }
 
     fn confirm_once(&self, is_since_base: bool) -> Result<()> {
-        let mut used = std::iter::once(self.snapshot).chain(self.base.filter(|_| is_since_base));
+        let mut used = std::iter::once(&self.snapshot).chain(self.base.as_ref().filter(|_| is_since_base));
         used.try_for_each(|snapshot| self.cluster.confirm(snapshot))
     }
 }

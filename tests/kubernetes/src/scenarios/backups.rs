@@ -37,12 +37,12 @@ spec: {volumeSnapshotClassName: cairn-backup, source: {persistentVolumeClaimName
 
 const CLAIMS: [&str; 2] = ["tables", "log"];
 
-fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
+pub(super) fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
     await_fields(cluster, &format!("pod/{pod}"), "{.status.phase}", "Running")?;
     kubectl(cluster, &["exec", pod, "--", "sh", "-c", script])
 }
 
-fn holds(cluster: &Cluster, pod: &str, word: &str) -> Result<()> {
+pub(super) fn holds(cluster: &Cluster, pod: &str, word: &str) -> Result<()> {
     let found: String = shell(cluster, pod, "cat /data/word")?;
     ensure!(found == word, "{pod} holds '{found}', not '{word}'");
     Ok(())

@@ -2,12 +2,14 @@
 
 pub(crate) mod alerts;
 pub(crate) mod backups;
+mod branch;
 mod changed_blocks;
 pub(crate) mod claims;
 pub(crate) mod copies;
 pub(crate) mod drains;
 pub(crate) mod faults;
 pub(crate) mod getting_started;
+mod hooks;
 pub(crate) mod installation;
 pub(crate) mod keys;
 pub(crate) mod migration;
@@ -31,6 +33,7 @@ pub(crate) mod shared_filesystem;
 pub(crate) mod shutdown;
 pub(crate) mod snapshots;
 pub(crate) mod stall;
+mod standby;
 pub(crate) mod typing;
 pub(crate) mod undo;
 pub(crate) mod upkeep;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::printed::{run, shows};
 use super::typing::{apply, patiently, typed};
-use super::{installation, plugin};
+use super::{backups, branch, hooks, installation, plugin, standby};
 use crate::cluster::Cluster;
 
 const SHOP: &str = include_str!("undo.yaml");
@@ -131,7 +131,23 @@ fn abandon(cluster: &Cluster) -> Result<()> {
 pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
     plugin::install_built(cluster)?;
     progress::during("helm install", |_| {
-        installation::install(cluster, &["operator.orphansToBinAfter=1s", "preflight.enabled=false"])
+        installation::install(
+            cluster,
+            &[
+                "operator.orphansToBinAfter=1s",
+                "preflight.enabled=false",
+                "hooks.namespaces={default}",
+                "branches.enabled=true",
+                "copies.enabled=true",
+            ],
+        )
+    })?;
+    let url: String = backups::serve(cluster)?;
+    backups::add_target(cluster, "vault", &url)?;
+    progress::during("hooks around snapshots and backups", |_| hooks::prove(cluster))?;
+    progress::during("a namespace is branched", |_| branch::prove(cluster))?;
+    progress::during("failover from another cluster, and failback", |_| {
+        standby::prove(cluster, &url)
     })?;
     progress::during("rollouts are undone with their data", |_| roll_back(cluster))?;
     progress::during("a VolumeRevert", |_| revert(cluster))?;

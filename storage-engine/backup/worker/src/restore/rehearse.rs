@@ -71,7 +71,9 @@ impl Cluster {
     }
 
     fn digest(&self, repository: &Repository, volume: &str, bytes_per_s: Option<u64>) -> Result<Digest> {
-        let snapshot: api::Snapshot = self.cut(&[volume.to_owned()], "restored")?.remove(0);
+        let snapshot: api::Snapshot = self
+            .cut(&[volume.to_owned()], "restored", api::Freeze::Never)?
+            .remove(0);
         let (source, mut digest) = (
             Snapshots::new(self, &snapshot, None, &|_, _, _| {}, bytes_per_s),
             Digest::default(),

@@ -1,31 +1,37 @@
-//! Finds the PVCs that a schedule selects, and the PVC and PV manifests from which another cluster can recreate them.
+//! Finds the PVCs that a selector matches, and the PVC and PV manifests from which another cluster can recreate them.
+
+use std::fmt::Debug;
 
 use anyhow::Result;
 use cairn_api::claims::MIGRATION_PREFIX;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, ListParams};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::api::{Api, ListParams, PostParams};
 use kube::core::Selector;
 use kube::{Client, ResourceExt as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::crds::BackupSchedule;
-
-const DRIVER: &str = "csi.cairn.storage";
+pub(crate) const DRIVER: &str = "csi.cairn.storage";
 
 #[derive(Clone, Default)]
-pub(super) struct Claim {
-    pub(super) name: String,
-    pub(super) volume: String,
+pub(crate) struct Claim {
+    pub(crate) name: String,
+    pub(crate) volume: String,
     /// When it got its volume.
-    pub(super) since: Timestamp,
+    pub(crate) since: Timestamp,
     /// See [`cairn_backup::KUBERNETES_LABEL`].
-    pub(super) objects: Value,
+    pub(crate) objects: Value,
+    /// It ends with its pod, or is being deleted.
+    pub(crate) is_temporary: bool,
+    pub(crate) attributes_class: Option<String>,
 }
 
-pub(super) async fn find(client: &Client, schedule: &BackupSchedule) -> Result<Vec<Claim>> {
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &schedule.namespace().unwrap_or_default());
-    let selected: ListParams = ListParams::default().labels_from(&Selector::try_from(schedule.spec.claims.clone())?);
+pub(crate) async fn find(client: &Client, namespace: &str, selector: &LabelSelector) -> Result<Vec<Claim>> {
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
+    let selected: ListParams = ListParams::default().labels_from(&Selector::try_from(selector.clone())?);
     let mut found: Vec<Claim> = Vec::new();
     for claim in claims.list(&selected).await? {
         if let Some(name) = claim
@@ -39,6 +45,18 @@ pub(super) async fn find(client: &Client, schedule: &BackupSchedule) -> Result<V
         }
     }
     Ok(found)
+}
+
+/// Creates an object, unless one has its name.
+pub(crate) async fn create<K: Clone + Debug + Serialize + DeserializeOwned>(api: &Api<K>, object: Value) -> Result<()> {
+    match api
+        .create(&PostParams::default(), &serde_json::from_value(object)?)
+        .await
+    {
+        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
+        Err(kube::Error::Api(status)) => anyhow::bail!("{}", status.message),
+        created => Ok(created.map(drop)?),
+    }
 }
 
 /// Without what holds in this cluster only: ids, nodes, sources.
@@ -82,8 +100,11 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
     Some(Claim {
         name: claim.name_any(),
         volume: source.volume_handle.clone(),
+        attributes_class: spec.volume_attributes_class_name.clone(),
         since: volume.creation_timestamp()?.0,
         objects,
+        is_temporary: claim.metadata.deletion_timestamp.is_some()
+            || claim.owner_references().iter().any(|owner| owner.kind == "Pod"),
     })
 }
 

@@ -1,0 +1,170 @@
+//! Arguments of `cairn copy`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cairn_backup::check_name;
+use clap::{Args, Subcommand};
+
+use super::values::parse_period;
+
+/// A subcommand, or the two paths that the pod of `cairn migrate` copies and verifies.
+#[derive(Args, Debug)]
+#[command(arg_required_else_help = true)]
+pub struct CopyArgs {
+    /// What to do.
+    #[command(subcommand)]
+    pub command: Option<CopyCommand>,
+    /// A directory or a device.
+    #[arg(hide = true, value_parser = parse_file, requires = "target")]
+    pub source: Option<PathBuf>,
+    /// The destination, whose content is replaced.
+    #[arg(hide = true)]
+    pub target: Option<PathBuf>,
+    /// Print the sector sizes of both as JSON, and copy nothing.
+    #[arg(hide = true, long, requires = "source")]
+    pub sector_sizes: bool,
+}
+
+/// A mistyped subcommand must not be taken for a path.
+fn parse_file(text: &str) -> Result<PathBuf, &'static str> {
+    Some(PathBuf::from(text))
+        .filter(|path| text.contains('/') || path.exists())
+        .ok_or("there is no such subcommand")
+}
+
+/// `TARGET/NAME`.
+#[derive(Clone, Debug)]
+pub struct CopyPath {
+    /// The backup target.
+    pub target: String,
+    /// The copy.
+    pub name: String,
+}
+
+fn parse_path(text: &str) -> Result<CopyPath, String> {
+    let (target, name): (&str, &str) = text.split_once('/').ok_or("write TARGET/NAME, such as vault/shop")?;
+    check_name("target", target)
+        .and(check_name("copy", name))
+        .map_err(|error| error.to_string())?;
+    Ok(CopyPath {
+        target: target.to_owned(),
+        name: name.to_owned(),
+    })
+}
+
+/// `cairn copy …`
+#[derive(Subcommand, Debug)]
+pub enum CopyCommand {
+    /// Create a copy of up to 64 volumes, with this cluster as its primary
+    #[command(after_help = "Examples:
+  cairn copy create vault/shop data wal")]
+    Create(CopySettingsArgs),
+    /// Change a copy's volumes or times, on the primary
+    #[command(after_help = "Examples:
+  cairn copy set vault/shop --fence-after 5m")]
+    Set(CopySettingsArgs),
+    /// Send rounds as the primary, or apply them as a standby, until interrupted
+    #[command(after_help = "Examples:
+  cairn copy run vault/shop")]
+    Run {
+        /// Which copy.
+        #[command(flatten)]
+        worker: CopyWorkerArgs,
+        /// Stop after one round
+        #[arg(long)]
+        once: bool,
+        /// Keep the copy's metrics in this file, for the node exporter's textfile collector
+        #[arg(long, value_name = "FILE")]
+        metrics_file: Option<PathBuf>,
+    },
+    /// Show the roles and ages of copies
+    #[command(after_help = "Examples:
+  cairn copy status vault")]
+    Status {
+        /// A target, or one of its copies
+        #[arg(value_name = "TARGET[/NAME]")]
+        path: String,
+    },
+    /// Begin a planned failover: fence the volumes here, and send their last changes
+    #[command(after_help = "Examples:
+  cairn copy demote vault/shop")]
+    Demote {
+        /// The backup target, and the copy's name
+        #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
+        path: CopyPath,
+        /// Even while clients use the volumes; they get I/O errors
+        #[arg(long)]
+        force: bool,
+    },
+    /// Make this cluster the primary
+    #[command(after_help = "Examples:
+  cairn copy promote vault/shop
+  cairn copy promote vault/shop --force      the primary is lost")]
+    Promote {
+        /// Which copy.
+        #[command(flatten)]
+        worker: CopyWorkerArgs,
+        /// Even if the primary was not demoted; its writes since the last round are left behind
+        #[arg(long)]
+        force: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// End a copy on the primary, and delete its rounds; all volumes stay
+    #[command(after_help = "Examples:
+  cairn copy delete vault/shop")]
+    Delete {
+        /// The backup target, and the copy's name
+        #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
+        path: CopyPath,
+        /// From any cluster; the primary then fences its volumes
+        #[arg(long)]
+        force: bool,
+    },
+    /// Take volumes out of their copy and unfence them, without the target
+    ///
+    /// Name all volumes of the copy. If a round is half applied, they go back to the round before.
+    #[command(after_help = "Examples:
+  cairn copy release data wal")]
+    Release {
+        /// The volumes
+        #[arg(required = true, value_name = "VOLUME")]
+        volumes: Vec<String>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Arguments of `cairn copy create` and `cairn copy set`.
+#[derive(Args, Debug)]
+pub struct CopySettingsArgs {
+    /// The backup target, and the copy's name
+    #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
+    pub path: CopyPath,
+    /// All its volumes
+    #[arg(value_name = "VOLUME")]
+    pub volumes: Vec<String>,
+    /// The time between two rounds; 1m for a new copy
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    pub interval: Option<Duration>,
+    /// Fence a primary that cannot reach the target for this long, 30s to 1h; 0 (never) for a new copy
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    pub fence_after: Option<Duration>,
+}
+
+/// Arguments of the commands that may create standby volumes.
+#[derive(Args, Debug)]
+pub struct CopyWorkerArgs {
+    /// The backup target, and the copy's name
+    #[arg(value_name = "TARGET/NAME", value_parser = parse_path)]
+    pub path: CopyPath,
+    /// The pool for new standby volumes
+    #[arg(long)]
+    pub pool: Option<String>,
+    /// Their replica count [default: the primary's]
+    #[arg(long, value_name = "1|3|5")]
+    pub replicas: Option<u32>,
+}

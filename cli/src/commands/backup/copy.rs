@@ -1,0 +1,259 @@
+//! `cairn copy …`: a standby copy in another cluster.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+
+use cairn_backup::copy::{
+    self, CopyWorker, INTERVAL_METRIC, Journal, Placement, Promotion, STANDBY_METRIC, Settings, Status,
+};
+use cairn_backup::{Error, Repository, now_unix_s, time_text};
+
+use super::job::{Job, told};
+use crate::args::{CopyCommand, CopyPath, CopySettingsArgs, CopyWorkerArgs};
+use crate::error::{CliError, Kind};
+use crate::output::{confirms, remark};
+use crate::views::{CopyListView, ReleasedView, span};
+
+fn open(job: &Job<'_>, path: &CopyPath, placement: Placement) -> Result<CopyWorker, CliError> {
+    CopyWorker::new(
+        &job.cluster()?,
+        job.open(&path.target)?,
+        &path.name,
+        placement,
+        &job.targets.common.0,
+    )
+    .map_err(told)
+}
+
+fn open_placed(job: &Job<'_>, args: &CopyWorkerArgs) -> Result<CopyWorker, CliError> {
+    open(
+        job,
+        &args.path,
+        Placement {
+            pool: args.pool.clone(),
+            replicas: args.replicas,
+        },
+    )
+}
+
+pub(super) fn run(job: &Job<'_>, command: &CopyCommand) -> Result<(), CliError> {
+    let worker: CopyWorker = match command {
+        CopyCommand::Create(args) => configure(job, args, true)?,
+        CopyCommand::Set(args) => configure(job, args, false)?,
+        CopyCommand::Run {
+            worker,
+            once,
+            metrics_file,
+        } => replicate(open_placed(job, worker)?, *once, metrics_file.as_deref())?,
+        CopyCommand::Demote { path, force } => demote(open(job, path, Placement::default())?, *force)?,
+        CopyCommand::Promote { worker, force, yes } => promote(open_placed(job, worker)?, *force, *yes)?,
+        CopyCommand::Status { path } => return status(job, path),
+        CopyCommand::Delete { path, force } => return delete(job, path, *force),
+        CopyCommand::Release { volumes, yes } => return release(job, volumes, *yes),
+    };
+    job.output.show(&CopyListView {
+        copies: vec![worker.status().map_err(told)?],
+    })
+}
+
+fn configure(job: &Job<'_>, args: &CopySettingsArgs, is_new: bool) -> Result<CopyWorker, CliError> {
+    let worker: CopyWorker = open(job, &args.path, Placement::default())?;
+    let before: Settings = match is_new {
+        true => Settings {
+            volumes: [].into(),
+            interval_s: 60,
+            fence_after_s: 0,
+        },
+        false => worker.replicator().journal.role().map_err(told)?.settings,
+    };
+    let settings: Settings = Settings {
+        volumes: if args.volumes.is_empty() {
+            before.volumes
+        } else {
+            args.volumes.iter().cloned().collect()
+        },
+        interval_s: args.interval.map_or(before.interval_s, |time| time.as_secs()),
+        fence_after_s: args.fence_after.map_or(before.fence_after_s, |time| time.as_secs()),
+    };
+    if is_new {
+        worker.replicator().create(&settings).map_err(told)?;
+        remark(&format!(
+            "Keep `cairn copy run {}/{}` running in both clusters.",
+            args.path.target, args.path.name
+        ));
+    } else {
+        worker
+            .replicator()
+            .configure(&settings)
+            .and_then(|()| worker.replicator().guard())
+            .map_err(told)?;
+    }
+    Ok(worker)
+}
+
+fn replicate(worker: CopyWorker, once: bool, metrics_file: Option<&Path>) -> Result<CopyWorker, CliError> {
+    let publish = || metrics_file.map_or(Ok(()), |path| write_metrics(path, &worker.status()?));
+    if once {
+        worker
+            .turn()
+            .and_then(|_turn| worker.replicator().step(true))
+            .and(publish())
+            .map_err(told)?;
+    } else {
+        let mut last: Option<Result<(), Error>> = None;
+        worker.run(
+            &AtomicBool::new(false),
+            || Ok(()),
+            |result| {
+                let result: Result<(), Error> = result.and(publish());
+                if last.replace(result.clone()).as_ref() != Some(&result) {
+                    remark(&result.map_or_else(|error| format!("retrying: {error}"), |()| "replicating".to_owned()));
+                }
+            },
+        );
+    }
+    Ok(worker)
+}
+
+fn write_metrics(path: &Path, status: &Status) -> Result<(), Error> {
+    let series: [String; 2] = [
+        (STANDBY_METRIC, status.standby_unix_s.unwrap_or(0)),
+        (INTERVAL_METRIC, status.settings.interval_s),
+    ]
+    .map(|([name, help], value)| {
+        format!(
+            "# HELP {name} {help}\n# TYPE {name} gauge\n{name}{{copy=\"{}\"}} {value}\n",
+            status.name
+        )
+    });
+    let draft: PathBuf = path.with_extension("new");
+    fs::write(&draft, series.concat())
+        .and_then(|()| fs::rename(&draft, path))
+        .map_err(|error| Error::Failed(format!("cannot write {}: {error}", path.display())))
+}
+
+/// Carries out a new role. Another worker may get there first, or another cluster take the role.
+fn reach(worker: &CopyWorker, roles: &[&str]) -> Result<(), CliError> {
+    let stepped: Result<(), Error> = match worker.replicator().step(false) {
+        Err(Error::Conflict(_)) => worker.replicator().step(false),
+        stepped => stepped,
+    };
+    stepped.map_err(|error| told(error).with_remedy("the same command, or `cairn copy run`, resumes it"))?;
+    let role: String = worker.status().map_err(told)?.role;
+    if !roles.contains(&role.as_str()) {
+        return Err(CliError::new(
+            Kind::Conflict,
+            format!("somebody has changed this cluster's role to {role} meanwhile"),
+            "see `cairn copy status`",
+        ));
+    }
+    Ok(())
+}
+
+fn demote(worker: CopyWorker, force: bool) -> Result<CopyWorker, CliError> {
+    let _turn: File = worker.turn().map_err(told)?;
+    worker.replicator().demote(force).map_err(|error| match error {
+        Error::Conflict(_) if !force => {
+            told(error).with_remedy("on the primary, stop the volumes' clients first, or add --force")
+        }
+        error => told(error),
+    })?;
+    reach(&worker, &["Demoted", "Standby"]).map(|()| worker)
+}
+
+fn confirm(warning: &str, yes: bool) -> Result<(), CliError> {
+    remark(warning);
+    (yes || confirms("Continue?"))
+        .then_some(())
+        .ok_or_else(|| CliError::new(Kind::Refused, "it is not confirmed", "add --yes"))
+}
+
+fn warning(promotion: &Promotion) -> String {
+    let unix_s: u64 = promotion.round.unix_s;
+    format!(
+        "{}The copy is of {}, {} old. Later writes, in either cluster, are kept only in diverged- snapshots there. Make sure that the primary's clients have stopped.",
+        promotion
+            .obstacle
+            .as_ref()
+            .map(|why| format!("A newer round cannot be used: {why}. "))
+            .unwrap_or_default(),
+        time_text(unix_s),
+        span(now_unix_s().saturating_sub(unix_s))
+    )
+}
+
+fn promote(worker: CopyWorker, force: bool, yes: bool) -> Result<CopyWorker, CliError> {
+    let _turn: File = worker.turn().map_err(told)?;
+    if let Some(promotion) = worker.replicator().prepare_promotion(force).map_err(told)? {
+        if !promotion.is_lossless() {
+            for volume in promotion.missing() {
+                remark(&format!(
+                    "Volume {volume} has no round yet, and is left behind entirely."
+                ));
+            }
+            confirm(&warning(&promotion), yes)?;
+        }
+        worker.replicator().promote(promotion).map_err(told)?;
+    }
+    if let seconds @ 1.. = worker.replicator().journal.role().map_err(told)?.wait_s {
+        remark(&format!(
+            "Waiting {} until the former primary is fenced.",
+            span(seconds)
+        ));
+    }
+    reach(&worker, &["Primary"]).map(|()| worker)
+}
+
+fn status(job: &Job<'_>, path: &str) -> Result<(), CliError> {
+    let (target, only): (&str, &str) = path.split_once('/').unwrap_or((path, ""));
+    let repository: Repository = job.open(target)?;
+    let mut copies: Vec<Status> = Vec::new();
+    for name in if only.is_empty() {
+        Journal::names(&repository).map_err(told)?
+    } else {
+        [only.to_owned()].into()
+    } {
+        match open(
+            job,
+            &CopyPath {
+                target: target.to_owned(),
+                name,
+            },
+            Placement::default(),
+        )?
+        .status()
+        {
+            Err(Error::NotFound(_)) if only.is_empty() => {}
+            status => copies.push(status.map_err(told)?),
+        }
+    }
+    job.output.show(&CopyListView { copies })
+}
+
+fn delete(job: &Job<'_>, path: &CopyPath, force: bool) -> Result<(), CliError> {
+    let worker: CopyWorker = open(job, path, Placement::default())?;
+    let _turn: File = worker.turn().map_err(told)?;
+    let released: Vec<String> = Vec::from_iter(worker.replicator().delete(force).map_err(told)?);
+    remark(&format!(
+        "Release or delete the standby's volumes. `cairn backup collect {}` frees the space of the rounds.",
+        path.target
+    ));
+    job.output.show(&ReleasedView {
+        released,
+        reset_to_unix_s: None,
+    })
+}
+
+fn release(job: &Job<'_>, volumes: &[String], yes: bool) -> Result<(), CliError> {
+    confirm(
+        "These volumes will no longer be copied, and both clusters may then write to theirs.",
+        yes,
+    )?;
+    let reset_to_unix_s: Option<u64> =
+        copy::release(&job.cluster()?, &volumes.iter().cloned().collect()).map_err(told)?;
+    job.output.show(&ReleasedView {
+        released: volumes.to_vec(),
+        reset_to_unix_s,
+    })
+}

@@ -1,0 +1,119 @@
+//! The threads of one copy, which no backup job delays.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+
+use cairn_backup::copy::{CopyWorker, Phase, Replicator, Settings, Status, VolumeState};
+use cairn_backup::{Error, Result};
+
+#[derive(Clone, Default)]
+pub(super) struct Shared {
+    /// With the volumes of the selected PVCs.
+    pub(super) wanted: Option<Settings>,
+    pub(super) may_create: bool,
+    pub(super) status: Option<Status>,
+    pub(super) failure: Option<Error>,
+}
+
+/// Stops after its current step when it is dropped.
+pub(super) struct Lane {
+    state: Arc<(AtomicBool, Mutex<Shared>)>,
+    thread: JoinHandle<()>,
+    worker: Arc<CopyWorker>,
+}
+
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Lane {
+    pub(super) fn start(worker: CopyWorker, shared: Shared) -> Self {
+        let state: Arc<(AtomicBool, Mutex<Shared>)> = Arc::new((AtomicBool::new(false), Mutex::new(shared)));
+        let own: Arc<(AtomicBool, Mutex<Shared>)> = Arc::clone(&state);
+        let worker: Arc<CopyWorker> = Arc::new(worker);
+        let kept: Arc<CopyWorker> = Arc::clone(&worker);
+        let thread: JoinHandle<()> = std::thread::spawn(move || {
+            let prepare = || {
+                let Shared { wanted, may_create, .. } = lock(&own.1).clone();
+                wanted.map_or(Ok(()), |wanted| {
+                    worker
+                        .turn()
+                        .and_then(|_turn| configure(worker.replicator(), wanted, may_create))
+                })
+            };
+            worker.run(&own.0, prepare, |result| {
+                let status: Result<Status> = worker.status();
+                let mut shared: MutexGuard<'_, Shared> = lock(&own.1);
+                shared.failure = result.and(status.map(|status| shared.status = Some(status))).err();
+            });
+        });
+        Self {
+            state,
+            thread,
+            worker: kept,
+        }
+    }
+
+    /// Its object was deleted. Nobody will renew the leases, so `fenceAfter` is switched off first.
+    pub(super) fn retire(self) {
+        self.shared().wanted = None;
+        std::thread::spawn(move || {
+            let copy: Replicator<'_> = self.worker.replicator();
+            let end_leases = || match copy.journal.last_role()? {
+                Some(role) if role.phase_of(copy.site.id()) == Some(Phase::Primary) => {
+                    if role.settings.fence_after_s > 0 {
+                        configure(
+                            copy,
+                            Settings {
+                                volumes: [].into(),
+                                fence_after_s: 0,
+                                ..role.settings
+                            },
+                            false,
+                        )?;
+                    }
+                    copy.guard().map(drop)
+                }
+                _ => Ok(()),
+            };
+            // Twice, since a step that has just begun may undo it.
+            for _ in 0..2 {
+                if let Err(error) = end_leases() {
+                    tracing::warn!(%error, copy = copy.journal.name, "fenceAfter may still be set");
+                }
+                std::thread::sleep(std::time::Duration::from_secs(15));
+            }
+        });
+    }
+
+    pub(super) fn shared(&self) -> MutexGuard<'_, Shared> {
+        lock(&self.state.1)
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        !self.thread.is_finished()
+    }
+}
+
+impl Drop for Lane {
+    fn drop(&mut self) {
+        self.state.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A volume stays in the group for as long as it exists, since a new primary may not have its PVC yet.
+fn configure(copy: Replicator<'_>, mut wanted: Settings, may_create: bool) -> Result<()> {
+    match copy.journal.last_role()?.filter(|role| role.phase != Phase::Deleted) {
+        None if may_create => copy.create(&wanted),
+        Some(role) if role.phase_of(copy.site.id()) == Some(Phase::Primary) => {
+            for volume in role.settings.volumes {
+                if copy.site.state(&volume)? != VolumeState::Outside {
+                    wanted.volumes.insert(volume);
+                }
+            }
+            copy.configure(&wanted)
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,86 @@
+//! The temporary VolumeSnapshots through which the ordinary provisioner creates a branch's volumes.
+
+use anyhow::Result;
+use cairn_api::claims::BRANCH_PREFIX;
+use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams};
+use kube::{Client, Resource as _, ResourceExt as _};
+use serde_json::{Value, json};
+
+use crate::claims::{DRIVER, create};
+use crate::crds::VolumeBranch;
+
+const GROUP: &str = "snapshot.storage.k8s.io";
+pub(super) const LABEL: &str = "cairn.storage/branch";
+
+/// The name of the engines' snapshots that a branch takes.
+pub(super) fn snapshot_name(branch: &VolumeBranch) -> String {
+    format!("{BRANCH_PREFIX}{}", branch.uid().unwrap_or_default())
+}
+
+pub(super) fn import_name(branch: &VolumeBranch, index: usize) -> String {
+    format!("{}-{index}", snapshot_name(branch))
+}
+
+/// The volume, if the handle is of a snapshot that the branch takes itself.
+pub(super) fn own_volume<'a>(branch: &VolumeBranch, handle: &'a str) -> Option<&'a str> {
+    handle.strip_suffix(&snapshot_name(branch))?.strip_suffix('@')
+}
+
+pub(super) struct Imports {
+    pub(super) snapshots: Api<DynamicObject>,
+    pub(super) contents: Api<DynamicObject>,
+}
+
+impl Imports {
+    pub(super) fn new(client: &Client, namespace: &str) -> Self {
+        let kind = |kind: &str| ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, "v1", kind));
+        Self {
+            snapshots: Api::namespaced_with(client.clone(), namespace, &kind("VolumeSnapshot")),
+            contents: Api::all_with(client.clone(), &kind("VolumeSnapshotContent")),
+        }
+    }
+
+    /// Returns the data source for a PVC. No snapshot or backup is ever deleted through an import.
+    pub(super) async fn create(
+        &self,
+        branch: &VolumeBranch,
+        name: &str,
+        handle: &str,
+        volume_mode: &Value,
+    ) -> Result<Value> {
+        let version: String = format!("{GROUP}/v1");
+        let snapshot: Value = json!({
+            "apiVersion": version, "kind": "VolumeSnapshot",
+            "metadata": {"name": name, "ownerReferences": [branch.owner_ref(&())]},
+            "spec": {"source": {"volumeSnapshotContentName": name}},
+        });
+        let content: Value = json!({
+            "apiVersion": version, "kind": "VolumeSnapshotContent",
+            "metadata": {"name": name, "labels": {LABEL: branch.uid()}},
+            "spec": {
+                "driver": DRIVER, "source": {"snapshotHandle": handle}, "sourceVolumeMode": volume_mode,
+                "deletionPolicy": "Retain",
+                "volumeSnapshotRef": {"name": name, "namespace": branch.namespace()},
+            },
+        });
+        create(&self.contents, content).await?;
+        create(&self.snapshots, snapshot).await?;
+        Ok(json!({"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name}))
+    }
+
+    /// A pending PVC would keep the content, and the provisioner would go on using it. So its finalizers are removed.
+    pub(super) async fn delete(&self, name: &str) -> kube::Result<()> {
+        let unfinalized: Patch<Value> = Patch::Merge(json!({"metadata": {"finalizers": null}}));
+        [
+            self.snapshots.delete(name, &DeleteParams::default()).await.map(drop),
+            self.contents.delete(name, &DeleteParams::default()).await.map(drop),
+            self.contents
+                .patch(name, &PatchParams::default(), &unfinalized)
+                .await
+                .map(drop),
+        ]
+        .into_iter()
+        .filter(|result| !matches!(result, Err(kube::Error::Api(status)) if status.code == 404))
+        .collect()
+    }
+}

@@ -1,0 +1,339 @@
+//! Runs the commands that pods name before and after the snapshots of their PVCs.
+//!
+//! Before the first command, the pod gets a label and an annotation with the second one. They are a journal: whatever is killed or
+//! deleted, [`Hooks::recover`] runs the second command. They are also a lock, so that one schedule never ends another's quiescence.
+
+mod exec;
+mod spec;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::future::join_all;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::runtime::events::{Event, EventType, Recorder};
+use kube::{Client, Config, Resource as _, ResourceExt as _};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use self::spec::Spec;
+
+/// As a label it names the owner, and as an annotation it holds a token and the commands.
+const PENDING: &str = "cairn.storage/hook-pending";
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(35);
+const LOCK_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long a first command is watched beyond its timeout.
+const OVERTIME_MAX: Duration = Duration::from_secs(1800);
+const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct Hooks {
+    /// Without a read timeout, since a command may be silent.
+    client: Client,
+    recorder: Recorder,
+    owner: &'static str,
+    namespaces: Vec<String>,
+    /// The annotations that this process is still acting on.
+    active: Arc<Mutex<Vec<Weak<String>>>>,
+}
+
+/// Pods whose second command is due, each with its annotation.
+pub(crate) struct Quiesced(Vec<(Pod, Arc<String>)>);
+
+async fn ask<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T> {
+    Ok(timeout(ANSWER_TIME_MAX, request)
+        .await
+        .context("the API server does not answer")??)
+}
+
+/// The id of the container for its hooks, if that is running. With a wrong annotation it is any, so that the mistake is reported.
+fn running(pod: &Pod) -> Option<&String> {
+    let (status, spec) = (pod.status.as_ref()?, Spec::of(pod).ok());
+    let all = status
+        .container_statuses
+        .iter()
+        .chain(&status.init_container_statuses)
+        .flatten();
+    all.filter(|own| spec.as_ref().is_none_or(|spec| spec.container == own.name))
+        .find_map(|own| own.state.as_ref()?.running.as_ref().and(own.container_id.as_ref()))
+}
+
+/// The time and the commands in a pod's annotation.
+fn read_note(note: &str) -> Option<(Timestamp, Spec)> {
+    let (time, spec): (String, Spec) = serde_json::from_str(note).ok()?;
+    Some((time.parse().ok()?, spec))
+}
+
+pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
+    pod.spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten())
+        .any(|volume| match &volume.persistent_volume_claim {
+            Some(source) => source.claim_name == claim,
+            None => volume.ephemeral.is_some() && claim == format!("{}-{}", pod.name_any(), volume.name),
+        })
+}
+
+/// Splits PVCs so that all of one pod's are in one group.
+pub(crate) fn groups<'a, T>(pods: &[Pod], claims: Vec<&'a T>, name: impl Fn(&T) -> &str) -> Vec<Vec<&'a T>> {
+    let mut groups: Vec<Vec<&T>> = claims.into_iter().map(|claim| vec![claim]).collect();
+    for pod in pods {
+        let joined: Vec<&T> = groups
+            .extract_if(.., |group| group.iter().any(|claim| uses(pod, name(claim))))
+            .flatten()
+            .collect();
+        groups.extend((!joined.is_empty()).then_some(joined));
+    }
+    groups
+}
+
+impl Hooks {
+    pub(crate) async fn new(owner: &'static str, namespaces: &[String]) -> kube::Result<Self> {
+        let mut config: Config = Config::infer().await.map_err(kube::Error::InferConfig)?;
+        config.read_timeout = None;
+        let client: Client = Client::try_from(config)?;
+        Ok(Self {
+            recorder: Recorder::new(client.clone(), "cairn-hooks".into()),
+            client,
+            owner,
+            namespaces: namespaces.to_vec(),
+            active: Arc::default(),
+        })
+    }
+
+    fn api(&self, pod: &Pod) -> Api<Pod> {
+        Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default())
+    }
+
+    /// The running pods with hooks, by name: the order in which they are locked.
+    pub(crate) async fn pods(&self, namespace: &str) -> Result<Vec<Pod>> {
+        if !self.namespaces.iter().any(|own| own == namespace) {
+            return Ok(Vec::new());
+        }
+        let mut pods: Vec<Pod> = ask(Api::namespaced(self.client.clone(), namespace).list(&ListParams::default()))
+            .await?
+            .items;
+        pods.retain(|pod| running(pod).is_some() && spec::has_hooks(pod) && pod.metadata.deletion_timestamp.is_none());
+        pods.sort_by_key(Pod::name_any);
+        Ok(pods)
+    }
+
+    /// Runs the first command in each pod that uses one of the PVCs.
+    pub(crate) async fn before(&self, namespace: &str, claims: &[&str]) -> Result<Quiesced> {
+        let mut quiesced: Quiesced = Quiesced(Vec::new());
+        for pod in self
+            .pods(namespace)
+            .await?
+            .iter()
+            .filter(|pod| claims.iter().any(|claim| uses(pod, claim)))
+        {
+            if let Err(error) = Box::pin(self.begin(pod, &mut quiesced)).await {
+                let note: String = format!("the pre-snapshot hook of pod {} has failed: {error:#}", pod.name_any());
+                self.warn(pod, &note).await;
+                if !spec::is_optional(pod) {
+                    // The first failure is the one to report.
+                    let _ = self.after(quiesced).await;
+                    bail!(note);
+                }
+            }
+        }
+        Ok(quiesced)
+    }
+
+    async fn begin(&self, pod: &Pod, quiesced: &mut Quiesced) -> Result<()> {
+        let (spec, begun): (Spec, Instant) = (Spec::of(pod)?, Instant::now());
+        let note: Arc<String> = Arc::new(json!([Timestamp::now().to_string(), spec]).to_string());
+        self.active
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(Arc::downgrade(&note));
+        loop {
+            let current: Pod = ask(self.api(pod).get(&pod.name_any())).await?;
+            if !current.labels().contains_key(PENDING) && self.mark(&current, Some(&note)).await? {
+                quiesced.0.push((current, note));
+                break;
+            }
+            let marked = current.annotations().get(PENDING).and_then(|note| read_note(note));
+            let age: Duration = marked
+                .map(|(time, _)| Timestamp::now().duration_since(time).unsigned_abs())
+                .unwrap_or_default();
+            ensure!(
+                begun.elapsed().max(age) < LOCK_TIME_MAX,
+                "its last post-snapshot hook has not run yet"
+            );
+            sleep(Duration::from_secs(1)).await;
+        }
+        let mut command: exec::Running = exec::start(&self.api(pod), &pod.name_any(), &spec, &spec.pre).await?;
+        if let Ok(ended) = timeout(spec.timeout, &mut command).await {
+            return ended?.map_or(Ok(()), |why| bail!(why));
+        }
+        // It may still take its lock. So the pod stays marked, and recovery runs the second command again afterwards.
+        let marked: Option<(Pod, Arc<String>)> = quiesced.0.pop();
+        tokio::spawn(async move { drop((timeout(OVERTIME_MAX, command).await, marked)) });
+        self.run_second(pod, &spec).await?;
+        bail!("it has not ended after {} s", spec.timeout.as_secs())
+    }
+
+    /// Fails if it may not have run.
+    async fn run_second(&self, pod: &Pod, spec: &Spec) -> Result<()> {
+        for pause_s in [0, 1, 5] {
+            sleep(Duration::from_secs(pause_s)).await;
+            let command: exec::Running = exec::start(&self.api(pod), &pod.name_any(), spec, &spec.post).await?;
+            let Ok(ended) = timeout(spec.timeout, command).await else {
+                self.warn(pod, "the post-snapshot hook has not ended in time").await;
+                break;
+            };
+            let Some(why) = ended? else { break };
+            self.warn(pod, &format!("the post-snapshot hook has failed: {why}"))
+                .await;
+        }
+        Ok(())
+    }
+
+    /// False if the pod has changed since it was read.
+    async fn mark(&self, pod: &Pod, note: Option<&String>) -> Result<bool> {
+        let patch: Value = json!({"metadata": {"resourceVersion": pod.resource_version(), "labels": {PENDING: note.and(Some(self.owner))}, "annotations": {PENDING: note}}});
+        ask(async {
+            match self
+                .api(pod)
+                .patch(&pod.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+                .await
+            {
+                Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
+                patched => patched.map(|_| true),
+            }
+        })
+        .await
+    }
+
+    /// Runs the second commands. Fails if a pod may not have been quiescent until now.
+    pub(crate) async fn after(&self, quiesced: Quiesced) -> Result<()> {
+        let ends: Vec<Result<Option<Pod>>> = join_all(quiesced.0.iter().map(|(pod, note)| self.end(pod, note))).await;
+        for ((pod, _), end) in quiesced
+            .0
+            .iter()
+            .zip(ends)
+            .filter(|((pod, _), _)| !spec::is_optional(pod))
+        {
+            ensure!(
+                end?.is_some_and(|now| running(&now) == running(pod)),
+                "pod {} was restarted or resumed between its hooks",
+                pod.name_any()
+            );
+        }
+        Ok(())
+    }
+
+    async fn if_marked(&self, pod: &Pod, note: &String) -> Result<Option<Pod>> {
+        Ok(ask(self.api(pod).get_opt(&pod.name_any()))
+            .await?
+            .filter(|now| now.annotations().get(PENDING) == Some(note)))
+    }
+
+    /// Returns the pod if it still had this annotation. That stays unless the command has run.
+    async fn end(&self, pod: &Pod, note: &String) -> Result<Option<Pod>> {
+        let Some(current) = self.if_marked(pod, note).await? else {
+            return Ok(None);
+        };
+        if let Some((_, spec)) = read_note(note)
+            && running(&current).is_some()
+        {
+            // Whoever has corrected a command that cannot be started means the new one.
+            let spec: Spec = Spec::of(&current)
+                .ok()
+                .filter(|now| !now.post.is_empty())
+                .unwrap_or(spec);
+            if let Err(error) = self.run_second(pod, &spec).await {
+                self.warn(pod, &format!("the post-snapshot hook will be retried: {error:#}"))
+                    .await;
+                return Ok(Some(current));
+            }
+        }
+        while let Some(now) = self.if_marked(pod, note).await?
+            && !self.mark(&now, None).await?
+        {}
+        Ok(Some(current))
+    }
+
+    async fn warn(&self, pod: &Pod, note: &str) {
+        tracing::warn!(namespace = pod.namespace(), pod = pod.name_any(), note);
+        let event: Event = Event {
+            type_: EventType::Warning,
+            reason: "SnapshotHookFailed".to_owned(),
+            note: Some(format!("{note:.250}")),
+            action: "Hook".to_owned(),
+            secondary: None,
+        };
+        // The log has it, too.
+        let _ = ask(self.recorder.publish(&event, &pod.object_ref(&()))).await;
+    }
+
+    /// Runs the second commands that an interrupted run has left, until it is dropped.
+    pub(crate) async fn recover(&self) {
+        join_all(self.namespaces.iter().map(|namespace| async move {
+            loop {
+                if let Err(error) = self.recover_in(namespace).await {
+                    tracing::warn!(namespace, error = format!("{error:#}"), "cannot look for pending hooks");
+                }
+                sleep(RECOVERY_PAUSE).await;
+            }
+        }))
+        .await;
+    }
+
+    async fn recover_in(&self, namespace: &str) -> Result<()> {
+        let own: ListParams = ListParams::default().labels(&format!("{PENDING}={}", self.owner));
+        let pods: Vec<Pod> = ask(Api::namespaced(self.client.clone(), namespace).list(&own))
+            .await?
+            .items;
+        let active: BTreeSet<String> = {
+            let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+            active.retain(|note| note.strong_count() > 0);
+            active
+                .iter()
+                .filter_map(Weak::upgrade)
+                .map(|note| note.to_string())
+                .collect()
+        };
+        let left = pods.iter().filter_map(|pod| {
+            Some(self.take_over(
+                pod,
+                pod.annotations().get(PENDING).filter(|note| !active.contains(*note))?,
+            ))
+        });
+        join_all(Vec::from_iter(left)).await.into_iter().collect()
+    }
+
+    /// The annotation changes first, so that a process which is still at work sees that the pod was resumed.
+    async fn take_over(&self, pod: &Pod, note: &str) -> Result<()> {
+        let taken: String = format!("{} ", note.trim_end());
+        if self.mark(pod, Some(&taken)).await? {
+            self.end(pod, &taken).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claims_that_pods_connect_are_one_group() {
+        let pod = |claims: [&str; 2]| -> Pod {
+            let volumes: [Value; 2] =
+                claims.map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
+            serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap()
+        };
+        let found = groups(
+            &[["a", "b"], ["b", "d"], ["x", "y"]].map(pod),
+            vec![&"a", &"b", &"c", &"d"],
+            |claim| claim,
+        );
+        assert_eq!(found, [vec![&"c"], vec![&"d", &"a", &"b"]]);
+    }
+}

@@ -1,0 +1,29 @@
+//! Recreates a volume's Kubernetes objects from what the operator has noted of them.
+
+use serde_json::{Value, json};
+
+const DRIVER: &str = "csi.cairn.storage";
+
+/// The PersistentVolume and the PVC, each reserved for the other.
+pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size_bytes: u64) -> [Value; 2] {
+    let size: Value = json!({"storage": format!("{}Ki", size_bytes / 1024)});
+    let mut spec: Value = Value::Object(note["spec"].as_object().cloned().unwrap_or_default());
+    let claim: Value = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": name, "labels": note["labels"], "annotations": note["annotations"]},
+        "spec": {
+            "storageClassName": spec["storageClassName"].as_str().unwrap_or_default(),
+            "accessModes": spec["accessModes"], "volumeMode": spec["volumeMode"],
+            "volumeAttributesClassName": spec["volumeAttributesClassName"], "volumeName": volume,
+            "resources": {"requests": {"storage": note.get("request").unwrap_or(&size["storage"])}},
+        },
+    });
+    spec["capacity"] = size;
+    spec["claimRef"] = json!({"name": name, "namespace": namespace});
+    spec["csi"] = json!({"driver": DRIVER, "volumeHandle": volume, "fsType": note["fsType"], "volumeAttributes": note["attributes"]});
+    let metadata: Value = json!({"name": volume, "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER}});
+    [
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}),
+        claim,
+    ]
+}

@@ -1,0 +1,137 @@
+//! The worker of a copy in another cluster. [`cairn_backup_core::copy`] has the protocol.
+
+mod site;
+mod status;
+mod writer;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+pub use cairn_backup_core::copy::{Journal, Member, Phase, Promotion, Replicator, Role, Round, Settings, VolumeState};
+use cairn_backup_core::{Error, Repository, Result};
+use cairn_backup_store::random;
+use site::ClusterSite;
+pub use site::{MANIFEST_NOTE, Placement};
+pub use status::{INTERVAL_METRIC, STANDBY_METRIC, Status};
+
+use crate::cluster::Cluster;
+use crate::target::{IDLE_MAX, collect};
+
+const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
+/// How often a standby looks for a new round, unless the interval is shorter.
+const POLL_PAUSE: Duration = Duration::from_secs(10);
+const COLLECTION_PAUSE: Duration = Duration::from_secs(3600);
+
+/// Takes volumes out of whichever copy they are in. See [`cairn_backup_core::copy::release`].
+pub fn release(cluster: &Cluster, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
+    volumes.iter().try_for_each(|volume| cluster.volume(volume).map(drop))?;
+    cairn_backup_core::copy::release(&ClusterSite::new(cluster, None, Placement::default()), volumes)
+}
+
+/// One cluster's side of a copy.
+pub struct CopyWorker {
+    journal: Journal,
+    site: ClusterSite,
+    lock: PathBuf,
+}
+
+impl CopyWorker {
+    /// Workers with the same `folder` take turns. Others are safe beside them, but interrupt their rounds.
+    pub fn new(
+        cluster: &Cluster,
+        repository: Repository,
+        name: &str,
+        placement: Placement,
+        folder: &Path,
+    ) -> Result<Self> {
+        let mark: String = format!("{name}@{:.8}", repository.key().id().to_string());
+        Ok(Self {
+            journal: Journal::new(repository, name)?,
+            lock: folder.join(format!("{mark}-{}.lock", cluster.id())),
+            site: ClusterSite::new(cluster, Some(mark), placement),
+        })
+    }
+
+    /// The protocol.
+    pub fn replicator(&self) -> Replicator<'_> {
+        Replicator {
+            journal: &self.journal,
+            site: &self.site,
+        }
+    }
+
+    /// Waits for this worker's turn, which lasts as long as the result.
+    pub fn turn(&self) -> Result<File> {
+        let locked = self
+            .lock
+            .parent()
+            .map_or(Ok(()), fs::create_dir_all)
+            .and_then(|()| File::create(&self.lock))
+            .and_then(|file| file.lock().map(|()| file));
+        locked.map_err(|error| Error::Failed(format!("cannot lock {}: {error}", self.lock.display())))
+    }
+
+    /// The copy's state.
+    pub fn status(&self) -> Result<Status> {
+        Status::of(self.replicator())
+    }
+
+    /// Sends or follows rounds until `stop` is set. `prepare` runs before each step, and `report` gets its result.
+    pub fn run(&self, stop: &AtomicBool, prepare: impl Fn() -> Result<()>, mut report: impl FnMut(Result<()>)) {
+        let pause = |time: Duration| {
+            let end: Instant = Instant::now() + time;
+            while !stop.load(Ordering::Relaxed)
+                && let Some(left) = end.checked_duration_since(Instant::now())
+            {
+                std::thread::sleep(left.min(Duration::from_secs(1)));
+            }
+            !stop.load(Ordering::Relaxed)
+        };
+        let repeat = |time: Duration, work: &dyn Fn() -> Result<()>| {
+            while pause(time) {
+                if let Err(error) = work()
+                    && !matches!(error, Error::NotFound(_))
+                {
+                    tracing::warn!(copy = self.journal.name, %error, "retrying");
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| repeat(POLL_PAUSE, &|| self.replicator().guard().map(drop)));
+            scope.spawn(|| repeat(RENEWAL_PAUSE, &|| self.replicator().renew()));
+            scope.spawn(|| repeat(COLLECTION_PAUSE, &|| self.collect()));
+            let (mut sent, mut wait): (Option<(u64, Instant)>, Duration) = (None, Duration::ZERO);
+            while pause(wait) {
+                let (prepared, stepped): (Result<()>, Result<Duration>) = (prepare(), self.step(&mut sent));
+                // At random, so that two workers do not interrupt each other for ever.
+                wait = stepped
+                    .clone()
+                    .unwrap_or_else(|_| POLL_PAUSE * (u32::from(random().map_or(0, |[byte]| byte)) + 32) / 256);
+                report(prepared.and(stepped.map(drop)));
+            }
+        });
+    }
+
+    /// `sent` is the epoch and start of the last round. Returns the time until the next step.
+    fn step(&self, sent: &mut Option<(u64, Instant)>) -> Result<Duration> {
+        let (_turn, role, begun): (File, Role, Instant) = (self.turn()?, self.journal.role()?, Instant::now());
+        let interval: Duration = Duration::from_secs(role.settings.interval_s);
+        let recent: Option<(u64, Instant)> = sent.filter(|(epoch, at)| *epoch == role.epoch && at.elapsed() < interval);
+        self.replicator().step(recent.is_none())?;
+        let (_, at) = sent.insert(recent.unwrap_or((role.epoch, begun)));
+        // Never none, so that a command gets its turn.
+        Ok(interval
+            .saturating_sub(at.elapsed())
+            .clamp(Duration::from_millis(100), POLL_PAUSE))
+    }
+
+    fn collect(&self) -> Result<()> {
+        if self.journal.role()?.site == self.replicator().site.id() {
+            collect(&self.journal.repository, IDLE_MAX, false)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,392 @@
+//! A real cluster as the site of a copy. A label makes a volume a member, and the attachment of a reserved client fences it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use cairn_api::client::{ClientId, STANDBY};
+use cairn_api::control as api;
+use cairn_api::labels::{CLAIM, COPY, COPY_LEASE};
+use cairn_backup_core::backup::Source;
+use cairn_backup_core::copy::{Patch, Shape, Site, Snapshot, VolumeState};
+use cairn_backup_core::format::Id;
+use cairn_backup_core::{Error, Result};
+use cairn_backup_store::{now_unix_s, random};
+use tonic::{Code, Status};
+
+use super::writer::Writer;
+use crate::cluster::{Cluster, if_found};
+use crate::create::replicas_of;
+use crate::restore::SECTOR_SIZE_LABEL;
+use crate::source::Snapshots;
+
+/// The note with what [`crate::claims::objects`] needs.
+pub const MANIFEST_NOTE: &str = "cairn.storage/claim-manifest";
+const FOLLOWING: &str = "cairn.storage/copy-following";
+/// A renewal that takes longer is abandoned, since a lease counts from its arrival.
+const RENEWAL_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Where new standby volumes go.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Placement {
+    /// `None` for the default pool.
+    pub pool: Option<String>,
+    /// `None` for the primary's count.
+    pub replicas: Option<u32>,
+}
+
+pub(super) struct ClusterSite {
+    cluster: Cluster,
+    /// The value of its volumes' label; `None` stands for any copy.
+    mark: Option<String>,
+    placement: Placement,
+    begun: Instant,
+    writer: Mutex<Option<Writer>>,
+}
+
+impl ClusterSite {
+    pub(super) fn new(cluster: &Cluster, mark: Option<String>, placement: Placement) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            mark,
+            placement,
+            begun: Instant::now(),
+            writer: Mutex::default(),
+        }
+    }
+
+    fn is_member(&self, volume: &api::Volume) -> bool {
+        self.mark.is_none() || volume.labels.get(COPY) == self.mark.as_ref()
+    }
+
+    /// With its leader's word on who has it.
+    fn served(&self, name: &str) -> Result<api::Volume> {
+        self.cluster.persist(|| {
+            Some(self.cluster.volume_once(name)?)
+                .filter(|volume| !volume.leader.is_empty())
+                .ok_or_else(|| Error::Unavailable(format!("volume '{name}' has no leader")))
+        })
+    }
+
+    fn mark(&self, volume: &str, mark: &str) -> Result<()> {
+        self.label(volume, &[(COPY, mark), (COPY_LEASE, ""), (FOLLOWING, "")])
+    }
+
+    fn label(&self, volume: &str, labels: &[(&str, &str)]) -> Result<()> {
+        let request: api::UpdateVolumeRequest = labelling(volume, labels);
+        self.cluster
+            .call(&format!("cannot label volume '{volume}'"), async |client| {
+                client.update_volume(request.clone()).await
+            })
+            .map(drop)
+    }
+
+    /// Engines of an earlier release would not keep the fence, and make the first call fail.
+    fn admit(&self, volume: &str) -> Result<()> {
+        let request: api::ProtectVolumeRequest = api::ProtectVolumeRequest {
+            name: volume.to_owned(),
+            ..Default::default()
+        };
+        self.cluster
+            .call(&format!("cannot copy volume '{volume}'"), async |client| {
+                client.protect_volume(request.clone()).await
+            })?;
+        self.mark(volume, self.mark.as_deref().unwrap_or_default())
+    }
+
+    fn ready_snapshots(&self, volume: &str) -> Result<Vec<api::Snapshot>> {
+        let mut all: Vec<api::Snapshot> = self.cluster.persist(|| self.cluster.look_up(volume, ""))?;
+        all.retain(|snapshot| snapshot.state() == api::SnapshotState::Ready);
+        Ok(all)
+    }
+
+    fn expand(&self, volume: &str, size_bytes: u64) -> Result<()> {
+        let doing: String = format!("cannot expand standby volume '{volume}'");
+        self.cluster.persist(|| {
+            let found: api::Volume = self.cluster.volume_once(volume)?;
+            if found.size_bytes < size_bytes {
+                self.cluster.call_once(&doing, async |client| {
+                    client
+                        .resize_volume(api::ResizeVolumeRequest {
+                            name: volume.to_owned(),
+                            size_bytes,
+                        })
+                        .await
+                })?;
+            }
+            (found.served_bytes >= size_bytes)
+                .then_some(())
+                .ok_or_else(|| Error::Unavailable(format!("{doing}: it is not served at its new size yet")))
+        })
+    }
+}
+
+fn labelling(volume: &str, labels: &[(&str, &str)]) -> api::UpdateVolumeRequest {
+    api::UpdateVolumeRequest {
+        name: volume.to_owned(),
+        labels: labels
+            .iter()
+            .map(|&(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
+        strict_spread: None,
+    }
+}
+
+/// As a worker leaves it that is killed right after creating it.
+fn is_untouched(volume: &api::Volume) -> bool {
+    let mut states = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
+    volume.origin.is_none()
+        && states.all(|status| status.epoch == 0)
+        && [COPY, CLAIM].iter().all(|label| !volume.labels.contains_key(*label))
+}
+
+impl Site for ClusterSite {
+    fn id(&self) -> &str {
+        self.cluster.id()
+    }
+
+    fn new_id(&self) -> Result<Id> {
+        random().map(Id)
+    }
+
+    fn now_s(&self) -> u64 {
+        self.begun.elapsed().as_secs()
+    }
+
+    fn wait(&self, seconds: u64) {
+        std::thread::sleep(Duration::from_secs(seconds));
+    }
+
+    fn state(&self, volume: &str) -> Result<VolumeState> {
+        Ok(
+            match if_found(self.served(volume))?.filter(|volume| self.is_member(volume)) {
+                None => VolumeState::Outside,
+                Some(volume) if volume.attached_to == STANDBY => VolumeState::Fenced,
+                Some(_) => VolumeState::Open,
+            },
+        )
+    }
+
+    fn each(&self, volumes: &BTreeSet<String>, work: &(dyn Fn(&str) -> Result<()> + Sync)) -> Result<()> {
+        std::thread::scope(|scope| {
+            let threads = Vec::from_iter(volumes.iter().map(|volume| scope.spawn(|| work(volume))));
+            threads
+                .into_iter()
+                .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    }
+
+    fn set_following(&self, volume: &str, is_following: bool) -> Result<()> {
+        if self.is_following(volume)? == is_following {
+            return Ok(());
+        }
+        self.label(volume, &[(FOLLOWING, if is_following { "true" } else { "" })])
+    }
+
+    fn is_following(&self, volume: &str) -> Result<bool> {
+        Ok(self.cluster.volume(volume)?.labels.contains_key(FOLLOWING))
+    }
+
+    fn shape(&self, volume: &str) -> Result<Shape> {
+        let volume: api::Volume = self.cluster.volume(volume)?;
+        let (replicas, encrypted): (u32, bool) = (replicas_of(&volume), volume.encryption.is_some());
+        let labels = volume
+            .labels
+            .into_iter()
+            .filter(|(key, _)| [CLAIM, SECTOR_SIZE_LABEL].contains(&key.as_str()));
+        let notes = labels
+            .chain([(MANIFEST_NOTE.to_owned(), volume.claim_manifest)])
+            .filter(|(_, value)| !value.is_empty());
+        Ok(Shape {
+            replicas,
+            encrypted,
+            notes: notes.collect(),
+        })
+    }
+
+    fn enrol(&self, volumes: &BTreeSet<String>) -> Result<()> {
+        let mut new: Vec<api::Volume> = volumes
+            .iter()
+            .map(|volume| self.served(volume))
+            .collect::<Result<_>>()?;
+        new.retain(|volume| !self.is_member(volume));
+        if let Some(api::Volume { name, .. }) = new
+            .iter()
+            .find(|volume| volume.labels.contains_key(COPY) || volume.attached_to == STANDBY)
+        {
+            return Err(Error::Conflict(format!(
+                "volume '{name}' is part of another copy: remove it from that, or run `cairn copy release {name}`"
+            )));
+        }
+        new.iter().try_for_each(|volume| self.admit(&volume.name))
+    }
+
+    fn dismiss(&self, volume: &str) -> Result<()> {
+        self.mark(volume, "")
+    }
+
+    fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
+        if if_found(self.cluster.volume(volume))?.is_none() {
+            let request: api::CreateVolumeRequest = api::CreateVolumeRequest {
+                name: volume.to_owned(),
+                size_bytes,
+                replicas: self.placement.replicas.unwrap_or(shape.replicas),
+                encrypted: shape.encrypted,
+                pool: self.placement.pool.clone().unwrap_or_default(),
+                ..Default::default()
+            };
+            self.cluster
+                .call(&format!("cannot create standby volume '{volume}'"), async |client| {
+                    client.create_volume(request.clone()).await
+                })?;
+        }
+        let found: api::Volume = self.served(volume)?;
+        if !self.is_member(&found) {
+            if !is_untouched(&found) || (shape.encrypted && found.encryption.is_none()) {
+                return Err(Error::Locked(format!(
+                    "this cluster has a volume '{volume}' that is not part of the copy: delete it if you do not need it, or end the copy with `cairn copy delete --force`"
+                )));
+            }
+            self.cluster.keep_sector_size(volume, &shape.notes)?;
+            self.admit(volume)?;
+            self.fence(volume, false)?;
+            self.set_following(volume, true)?;
+        }
+        self.expand(volume, size_bytes)
+    }
+
+    fn fence(&self, volume: &str, force: bool) -> Result<u64> {
+        // Each attempt has its own token, so that one which lands late cannot give the volume back to this worker.
+        let attached: api::Attachment =
+            self.cluster
+                .call(&format!("cannot fence volume '{volume}'"), async |client| {
+                    let token: u64 = u64::from_le_bytes(random().map_err(|error| Status::internal(error.to_string()))?);
+                    let request: api::AttachVolumeRequest = api::AttachVolumeRequest {
+                        name: volume.to_owned(),
+                        client: STANDBY.to_owned(),
+                        generation: ClientId::standby(token).generation(),
+                        instead_of: 0,
+                        force,
+                    };
+                    client
+                        .attach_volume(request)
+                        .await
+                        .map_err(|status| match status.code() {
+                            Code::FailedPrecondition => Status::aborted(status.message()),
+                            _ => status,
+                        })
+                })?;
+        Ok(attached.generation)
+    }
+
+    fn confirm(&self, volume: &str, token: u64) -> Result<()> {
+        // Opening renews the attachment, perhaps through another engine than that connection's.
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        Writer::open(&self.cluster, volume, token).map(drop)
+    }
+
+    fn unfence(&self, volume: &str, token: u64) -> Result<()> {
+        let request: api::DetachVolumeRequest = api::DetachVolumeRequest {
+            name: volume.to_owned(),
+            force: false,
+            client: STANDBY.to_owned(),
+            generation: token,
+        };
+        self.cluster
+            .call(&format!("cannot unfence volume '{volume}'"), async |client| {
+                client.detach_volume(request.clone()).await
+            })
+            .map(drop)
+    }
+
+    fn lease(&self, volume: &str, seconds: u64) -> Result<()> {
+        let deadline: Instant = Instant::now() + RENEWAL_TIME_MAX;
+        let member: Option<api::Volume> = if_found(self.cluster.volume(volume))?.filter(|found| self.is_member(found));
+        if member.is_none_or(|found| seconds == 0 && !found.labels.contains_key(COPY_LEASE)) {
+            return Ok(());
+        }
+        let value: String = if seconds == 0 {
+            String::new()
+        } else {
+            format!("{seconds},{}", now_unix_s())
+        };
+        let request: api::UpdateVolumeRequest = labelling(volume, &[(COPY_LEASE, &value)]);
+        let renewed: Result<api::Volume> = self.cluster.call_once(
+            &format!("cannot renew the lease of volume '{volume}'"),
+            async |client| {
+                let late = || Status::aborted("the engines did not answer in time");
+                let left: Duration = deadline.checked_duration_since(Instant::now()).ok_or_else(late)?;
+                tokio::time::timeout(left, client.update_volume(request.clone()))
+                    .await
+                    .map_err(|_| late())?
+            },
+        );
+        renewed.map(drop)
+    }
+
+    fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()> {
+        let mut kept = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer: Writer = kept
+            .take()
+            .filter(|writer| writer.token == token)
+            .map_or_else(|| Writer::open(&self.cluster, volume, token), Ok)?;
+        self.cluster.runtime.block_on(writer.write(patches)).map_err(|error| {
+            let what: String = format!("cannot write to standby volume '{volume}': {error}");
+            if error.kind() == ErrorKind::StorageFull {
+                Error::Failed(what)
+            } else {
+                Error::Unavailable(what)
+            }
+        })?;
+        *kept = Some(writer);
+        Ok(())
+    }
+
+    fn cut(&self, volumes: &BTreeSet<String>, name: &str) -> Result<()> {
+        self.cluster.persist(|| {
+            let taken: Vec<api::Snapshot> =
+                self.cluster
+                    .cut(&Vec::from_iter(volumes.clone()), name, api::Freeze::Never)?;
+            let is_ready: bool = taken
+                .iter()
+                .all(|snapshot| snapshot.state() == api::SnapshotState::Ready);
+            is_ready
+                .then_some(())
+                .ok_or_else(|| Error::Unavailable(format!("snapshot '{name}' is not taken yet")))
+        })
+    }
+
+    fn snapshots(&self, volume: &str) -> Result<BTreeMap<String, Snapshot>> {
+        let describe = |own: &api::Snapshot| Snapshot {
+            identity: self.cluster.identity(own),
+            size_bytes: own.size_bytes,
+            unix_s: own.created_unix_s,
+        };
+        Ok(self
+            .ready_snapshots(volume)?
+            .iter()
+            .map(|own| (own.name.clone(), describe(own)))
+            .collect())
+    }
+
+    fn delete_snapshot(&self, volume: &str, name: &str) -> Result<()> {
+        self.cluster.delete_snapshot(volume, name)
+    }
+
+    fn source(&self, volume: &str, base: Option<&str>, snapshot: &str) -> Result<Box<dyn Source + '_>> {
+        let all: Vec<api::Snapshot> = self.ready_snapshots(volume)?;
+        let find = |name: &str| {
+            all.iter()
+                .find(|own| own.name == name)
+                .ok_or_else(|| Error::Conflict(format!("snapshot {volume}@{name} was deleted meanwhile")))
+        };
+        Ok(Box::new(Snapshots::new(
+            &self.cluster,
+            find(snapshot)?,
+            base.map(find).transpose()?,
+            &|_, _, _| {},
+            None,
+        )))
+    }
+}

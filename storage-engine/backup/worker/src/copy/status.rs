@@ -1,0 +1,105 @@
+//! The state of a copy, as one of its clusters sees it.
+
+use std::collections::BTreeMap;
+
+use cairn_backup_core::Result;
+use cairn_backup_core::copy::{DIVERGED_PREFIX, Phase, Replicator, Role, Round, Settings, VolumeState};
+use serde::Serialize;
+
+/// The metric for [`Status::standby_unix_s`], and its help text.
+pub const STANDBY_METRIC: [&str; 2] = [
+    "cairn_copy_standby_timestamp_seconds",
+    "The standby has the volumes as of this Unix time; 0 before its first round",
+];
+/// The same for the interval.
+pub const INTERVAL_METRIC: [&str; 2] = ["cairn_copy_interval_seconds", "The time between two rounds"];
+
+/// See the module.
+#[derive(Clone, Debug, Serialize)]
+pub struct Status {
+    /// The copy's name.
+    pub name: String,
+    /// Of this cluster: Primary, Standby, Promoting, Demoting or Demoted.
+    pub role: String,
+    /// The id of the cluster that is the primary, or was last.
+    pub primary: String,
+    /// What that one is doing.
+    pub phase: Phase,
+    /// The settings.
+    #[serde(flatten)]
+    pub settings: Settings,
+    /// The instant of the newest round in the repository.
+    pub sent_unix_s: Option<u64>,
+    /// What clients wrote for that round.
+    pub changed_bytes: u64,
+    /// What it has added to the repository.
+    pub stored_bytes: u64,
+    /// The instant of the standby's last complete round.
+    pub standby_unix_s: Option<u64>,
+    /// This cluster's snapshots with writes that a forced promotion has left behind.
+    pub diverged: Vec<String>,
+    /// The volumes that clients cannot use here.
+    pub fenced: Vec<String>,
+    /// Those that this cluster does not have yet, or has deleted or released.
+    pub missing: Vec<String>,
+    /// This cluster's last complete round.
+    #[serde(skip)]
+    pub round: Option<Round>,
+}
+
+impl Status {
+    pub(super) fn of(Replicator { journal, site }: Replicator<'_>) -> Result<Self> {
+        let (role, mut rounds): (Role, BTreeMap<String, Round>) = (journal.role()?, journal.rounds()?);
+        let sent: Option<&Round> = rounds
+            .get(&role.site)
+            .filter(|round| role.admits(round))
+            .or(role.round.as_ref());
+        let is_standby = |other: &str| {
+            if role.site == site.id() {
+                other != site.id()
+            } else {
+                other == site.id()
+            }
+        };
+        let [mut diverged, mut fenced, mut missing]: [Vec<String>; 3] = Default::default();
+        for volume in &role.settings.volumes {
+            match site.state(volume)? {
+                VolumeState::Outside => missing.push(volume.clone()),
+                VolumeState::Fenced => fenced.push(volume.clone()),
+                VolumeState::Open => {}
+            }
+            diverged.extend(
+                site.snapshots(volume)?
+                    .keys()
+                    .filter(|name| name.starts_with(DIVERGED_PREFIX))
+                    .map(|name| format!("{volume}@{name}")),
+            );
+        }
+        Ok(Self {
+            name: journal.name.clone(),
+            role: role
+                .phase_of(site.id())
+                .map_or_else(|| "Standby".to_owned(), |phase| format!("{phase:?}")),
+            sent_unix_s: sent.map(|round| round.unix_s),
+            changed_bytes: sent.map_or(0, |round| round.changed_bytes),
+            stored_bytes: sent.map_or(0, |round| round.stored_bytes),
+            standby_unix_s: rounds
+                .iter()
+                .filter(|(other, _)| is_standby(other))
+                .map(|(_, round)| round.unix_s)
+                .max(),
+            round: rounds.remove(site.id()),
+            diverged,
+            fenced,
+            missing,
+            primary: role.site,
+            phase: role.phase,
+            settings: role.settings,
+        })
+    }
+
+    /// Whether the standby has missed a round by more than a minute. The alert has the same rule.
+    pub fn is_overdue(&self, now_unix_s: u64) -> bool {
+        now_unix_s.saturating_sub(self.standby_unix_s.unwrap_or(0)) > self.settings.interval_s + 60
+    }
+}

@@ -1,0 +1,71 @@
+//! What the scenario of hooks has left is branched and restored into another namespace, as far as that is granted.
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+
+use super::claims::claim;
+use super::printed::run;
+use super::typing::{apply, get, patiently, typed};
+use crate::cluster::Cluster;
+
+fn grant(cluster: &Cluster, namespace: &str, spec: &Value) -> Result<()> {
+    let object: Value = json!({"apiVersion": "cairn.storage/v1alpha1", "kind": "VolumeGrant", "metadata": {"name": "staging", "namespace": namespace}, "spec": spec});
+    apply(cluster, "grant", &object.to_string())
+}
+
+pub(super) fn prove(cluster: &Cluster) -> Result<()> {
+    let branch: &str = "kubectl cairn branch default --to staging";
+    let refused = |flags: &str, why: &str| {
+        run(
+            cluster,
+            &format!("! {branch} {flags} 2>refusal && cat refusal && grep '{why}' refusal"),
+        )
+    };
+    let snapshot: String = get(cluster, "volumesnapshots", "{.items[0].metadata.name}")?;
+    let backup: String = get(cluster, "backups.cairn.storage", "{.items[0].metadata.name}")?;
+    let restores: [String; 2] = [
+        format!("--snapshot {snapshot} --as early"),
+        format!("--backup {backup} --as saved"),
+    ];
+    refused("", "no VolumeGrant")?;
+    grant(cluster, "staging", &json!({"to": ["default", "staging"]}))?;
+    refused(&restores[0], "no VolumeGrant")?;
+    grant(cluster, "default", &json!({"to": ["staging"], "claims": ["log"]}))?;
+    for flags in ["tables", &restores[0], &restores[1]] {
+        refused(flags, "granted")?;
+    }
+    grant(cluster, "default", &json!({"to": ["staging"]}))?;
+    for flags in ["", &restores[0], &restores[1]] {
+        println!("{}", run(cluster, &format!("{branch} {flags}"))?);
+    }
+    refused("", "already exists")?;
+    let expected: [(&str, &str); 4] = [
+        ("tables", "busy"),
+        ("log", "log"),
+        ("early", "quiet"),
+        ("saved", "quiet"),
+    ];
+    for (name, _) in expected {
+        std::fs::write(
+            cluster.commands().join("pod.yaml"),
+            claim(name, "").split_once("---\n").context("no pod")?.1,
+        )?;
+        run(cluster, "kubectl apply -n staging -f pod.yaml")?;
+    }
+    for (name, word) in expected {
+        patiently(&format!("{name} holds '{word}'"), || {
+            typed(cluster, &format!("exec -n staging {name} -- grep -x {word} /data/word"))
+        })?;
+    }
+    patiently("the imports are gone", || {
+        run(
+            cluster,
+            "! { kubectl get volumesnapshotcontents,volumesnapshots -A; kubectl cairn snapshot list; } | grep branch-",
+        )
+    })?;
+    run(
+        cluster,
+        "kubectl cairn backup list vault | grep yearly && kubectl cairn snapshot list default/tables | grep snapshot-",
+    )?;
+    typed(cluster, "delete namespace staging --wait=false").map(drop)
+}

@@ -1,0 +1,111 @@
+//! A `VolumeCopy` fails over and back. The other cluster is one engine in a pod. Meanwhile this cluster loses the PVC and its volume.
+
+use anyhow::{Result, ensure};
+use cairn_release::image;
+use cairn_tests::s3;
+use serde_json::{Value, json};
+
+use super::backups::{holds, shell};
+use super::claims::claim;
+use super::installation::NAMESPACE;
+use super::printed::{run, shows};
+use super::typing::{apply, await_fields, delete, get, patiently, typed};
+use crate::cluster::Cluster;
+
+const COPY: &str = "apiVersion: cairn.storage/v1alpha1
+kind: VolumeCopy
+metadata: {name: db}
+spec: {target: vault, initialRole: Primary, claims: {matchLabels: {app: db}}, interval: 5s, replicas: 3}
+";
+
+fn remote(cluster: &Cluster, words: &str) -> Result<String> {
+    typed(cluster, &format!("exec -n {NAMESPACE} remote -- cairn {words}"))
+}
+
+fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
+    let variables: [Value; 3] = [
+        ("HOME", "/work"),
+        ("AWS_ACCESS_KEY_ID", s3::KEY_ID),
+        ("AWS_SECRET_ACCESS_KEY", s3::SECRET),
+    ]
+    .map(|(name, value)| json!({"name": name, "value": value}));
+    let pod: Value = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "remote", "namespace": NAMESPACE}, "spec": {
+        "enableServiceLinks": false,
+        "containers": [{
+            "name": "cairn", "image": image::NAME, "env": variables,
+            "securityContext": {"privileged": true, "runAsUser": 0},
+            "command": ["cairn", "dev", "--dir", "/work/cluster", "--engines", "1"],
+            "volumeMounts": [{"name": "work", "mountPath": "/work"}, {"name": "key", "mountPath": "/key"}],
+        }],
+        "volumes": [{"name": "work", "emptyDir": {}}, {"name": "key", "secret": {"secretName": "cairn-backup"}}],
+    }});
+    apply(cluster, "remote", &pod.to_string())?;
+    patiently("the other cluster runs", || remote(cluster, "volume list"))?;
+    remote(
+        cluster,
+        &format!("backup target add vault s3 {url} --recovery-key-file /key/recoveryKey"),
+    )
+    .map(drop)
+}
+
+pub(super) fn prove(cluster: &Cluster, url: &str) -> Result<()> {
+    apply(cluster, "copy", COPY)?;
+    start_remote(cluster, url)?;
+    patiently("the copy is ready", || {
+        remote(cluster, "copy run vault/default.db --once --replicas 1")?;
+        run(
+            cluster,
+            "sleep 2; kubectl get volumecopy db -o wide | tee /dev/stderr | grep 'Primary.*Replicating'",
+        )
+    })?;
+    shell(cluster, "tables", "echo last >/data/word")?;
+    ensure!(
+        run(cluster, "kubectl cairn copy demote vault/default.db").is_err(),
+        "a pod uses it"
+    );
+    typed(cluster, "delete pod tables --grace-period=1")?;
+    patiently("it is demoted", || {
+        run(cluster, "kubectl cairn copy demote vault/default.db")
+    })?;
+    remote(cluster, "copy promote vault/default.db")?;
+
+    let volume: String = get(cluster, "pvc/tables", "{.spec.volumeName}")?;
+    typed(cluster, "delete volumesnapshots --all")?;
+    typed(cluster, "delete pvc tables")?;
+    run(
+        cluster,
+        &format!("kubectl cairn volume delete {volume} --force --snapshots --now"),
+    )?;
+    await_fields(
+        cluster,
+        "persistentvolumes",
+        &format!("{{.items[?(@.metadata.name==\"{volume}\")].kind}}"),
+        "",
+    )?;
+    remote(cluster, "copy demote vault/default.db")?;
+    shows(cluster, "kubectl get pvc -l app=db", "Bound", 1)?;
+    apply(
+        cluster,
+        "pod",
+        claim("tables", "").split_once("---\n").unwrap_or_default().1,
+    )?;
+    patiently("the pod waits", || {
+        run(cluster, "kubectl describe pod tables | grep -E 'standby|its copy'")
+    })?;
+    println!("{}", run(cluster, "kubectl cairn copy promote vault/default.db")?);
+    holds(cluster, "tables", "last")?;
+    let address: String = typed(
+        cluster,
+        &format!(
+            "get pods -n {NAMESPACE} -l app.kubernetes.io/component=backup -o jsonpath={{.items[0].status.podIP}}"
+        ),
+    )?;
+    shell(
+        cluster,
+        "s3",
+        &format!("wget -qO- http://{address}:7413/metrics | grep 'cairn_copy_standby.*db.*[}}] [1-9]'"),
+    )?;
+    delete(cluster, "copy")?;
+    run(cluster, "kubectl cairn copy delete vault/default.db")?;
+    delete(cluster, "remote")
+}

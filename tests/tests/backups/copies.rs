@@ -1,0 +1,218 @@
+//! A copy in another cluster: its cost and age, outages of the bucket, the standby's fence, and its end.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::nbd::Client;
+use cairn_tests::s3::Server;
+use cairn_tests::{ClusterOptions, wait};
+use serde_json::Value;
+
+use crate::sites::{Load, OUTAGE, PATIENCE, Site, Worker, with_sites};
+use crate::user::{MIB, alone, files, json, listed, noisy, read, refused};
+
+fn now_s() -> Result<u64> {
+    Ok(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())
+}
+
+fn stored_bytes(server: &Server) -> u64 {
+    files(&server.file("bucket"))
+        .iter()
+        .filter_map(|file| file.metadata().ok())
+        .map(|file| file.len())
+        .sum()
+}
+
+/// Waits for a round of a later instant, and returns the greatest age that the copy has had meanwhile.
+fn await_round(standby: &Site<'_>) -> Result<u64> {
+    let (begun, mut age_s): (u64, u64) = (now_s()?, 0);
+    wait::until("a round arrives", PATIENCE, || {
+        std::thread::sleep(Duration::from_millis(500));
+        let metrics: String = std::fs::read_to_string(standby.cluster.dir().join("copy.prom"))?;
+        let value: Option<&str> = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("cairn_copy_standby_timestamp_seconds{copy=\"shop\"} "));
+        let instant: u64 = value.context("no metric")?.parse()?;
+        age_s = age_s.max(now_s()?.saturating_sub(instant));
+        ensure!(instant > begun, "the copy is of {instant}");
+        Ok(age_s)
+    })
+}
+
+/// `CAIRN_COPY_INTERVAL=1m` prints the ages at the default interval.
+#[test]
+fn workers_keep_up_through_a_slow_and_a_lost_bucket() -> Result<()> {
+    with_sites(&ClusterOptions::default(), |sites, _| {
+        let ([east, west], interval) = (
+            &sites,
+            std::env::var("CAIRN_COPY_INTERVAL").unwrap_or_else(|_| "2s".to_owned()),
+        );
+        east.ok(&format!("set s3/shop --interval {interval}"))?;
+        let load: Load = east.load(100)?;
+        let _workers: Vec<Worker> = sites
+            .iter()
+            .map(|site| site.copy("run s3/shop --metrics-file copy.prom").start().map(Worker))
+            .collect::<Result<_>>()?;
+        await_round(west)?;
+        let usual_s: u64 = await_round(west)?;
+        sites
+            .iter()
+            .for_each(|site| site.gate.rules().delay = Duration::from_millis(50));
+        println!(
+            "interval {interval}: the copy was at most {usual_s} s old, and {} s with 50 ms for each request",
+            await_round(west)?
+        );
+        sites.iter().for_each(|site| site.gate.rules().delay = Duration::ZERO);
+        for site in &sites {
+            site.gate.rules().answer = Some(OUTAGE.to_owned());
+            std::thread::sleep(Duration::from_secs(6));
+            site.gate.rules().answer = None;
+        }
+        await_round(west)?;
+        refused(east.copy("demote s3/shop"), 4, &["--force"])?;
+        ensure!(!load.has_failed(), "the primary's client was disturbed");
+        let acknowledged: u64 = load.stop();
+        east.ok("demote s3/shop --force")?;
+        west.ok("promote s3/shop")?;
+        wait::until("all is there", PATIENCE, || {
+            ensure!(west.last()? == acknowledged);
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn a_failback_sends_the_difference_and_a_new_size() -> Result<()> {
+    with_sites(&alone(), |[east, west], server| {
+        let written: u64 = east.load(2000)?.stop() * 8192;
+        east.round()?;
+        let first: u64 = stored_bytes(server);
+        east.load(50)?.stop();
+        refused(west.copy("promote s3/shop"), 6, &["cairn copy demote", "--force"])?;
+        refused(
+            west.copy("promote s3/shop --force"),
+            6,
+            &["The copy is of", " old.", "--yes"],
+        )?;
+        west.ok("promote s3/shop --force --yes")?;
+        west.cluster.json(&["volume", "resize", "data", "--size", "16MiB"])?;
+        let (common, last, before): (u64, u64, u64) = (west.last()?, west.load(300)?.stop(), stored_bytes(server));
+        west.ok("demote s3/shop --force")?;
+        let back: f64 = (stored_bytes(server) - before) as f64 / ((last - common) * 8192) as f64;
+        println!(
+            "bytes stored for each byte written: {:.3} in the first round, {back:.3} in the failback",
+            first as f64 / written as f64
+        );
+        east.ok("promote s3/shop")?;
+        ensure!(back < 1.1 && east.last()? == last && read(east.cluster, "data")?.len() as u64 == 16 * MIB);
+        Ok(())
+    })
+}
+
+#[test]
+fn with_fence_after_the_engines_stop_a_primary_whose_worker_is_dead() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        refused(east.copy("set s3/shop --fence-after 5s"), 2, &["5s", "30s"])?;
+        let load: Load = east.load(10)?;
+        east.round()?;
+        east.ok("set s3/shop --fence-after 30s")?;
+        let promoted = west.copy("promote s3/shop --force --yes").ok()?;
+        ensure!(promoted.stderr.contains("Waiting 50s"), "{}", promoted.text());
+        println!(
+            "the former primary was fenced before the promotion ended: {}",
+            load.has_failed()
+        );
+        wait::until("its client is fenced", PATIENCE, || {
+            load.has_failed().then_some(()).context("it writes")
+        })?;
+        ensure!(east.cluster.run(&["status"])?.stdout.contains(" fenced: "));
+        // Without the bucket, it can go on with all its writes.
+        east.ok("release data wal --yes")?;
+        ensure!(east.last()? >= load.stop());
+        refused(
+            west.round().map(|_| east.copy("run s3/shop --once"))?,
+            6,
+            &["not part of the copy"],
+        )
+    })
+}
+
+#[test]
+fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
+    with_sites(&alone(), |[east, mut west], server| {
+        let complete: u64 = east.load(300)?.stop();
+        east.round()?;
+        let foreign: Vec<u8> = noisy(west.cluster, "wal", MIB)?;
+        refused(west.copy("run s3/shop --once"), 6, &["'wal'", "not part of the copy"])?;
+        ensure!(read(west.cluster, "wal")? == foreign);
+        west.cluster.json(&["volume", "delete", "wal", "--force", "--now"])?;
+        west.round()?;
+        refused(east.copy("create s3/other data"), 4, &["another copy"])?;
+        refused(west.copy("demote s3/shop"), 4, &["not the primary"])?;
+        refused(west.copy("promot s3/shop"), 2, &["promot"])?;
+        east.load(300)?.stop();
+        east.round()?;
+        let halfway = west.gate.stop_at(
+            west.copy("run s3/shop --once"),
+            |request| request.starts_with("GET /bucket/packs/"),
+            1,
+        )?;
+        drop(Worker(halfway.context("it has downloaded only one pack")?));
+        west.gate.release(false);
+        west.crash()?;
+        let mut client: Client = Client::connect(&west.cluster.engines[0].nbd_unix(), "data")?;
+        ensure!(client.read(0, 4096).is_err() && client.write(0, &[1; 4096]).is_err());
+        drop(client);
+        for words in ["detach data --force", "attach data --client a --force"] {
+            refused(
+                west.cluster.cairn().arg("volume").args(words.split(' ')),
+                1,
+                &["its copy"],
+            )?;
+        }
+        refused(
+            west.cluster.cairn().args(["volume", "delete", "data"]),
+            6,
+            &["its copy"],
+        )?;
+        east.ok("delete s3/shop")?;
+        json(east.cluster, "collect s3")?;
+        let snapshots: Value = east.cluster.json(&["snapshot", "list"])?;
+        ensure!(
+            listed(east.cluster, "s3")?.is_empty() && stored_bytes(server) < MIB && snapshots["snapshots"][0].is_null()
+        );
+        west.ok("release data wal --yes")?;
+        ensure!(west.last()? == complete);
+        west.load(1)?.stop();
+        Ok(())
+    })
+}
+
+#[test]
+fn a_standby_that_fills_up_is_promoted_to_the_round_before() -> Result<()> {
+    with_sites(
+        &ClusterOptions {
+            disk_bytes: 256 * MIB,
+            ..alone()
+        },
+        |[east, west], _| {
+            let complete: u64 = east.load(2000)?.stop();
+            east.round().and_then(|_| west.round())?;
+            noisy(west.cluster, "spare", 4 * MIB)?;
+            ensure!(
+                noisy(west.cluster, "ballast", 256 * MIB).is_err(),
+                "the disk is not full"
+            );
+            west.cluster.json(&["volume", "delete", "spare", "--now", "--force"])?;
+            east.load(2000)?.stop();
+            east.round()?;
+            let promoted = west.copy("promote s3/shop --force --yes").ok()?;
+            ensure!(
+                promoted.stderr.contains("No space") && west.last()? == complete,
+                "{}",
+                promoted.text()
+            );
+            Ok(())
+        },
+    )
+}
