@@ -58,8 +58,10 @@ impl Replicator<'_> {
                 })
             }
             Some(Phase::Promoting) => {
-                if !Mutation::PromotedMidRound.is_on() {
-                    self.follow(&role)?;
+                if !Mutation::PromotedMidRound.is_on()
+                    && let Err(error) = self.follow(&role)
+                {
+                    return self.promote_newer(role, error).and_then(|()| self.step(is_due));
                 }
                 self.site.wait(role.wait_s);
                 self.journal.advance(Role {

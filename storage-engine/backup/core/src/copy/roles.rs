@@ -210,6 +210,22 @@ impl Replicator<'_> {
         })
     }
 
+    /// Another worker may have applied a newer round after a forced promotion was prepared, and the chosen one have expired since.
+    /// The promotion then starts from the newer one. Otherwise this returns the error.
+    pub(super) fn promote_newer(self, role: Role, error: Error) -> Result<()> {
+        if matches!(error, Error::Damaged { .. })
+            && let Some((round, _)) = self.own_record(&role)?.complete
+            && role.round.as_ref().is_some_and(|chosen| chosen.number < round.number)
+        {
+            return self.promote(Promotion {
+                role,
+                round,
+                obstacle: None,
+            });
+        }
+        Err(error)
+    }
+
     /// Ends the copy, on the primary. Its volumes stay, and are returned.
     /// With `force` any cluster may, and the primary is then fenced.
     pub fn delete(self, force: bool) -> Result<BTreeSet<String>> {

@@ -219,7 +219,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> (Option<String>, usize) {
             });
         }
     });
-    run.finish();
+    assert!(catch_unwind(AssertUnwindSafe(|| run.finish())).is_ok(), "seed {seed}");
     let promotions: usize = roles(&run.world)
         .iter()
         .filter(|role| role.phase == Phase::Promoting)
@@ -364,4 +364,18 @@ fn a_former_primary_is_fenced_although_the_copy_was_deleted() {
             .iter()
             .all(|(key, disk)| disk.token.is_some() == (key.0 == "east"))
     );
+}
+
+#[test]
+fn a_promotion_whose_round_expires_while_it_is_confirmed_takes_the_newer_one() {
+    let run: Run = Run::new(6);
+    run.sync();
+    let prepared = run.at("west", 0, |copy| copy.prepare_promotion(true)).unwrap().unwrap();
+    run.write("east", 9);
+    run.sync();
+    let newer: [Content; 2] = run.contents("east");
+    run.at("west", 0, |copy| copy.promote(prepared)).unwrap();
+    run.finish();
+    assert_eq!(run.world.state().violations.first(), None);
+    assert_eq!(run.contents("west"), newer);
 }
