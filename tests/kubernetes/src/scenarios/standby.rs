@@ -24,7 +24,7 @@ fn remote(cluster: &Cluster, words: &str) -> Result<String> {
 
 fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
     let variables: [Value; 3] = [
-        ("HOME", "/work"),
+        ("HOME", "/state"),
         ("AWS_ACCESS_KEY_ID", s3::KEY_ID),
         ("AWS_SECRET_ACCESS_KEY", s3::SECRET),
     ]
@@ -34,10 +34,10 @@ fn start_remote(cluster: &Cluster, url: &str) -> Result<()> {
         "containers": [{
             "name": "cairn", "image": image::NAME, "env": variables,
             "securityContext": {"privileged": true, "runAsUser": 0},
-            "command": ["cairn", "dev", "--dir", "/work/cluster", "--engines", "1"],
-            "volumeMounts": [{"name": "work", "mountPath": "/work"}, {"name": "key", "mountPath": "/key"}],
+            "command": ["cairn", "dev", "--dir", "/state/cluster", "--engines", "1"],
+            "volumeMounts": [{"name": "state", "mountPath": "/state"}, {"name": "key", "mountPath": "/key"}],
         }],
-        "volumes": [{"name": "work", "emptyDir": {}}, {"name": "key", "secret": {"secretName": "cairn-backup"}}],
+        "volumes": [{"name": "state", "emptyDir": {}}, {"name": "key", "secret": {"secretName": "cairn-backup"}}],
     }});
     apply(cluster, "remote", &pod.to_string())?;
     patiently("the other cluster runs", || remote(cluster, "volume list"))?;
