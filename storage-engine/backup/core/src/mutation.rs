@@ -18,6 +18,7 @@ pub(crate) enum Mutation {
     PromotedMidRound,
     LastRoundUnfenced,
     DivergenceDropped,
+    DismissedLast,
 }
 
 #[cfg(test)]

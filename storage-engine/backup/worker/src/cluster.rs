@@ -47,6 +47,20 @@ pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
+pub(crate) fn labelling(
+    volume: &str,
+    labels: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+) -> api::UpdateVolumeRequest {
+    api::UpdateVolumeRequest {
+        name: volume.to_owned(),
+        labels: labels
+            .into_iter()
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect(),
+        ..Default::default()
+    }
+}
+
 impl Cluster {
     /// Fails at once if no engine is there.
     pub fn connect(engines: &Engines, runtime: &Handle) -> Result<Self> {
@@ -111,5 +125,18 @@ impl Cluster {
         self.call_once(&format!("cannot use volume '{name}'"), async |client| {
             client.get_volume(api::GetVolumeRequest { name: name.to_owned() }).await
         })
+    }
+
+    /// Sets labels of a volume. An empty value removes one.
+    pub fn label(
+        &self,
+        volume: &str,
+        labels: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Result<()> {
+        let request: api::UpdateVolumeRequest = labelling(volume, labels);
+        self.call(&format!("cannot label volume '{volume}'"), async |client| {
+            client.update_volume(request.clone()).await
+        })
+        .map(drop)
     }
 }

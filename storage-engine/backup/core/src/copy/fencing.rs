@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replicator;
 use super::records::{Phase, Role};
-use super::site::VolumeState;
+use super::site::{Holding, Mark, VolumeState};
 use crate::error::{Error, Result};
 
 pub(super) type Tokens = BTreeMap<String, u64>;
@@ -56,8 +56,14 @@ impl Replicator<'_> {
             }
             (Some(Phase::Primary), state) => {
                 self.lease(role, volume, asked_s)?;
-                self.site.set_following(volume, false)?;
                 if state == VolumeState::Fenced {
+                    self.site.add_mark(
+                        volume,
+                        &Mark {
+                            version: (role.epoch, 0),
+                            holding: Holding::Own,
+                        },
+                    )?;
                     self.site.unfence(volume, self.fence(role, &only, false)?[volume])?;
                 }
                 Ok(())

@@ -10,6 +10,7 @@ use super::difference::Difference;
 use super::fencing::Tokens;
 use super::records::{DIVERGED_PREFIX, Member, PARTIAL, Phase, Position, Record, Role, Round, Tenure, Work};
 use super::rewrite::{Rewriter, is_unchanged};
+use super::site::{Holding, Mark};
 use crate::error::{Error, Result, twice};
 use crate::format::Manifest;
 use crate::mutation::Mutation;
@@ -69,10 +70,7 @@ impl Replicator<'_> {
         if is_new && newest(role, &self.journal.records()?) != Some(round) {
             return Err(self.journal.overtaken());
         }
-        round
-            .members
-            .keys()
-            .try_for_each(|volume| self.site.set_following(volume, true))?;
+        download.mark()?;
         download.finish()
     }
 }
@@ -114,6 +112,17 @@ impl Download<'_> {
         Ok(())
     }
 
+    /// Tells a release what the saved record says. This comes before the first write, and before older snapshots are deleted.
+    fn mark(&self) -> Result<()> {
+        let mark: Mark = Mark {
+            version: (self.role.epoch, self.record.sequence),
+            holding: Holding::Standby(self.record.complete.as_ref().map(|(_, name)| name.clone())),
+        };
+        self.tokens
+            .keys()
+            .try_for_each(|volume| self.copy.site.add_mark(volume, &mark))
+    }
+
     fn finish(&mut self) -> Result<()> {
         for (volume, member) in &self.round.members {
             if let Err(error) = self.update(volume, member) {
@@ -131,6 +140,7 @@ impl Download<'_> {
         self.record.work = None;
         self.record.preserved.retain(|volume, _| volumes.contains(volume));
         self.copy.save(&mut self.record)?;
+        self.mark()?;
         volumes
             .iter()
             .try_for_each(|volume| self.copy.prune(self.role, &self.record, volume))

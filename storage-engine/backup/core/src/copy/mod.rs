@@ -25,7 +25,7 @@ pub use journal::Journal;
 pub use records::{DIVERGED_PREFIX, Member, Phase, Role, Round, Settings, Shape, is_for_copy};
 pub use release::release;
 pub use roles::Promotion;
-pub use site::{Patch, Site, Snapshot, VolumeState};
+pub use site::{Holding, Mark, Patch, Site, Snapshot, VolumeState};
 
 use crate::error::Result;
 use crate::mutation::Mutation;

@@ -1,11 +1,12 @@
 //! Takes volumes out of their copy. This needs no repository, so it is also the last resort when that is lost.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::records::{DIVERGED_PREFIX, PARTIAL, is_for_copy, name_of, number_of};
+use super::records::{DIVERGED_PREFIX, PARTIAL, is_for_copy, name_of};
 use super::rewrite::Rewriter;
-use super::site::{Site, Snapshot, VolumeState};
+use super::site::{Holding, Mark, Site, VolumeState};
 use crate::error::{Error, Result};
+use crate::mutation::Mutation;
 
 fn delete_snapshots(site: &dyn Site, volume: &str, is_meant: impl Fn(&str) -> bool) -> Result<()> {
     site.snapshots(volume)?
@@ -22,51 +23,75 @@ pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
     site.dismiss(volume)
 }
 
+/// The name and time of the snapshots to go back to, if one of the volumes is a standby.
+fn last_round(site: &dyn Site, volumes: &[&String]) -> Result<Option<(String, u64)>> {
+    let marks: Vec<Mark> = volumes.iter().map(|volume| site.mark(volume)).collect::<Result<_>>()?;
+    let newest: Option<Mark> = marks
+        .into_iter()
+        .filter(|mark| mark.holding != Holding::Own)
+        .max_by_key(|mark| mark.version);
+    let Some(Holding::Standby(name)) = newest.map(|mark| mark.holding) else {
+        return Ok(None);
+    };
+    let missing = || {
+        Error::Conflict("these volumes have no complete round in common: release those that have joined or left the group separately, or delete them with --force".to_owned())
+    };
+    let (name, mut unix_s): (String, u64) = (name.ok_or_else(missing)?, 0);
+    for volume in volumes {
+        unix_s = site.snapshots(volume)?.get(&name).ok_or_else(missing)?.unix_s;
+    }
+    Ok(Some((name, unix_s)))
+}
+
+fn fenced<'a>(site: &dyn Site, volumes: &'a BTreeSet<String>) -> Result<Vec<&'a String>> {
+    volumes
+        .iter()
+        .filter_map(|volume| site.is_fenced(volume).map(|is| is.then_some(volume)).transpose())
+        .collect()
+}
+
 /// Makes ordinary volumes of them. Those of a standby go back to their last complete round, whose snapshots' time is returned.
 pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64>> {
-    let mut fenced: Vec<(&String, u64, BTreeMap<String, Snapshot>)> = Vec::new();
-    let mut is_standby: bool = false;
-    for volume in volumes {
-        if site.state(volume)? == VolumeState::Fenced {
-            fenced.push((volume, site.fence(volume, false)?, site.snapshots(volume)?));
-            is_standby |= site.is_following(volume)?;
-        }
+    // What is going to be refused must leave the copy as it is.
+    last_round(site, &fenced(site, volumes)?)?;
+    // A worker checks membership after taking a token. So it never uses one that is later than those taken below.
+    if !Mutation::DismissedLast.is_on() {
+        volumes.iter().try_for_each(|volume| site.dismiss(volume))?;
     }
-    let all = || {
-        fenced
-            .iter()
-            .flat_map(|(_, _, snapshots)| snapshots)
-            .filter(|(name, _)| is_for_copy(name))
-    };
-    let mut reset_to: Option<u64> = None;
-    if is_standby {
-        let complete = all()
-            .filter(|(name, _)| !name.ends_with(PARTIAL) && fenced.iter().all(|(_, _, own)| own.contains_key(*name)));
-        let (name, snapshot) = complete.max_by_key(|(name, _)| number_of(name)).ok_or_else(|| Error::Conflict("these volumes have no complete round in common: release those that have joined or left the group separately, or delete them with --force".to_owned()))?;
+    let fenced: Vec<&String> = fenced(site, volumes)?;
+    let tokens: Vec<u64> = fenced
+        .iter()
+        .map(|volume| site.fence(volume, false))
+        .collect::<Result<_>>()?;
+    let round: Option<(String, u64)> = last_round(site, &fenced)?;
+    if let Some((name, _)) = &round {
         let present: String = name_of((0, 0), site.new_id()?) + PARTIAL;
-        for (volume, token, _) in &fenced {
+        for (&volume, &token) in fenced.iter().zip(&tokens) {
+            let only: BTreeSet<String> = [volume.clone()].into();
             // It may be a former primary's, with writes that nothing else has.
-            if !site.is_following(volume)? {
-                site.cut(
-                    &[(*volume).clone()].into(),
-                    &format!("{DIVERGED_PREFIX}{:.8}", site.new_id()?.to_string()),
-                )?;
+            if site.mark(volume)?.holding == Holding::Own {
+                site.cut(&only, &format!("{DIVERGED_PREFIX}{:.8}", site.new_id()?.to_string()))?;
             }
             delete_snapshots(site, volume, |name| name.ends_with(PARTIAL))?;
-            site.cut(&[(*volume).clone()].into(), &present)?;
-            Rewriter::new(site, volume, *token).reset(Some(name), &present)?;
+            site.cut(&only, &present)?;
+            Rewriter::new(site, volume, token).reset(Some(name), &present)?;
         }
-        // Before any complete round is deleted, so that an interrupted release can be repeated.
-        fenced
-            .iter()
-            .try_for_each(|(volume, ..)| site.set_following(volume, false))?;
-        reset_to = Some(snapshot.unix_s);
     }
-    // A worker leaves a dismissed volume alone.
-    volumes.iter().try_for_each(|volume| dismiss(site, volume))?;
-    for (volume, token, _) in &fenced {
-        site.confirm(volume, *token)?;
-        site.unfence(volume, *token)?;
+    // Before any complete round is deleted, so that an interrupted release can be repeated.
+    let last: Mark = Mark {
+        version: (u64::MAX, 0),
+        holding: Holding::Own,
+    };
+    volumes.iter().try_for_each(|volume| site.add_mark(volume, &last))?;
+    for volume in volumes {
+        delete_snapshots(site, volume, |_| true)?;
+        if Mutation::DismissedLast.is_on() {
+            site.dismiss(volume)?;
+        }
     }
-    Ok(reset_to)
+    for (volume, &token) in fenced.iter().zip(&tokens) {
+        site.confirm(volume, token)?;
+        site.unfence(volume, token)?;
+    }
+    Ok(round.map(|(_, unix_s)| unix_s))
 }

@@ -103,7 +103,8 @@ impl Replicator<'_> {
                 origin: Some(volume.clone()),
                 ..Request::default()
             };
-            let (id, figures): (BackupId, Figures) = self.upload(record, volume, request)?;
+            let held: Option<(&Member, &str)> = self.held(record, volume)?;
+            let (id, figures): (BackupId, Figures) = self.upload(held, volume, request)?;
             round.unix_s = snapshot.unix_s;
             round.changed_bytes += figures.changed_bytes;
             round.stored_bytes += figures.stored_bytes;
@@ -111,9 +112,7 @@ impl Replicator<'_> {
                 volume.clone(),
                 Member {
                     backup: id.manifest(),
-                    lineage: self
-                        .held(record, volume)?
-                        .map_or(round.number, |(member, _)| member.lineage),
+                    lineage: held.map_or(round.number, |(member, _)| member.lineage),
                     shape,
                 },
             );
@@ -133,9 +132,8 @@ impl Replicator<'_> {
     }
 
     /// Builds on the last complete round, whichever cluster has sent it.
-    fn upload(self, record: &Record, volume: &str, mut request: Request) -> Result<(BackupId, Figures)> {
+    fn upload(self, held: Option<(&Member, &str)>, volume: &str, mut request: Request) -> Result<(BackupId, Figures)> {
         let repository: &Repository = &self.journal.repository;
-        let held: Option<(&Member, &str)> = self.held(record, volume)?;
         if let Some((member, snapshot)) = held
             && let Some(manifest) = if_intact(repository.manifest(&member.id()?))?
         {

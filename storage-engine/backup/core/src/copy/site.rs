@@ -32,6 +32,25 @@ pub struct Snapshot {
     pub unix_s: u64,
 }
 
+/// What a volume holds, kept in its own cluster for a release without the repository.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub enum Holding {
+    /// What its clients have written.
+    #[default]
+    Own,
+    /// Perhaps half a round. The last complete one, if any, is in the snapshot of this name.
+    Standby(Option<String>),
+}
+
+/// A [`Holding`], ordered by the epoch of the role and the sequence of the record that it follows from.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Mark {
+    /// Only the highest counts, so a paused worker's mark changes nothing.
+    pub version: (u64, u64),
+    /// What it says.
+    pub holding: Holding,
+}
+
 /// Blocks and their new content, which is empty for zeros.
 pub type Patch = (Range<u64>, Bytes);
 
@@ -54,12 +73,14 @@ pub trait Site: Sync {
     fn shape(&self, volume: &str) -> Result<Shape>;
     /// Makes volumes part of the copy, or none if one cannot be.
     fn enrol(&self, volumes: &BTreeSet<String>) -> Result<()>;
-    /// Takes one out of it.
+    /// Takes one out of it, until it is enrolled again. Its marks stay.
     fn dismiss(&self, volume: &str) -> Result<()>;
-    /// Records whether the copy writes to it, so that it may hold half a round.
-    fn set_following(&self, volume: &str, is_following: bool) -> Result<()>;
-    /// What was recorded so.
-    fn is_following(&self, volume: &str) -> Result<bool>;
+    /// Whether a volume is fenced, also outside the copy.
+    fn is_fenced(&self, volume: &str) -> Result<bool>;
+    /// Adds a mark.
+    fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()>;
+    /// The one with the highest version.
+    fn mark(&self, volume: &str) -> Result<Mark>;
     /// Creates or expands a standby volume. Refuses a volume of that name that has other data.
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()>;
 

@@ -16,23 +16,23 @@ const JOBS: usize = 30;
 const SITES: [&str; 2] = ["east", "west"];
 const VOLUMES: [&str; 2] = ["data", "wal"];
 
-fn volumes() -> BTreeSet<String> {
+pub(super) fn volumes() -> BTreeSet<String> {
     VOLUMES.map(str::to_owned).into()
 }
 
-fn promote(copy: Replicator<'_>, force: bool) -> Result<()> {
+pub(super) fn promote(copy: Replicator<'_>, force: bool) -> Result<()> {
     copy.prepare_promotion(force)?
         .map_or(Ok(()), |promotion| copy.promote(promotion))?;
     copy.step(false)
 }
 
-struct Run {
-    world: Arc<World>,
-    clusters: Mutex<Clusters>,
+pub(super) struct Run {
+    pub(super) world: Arc<World>,
+    pub(super) clusters: Mutex<Clusters>,
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         let run: Self = Self {
             world: World::new(seed),
             clusters: Mutex::default(),
@@ -66,16 +66,22 @@ impl Run {
         self.world.state().rng.pick(bound)
     }
 
-    fn model(&self, site: &'static str, client: usize) -> Model<'_> {
+    pub(super) fn model(&self, site: &'static str, client: usize) -> Model<'_> {
         Model {
             world: &self.world,
             clusters: &self.clusters,
             site,
             client,
+            before_call: &|| {},
         }
     }
 
-    fn at<T>(&self, site: &'static str, client: usize, job: impl FnOnce(Replicator<'_>) -> Result<T>) -> Result<T> {
+    pub(super) fn at<T>(
+        &self,
+        site: &'static str,
+        client: usize,
+        job: impl FnOnce(Replicator<'_>) -> Result<T>,
+    ) -> Result<T> {
         job(Replicator {
             journal: &Journal::new(self.world.repository(client), "shop")?,
             site: &self.model(site, client),
@@ -83,7 +89,7 @@ impl Run {
     }
 
     /// Clients write wherever they are let in.
-    fn write(&self, site: &str, blocks: usize) {
+    pub(super) fn write(&self, site: &str, blocks: usize) {
         let mut clusters = self.clusters.lock().unwrap();
         for (_, disk) in clusters
             .disks
@@ -99,7 +105,7 @@ impl Run {
         }
     }
 
-    fn contents(&self, site: &'static str) -> [Content; 2] {
+    pub(super) fn contents(&self, site: &'static str) -> [Content; 2] {
         VOLUMES.map(|volume| content(&self.clusters.lock().unwrap().disks[&(site, volume.to_owned())].head))
     }
 
@@ -169,7 +175,7 @@ impl Run {
         })
     }
 
-    fn sync(&self) {
+    pub(super) fn sync(&self) {
         SITES
             .repeat(3)
             .into_iter()

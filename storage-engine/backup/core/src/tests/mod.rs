@@ -5,6 +5,7 @@ mod choices;
 mod collections;
 mod copies;
 mod losses;
+mod releases;
 mod scene;
 mod simulation;
 mod sites;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::volume::{Pair, Volume};
 use super::world::World;
 use crate::backup::{Changes, Side, Source};
-use crate::copy::{DIVERGED_PREFIX, Patch, Role, Round, Shape, Site, Snapshot, VolumeState};
+use crate::copy::{DIVERGED_PREFIX, Mark, Patch, Role, Round, Shape, Site, Snapshot, VolumeState};
 use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Id, Run};
 use crate::store::Span;
 use crate::{Error, Pending, Result};
@@ -41,7 +41,7 @@ pub(super) struct Disk {
     /// The last promotion that it was opened for.
     pub(super) since: u64,
     pub(super) is_dismissed: bool,
-    pub(super) is_following: bool,
+    pub(super) mark: Mark,
 }
 
 #[derive(Default)]
@@ -72,6 +72,8 @@ pub(super) struct Model<'a> {
     pub(super) clusters: &'a Mutex<Clusters>,
     pub(super) site: &'static str,
     pub(super) client: usize,
+    /// Runs before each call, to put other workers' work between two of them.
+    pub(super) before_call: &'a (dyn Fn() + Sync),
 }
 
 fn fenced() -> Error {
@@ -80,6 +82,7 @@ fn fenced() -> Error {
 
 impl Model<'_> {
     pub(super) fn turn(&self) -> Result<MutexGuard<'_, Clusters>> {
+        (self.before_call)();
         self.world.repository(self.client).store.read("", Span::Whole).wait()?;
         let mut clusters = self.clusters.lock().unwrap();
         clusters.counter += 1;
@@ -136,15 +139,21 @@ impl Site for Model<'_> {
         volumes.iter().try_for_each(|volume| work(volume))
     }
 
-    fn set_following(&self, volume: &str, is_following: bool) -> Result<()> {
-        self.with(volume, |disk, _| {
-            Ok(std::mem::replace(&mut disk.is_following, is_following))
-        })
-        .map(drop)
+    fn is_fenced(&self, volume: &str) -> Result<bool> {
+        self.with(volume, |disk, _| Ok(disk.token.is_some()))
     }
 
-    fn is_following(&self, volume: &str) -> Result<bool> {
-        self.with(volume, |disk, _| Ok(disk.is_following))
+    fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()> {
+        self.with(volume, |disk, _| {
+            if mark.version > disk.mark.version {
+                disk.mark = mark.clone();
+            }
+            Ok(())
+        })
+    }
+
+    fn mark(&self, volume: &str) -> Result<Mark> {
+        self.with(volume, |disk, _| Ok(disk.mark.clone()))
     }
 
     fn shape(&self, _: &str) -> Result<Shape> {

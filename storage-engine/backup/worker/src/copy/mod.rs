@@ -1,5 +1,6 @@
 //! The worker of a copy in another cluster. [`cairn_backup_core::copy`] has the protocol.
 
+mod marks;
 mod site;
 mod status;
 mod writer;

@@ -9,21 +9,22 @@ use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
 use cairn_api::labels::{CLAIM, COPY, COPY_LEASE};
 use cairn_backup_core::backup::Source;
-use cairn_backup_core::copy::{Patch, Shape, Site, Snapshot, VolumeState};
+use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
 use cairn_backup_core::format::Id;
 use cairn_backup_core::{Error, Result};
 use cairn_backup_store::{now_unix_s, random};
 use tonic::{Code, Status};
 
+use super::marks::{self, LEFT, Labels};
 use super::writer::Writer;
-use crate::cluster::{Cluster, if_found};
+use crate::cluster::{Cluster, if_found, labelling};
 use crate::create::replicas_of;
 use crate::restore::SECTOR_SIZE_LABEL;
 use crate::source::Snapshots;
 
 /// The note with what [`crate::claims::objects`] needs.
 pub const MANIFEST_NOTE: &str = "cairn.storage/claim-manifest";
-const FOLLOWING: &str = "cairn.storage/copy-following";
+
 /// A renewal that takes longer is abandoned, since a lease counts from its arrival.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -39,17 +40,17 @@ pub struct Placement {
 pub(super) struct ClusterSite {
     cluster: Cluster,
     /// The value of its volumes' label; `None` stands for any copy.
-    mark: Option<String>,
+    copy: Option<String>,
     placement: Placement,
     begun: Instant,
     writer: Mutex<Option<Writer>>,
 }
 
 impl ClusterSite {
-    pub(super) fn new(cluster: &Cluster, mark: Option<String>, placement: Placement) -> Self {
+    pub(super) fn new(cluster: &Cluster, copy: Option<String>, placement: Placement) -> Self {
         Self {
             cluster: cluster.clone(),
-            mark,
+            copy,
             placement,
             begun: Instant::now(),
             writer: Mutex::default(),
@@ -57,7 +58,7 @@ impl ClusterSite {
     }
 
     fn is_member(&self, volume: &api::Volume) -> bool {
-        self.mark.is_none() || volume.labels.get(COPY) == self.mark.as_ref()
+        volume.labels.get(COPY) == self.copy.as_ref() && !volume.labels.contains_key(LEFT)
     }
 
     /// With its leader's word on who has it.
@@ -69,21 +70,17 @@ impl ClusterSite {
         })
     }
 
-    fn mark(&self, volume: &str, mark: &str) -> Result<()> {
-        self.label(volume, &[(COPY, mark), (COPY_LEASE, ""), (FOLLOWING, "")])
-    }
-
-    fn label(&self, volume: &str, labels: &[(&str, &str)]) -> Result<()> {
-        let request: api::UpdateVolumeRequest = labelling(volume, labels);
-        self.cluster
-            .call(&format!("cannot label volume '{volume}'"), async |client| {
-                client.update_volume(request.clone()).await
-            })
-            .map(drop)
+    /// A volume's labels, and the copy that they name if this site stands for it.
+    fn labels(&self, volume: &str) -> Result<(Labels, Option<String>)> {
+        let labels: Labels = self.cluster.volume(volume)?.labels.into_iter().collect();
+        let copy: Option<String> = marks::copy_of(&labels)
+            .filter(|&named| self.copy.as_ref().is_none_or(|own| own == named))
+            .cloned();
+        Ok((labels, copy))
     }
 
     /// Engines of an earlier release would not keep the fence, and make the first call fail.
-    fn admit(&self, volume: &str) -> Result<()> {
+    fn admit(&self, volume: &str, mut update: Labels) -> Result<()> {
         let request: api::ProtectVolumeRequest = api::ProtectVolumeRequest {
             name: volume.to_owned(),
             ..Default::default()
@@ -92,7 +89,8 @@ impl ClusterSite {
             .call(&format!("cannot copy volume '{volume}'"), async |client| {
                 client.protect_volume(request.clone()).await
             })?;
-        self.mark(volume, self.mark.as_deref().unwrap_or_default())
+        update.extend(self.copy.clone().map(|copy| (COPY.to_owned(), copy)));
+        self.cluster.label(volume, update)
     }
 
     fn ready_snapshots(&self, volume: &str) -> Result<Vec<api::Snapshot>> {
@@ -122,23 +120,14 @@ impl ClusterSite {
     }
 }
 
-fn labelling(volume: &str, labels: &[(&str, &str)]) -> api::UpdateVolumeRequest {
-    api::UpdateVolumeRequest {
-        name: volume.to_owned(),
-        labels: labels
-            .iter()
-            .map(|&(key, value)| (key.to_owned(), value.to_owned()))
-            .collect(),
-        strict_spread: None,
-    }
-}
-
 /// As a worker leaves it that is killed right after creating it.
 fn is_untouched(volume: &api::Volume) -> bool {
     let mut states = volume.replicas.iter().filter_map(|replica| replica.status.as_ref());
     volume.origin.is_none()
         && states.all(|status| status.epoch == 0)
-        && [COPY, CLAIM].iter().all(|label| !volume.labels.contains_key(*label))
+        && [COPY, LEFT, CLAIM]
+            .iter()
+            .all(|label| !volume.labels.contains_key(*label))
 }
 
 impl Site for ClusterSite {
@@ -177,15 +166,19 @@ impl Site for ClusterSite {
         })
     }
 
-    fn set_following(&self, volume: &str, is_following: bool) -> Result<()> {
-        if self.is_following(volume)? == is_following {
-            return Ok(());
-        }
-        self.label(volume, &[(FOLLOWING, if is_following { "true" } else { "" })])
+    fn is_fenced(&self, volume: &str) -> Result<bool> {
+        Ok(self.served(volume)?.attached_to == STANDBY)
     }
 
-    fn is_following(&self, volume: &str) -> Result<bool> {
-        Ok(self.cluster.volume(volume)?.labels.contains_key(FOLLOWING))
+    fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()> {
+        let (labels, copy): (Labels, Option<String>) = self.labels(volume)?;
+        copy.and_then(|copy| marks::adding(&labels, &copy, mark))
+            .map_or(Ok(()), |update| self.cluster.label(volume, update))
+    }
+
+    fn mark(&self, volume: &str) -> Result<Mark> {
+        let (labels, copy): (Labels, Option<String>) = self.labels(volume)?;
+        Ok(copy.and_then(|copy| marks::newest(&labels, &copy)).unwrap_or_default())
     }
 
     fn shape(&self, volume: &str) -> Result<Shape> {
@@ -219,11 +212,19 @@ impl Site for ClusterSite {
                 "volume '{name}' is part of another copy: remove it from that, or run `cairn copy release {name}`"
             )));
         }
-        new.iter().try_for_each(|volume| self.admit(&volume.name))
+        new.into_iter().try_for_each(|volume| {
+            let mut update: Labels = marks::clearing(&volume.labels.into_iter().collect());
+            update.extend([LEFT, COPY_LEASE].map(|key| (key.to_owned(), String::new())));
+            self.admit(&volume.name, update)
+        })
     }
 
     fn dismiss(&self, volume: &str) -> Result<()> {
-        self.mark(volume, "")
+        let (_, Some(copy)) = self.labels(volume)? else {
+            return Ok(());
+        };
+        self.cluster
+            .label(volume, [(LEFT, copy.as_str()), (COPY, ""), (COPY_LEASE, "")])
     }
 
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
@@ -249,9 +250,16 @@ impl Site for ClusterSite {
                 )));
             }
             self.cluster.keep_sector_size(volume, &shape.notes)?;
-            self.admit(volume)?;
+            let empty: Mark = Mark {
+                version: (0, 0),
+                holding: Holding::Standby(None),
+            };
+            let update: Option<Labels> = self
+                .copy
+                .as_ref()
+                .and_then(|copy| marks::adding(&Labels::new(), copy, &empty));
+            self.admit(volume, update.unwrap_or_default())?;
             self.fence(volume, false)?;
-            self.set_following(volume, true)?;
         }
         self.expand(volume, size_bytes)
     }
@@ -311,7 +319,7 @@ impl Site for ClusterSite {
         } else {
             format!("{seconds},{}", now_unix_s())
         };
-        let request: api::UpdateVolumeRequest = labelling(volume, &[(COPY_LEASE, &value)]);
+        let request: api::UpdateVolumeRequest = labelling(volume, [(COPY_LEASE, &value)]);
         let renewed: Result<api::Volume> = self.cluster.call_once(
             &format!("cannot renew the lease of volume '{volume}'"),
             async |client| {

@@ -81,17 +81,9 @@ impl Cluster {
 
     /// Gives a restored volume the sector size in its backup's labels, so that its own clones and backups have it too.
     pub fn keep_sector_size(&self, volume: &str, labels: &BTreeMap<String, String>) -> Result<()> {
-        let Some(size) = labels.get(SECTOR_SIZE_LABEL) else {
-            return Ok(());
-        };
-        let request = api::UpdateVolumeRequest {
-            name: volume.to_owned(),
-            labels: [(SECTOR_SIZE_LABEL.to_owned(), size.clone())].into(),
-            strict_spread: None,
-        };
-        let doing: String = format!("cannot label volume '{volume}'");
-        self.call(&doing, async |client| client.update_volume(request.clone()).await)
-            .map(drop)
+        labels
+            .get(SECTOR_SIZE_LABEL)
+            .map_or(Ok(()), |size| self.label(volume, [(SECTOR_SIZE_LABEL, size)]))
     }
 
     /// Makes a volume of a backup that is held and called `path`, unless it is there. Somebody has to [`Self::fill`] it.

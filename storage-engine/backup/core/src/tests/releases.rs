@@ -1,0 +1,152 @@
+//! Releases beside other workers. One party is paused before each of its calls in turn, while the others go on.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::copies::{Run, promote, volumes};
+use super::sites::{Content, Model};
+use crate::Result;
+use crate::copy::{Journal, Replicator, Site, release};
+use crate::mutation::{Mutation, SEEDED};
+
+/// Runs `job` in the west, with `meanwhile` before its call number `pause`. Returns whether it got so far.
+fn interleave(
+    run: &Run,
+    pause: usize,
+    job: impl Fn(Replicator<'_>) -> Result<()>,
+    meanwhile: impl Fn() + Sync,
+) -> bool {
+    let calls: AtomicUsize = AtomicUsize::new(0);
+    let site: Model<'_> = Model {
+        before_call: &|| {
+            if calls.fetch_add(1, Ordering::Relaxed) == pause {
+                meanwhile();
+            }
+        },
+        ..run.model("west", 0)
+    };
+    drop(job(Replicator {
+        journal: &Journal::new(run.world.repository(0), "shop").unwrap(),
+        site: &site,
+    }));
+    calls.load(Ordering::Relaxed) > pause
+}
+
+/// The east writes and sends a round, whose content is returned.
+fn send(run: &Run) -> [Content; 2] {
+    run.write("east", 60);
+    run.at("east", 0, |copy| copy.step(true)).unwrap();
+    run.contents("east")
+}
+
+/// A worker in the west is killed after its first write.
+fn follow_halfway(run: &Run) {
+    let copied = || run.clusters.lock().unwrap().copied_blocks;
+    let before: usize = copied();
+    let site: Model<'_> = Model {
+        before_call: &|| {
+            if copied() > before {
+                run.world.state().lives.insert(0, 0);
+            }
+        },
+        ..run.model("west", 0)
+    };
+    drop(
+        Replicator {
+            journal: &Journal::new(run.world.repository(0), "shop").unwrap(),
+            site: &site,
+        }
+        .step(true),
+    );
+    run.world.state().lives.clear();
+}
+
+fn released(run: &Run) -> [Content; 2] {
+    release(&run.model("west", 0), &volumes()).unwrap();
+    run.contents("west")
+}
+
+fn synced() -> Run {
+    let run: Run = Run::new(2);
+    run.sync();
+    run
+}
+
+#[test]
+fn a_paused_standby_worker_does_not_cost_a_primary_its_writes() {
+    for pause in 0.. {
+        let run: Run = synced();
+        send(&run);
+        if !interleave(
+            &run,
+            pause,
+            |copy| copy.step(true),
+            || {
+                run.at("west", 0, |copy| promote(copy, true)).unwrap();
+                run.write("west", 20);
+            },
+        ) {
+            break;
+        }
+        let written: [Content; 2] = run.contents("west");
+        // As when the lease ends.
+        volumes()
+            .iter()
+            .for_each(|volume| drop(run.model("west", 0).fence(volume, true)));
+        assert!(released(&run) == written, "paused at call {pause}");
+    }
+}
+
+#[test]
+fn a_paused_worker_does_not_make_half_a_round_pass_for_a_whole_one() {
+    for is_promoted in [false, true] {
+        for pause in 0.. {
+            let run: Run = synced();
+            let whole: [Content; 2] = send(&run);
+            let job = |copy: Replicator<'_>| {
+                if is_promoted {
+                    promote(copy, true)
+                } else {
+                    copy.step(true)
+                }
+            };
+            if !interleave(&run, pause, job, || {
+                run.at("east", 0, |copy| promote(copy, true)).unwrap();
+                run.sync();
+                send(&run);
+                follow_halfway(&run);
+            }) {
+                break;
+            }
+            assert!(
+                [whole, run.contents("east")].contains(&released(&run)),
+                "paused at call {pause}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_worker_does_not_write_into_a_release() {
+    let holds = |mutation: Option<Mutation>| {
+        SEEDED.set(mutation);
+        (0..)
+            .map_while(|pause| {
+                let run: Run = synced();
+                let whole: [Content; 2] = run.contents("west");
+                send(&run);
+                interleave(
+                    &run,
+                    pause,
+                    |copy| release(copy.site, &volumes()).map(drop),
+                    || follow_halfway(&run),
+                )
+                .then(|| released(&run) == whole)
+            })
+            .all(|is_whole| is_whole)
+    };
+    assert!(holds(None));
+    assert!(
+        !holds(Some(Mutation::DismissedLast)),
+        "the seeded mistake is not caught"
+    );
+}
