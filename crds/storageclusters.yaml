@@ -57,6 +57,28 @@ spec:
                       x-kubernetes-validations:
                         - message: a master key's name has 1 to 63 letters, digits, '.', '_' and '-'
                           rule: self.matches('^[A-Za-z0-9._-]{1,63}$')
+                    kms:
+                      description: AWS KMS. If it is set, it wraps new keys, and the others only unwrap theirs.
+                      nullable: true
+                      properties:
+                        endpoint:
+                          description: The service's URL, if it is not the region's public one.
+                          nullable: true
+                          pattern: ^https://[^/@?]+/?$
+                          type: string
+                        region:
+                          description: The keys' region.
+                          pattern: ^[a-z0-9-]+$
+                          type: string
+                        secretName:
+                          description: A Secret whose key `credentials` has a credentials file of the AWS CLI. Without it, engines use their node's role.
+                          maxLength: 253
+                          minLength: 1
+                          nullable: true
+                          type: string
+                      required:
+                        - region
+                      type: object
                     secretName:
                       description: A Secret in the operator's namespace. Its entry `keys` has one line `NAME VERSION KEY` for each version of each master key. Engines pick up a change within two minutes.
                       maxLength: 253
@@ -92,8 +114,8 @@ spec:
                       type: object
                   type: object
                   x-kubernetes-validations:
-                    - message: name a Secret with master keys, or a Vault
-                      rule: has(self.secretName) || has(self.vault)
+                    - message: name a Secret with master keys, or a Vault or KMS
+                      rule: has(self.secretName) || has(self.vault) || has(self.kms)
                 image:
                   description: The engines' image. The default is the operator's image.
                   nullable: true
@@ -134,6 +156,12 @@ spec:
                     type: string
                   description: Labels of the nodes that run an engine. The default is all nodes. Every node whose pods use volumes needs an engine, even without disks. A running engine stays until no volume needs its node.
                   type: object
+                pauseUpgradeAfter:
+                  description: A rolling upgrade pauses once so many engines are new. Raise or remove it to go on. A rollback does not pause.
+                  maximum: 65535.0
+                  minimum: 0.0
+                  nullable: true
+                  type: integer
                 replaceableNodes:
                   description: Nodes that never return from a drain, as in a managed node pool that is upgraded by replacing machines. Cordoning such a node moves all replicas off it. A node matches if it has all labels of one entry; `[{}]` matches all nodes, and `[]` none. If unset, nodes with the node pool label of a known provider match, such as GKE, EKS, AKS or Karpenter.
                   items:
@@ -142,6 +170,14 @@ spec:
                     type: object
                   maxItems: 64
                   nullable: true
+                  type: array
+                replicationNetwork:
+                  description: Prefixes of a network for replication, such as 10.1.0.0/24. Every node needs an address in one of them.
+                  items:
+                    maxLength: 43
+                    pattern: ^(([0-9]{1,3}\.){3}[0-9]{1,3}/([12]?[0-9]|3[0-2])|[0-9a-fA-F]*:[0-9a-fA-F:]+/[0-9]{1,3})$
+                    type: string
+                  maxItems: 16
                   type: array
                 resources:
                   description: "Resource requests and limits of each engine. Half of the memory request caches block maps. If no memory is set, a\nnew installation requests an eighth of the smallest node's, at most 2Gi."
@@ -191,6 +227,12 @@ spec:
                   x-kubernetes-validations:
                     - message: name the collector as http://HOST:4317
                       rule: self.startsWith('http://')
+                usageIntervalSeconds:
+                  description: Seconds between two samples of usage; 3600 if absent. 0 turns off usage reports and the policies for cold data.
+                  maximum: 3600.0
+                  minimum: 0.0
+                  nullable: true
+                  type: integer
               type: object
             status:
               description: The observed state.

@@ -70,6 +70,9 @@ csi:
   inlineVolumes: false
   # Maximum number of attached volumes per node, which the scheduler also respects; 0 for no limit.
   volumesPerNode: 0
+  # Lets a class's allowedTopologies name zones, which all replicas then stay in. Every node needs the label
+  # topology.kubernetes.io/zone: without it, its plugin does not register.
+  zoneTopology: false
   # Storage capacity tracking: publish each class's free space per node to the scheduler. With late binding and strict
   # locality, this keeps pods off full nodes. In return, pods with a new class wait until its capacity is published, and
   # a pool's expansion is seen half a minute later.
@@ -113,6 +116,18 @@ backups:
 hooks:
   # The existing namespaces in whose pods the operator and the backup pod may run commands.
   namespaces: []
+
+quotas:
+  # Enforces the `classes` of StorageQuotas with a ValidatingAdmissionPolicy (docs/operations/quotas.md).
+  enforceClasses: false
+
+usage:
+  # Up to four label keys of PVCs, for `cairn usage --by label:KEY` (docs/operations/usage.md).
+  labels: []
+
+scheduling:
+  # New pods prefer the nodes with replicas of their volumes. A webhook of the operator adds that; it fails open.
+  preferReplicaNodes: false
 
 # Clones and restores across namespaces (docs/kubernetes/branch.md). The operator may then create PVCs.
 branches:

@@ -2,11 +2,11 @@
 
 use crate::args::{
     AuthorityCommand, Cli, ClusterCommand, Command, ContextCommand, CopyArgs, DiskCommand, GlobalArgs, KeyCommand,
-    NodeCommand, SnapshotCommand, VolumeCommand,
+    NodeCommand, OutputFormat, SnapshotCommand, VolumeCommand,
 };
 use crate::commands::{
     access, add, attach, backup, bin, cluster, device, disk, disk_removal, iscsi, key, manual, moves, node, replace,
-    replicas, revert, salvage, scrub, snapshot, volume, watch,
+    replicas, revert, salvage, scrub, snapshot, tenant, terms, usage, volume, watch,
 };
 use crate::context::Context;
 use crate::error::{CliError, Kind};
@@ -26,7 +26,14 @@ pub async fn run(mut cli: Cli) -> Result<(), CliError> {
     // Only where engines are asked: who is who, and who somebody is, can be mended without.
     let context = || Context::new(&cli.global);
     match &cli.command {
-        Command::Volume(command) => run_volume(&context()?, command).await,
+        Command::Usage(args) => usage::run(&context()?, args).await,
+        _ if output.0 == OutputFormat::Csv => Err(CliError::new(
+            Kind::Usage,
+            "only `cairn usage` prints CSV",
+            "use -o table or -o json",
+        )),
+        Command::Tenant(command) => tenant::run(&context()?, command).await,
+        Command::Volume(command) => run_volume(&context()?, &cli.global, command).await,
         Command::Key(KeyCommand::Status) => key::status(&context()?).await,
         Command::Snapshot(command) => run_snapshot(&context()?, command).await,
         Command::Bin(command) => bin::run(&context()?, command).await,
@@ -113,7 +120,7 @@ async fn run_cluster(context: &Context, global: &GlobalArgs, command: &ClusterCo
     }
 }
 
-async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), CliError> {
+async fn run_volume(context: &Context, global: &GlobalArgs, command: &VolumeCommand) -> Result<(), CliError> {
     match command {
         VolumeCommand::Create(args) => volume::create(context, args).await,
         VolumeCommand::Clone(args) => volume::clone(context, args).await,
@@ -127,6 +134,9 @@ async fn run_volume(context: &Context, command: &VolumeCommand) -> Result<(), Cl
         VolumeCommand::Salvage(args) => salvage::volume(context, args).await,
         VolumeCommand::Delete(args) => volume::delete(context, args).await,
         VolumeCommand::Undelete(args) => bin::undelete(context, args, false).await,
+        VolumeCommand::Set(args) => terms::set(context, args).await,
+        VolumeCommand::Sleep { name, to } => backup::sleep(global, name, to.as_deref()),
+        VolumeCommand::Wake(args) => backup::wake(global, &args.name),
         VolumeCommand::Protect(args) => revert::protect(context, args).await,
         VolumeCommand::Points(args) => revert::points(context, &args.name).await,
         VolumeCommand::Revert(args) => revert::run(context, args).await,

@@ -19,6 +19,7 @@ mod kubernetes;
 mod moments;
 mod output;
 mod preflight;
+mod prices;
 mod progress;
 mod report;
 pub mod views;

@@ -14,7 +14,7 @@ impl Output {
     /// Prints a result.
     pub(crate) fn show(self, view: &impl View) -> Result<(), CliError> {
         let text = match self.0 {
-            OutputFormat::Table => view.table(),
+            OutputFormat::Table | OutputFormat::Csv => view.table(),
             OutputFormat::Json => serde_json::to_string_pretty(view)
                 .map_err(|error| CliError::failed(format!("the result could not be written as JSON: {error}"), ""))?,
         };
@@ -24,7 +24,7 @@ impl Output {
     /// Prints a result while the command goes on; JSON on one line, so that a reader knows when it is complete.
     pub(crate) fn show_line(self, view: &impl View) -> Result<(), CliError> {
         match self.0 {
-            OutputFormat::Table => self.show(view),
+            OutputFormat::Table | OutputFormat::Csv => self.show(view),
             OutputFormat::Json => {
                 to_stdout(&serde_json::to_string(view).map_err(|error| {
                     CliError::failed(format!("the result could not be written as JSON: {error}"), "")
@@ -44,7 +44,7 @@ pub(crate) fn remark(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-fn to_stdout(text: &str) -> Result<(), CliError> {
+pub(crate) fn to_stdout(text: &str) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     match writeln!(stdout, "{}", text.trim_end()).and_then(|()| stdout.flush()) {
         // `cairn volume list | head -1` is no failure.

@@ -30,16 +30,18 @@ pub(crate) fn sharing_disabled() -> Status {
 pub(crate) enum Filesystem {
     Ext4,
     Xfs,
+    Btrfs,
 }
 
 impl Filesystem {
-    const ALL: [Self; 2] = [Self::Ext4, Self::Xfs];
+    const ALL: [Self; 3] = [Self::Ext4, Self::Xfs, Self::Btrfs];
 
     /// Its name, as `mount -t` and `blkid` have it.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Ext4 => "ext4",
             Self::Xfs => "xfs",
+            Self::Btrfs => "btrfs",
         }
     }
 
@@ -48,6 +50,7 @@ impl Filesystem {
         match self {
             Self::Ext4 => "mkfs.ext4",
             Self::Xfs => "mkfs.xfs",
+            Self::Btrfs => "mkfs.btrfs",
         }
     }
 
@@ -64,6 +67,7 @@ impl Filesystem {
         match self {
             Self::Ext4 => 1 << 20,
             Self::Xfs => 300 << 20,
+            Self::Btrfs => 256 << 20,
         }
     }
 
@@ -72,6 +76,7 @@ impl Filesystem {
         match self {
             Self::Ext4 => "bCEgGiIJmNOT",
             Self::Xfs => "bdilmns",
+            Self::Btrfs => "LmnO",
         }
     }
 }
@@ -172,7 +177,7 @@ impl Use {
             Some(AccessType::Block(_)) => Access::Block,
             Some(AccessType::Mount(mount)) => Access::Mount {
                 filesystem: Filesystem::named(&mount.fs_type).ok_or_else(|| {
-                    let there = Filesystem::ALL.map(Filesystem::name).join(" and ");
+                    let there = Filesystem::ALL.map(Filesystem::name).join(", ");
                     Status::invalid_argument(format!(
                         "unsupported filesystem '{}': supported are {there}",
                         mount.fs_type
@@ -283,8 +288,8 @@ mod tests {
     fn what_there_is_not_is_refused_with_what_there_is() {
         let refused = |capability| Use::read(Some(&capability)).unwrap_err().message().to_owned();
         assert_eq!(
-            refused(capability(Mode::SingleNodeWriter, Some("btrfs"))),
-            "unsupported filesystem 'btrfs': supported are ext4 and xfs"
+            refused(capability(Mode::SingleNodeWriter, Some("zfs"))),
+            "unsupported filesystem 'zfs': supported are ext4, xfs, btrfs"
         );
         assert!(refused(capability(Mode::MultiNodeSingleWriter, None)).contains("ReadWriteMany"));
         assert!(refused(VolumeCapability::default()).contains("neither"));

@@ -41,7 +41,7 @@ pub(crate) fn run(dir: &Path, mount: PathBuf, device: &Path) -> Result<()> {
 /// Never the filesystem below a mount that has gone, which is the node's own.
 fn open((path, device): &Mount) -> io::Result<File> {
     let root: File = File::open(path)?;
-    if root.metadata()?.dev() != *device {
+    if root.metadata()?.dev() != *device && crate::btrfs::device_of(&root)? != Some(*device) {
         return Err(io::ErrorKind::NotFound.into());
     }
     Ok(root)

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod attach;
+mod btrfs;
 mod calls;
 mod capability;
 mod condition;
@@ -198,6 +199,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     };
     let node: NodeService = service(&dir, devices(&dir, &settings.name)?)
         .with_at_most(settings.volumes_max)
+        .with_zone(settings.zone_topology)
         .with_shares(shares.clone());
     if !settings.no_freeze {
         node::freeze::serve(&settings.nbd_socket, services);

@@ -138,6 +138,9 @@ pub(crate) struct Node {
     /// Allow CSI ephemeral inline volumes, which are deleted with their pod. Quotas do not count them.
     #[arg(long)]
     pub(crate) inline_volumes: bool,
+    /// Report the node's zone as topology, so that allowedTopologies can name zones. Every node then needs one.
+    #[arg(long)]
+    pub(crate) zone_topology: bool,
     /// Maximum number of volumes attached to this node; 0 for no limit.
     #[arg(long, env = "CAIRN_VOLUMES_MAX", default_value_t = 0, value_name = "COUNT")]
     pub(crate) volumes_max: u32,

@@ -2,12 +2,16 @@
 //! only if its StorageClass asks for that.
 
 use cairn_api::control::Volume;
+use cairn_api::control::{GetHealthRequest, Health};
 use tonic::Status;
 
+use crate::engine::Engines;
 use crate::protocol::csi::{Topology, TopologyRequirement};
 
 /// The key of a node's segment; a label of it in Kubernetes.
 const KEY: &str = "csi.cairn.storage/node";
+/// Reported only with `--zone-topology`.
+pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The segment of a node.
 pub(crate) fn of(node: &str) -> Topology {
@@ -45,6 +49,47 @@ pub(crate) fn nodes(requirement: Option<&TopologyRequirement>) -> Vec<String> {
 /// The nodes that have the volume's data.
 pub(crate) fn with_data(volume: &Volume) -> impl Iterator<Item = &String> {
     volume.replicas.iter().map(|replica| &replica.node)
+}
+
+/// Keeps the zones that a class's `allowedTopologies` names, sorted. Without those, the provisioner lists nodes, which promises nothing.
+pub(crate) fn narrow_zones(zones: &mut Vec<String>, requirement: Option<&TopologyRequirement>) -> Result<(), Status> {
+    let requisite: &[Topology] = requirement.map_or(&[], |wanted| &wanted.requisite);
+    let allowed: Option<Vec<String>> = requisite
+        .iter()
+        .map(|own| own.segments.get(ZONE).filter(|_| node(own).is_none()).cloned())
+        .collect();
+    if let Some(mut allowed) = allowed.filter(|allowed| !allowed.is_empty()) {
+        allowed.retain(|zone| zones.is_empty() || zones.contains(zone));
+        if allowed.is_empty() {
+            return Err(Status::invalid_argument(format!(
+                "the storage class's allowedTopologies has none of its zones, {}",
+                zones.join(", ")
+            )));
+        }
+        *zones = allowed;
+    }
+    zones.sort();
+    zones.dedup();
+    Ok(())
+}
+
+/// A node's zone, which the operator has told the engines. The kubelet asks again until it is known.
+pub(crate) async fn zone_of(engines: &Engines, name: &str) -> Result<String, Status> {
+    let health: Health = engines
+        .call(
+            GetHealthRequest { without_leader: true },
+            |mut client, request| async move { client.get_health(request).await },
+        )
+        .await?;
+    let found = health
+        .nodes
+        .into_iter()
+        .find(|own| own.name == name && !own.gone && !own.zone.is_empty());
+    found.map(|own| own.zone).ok_or_else(|| {
+        Status::unavailable(format!(
+            "the zone of node {name} is not known yet: it needs the label {ZONE}"
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -37,6 +37,15 @@ pub(crate) struct OperatorArgs {
     /// Carry out VolumeBranch objects.
     #[arg(long, env = "CAIRN_BRANCHES")]
     pub(crate) branches: bool,
+    /// The chart enforces the classes of StorageQuotas.
+    #[arg(long, env = "CAIRN_QUOTA_CLASSES")]
+    pub(crate) quota_classes: bool,
+    /// Labels of PVCs to copy to their volumes, for usage reports.
+    #[arg(long, env = "CAIRN_USAGE_LABELS", value_name = "KEYS", value_delimiter = ',')]
+    pub(crate) usage_labels: Vec<String>,
+    /// Serve the webhook by which pods prefer the nodes with their replicas.
+    #[arg(long, env = "CAIRN_PREFER_REPLICA_NODES")]
+    pub(crate) prefer_replica_nodes: bool,
 }
 
 /// Where the pod for backups runs, and with what.

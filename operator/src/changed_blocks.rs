@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_api::labels::DRIVER;
 use cairn_tls::{Authority, Issued, Role};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -26,7 +27,6 @@ use crate::pki::certificates::{identity, secret};
 const OWNER: &str = "cairn-changed-blocks";
 /// Not `cairn-changed-blocks`: earlier charts had that Secret, so Helm deletes it in an upgrade.
 const SECRET: &str = "cairn-snapshot-metadata";
-const DRIVER: &str = "csi.cairn.storage";
 const MANAGER: &str = "cairn-operator-certificates";
 const CA: &str = "ca.crt";
 /// That of the chart's Service.
@@ -53,18 +53,28 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-async fn publish(context: &Context, host: &str) -> Result<(), Error> {
-    let role: ClusterRole = Api::all(context.client.clone()).get(OWNER).await?;
+/// The Secret with a server's certificate and its CA, created if it is missing. It belongs to the ClusterRole `owner`, which is returned too.
+pub(crate) async fn certificate(
+    context: &Context,
+    owner: &str,
+    name: &str,
+    host: &str,
+) -> Result<(Secret, Vec<OwnerReference>), Error> {
+    let role: ClusterRole = Api::all(context.client.clone()).get(owner).await?;
     let owners: Vec<OwnerReference> = role.owner_ref(&()).into_iter().collect();
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    if secrets.get_opt(SECRET).await?.is_none() {
-        let new: Secret = secret(SECRET, issue(host)?, &context.args.namespace, &owners);
+    if secrets.get_opt(name).await?.is_none() {
+        let new: Secret = secret(name, issue(owner, host)?, &context.args.namespace, &owners);
         match secrets.create(&PostParams::default(), &new).await {
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             created => drop(created?),
         }
     }
-    let there: Secret = secrets.get(SECRET).await?;
+    Ok((secrets.get(name).await?, owners))
+}
+
+async fn publish(context: &Context, host: &str) -> Result<(), Error> {
+    let (there, owners): (Secret, Vec<OwnerReference>) = certificate(context, OWNER, SECRET, host).await?;
     let authority: Option<&ByteString> = there.data.as_ref().and_then(|data| data.get(CA));
     let authority: &ByteString =
         authority.ok_or_else(|| Error::Secret(format!("secret '{}' has no '{CA}': delete it", there.name_any())))?;
@@ -82,9 +92,9 @@ async fn publish(context: &Context, host: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn issue(host: &str) -> Result<BTreeMap<String, ByteString>, Error> {
-    let (authority, _): (Authority, String) = Authority::create(OWNER)?;
-    let issued: Issued = authority.issue_at(&identity(Role::Viewer, OWNER), DAYS, &[host.to_owned()])?;
+fn issue(owner: &str, host: &str) -> Result<BTreeMap<String, ByteString>, Error> {
+    let (authority, _): (Authority, String) = Authority::create(owner)?;
+    let issued: Issued = authority.issue_at(&identity(Role::Viewer, owner), DAYS, &[host.to_owned()])?;
     let files: [(&str, &str); 3] = [
         (CA, authority.certificate()),
         ("tls.crt", &issued.certificate),

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use anyhow::Result;
 use cairn_api::claims::MIGRATION_PREFIX;
+pub(crate) use cairn_api::labels::DRIVER;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -13,8 +14,6 @@ use kube::{Client, ResourceExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-
-pub(crate) const DRIVER: &str = "csi.cairn.storage";
 
 #[derive(Clone, Default)]
 pub(crate) struct Claim {
@@ -27,6 +26,7 @@ pub(crate) struct Claim {
     /// It ends with its pod, or is being deleted.
     pub(crate) is_temporary: bool,
     pub(crate) attributes_class: Option<String>,
+    pub(crate) is_asleep: bool,
 }
 
 pub(crate) async fn find(client: &Client, namespace: &str, selector: &LabelSelector) -> Result<Vec<Claim>> {
@@ -103,6 +103,7 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
         attributes_class: spec.volume_attributes_class_name.clone(),
         since: volume.creation_timestamp()?.0,
         objects,
+        is_asleep: claim.annotations().contains_key(cairn_api::labels::SLEEPING),
         is_temporary: claim.metadata.deletion_timestamp.is_some()
             || claim.owner_references().iter().any(|owner| owner.kind == "Pod"),
     })

@@ -56,6 +56,8 @@ pub(crate) struct EnginePod {
     pub(crate) requests: BTreeMap<String, u64>,
     /// Why it does not run, as far as Kubernetes knows.
     pub(crate) problem: Option<String>,
+    /// The DaemonSet's generation when the pod was created.
+    pub(crate) generation: u64,
 }
 
 impl EnginePod {
@@ -83,6 +85,11 @@ impl EnginePod {
                 .annotations()
                 .get(CONFIG_ANNOTATION)
                 .is_some_and(|configuration| configuration.contains("[tls]")),
+            generation: pod
+                .labels()
+                .get("pod-template-generation")
+                .and_then(|own| own.parse().ok())
+                .unwrap_or(0),
             shares_key: mounts_shared_secret(pod),
             requests: requests
                 .flatten()

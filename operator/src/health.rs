@@ -62,10 +62,15 @@ pub(crate) async fn ask(context: &Context, pods: &[EnginePod]) -> Result<Heard, 
             .filter_map(|health| node(health, name))
             .any(|node| node.silent_ms > 0)
     };
+    // One that is cut off from the replication network answers, but can reach no volume.
+    let is_usable: bool = there
+        .iter()
+        .all(|(address, name)| *address != answering || !is_silent(name));
     there.retain(|(address, name)| *address != answering && !is_silent(name));
+    let answering: Option<String> = (is_usable || there.is_empty()).then_some(answering);
     let others = there.into_iter().map(|(address, _)| address);
     Ok(Heard {
-        engines: [answering].into_iter().chain(others).collect(),
+        engines: answering.into_iter().chain(others).collect(),
         health,
     })
 }

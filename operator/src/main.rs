@@ -16,6 +16,7 @@
 //! | [`quorums`] | checks quorums for engines of an earlier release, which give no approvals |
 #![forbid(unsafe_code)]
 
+mod affinity;
 mod args;
 mod backoff;
 mod backups;
@@ -45,6 +46,7 @@ mod pki;
 mod pods;
 mod pool;
 mod quorums;
+mod quota;
 mod revert;
 mod run;
 mod schedule;

@@ -4,6 +4,7 @@
 //! has lost *all* of its owners. They have several owners of different kinds in the release, so deleting or recreating one stops no engine.
 //! The owners are read again before every write, because a recreated object has a new UID and is a different owner.
 
+use cairn_api::labels::DRIVER;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, ServiceAccount};
 use k8s_openapi::api::storage::v1::CSIDriver;
@@ -17,7 +18,6 @@ use crate::error::Error;
 /// Objects of the chart, besides the operator's Deployment.
 const WISHES: &str = "cairn-wishes";
 const ACCOUNT: &str = "cairn-operator";
-const DRIVER: &str = "csi.cairn.storage";
 
 /// The owners that are there.
 ///

@@ -13,8 +13,8 @@ use crate::args::OperatorArgs;
 use crate::context::Context;
 use crate::leader::Holder;
 use crate::{
-    branch, certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node, pool,
-    revert, schedule, volume,
+    affinity, branch, certificate_renewal, changed_blocks, cluster, defaults, drain, failover, leader, metrics, node,
+    pool, quota, revert, schedule, volume,
 };
 
 /// A connection can die silently, such as one that was opened before the node had its routes. The limit includes the TLS handshake.
@@ -86,6 +86,7 @@ async fn live(args: OperatorArgs, holder: &mut Option<Holder>) -> anyhow::Result
         () = control(&context, leads) => {}
         () = refresh(&context) => {}
         () = changed_blocks::run(&context) => {}
+        () = affinity::run(&context) => {}
         served = metrics::serve(context.args.metrics, move || told.text()) => served?,
     }
     Ok(())
@@ -119,6 +120,7 @@ async fn control(context: &Arc<Context>, mut leads: Receiver<bool>) {
                 schedule::run(context.clone()),
                 revert::run(context.clone()),
                 branch::run(context.clone()),
+                quota::run(context),
                 context.hooks.recover(),
                 volume::run(context.clone()),
                 drain::run(context.clone(), &absences),

@@ -63,6 +63,8 @@ pub struct ClusterOptions {
     /// A network of its own, with room for every engine; loopback if not set. Whoever talks to the engines then does so
     /// from a thread that has entered it.
     pub fabric: Option<Arc<Fabric>>,
+    /// Further top-level lines of each engine's configuration.
+    pub settings: &'static str,
 }
 
 impl Default for ClusterOptions {
@@ -82,6 +84,7 @@ impl Default for ClusterOptions {
             pools: Vec::new(),
             variables: Vec::new(),
             fabric: None,
+            settings: "",
         }
     }
 }
@@ -507,6 +510,7 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         control: ports::free()?,
         data: ports::free()?,
         data_advertised: None,
+        settings: options.settings.to_owned(),
         master_keys: None,
         vault: None,
         flatten_rate: None,

@@ -81,6 +81,8 @@ pub struct Config {
     pub log_level: &'static str,
     /// What is in its environment. Not a setting of the engine.
     pub variables: Vec<(String, String)>,
+    /// Further top-level lines of TOML.
+    pub settings: String,
 }
 
 impl Config {
@@ -135,6 +137,7 @@ impl Config {
     fn write(&self, out: &mut String) -> std::fmt::Result {
         writeln!(out, "name = {:?}", self.name)?;
         writeln!(out, "data_dir = {:?}", self.data_dir)?;
+        out.write_str(&self.settings)?;
         if !self.address.is_loopback() {
             writeln!(out, "allow_insecure_network = true")?;
         }

@@ -90,6 +90,9 @@ pub enum BackupCommand {
         /// Skip garbage collection; a later `cairn backup collect` frees the space
         #[arg(long)]
         no_collect: bool,
+        /// Also delete backups of sleeping volumes that this cluster does not need. They may be another cluster's only copy
+        #[arg(long)]
+        asleep: bool,
         /// Which of them.
         #[command(flatten)]
         choice: ChoiceArgs,
@@ -118,6 +121,10 @@ pub enum BackupCommand {
         #[arg(long)]
         forget_missing: bool,
     },
+    /// Keep running: fill restored and waking volumes, and put unused ones to sleep
+    #[command(after_help = "Examples:
+  cairn backup serve")]
+    Serve,
 }
 
 /// Narrows down backups of several volumes that have the same name.

@@ -12,6 +12,7 @@ mod migrate;
 mod node;
 mod preflight;
 mod snapshot;
+mod tenant;
 mod undo;
 mod values;
 mod volume;
@@ -38,6 +39,7 @@ pub use snapshot::{
     Compared, SnapshotArgs, SnapshotCommand, SnapshotCreateArgs, SnapshotDeleteArgs, SnapshotDiffArgs,
     SnapshotListArgs, volume_and_snapshot,
 };
+pub use tenant::{Grouping, QuotaArgs, SetArgs, TenantCommand, TermsFlags, UsageArgs};
 pub use undo::{BinCommand, ProtectArgs, RevertArgs, UndeleteArgs, UndeleteClaimsArgs, UndoArgs};
 pub use values::{parse_engine, parse_size, parse_timeout, parse_validity};
 pub use volume::{
@@ -174,6 +176,8 @@ pub enum OutputFormat {
     Table,
     /// Machine-readable JSON, with stable field names and sizes in bytes.
     Json,
+    /// For spreadsheets; only `cairn usage` has it.
+    Csv,
 }
 
 /// The nouns.
@@ -266,6 +270,19 @@ pub enum Command {
   cairn volume undelete data"
     )]
     Bin(BinCommand),
+    /// Set tenants' quotas, and show what they use
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  cairn tenant set shop --volumes 20 --capacity 3TiB
+  cairn tenant list"
+    )]
+    Tenant(TenantCommand),
+    /// Report who has used what in a month, and what it costs
+    #[command(after_help = "Examples:
+  cairn usage
+  cairn usage --month 2026-11 --prices prices.csv --by label:team -o csv")]
+    Usage(UsageArgs),
     /// Back up volumes to an S3 bucket or a directory, and verify and restore backups
     #[command(
         subcommand,

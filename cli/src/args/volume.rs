@@ -4,6 +4,7 @@ use cairn_api::limits::VolumeLimits;
 use cairn_api::units::ByteSize;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
+use super::tenant::{SetArgs, TermsFlags};
 use super::undo::{ProtectArgs, RevertArgs, UndeleteArgs};
 use super::{RewrapArgs, parse_size};
 
@@ -111,6 +112,25 @@ pub enum VolumeCommand {
     #[command(after_help = "Examples:
   cairn volume protect data --points on --bin 7d")]
     Protect(ProtectArgs),
+    /// Change a volume's tenant, labels, zones, locality or policy for cold data
+    #[command(after_help = "Examples:
+  cairn volume set data --tenant shop --label team=payments
+  cairn volume set data --cold-pool hdd --cold-after 14d")]
+    Set(SetArgs),
+    /// Replace a detached volume's data with a verified backup, until it is used again
+    #[command(after_help = "Examples:
+  cairn volume sleep data --to offsite")]
+    Sleep {
+        /// The volume
+        name: String,
+        /// The backup target [default: that of its policy]
+        #[arg(long, value_name = "TARGET")]
+        to: Option<String>,
+    },
+    /// Restore a sleeping volume. It can be used at once
+    #[command(after_help = "Examples:
+  cairn volume wake data")]
+    Wake(NameArgs),
     /// List a volume's recovery points
     #[command(after_help = "Examples:
   cairn volume points data")]
@@ -200,6 +220,9 @@ pub struct CreateArgs {
     /// Return as soon as the cluster has accepted the volume
     #[arg(long)]
     pub no_wait: bool,
+    /// Its terms.
+    #[command(flatten)]
+    pub terms: TermsFlags,
 }
 
 /// How replicas are spread.

@@ -35,6 +35,7 @@ pub(crate) async fn create(context: &Context, args: &CreateArgs) -> Result<(), C
         near: args.near.clone(),
         near_only: !args.near.is_empty(),
         strict_spread: args.spread == Spread::Strict,
+        terms: super::terms::of_creation(context, &args.terms).await?,
     };
     if request.strict_spread {
         // An engine of an earlier release would pass over the wish; this question it refuses.

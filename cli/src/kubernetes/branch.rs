@@ -62,6 +62,13 @@ fn follow(kubectl: &Kubectl, args: &BranchArgs, name: &str) -> Result<BranchView
     )?;
     let ready: &Value = &status["conditions"][0];
     if ready["status"] != "True" {
+        if kubectl.get(&[KIND, name])?.is_null() {
+            return Err(CliError::new(
+                Kind::NotFound,
+                format!("VolumeBranch {name} was deleted meanwhile"),
+                "",
+            ));
+        }
         kubectl.delete(KIND, name)?;
         return Err(match ready["message"].as_str() {
             Some(why) => CliError::new(Kind::Precondition, why, ""),

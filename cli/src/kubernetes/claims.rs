@@ -10,7 +10,11 @@ use crate::error::{CliError, Kind};
 fn volumes_mut(command: &mut Command) -> Vec<&mut String> {
     use VolumeCommand as V;
     match command {
-        Command::Volume(V::Explain(args) | V::Show(args) | V::Unexport(args) | V::Points(args)) => vec![&mut args.name],
+        Command::Volume(V::Explain(args) | V::Show(args) | V::Unexport(args) | V::Points(args) | V::Wake(args)) => {
+            vec![&mut args.name]
+        }
+        Command::Volume(V::Set(args)) => vec![&mut args.name],
+        Command::Volume(V::Sleep { name, .. }) => vec![name],
         Command::Volume(V::Protect(args)) => vec![&mut args.name],
         Command::Volume(V::Revert(args)) => vec![&mut args.name],
         Command::Volume(V::Export(args)) => vec![&mut args.name],

@@ -3,12 +3,11 @@
 use std::io::{self, Write as _};
 use std::process::{Child, Command, Output, Stdio};
 
+pub(crate) use cairn_api::labels::DRIVER;
 use serde_json::Value;
 
 use crate::args::GlobalArgs;
 use crate::error::{CliError, Kind};
-
-pub(crate) const DRIVER: &str = "csi.cairn.storage";
 
 /// With the flags that every call gets.
 #[derive(Clone)]

@@ -30,6 +30,8 @@ mod salvage;
 mod scrub;
 mod snapshot;
 mod table;
+mod tenant;
+pub(crate) mod usage;
 mod volume;
 mod watch;
 
@@ -62,6 +64,7 @@ pub use revert::{PointListView, PointView, RevertView, RollbackView};
 pub use salvage::SalvageView;
 pub use scrub::{ScrubListView, ScrubPassView, ScrubView};
 pub use snapshot::{SnapshotDeletedView, SnapshotListView, SnapshotView};
+pub use tenant::{TenantListView, TenantView, TermsView};
 pub(crate) use volume::claim_of;
 pub use volume::{ClaimNames, NodeNames, ReplicaView, VolumeListView, VolumeView};
 pub use watch::{DashboardView, ReportView};

@@ -86,6 +86,9 @@ pub struct VolumeView {
     /// Whether it gets recovery points.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub recovery_points: bool,
+    /// Its tenant, zones and policies.
+    #[serde(flatten)]
+    pub terms: super::TermsView,
 }
 
 /// What a clone was made of.
@@ -102,11 +105,15 @@ pub struct OriginView {
     pub size_bytes: u64,
     /// How much of that is its own by now; absent while no leader answers.
     pub filled_bytes: Option<u64>,
+    /// Nothing is restored until the volume is used.
+    #[serde(skip)]
+    pub is_asleep: bool,
 }
 
 impl OriginView {
-    fn new(origin: &control::VolumeOrigin, has_leader: bool) -> Self {
+    fn new(origin: &control::VolumeOrigin, has_leader: bool, is_asleep: bool) -> Self {
         Self {
+            is_asleep,
             name: origin.name.clone(),
             backup: !origin.backup.is_empty(),
             whole: origin.whole,
@@ -119,6 +126,7 @@ impl OriginView {
     pub(crate) fn progress(&self) -> String {
         let done: &str = if self.backup { "restored" } else { "flattened" };
         match self.filled_bytes {
+            _ if self.is_asleep => "asleep until it is used".to_owned(),
             _ if self.whole => format!("fully {done}"),
             Some(filled) => format!("{} % {done}", percent(filled, self.size_bytes)),
             None => format!("not fully {done}"),
@@ -240,6 +248,7 @@ impl VolumeView {
             attached_to: non_empty(&volume.attached_to),
             bin_s: volume.bin_s,
             recovery_points: volume.recovery_points,
+            terms: super::TermsView::new(volume),
             shared_with: volume.shared_with.clone(),
             iscsi_target: non_empty(&volume.iscsi_target),
             epoch: volume
@@ -271,7 +280,7 @@ impl VolumeView {
             origin: volume
                 .origin
                 .as_ref()
-                .map(|origin| OriginView::new(origin, leader.is_some())),
+                .map(|origin| OriginView::new(origin, leader.is_some(), volume.asleep)),
         }
     }
 
@@ -433,6 +442,7 @@ impl View for VolumeView {
         ];
         pairs.extend(non_empty(&self.shared_with.join(", ")).map(|clients| ("Shared by", clients)));
         pairs.extend(self.bin_s.map(|seconds| ("Time in the bin", super::span(seconds))));
+        pairs.extend(self.terms.pairs());
         pairs.extend(self.recovery_points.then(|| ("Recovery points", "on".to_owned())));
         pairs.extend(self.iscsi_target.clone().map(|target| ("iSCSI target", target)));
         if let Some(claim) = &self.claim {

@@ -616,6 +616,42 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn set_terms(&self, _: Request<SetTermsRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn set_quota(&self, _: Request<SetQuotaRequest>) -> Answer<SetQuotaReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_tenants(&self, _: Request<ListTenantsRequest>) -> Answer<ListTenantsReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn report_backups(&self, _: Request<ReportBackupsRequest>) -> Answer<ReportBackupsReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_usage(&self, _: Request<GetUsageRequest>) -> Answer<UsageReport> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_traffic(&self, _: Request<GetTrafficRequest>) -> Answer<Traffic> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn plan_sleep(&self, _: Request<PlanSleepRequest>) -> Answer<SleepPlan> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn sleep_volume(&self, _: Request<SleepVolumeRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn wake_volume(&self, _: Request<GetVolumeRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn protect_volume(&self, _: Request<ProtectVolumeRequest>) -> Answer<Volume> {
         Err(Status::unimplemented(""))
     }

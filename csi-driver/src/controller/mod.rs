@@ -30,6 +30,7 @@ use cairn_api::units::ByteSize;
 use tonic::{Code, Request, Response, Status};
 
 use crate::attach;
+use crate::capability::Filesystem;
 use crate::capability::{ACCESS, Access, MKFS_OPTIONS, READ, SHARED_FILESYSTEM, Use, sharing_disabled};
 use crate::condition;
 use crate::engine::Engines;
@@ -87,6 +88,21 @@ impl ControllerService {
         if is_shared && !self.has_shared_filesystems {
             return Err(sharing_disabled());
         }
+        if is_shared
+            && uses.iter().any(|wanted| {
+                matches!(
+                    wanted.access,
+                    Access::Mount {
+                        filesystem: Filesystem::Btrfs,
+                        ..
+                    }
+                )
+            })
+        {
+            return Err(Status::invalid_argument(
+                "a shared filesystem cannot be btrfs: choose ext4 or xfs",
+            ));
+        }
         Ok((uses, is_shared))
     }
 
@@ -96,6 +112,7 @@ impl ControllerService {
         let (uses, is_shared): (Vec<Use>, bool) = self.uses(&request.volume_capabilities)?;
         let mut parameters = Parameters::read(&request.parameters)?;
         parameters.change(&request.mutable_parameters)?;
+        topology::narrow_zones(&mut parameters.terms.zones, request.accessibility_requirements.as_ref())?;
         for wanted in &uses {
             wanted.access.mkfs_options(&parameters.mkfs_options)?;
         }
@@ -126,6 +143,8 @@ impl ControllerService {
             near_only: is_local && !near.is_empty(),
             near,
             strict_spread: parameters.strict_spread,
+            key_name: parameters.key_name.clone(),
+            terms: parameters.agreed_terms(&self.engines).await?,
             ..api::CreateVolumeRequest::default()
         };
         let make = |wanted| self.make_volume(wanted, &range, source.as_ref(), &parameters);
@@ -364,6 +383,8 @@ fn is_same(there: &api::Volume, parameters: &Parameters, size_bytes: u64) -> boo
         && (limits.iops, limits.bytes_per_s) == (wanted.iops, wanted.bytes_per_s)
         // An engine that knows no pools has one.
         && (there.pool == parameters.pool || there.pool.is_empty())
+        && there.terms.as_ref().is_none_or(|terms| terms.tenant == parameters.terms.tenant && terms.zones == parameters.terms.zones)
+        && there.encryption.as_ref().is_none_or(|own| ["", &own.key_name].contains(&parameters.key_name.as_str()))
 }
 
 /// A field that must be there.

@@ -6,8 +6,10 @@ use std::ops::RangeInclusive;
 use cairn_api::control as api;
 use cairn_api::limits::{BIN_S_MAX, BURST_MS_DEFAULT, BYTES_PER_S_RANGE, IOPS_RANGE, VolumeLimits};
 use cairn_api::units::{ByteSize, parse_time};
+use tonic::Code;
 use tonic::Status;
 
+use crate::engine::Engines;
 use crate::points::RECOVERY_POINTS;
 use crate::sector::{SECTOR_SIZE, SectorSize};
 
@@ -36,6 +38,10 @@ pub(crate) struct Parameters {
     pub(crate) sector_size: SectorSize,
     pub(crate) bin_s: Option<u64>,
     pub(crate) recovery_points: Option<bool>,
+    /// The master key; empty for the usual one.
+    pub(crate) key_name: String,
+    /// Its tenant, zones and policies.
+    pub(crate) terms: api::VolumeTerms,
 }
 
 /// For each GiB of a volume.
@@ -60,6 +66,8 @@ impl Default for Parameters {
             sector_size: SectorSize::default(),
             bin_s: None,
             recovery_points: None,
+            key_name: String::new(),
+            terms: api::VolumeTerms::default(),
         }
     }
 }
@@ -88,7 +96,7 @@ struct Parameter {
     take: fn(&mut Parameters, &str) -> Option<()>,
 }
 
-const PARAMETERS: [Parameter; 14] = [
+const PARAMETERS: [Parameter; 20] = [
     Parameter {
         name: POOL,
         rule: "the name of a StoragePool",
@@ -155,7 +163,7 @@ const PARAMETERS: [Parameter; 14] = [
     },
     Parameter {
         name: "mkfsOptions",
-        rule: "further options of `mkfs.ext4` or `mkfs.xfs`, such as \"-i 8192\"",
+        rule: "further options of `mkfs.ext4`, `mkfs.xfs` or `mkfs.btrfs`, such as \"-i 8192\"",
         default: "none",
         take: |parameters, value| {
             value.clone_into(&mut parameters.mkfs_options);
@@ -164,12 +172,13 @@ const PARAMETERS: [Parameter; 14] = [
     },
     Parameter {
         name: "locality",
-        rule: "\"preferred\", or \"strict\": pods run only on nodes that have the volume's data",
+        rule: "\"preferred\"; \"follow\": a replica moves to the pod's node; or \"strict\": pods run only on nodes that have the volume's data",
         default: "\"preferred\"",
         take: |parameters, value| {
+            parameters.terms.follows = value == "follow";
             parameters.is_local = match value {
                 "strict" => true,
-                "preferred" => false,
+                "preferred" | "follow" => false,
                 _ => return None,
             };
             Some(())
@@ -224,6 +233,60 @@ const PARAMETERS: [Parameter; 14] = [
             Some(())
         },
     },
+    Parameter {
+        name: "keyName",
+        rule: "the master key of an encrypted volume",
+        default: "the StorageCluster's",
+        take: |parameters, value| {
+            parameters.key_name = (!value.is_empty()).then(|| value.to_owned())?;
+            Some(())
+        },
+    },
+    Parameter {
+        name: "zones",
+        rule: "the zones that replicas may be in, such as \"a,b,c\"",
+        default: "any",
+        take: |parameters, value| {
+            parameters.terms.zones = value.split(',').map(|zone| zone.trim().to_owned()).collect();
+            Some(())
+        },
+    },
+    Parameter {
+        name: "coldPool",
+        rule: "the StoragePool that an idle volume moves to",
+        default: "none",
+        take: |parameters, value| {
+            parameters.terms.cold_pool = (!value.is_empty()).then(|| value.to_owned())?;
+            Some(())
+        },
+    },
+    Parameter {
+        name: "coldAfter",
+        rule: "the time without a request until then, such as \"14d\"",
+        default: "never",
+        take: |parameters, value| {
+            parameters.terms.cold_after_s = more_than_none(parse_time(value)?.as_secs())?;
+            Some(())
+        },
+    },
+    Parameter {
+        name: "sleepTarget",
+        rule: "the BackupTarget that an unused volume sleeps in",
+        default: "none",
+        take: |parameters, value| {
+            parameters.terms.sleep_target = (!value.is_empty()).then(|| value.to_owned())?;
+            Some(())
+        },
+    },
+    Parameter {
+        name: "sleepAfter",
+        rule: "the time without a pod until then, such as \"60d\"",
+        default: "never",
+        take: |parameters, value| {
+            parameters.terms.sleep_after_s = more_than_none(parse_time(value)?.as_secs())?;
+            Some(())
+        },
+    },
 ];
 
 /// What an attributes class can have.
@@ -269,6 +332,11 @@ impl Parameters {
                 ))
             })?;
         }
+        parameters.check_pairs()?;
+        let namespace: Option<&String> = ["pod.namespace", "pvc/namespace"]
+            .iter()
+            .find_map(|key| given.get(&format!("{SIDECARS}{key}")));
+        parameters.terms.tenant = namespace.cloned().unwrap_or_default();
         let limits = parameters.limits.check();
         limits.map_err(|error| Status::invalid_argument(format!("the storage class's parameter {error}")))?;
         Ok(parameters)
@@ -343,6 +411,55 @@ impl Parameters {
             bytes_per_s: least(self.limits.bytes_per_s, self.per_gib.bytes_per_s, &BYTES_PER_S_RANGE),
             burst_ms: Some(BURST_MS_DEFAULT),
         }
+    }
+
+    fn check_pairs(&self) -> Result<(), Status> {
+        let terms: &api::VolumeTerms = &self.terms;
+        let rules: [(bool, &str); 4] = [
+            (
+                self.key_name.is_empty() || self.encrypted,
+                "keyName needs encrypted: \"true\"",
+            ),
+            (
+                terms.cold_pool.is_empty() == (terms.cold_after_s == 0),
+                "set both coldPool and coldAfter",
+            ),
+            (
+                terms.sleep_target.is_empty() == (terms.sleep_after_s == 0),
+                "set both sleepTarget and sleepAfter",
+            ),
+            (
+                terms.cold_pool.is_empty() || !self.is_local,
+                "coldPool moves a volume, which locality \"strict\" forbids",
+            ),
+        ];
+        rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| {
+            Err(Status::invalid_argument(format!(
+                "the storage class's parameters do not go together: {rule}"
+            )))
+        })
+    }
+
+    /// The terms for a creation. Those that promise something wait for the end of an upgrade: an older engine would ignore them.
+    pub(crate) async fn agreed_terms(&self, engines: &Engines) -> Result<Option<api::VolumeTerms>, Status> {
+        let plain: api::VolumeTerms = api::VolumeTerms {
+            tenant: self.terms.tenant.clone(),
+            ..Default::default()
+        };
+        if self.terms != plain
+            && let Err(status) = engines
+                .call(api::SetTermsRequest::default(), |mut client, request| async move {
+                    client.set_terms(request).await
+                })
+                .await
+            && status.code() != Code::NotFound
+        {
+            return Err(Status::unavailable(format!(
+                "zones, locality \"follow\" and cold data need all engines upgraded and answering: {}",
+                status.message()
+            )));
+        }
+        Ok(Some(self.terms.clone()).filter(|terms| *terms != api::VolumeTerms::default()))
     }
 }
 
@@ -462,7 +579,11 @@ mod tests {
             ("sectorSize", "1024", "it must be \"512\" or \"4096\""),
             ("growUpTo", "much", "it must be the size"),
             ("pool", "", "it must be the name of a StoragePool"),
-            ("locality", "near", "it must be \"preferred\", or \"strict\""),
+            (
+                "locality",
+                "near",
+                "it must be \"preferred\"; \"follow\": a replica moves to the pod's node; or \"strict\"",
+            ),
             ("iopsPerGiB", "0", "it must be IOPS for each GiB"),
         ] {
             let refused = read(&[(name, value)]).unwrap_err();

@@ -71,6 +71,7 @@ impl Inline {
             encrypted: parameters.encrypted,
             pool: parameters.pool.clone(),
             strict_spread: parameters.strict_spread,
+            terms: parameters.agreed_terms(&self.engines).await?,
             ..api::CreateVolumeRequest::default()
         };
         let staging = self.dir.join(name);
@@ -183,6 +184,18 @@ fn read(context: &HashMap<String, String>) -> Result<(Parameters, u64), Status> 
         Status::invalid_argument("the volume attribute size is missing or invalid: write a size such as 10Gi")
     })?;
     let parameters = Parameters::read(&parameters)?;
+    // A pod's author must not choose another team's key, pool or target.
+    if !parameters.key_name.is_empty()
+        || parameters.terms
+            != (api::VolumeTerms {
+                tenant: parameters.terms.tenant.clone(),
+                ..Default::default()
+            })
+    {
+        return Err(Status::invalid_argument(
+            "keyName, zones, locality \"follow\" and cold data need a class: use a generic ephemeral volume",
+        ));
+    }
     if parameters.grow_bytes_max.is_some() {
         return Err(Status::invalid_argument(
             "growUpTo needs a PVC: use a generic ephemeral volume",

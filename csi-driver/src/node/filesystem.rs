@@ -3,10 +3,12 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write as _};
 use std::path::Path;
+use std::path::PathBuf;
 
 use tonic::{Code, Status};
 
 use super::options::mount_with;
+use crate::btrfs;
 use crate::capability::Filesystem;
 use crate::crash;
 use crate::programs::{output, run, said};
@@ -73,6 +75,14 @@ pub(crate) async fn mount(
         // A copy of a volume has the same identifier, and may be on the same node.
         options.push("nouuid");
     }
+    if wanted == Filesystem::Btrfs && !is_read_only {
+        let path: PathBuf = device.into();
+        let renewed: io::Result<()> = tokio::task::spawn_blocking(move || btrfs::renew_id(&path))
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)));
+        renewed.map_err(|error| Status::internal(format!("{device}: {error}")))?;
+        options.extend(btrfs::default_compression(flags));
+    }
     let mounted = mount_with(device, path, wanted, &options).await;
     mounted.map_err(|problem| with_flags(problem, flags))
 }
@@ -91,7 +101,7 @@ fn with_flags(problem: Status, flags: &[String]) -> Status {
 
 /// Lets a mounted filesystem have all of a device that is larger: a restored volume may be larger than its snapshot.
 pub(crate) async fn fill(device: &Path, path: &Path, filesystem: &str) -> Result<(), Status> {
-    if has_grown(device).unwrap_or(false) {
+    if filesystem == Filesystem::Btrfs.name() || has_grown(device).unwrap_or(false) {
         grow(device, path, filesystem).await?;
     }
     Ok(())
@@ -206,6 +216,8 @@ fn mkfs_args(wanted: Filesystem, options: &[&str]) -> Vec<&'static str> {
     let sized = |args: &'static [&'static str]| if is_sized { &[][..] } else { args };
     match wanted {
         Filesystem::Ext4 => [&["-q", "-m", "0", "-E", "nodiscard"], sized(&["-b", "4096"])].concat(),
+        // The replicas are the second copy of its metadata.
+        Filesystem::Btrfs => vec!["-q", "-K", "-s", "4096", "-m", "single"],
         Filesystem::Xfs => {
             // What the oldest kernel cannot mount that Cairn runs on, though newer programs take it for granted. An option must not stand twice.
             const TOO_NEW: &str = "nrext64";
@@ -237,6 +249,7 @@ pub(crate) async fn grow(device: &Path, path: &Path, filesystem: &str) -> Result
     let path = path.to_string_lossy();
     match filesystem {
         "ext4" => run("resize2fs", &[&device.to_string_lossy()]).await.map(|_| ()),
+        "btrfs" => run("btrfs", &["filesystem", "resize", "max", &path]).await.map(drop),
         "xfs" => {
             run("xfs_growfs", &[&path]).await?;
             if let Err(error) = write_xfs_superblock(&path).await {

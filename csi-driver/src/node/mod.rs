@@ -53,6 +53,7 @@ pub(crate) struct NodeService {
     /// How many volumes this node may have at a time; 0 for any number.
     volumes_max: u32,
     shares: Option<Arc<Shares>>,
+    has_zone: bool,
 }
 
 impl NodeService {
@@ -65,6 +66,7 @@ impl NodeService {
             inline: Inline::new(inline, engines.clone(), Arc::clone(&devices)),
             has_inline,
             volumes_max: 0,
+            has_zone: false,
             shares: None,
             engines,
             devices,
@@ -75,6 +77,11 @@ impl NodeService {
     /// The same, with at most so many volumes at a time.
     pub(crate) fn with_at_most(self, volumes_max: u32) -> Self {
         Self { volumes_max, ..self }
+    }
+
+    /// With the node's zone in its topology.
+    pub(crate) fn with_zone(self, has_zone: bool) -> Self {
+        Self { has_zone, ..self }
     }
 
     pub(crate) fn with_shares(self, shares: Option<Arc<Shares>>) -> Self {
@@ -355,10 +362,17 @@ impl Node for NodeService {
         _: Request<csi::NodeGetInfoRequest>,
     ) -> Result<Response<csi::NodeGetInfoResponse>, Status> {
         tracing::info!(node = %self.name, devices = %self.devices.kind, "the kubelet requested the plugin's information");
+        let mut own: csi::Topology = topology::of(&self.name);
+        if self.has_zone {
+            own.segments.insert(
+                topology::ZONE.to_owned(),
+                topology::zone_of(&self.engines, &self.name).await?,
+            );
+        }
         Ok(Response::new(csi::NodeGetInfoResponse {
             node_id: self.name.clone(),
             max_volumes_per_node: i64::from(self.volumes_max),
-            accessible_topology: Some(topology::of(&self.name)),
+            accessible_topology: Some(own),
         }))
     }
 }

@@ -71,7 +71,10 @@ pub(super) fn parse(table: &str) -> Vec<Mount> {
     let mount = |line: &str| {
         let mut fields = line.split(' ').skip(2);
         let (major, minor) = fields.next()?.split_once(':')?;
-        let device = (major.parse().ok()?, minor.parse().ok()?);
+        let device = match crate::btrfs::device_in(line) {
+            Some(own) => numbers_of(own),
+            None => (major.parse().ok()?, minor.parse().ok()?),
+        };
         let (root, point) = (path(fields.next()?), path(fields.next()?));
         let of_mount = options(fields.next()?);
         let mut fields = fields.skip_while(|field| *field != "-").skip(1);
@@ -110,8 +113,11 @@ fn unescape(field: &str) -> Vec<u8> {
 
 /// The numbers of a device's file.
 pub(crate) fn device_numbers(path: &Path) -> io::Result<(u64, u64)> {
-    let device = fs::metadata(path)?.rdev();
-    Ok((major(device), minor(device)))
+    Ok(numbers_of(fs::metadata(path)?.rdev()))
+}
+
+const fn numbers_of(device: u64) -> (u64, u64) {
+    (major(device), minor(device))
 }
 
 /// Shows `source`, a folder or a file, at `target`, too.

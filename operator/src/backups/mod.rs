@@ -12,6 +12,7 @@ mod pod;
 mod round;
 mod schedules;
 mod secrets;
+mod sleep;
 mod targets;
 mod worker;
 
@@ -76,7 +77,7 @@ async fn look(pod: &Pod, targets: &mut Targets, worker: &mut Worker, metrics: &M
     let schedules: Vec<BackupSchedule> = Api::all(pod.client.clone()).list(&ListParams::default()).await?.items;
     metrics.set(&wished, &schedules);
     targets.look(pod, &wished, worker).await?;
-    let mut result: Result<()> = Ok(());
+    let mut result: Result<()> = sleep::look(pod, targets, worker).await;
     for schedule in &schedules {
         result = result.and(schedules::look(pod, schedule, targets, worker).await);
     }

@@ -25,6 +25,7 @@ pub(super) const MANAGER: &str = "cairn-backup";
 /// How long a job waits for engines or a store that are away.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
+#[derive(Clone)]
 pub(super) struct Pod {
     pub(super) client: Client,
     pub(super) namespace: String,

@@ -53,18 +53,14 @@ async fn follow(
     status: &mut BackupScheduleStatus,
 ) -> Result<Vec<Finding>> {
     let (cluster, now): (Cluster, Timestamp) = (pod.cluster().await?, Timestamp::now());
-    let plan = Plan::new(
-        schedule,
-        calendar,
-        claims::find(
-            &pod.client,
-            &schedule.namespace().unwrap_or_default(),
-            &schedule.spec.claims,
-        )
-        .await?,
-        cluster.id(),
-        now,
-    );
+    let mut awake: Vec<claims::Claim> = claims::find(
+        &pod.client,
+        &schedule.namespace().unwrap_or_default(),
+        &schedule.spec.claims,
+    )
+    .await?;
+    awake.retain(|claim| !claim.is_asleep);
+    let plan = Plan::new(schedule, calendar, awake, cluster.id(), now);
     let oldest = |verified: bool| {
         plan.claims
             .iter()

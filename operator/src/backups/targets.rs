@@ -59,7 +59,7 @@ impl Targets {
             let finding: Finding = match open(pod, &kept, wished, before.remove(&wished.name_any())).await {
                 Ok(open) => {
                     status.backups = open.backups.len().try_into()?;
-                    maintain(wished, &open.target, &mut status, worker, &self.1);
+                    maintain(pod, wished, &open.target, &mut status, worker, &self.1);
                     judge(wished, self.0.entry(wished.name_any()).or_insert(open), worker)
                 }
                 Err(error) => Finding::new("Ready", State::Bad, "Unusable", format!("{error:#}")),
@@ -161,6 +161,7 @@ fn accounted(wished: &BackupTarget, status: &BackupTargetStatus) -> Finding {
 }
 
 fn maintain(
+    pod: &Pod,
     wished: &BackupTarget,
     target: &Target,
     status: &mut BackupTargetStatus,
@@ -189,8 +190,15 @@ fn maintain(
         return;
     }
     let (target, reports, reporter): (Target, Reports, String) = (target.clone(), Arc::clone(reports), owner.clone());
-    let work = move |runtime: &_| {
+    let pod: Pod = pod.clone();
+    let work = move |runtime: &tokio::runtime::Handle| {
         let repository: Repository = target.open(runtime, PATIENCE)?;
+        if let Err(error) = runtime
+            .block_on(pod.cluster())
+            .and_then(|cluster| Ok(cluster.maintain(&repository)?))
+        {
+            tracing::warn!(%error, "the space of backups was not measured, or those of woken volumes stay");
+        }
         let collected = cairn_backup::collect(&repository, IDLE_MAX, false);
         let damage = share.map(|share| repository.scrub(share, shares)).transpose()?;
         tracing::info!(target = %target.location, ?collected, ?damage, "maintained");

@@ -56,9 +56,12 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
         let namespace: &str = content.data["spec"]["volumeSnapshotRef"]["namespace"]
             .as_str()
             .unwrap_or_default();
-        Imports::new(&context.client, namespace)
+        if let Err(error) = Imports::new(&context.client, namespace)
             .delete(&content.name_any())
-            .await?;
+            .await
+        {
+            tracing::warn!(content = content.name_any(), %error, "cannot delete the import of a branch; retrying");
+        }
     }
     if contents.is_empty() && !is_thorough {
         return Ok(());
@@ -85,12 +88,15 @@ async fn sweep(context: &Context, is_thorough: bool) -> Result<()> {
                 name,
                 now: true,
             };
-            engines
+            let deleted = engines
                 .renewed()
                 .call("cannot delete a snapshot", async move |client| {
                     client.delete_snapshot(request.clone()).await
                 })
-                .await?;
+                .await;
+            if let Err(error) = deleted {
+                tracing::warn!(%error, "a snapshot of a branch stays; retrying");
+            }
         }
     }
     Ok(())

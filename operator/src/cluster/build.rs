@@ -97,7 +97,8 @@ pub(super) fn build(settings: &Settings, seen: &ObservedCluster) -> Result<Built
             seen.known_id.is_some(),
             seen.cluster.as_ref(),
             seen.health(),
-        ),
+        )
+        .unless_paused(&hash, &seen.pods, settings.pause_after),
     })
 }
 
@@ -137,6 +138,16 @@ fn configuration(settings: &Settings, surroundings: Surroundings) -> String {
     let Surroundings { is_closed, any_address } = surroundings;
     let unprotected = if is_closed { "[\"metrics\"]" } else { "true" };
     let seeds = format!("{SERVICE}.{}.svc:{CONTROL_PORT}", settings.namespace);
+    // Engines of earlier releases refuse these keys.
+    let usage: String = settings
+        .usage_interval_s
+        .iter()
+        .map(|seconds| format!("usage_interval_s = {seconds}\n"))
+        .collect();
+    let network: String = match &settings.replication_network[..] {
+        [] => String::new(),
+        all => format!("network = {}\n", json!(all)),
+    };
     let iscsi: String = settings
         .iscsi_port
         .map(|port| format!("\n[iscsi]\nlisten = \"{any_address}:{port}\"\n"))
@@ -148,7 +159,7 @@ data_dir = "/var/lib/cairn"
 allow_insecure_network = {unprotected}
 # Linux gives a filesystem up that is refused a write.
 full_wait_s = 60
-
+{usage}
 [tls]
 certificate = "{INSTALLED_DIR}/{{name}}.certificate.pem"
 key = "{INSTALLED_DIR}/{{name}}.key.pem"
@@ -162,7 +173,7 @@ seeds = ["{seeds}"]
 
 [data]
 listen = "{any_address}:{DATA_PORT}"
-
+{network}
 [nbd]
 socket = "/run/cairn/nbd.sock"
 {iscsi}

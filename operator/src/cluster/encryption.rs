@@ -6,6 +6,7 @@ use crate::crds::Encryption;
 
 const KEYS_DIR: &str = "/etc/cairn-keys";
 const VAULT_DIR: &str = "/etc/cairn-vault";
+const KMS_DIR: &str = "/etc/cairn-kms";
 /// Only the owner may read master keys; the files of Secrets are everybody's unless a pod says so.
 const MODE: u32 = 0o400;
 
@@ -14,13 +15,34 @@ pub(super) fn configuration(encryption: Option<&Encryption>) -> String {
     let Some(encryption) = encryption else {
         return String::new();
     };
-    let service = if encryption.vault.is_some() { "vault" } else { "file" };
+    let service = if encryption.kms.is_some() {
+        "kms"
+    } else if encryption.vault.is_some() {
+        "vault"
+    } else {
+        "file"
+    };
     let mut text = format!(
         "\n[encryption]\nkey_name = {}\nservice = \"{service}\"\n",
         quoted(&encryption.key_name)
     );
     if encryption.secret_name.is_some() {
         text += &format!("\n[encryption.file]\npath = \"{KEYS_DIR}/keys\"\n");
+    }
+    if let Some(kms) = &encryption.kms {
+        let credentials: String = kms
+            .secret_name
+            .as_ref()
+            .map_or_else(|| "instance".to_owned(), |_| format!("{KMS_DIR}/credentials"));
+        text += &format!(
+            "\n[encryption.kms]\nregion = {}\ncredentials = \"{credentials}\"\n",
+            quoted(&kms.region)
+        );
+        text.extend(
+            kms.endpoint
+                .iter()
+                .map(|endpoint| format!("endpoint = {}\n", quoted(endpoint))),
+        );
     }
     if let Some(vault) = &encryption.vault {
         text += &format!(
@@ -48,6 +70,11 @@ pub(super) fn volumes(encryption: Option<&Encryption>) -> (Vec<Value>, Vec<Value
     let wanted = [
         ("keys", KEYS_DIR, keys),
         ("vault", VAULT_DIR, vault.map(|vault| &vault.secret_name)),
+        (
+            "kms",
+            KMS_DIR,
+            encryption.and_then(|encryption| encryption.kms.as_ref()?.secret_name.as_ref()),
+        ),
     ];
     let wanted = wanted
         .into_iter()
@@ -73,6 +100,7 @@ mod tests {
         assert_eq!(configuration(None), "");
         assert_eq!(volumes(None), (Vec::new(), Vec::new()));
         let encryption = Encryption {
+            kms: None,
             key_name: "main".to_owned(),
             secret_name: Some("cairn-keys".to_owned()),
             vault: Some(Vault {

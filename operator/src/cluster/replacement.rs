@@ -17,6 +17,8 @@ pub(super) enum Replacement {
     Replace(EnginePod),
     /// So many are outdated, and none may stop now.
     Wait { outdated: usize, why: String },
+    /// The spec allows no further one.
+    Paused { outdated: usize },
 }
 
 /// Decides. `template` is the hash that pods should have.
@@ -54,7 +56,9 @@ pub(super) fn next(
     let Some(health) = health else {
         return earlier(&outdated, cluster).map_or_else(wait, Replacement::Replace);
     };
-    let next = outdated.iter().min_by_key(|pod| rank(pod, cluster, health));
+    let next = outdated
+        .iter()
+        .min_by_key(|pod| (rank(pod, cluster, health), std::cmp::Reverse(pod.generation)));
     Replacement::Replace((*next.unwrap_or(first)).clone())
 }
 
@@ -85,6 +89,20 @@ fn earlier(outdated: &[&EnginePod], cluster: &ClusterStatus) -> Result<EnginePod
         }
     }
     Err(first.unwrap_or_default())
+}
+
+impl Replacement {
+    /// Stops once so many engines have the template. One that had it before an outdated one was created shows a rollback, which goes on.
+    pub(super) fn unless_paused(self, template: &str, pods: &[EnginePod], after: Option<u16>) -> Self {
+        let (new, old): (Vec<&EnginePod>, Vec<&EnginePod>) = pods.iter().partition(|pod| pod.template == template);
+        let latest: u64 = old.iter().map(|pod| pod.generation).max().unwrap_or(0);
+        let is_paused: bool =
+            after.is_some_and(|after| new.len() >= after.into()) && new.iter().all(|pod| pod.generation >= latest);
+        match self {
+            Self::Replace(pod) if is_paused && pod.running => Self::Paused { outdated: old.len() },
+            other => other,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -228,5 +246,20 @@ mod tests {
         assert_eq!(turn(&pods, &health), "a");
         health.nodes[2].permitted = true;
         assert_eq!(turn(&pods, &health), "c");
+    }
+
+    #[test]
+    fn an_upgrade_pauses_but_its_rollback_does_not() {
+        let pods: [EnginePod; 3] =
+            [("a", "new", 2), ("b", "old", 1), ("c", "old", 1)].map(|(node, template, generation)| EnginePod {
+                generation,
+                ..pod(node, template, true)
+            });
+        let step = |template: &str, after: u16| {
+            next(template, &pods, true, Some(&cluster(3, &[]))).unless_paused(template, &pods, Some(after))
+        };
+        assert_eq!(step("new", 1), Replacement::Paused { outdated: 2 });
+        assert_eq!(step("new", 2), Replacement::Replace(pods[1].clone()));
+        assert_eq!(step("old", 1), Replacement::Replace(pods[0].clone()));
     }
 }

@@ -153,6 +153,14 @@ fn up_to_date(replacement: &Replacement) -> Finding {
             let message = format!("the engine of {} is being replaced", pod.node);
             Finding::new(about, State::Underway, "ReplacingEngines", message)
         }
+        Replacement::Paused { outdated } => Finding::new(
+            about,
+            State::Underway,
+            "UpgradePaused",
+            format!(
+                "{outdated} engines stay as they are: raise or remove pauseUpgradeAfter to go on, or undo the change to roll back"
+            ),
+        ),
         Replacement::Wait { outdated, why } => {
             let message = format!("{outdated} engines are to be replaced, and wait: {why}");
             Finding::new(about, State::Underway, "EnginesOutdated", message)

@@ -35,7 +35,7 @@ pub(super) async fn step(
     let Replacement::Replace(pod) = &next else {
         give_back(context, seen, None).await;
         relay::end_others(context, seen, None).await?;
-        if next == Replacement::UpToDate {
+        if matches!(next, Replacement::UpToDate | Replacement::Paused { .. }) {
             canary::end_all(context).await?;
         }
         return Ok(next);

@@ -25,6 +25,9 @@ pub(super) struct Settings {
     pub(super) encryption: Option<Encryption>,
     pub(super) tracing_endpoint: Option<String>,
     pub(super) iscsi_port: Option<i32>,
+    pub(super) replication_network: Vec<String>,
+    pub(super) pause_after: Option<u16>,
+    pub(super) usage_interval_s: Option<u16>,
 }
 
 pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_memory: Option<&str>) -> Settings {
@@ -42,5 +45,8 @@ pub(super) fn validate(object: &StorageCluster, args: &OperatorArgs, default_mem
         encryption: spec.encryption,
         tracing_endpoint: spec.tracing_endpoint,
         iscsi_port: spec.iscsi_port,
+        replication_network: spec.replication_network,
+        pause_after: spec.pause_upgrade_after,
+        usage_interval_s: spec.usage_interval_seconds,
     }
 }

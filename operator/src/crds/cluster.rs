@@ -81,13 +81,32 @@ pub(crate) struct StorageClusterSpec {
     #[x_kube(validation = Rule::new("self >= 1 && self <= 65535 && !(self in [7400, 7401, 7402])")
         .message("iscsiPort must be 1 to 65535, and none of the engines' ports 7400 to 7402"))]
     pub(crate) iscsi_port: Option<i32>,
+    /// Prefixes of a network for replication, such as 10.1.0.0/24. Every node needs an address in one of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 16),
+        inner(
+            length(max = 43),
+            regex(
+                pattern = r"^(([0-9]{1,3}\.){3}[0-9]{1,3}/([12]?[0-9]|3[0-2])|[0-9a-fA-F]*:[0-9a-fA-F:]+/[0-9]{1,3})$"
+            )
+        )
+    )]
+    pub(crate) replication_network: Vec<String>,
+    /// A rolling upgrade pauses once so many engines are new. Raise or remove it to go on. A rollback does not pause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pause_upgrade_after: Option<u16>,
+    /// Seconds between two samples of usage; 3600 if absent. 0 turns off usage reports and the policies for cold data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 3600))]
+    pub(crate) usage_interval_seconds: Option<u16>,
 }
 
 /// The services that wrap the keys of encrypted volumes.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.secretName) || has(self.vault)")
-    .message("name a Secret with master keys, or a Vault"))]
+#[x_kube(validation = Rule::new("has(self.secretName) || has(self.vault) || has(self.kms)")
+    .message("name a Secret with master keys, or a Vault or KMS"))]
 pub(crate) struct Encryption {
     /// The master key of new volumes.
     #[serde(default = "key_name_default")]
@@ -103,6 +122,9 @@ pub(crate) struct Encryption {
     /// unwrap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vault: Option<Vault>,
+    /// AWS KMS. If it is set, it wraps new keys, and the others only unwrap theirs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kms: Option<Kms>,
 }
 
 /// A Vault with a Transit engine.
@@ -121,6 +143,23 @@ pub(crate) struct Vault {
     /// A Secret in the operator's namespace with the entries `token` and `ca.pem`, the CA of Vault's certificate.
     #[schemars(length(min = 1, max = 253))]
     pub(crate) secret_name: String,
+}
+
+/// AWS KMS. The master key NAME is the key with the alias alias/NAME.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Kms {
+    /// The keys' region.
+    #[schemars(regex(pattern = "^[a-z0-9-]+$"))]
+    pub(crate) region: String,
+    /// The service's URL, if it is not the region's public one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^https://[^/@?]+/?$"))]
+    pub(crate) endpoint: Option<String>,
+    /// A Secret whose key `credentials` has a credentials file of the AWS CLI. Without it, engines use their node's role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub(crate) secret_name: Option<String>,
 }
 
 fn key_name_default() -> String {
@@ -149,6 +188,9 @@ impl Default for StorageClusterSpec {
             encryption: None,
             tracing_endpoint: None,
             iscsi_port: None,
+            replication_network: Vec::new(),
+            pause_upgrade_after: None,
+            usage_interval_seconds: None,
         }
     }
 }

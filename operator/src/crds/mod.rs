@@ -14,6 +14,7 @@ mod cluster;
 mod copy;
 mod node;
 mod pool;
+mod quota;
 mod revert;
 mod schedule;
 mod volume;
@@ -39,6 +40,7 @@ pub(crate) use node::{DeviceStatus, DiskStatus, StorageNode, StorageNodeSpec, St
 #[cfg(test)]
 pub(crate) use pool::StoragePoolSpec;
 pub(crate) use pool::{ClaimedDevice, DeviceSelector, StoragePool, StoragePoolStatus};
+pub(crate) use quota::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
 pub(crate) use revert::{VolumeRevert, VolumeRevertStatus};
 #[cfg(test)]
 pub(crate) use schedule::SnapshotScheduleSpec;
@@ -46,7 +48,7 @@ pub(crate) use schedule::{Keep, SnapshotSchedule, SnapshotScheduleStatus};
 pub(crate) use volume::{IscsiSpec, IscsiStatus, ReplicaStatus, Volume, VolumeSpec, VolumeStatus};
 
 /// All definitions, each with the name of its file.
-fn all() -> [(&'static str, CustomResourceDefinition); 12] {
+fn all() -> [(&'static str, CustomResourceDefinition); 13] {
     [
         ("backups.yaml", Backup::crd()),
         ("backupschedules.yaml", BackupSchedule::crd()),
@@ -55,6 +57,7 @@ fn all() -> [(&'static str, CustomResourceDefinition); 12] {
         ("storageclusters.yaml", StorageCluster::crd()),
         ("storagenodes.yaml", StorageNode::crd()),
         ("storagepools.yaml", StoragePool::crd()),
+        ("storagequotas.yaml", StorageQuota::crd()),
         ("volumebranches.yaml", VolumeBranch::crd()),
         ("volumecopies.yaml", VolumeCopy::crd()),
         ("volumegrants.yaml", VolumeGrant::crd()),

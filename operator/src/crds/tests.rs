@@ -38,6 +38,7 @@ fn cluster(name: &str, change: impl FnOnce(&mut StorageClusterSpec)) -> Result<(
 
 fn encryption(secret_name: Option<&str>, vault: Option<Vault>) -> Encryption {
     Encryption {
+        kms: None,
         key_name: "main".to_owned(),
         secret_name: secret_name.map(str::to_owned),
         vault,

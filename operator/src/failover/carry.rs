@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use cairn_api::control::DetachVolumeRequest;
+use cairn_api::labels::DRIVER;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Taint};
 use kube::ResourceExt;
@@ -15,8 +16,6 @@ use super::taint::{TAINT, is_fenced};
 use super::watch::ObservedNodes;
 use crate::context::{Context, Error};
 
-/// The driver whose volumes are ours.
-const DRIVER: &str = "csi.cairn.storage";
 /// A majority that is there raises an epoch in milliseconds.
 const FENCE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How many volumes are taken from a node at a time.

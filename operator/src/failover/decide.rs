@@ -26,6 +26,8 @@ pub(super) struct NodeView {
     pub(super) is_fenced: bool,
     /// How long engines have heard it again without a break.
     pub(super) heard_for: Duration,
+    /// For how long its engine has answered, but not on the replication network. Its kubelet is no evidence against that.
+    pub(super) isolated_for: Duration,
 }
 
 /// What to do about a node. Pods of a living engine are left alone until Kubernetes itself ends them: they work.
@@ -63,7 +65,8 @@ pub(super) fn next_death(nodes: &[NodeView]) -> Option<Duration> {
 }
 
 fn about(node: &NodeView, is_bearable: bool) -> Decision {
-    let is_dead = node.silent_for.is_some_and(|time| time >= SILENCE_MIN) && node.lease_age >= LEASE_AGE_MIN;
+    let is_dead = node.silent_for.is_some_and(|time| time >= SILENCE_MIN)
+        && (node.lease_age >= LEASE_AGE_MIN || node.isolated_for >= SILENCE_MIN);
     let is_back = node.silent_for.is_none()
         && node.is_ready
         && node.lease_age < LEASE_AGE_MIN

@@ -93,6 +93,7 @@ impl Watch {
             Some(NodeView {
                 name: name.clone(),
                 silent_for: is_silent.then(|| voted.map_or(time, |node| Duration::from_millis(node.silent_ms))),
+                isolated_for: Duration::from_millis(voted.map_or(0, |node| node.isolated_ms)),
                 heard_for: if *is_silent { Duration::ZERO } else { time },
                 // The cache may have changed since: a lease that was not read counts against nobody.
                 lease_age: if is_ready(&node) || in_doubt.contains(&name.as_str()) {

@@ -1,5 +1,6 @@
 //! Finds the volume and the snapshot that a `VolumeRevert` means. Only what is bound to objects of its own namespace counts.
 
+use cairn_api::labels::DRIVER;
 use cairn_client::{Failure, Kind};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
@@ -7,8 +8,6 @@ use kube::{Client, ResourceExt};
 
 use crate::context::Error;
 use crate::crds::VolumeRevert;
-
-const DRIVER: &str = "csi.cairn.storage";
 
 fn missing(what: String) -> Error {
     Failure::new(Kind::NotFound, what, "").into()

@@ -1,11 +1,13 @@
 //! Lists a schedule's PVCs, and lists, creates and deletes their `VolumeSnapshot`s.
 
 use cairn_api::claims::MIGRATION_PREFIX;
+use cairn_api::labels::{DRIVER, SLEEPING};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
+use kube::api::{Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind, Selector};
 use serde_json::json;
 
@@ -15,7 +17,7 @@ use crate::crds::SnapshotSchedule;
 
 /// The label by which a schedule knows its snapshots.
 pub(super) const LABEL: &str = "cairn.storage/schedule";
-const DRIVER: &str = "csi.cairn.storage";
+const HOOKS: &str = "cairn.storage/hooks";
 /// What Kubernetes writes at a claim for which a driver has made the volume.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The longest name of an object, in bytes.
@@ -47,7 +49,11 @@ pub(super) async fn find(context: &Context, namespace: &str, selector: &LabelSel
                 source.is_some_and(|source| source.driver == DRIVER)
             }),
         };
-        if is_ours && !claim.name_any().starts_with(MIGRATION_PREFIX) && claim.metadata.deletion_timestamp.is_none() {
+        if is_ours
+            && !claim.annotations().contains_key(SLEEPING)
+            && !claim.name_any().starts_with(MIGRATION_PREFIX)
+            && claim.metadata.deletion_timestamp.is_none()
+        {
             found.push(Claim {
                 name: claim.name_any(),
                 uid: claim.uid().unwrap_or_default(),
@@ -140,17 +146,69 @@ pub(super) async fn discard(
     claim: &Claim,
     due: Timestamp,
 ) -> Result<bool, Error> {
+    match own(context, schedule, claim, due).await? {
+        Some(there) => delete(context, &schedule.namespace().unwrap_or_default(), &there.name_any())
+            .await
+            .map(|()| true),
+        None => Ok(false),
+    }
+}
+
+async fn own(
+    context: &Context,
+    schedule: &SnapshotSchedule,
+    claim: &Claim,
+    due: Timestamp,
+) -> Result<Option<DynamicObject>, Error> {
     let (namespace, schedule): (String, String) = (schedule.namespace().unwrap_or_default(), schedule.name_any());
     for name in names(claim, &schedule, due) {
-        if snapshots(context, &namespace)
+        if let Some(there) = snapshots(context, &namespace)
             .get_opt(&name)
             .await?
-            .is_some_and(|there| is_of(&there, &schedule, claim))
+            .filter(|there| is_of(there, &schedule, claim))
         {
-            return delete(context, &namespace, &name).await.map(|()| true);
+            return Ok(Some(there));
         }
     }
-    Ok(false)
+    Ok(None)
+}
+
+/// Notes that these snapshots were taken between their hooks, so that a restarted operator keeps them.
+pub(super) async fn confirm(
+    context: &Context,
+    schedule: &SnapshotSchedule,
+    group: &[&Claim],
+    due: Timestamp,
+) -> Result<(), Error> {
+    for claim in group {
+        if let Some(there) = own(context, schedule, claim, due).await? {
+            snapshots(context, &schedule.namespace().unwrap_or_default())
+                .patch(
+                    &there.name_any(),
+                    &PatchParams::default(),
+                    &Patch::Merge(json!({"metadata": {"annotations": {HOOKS: "succeeded"}}})),
+                )
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn are_confirmed(
+    context: &Context,
+    schedule: &SnapshotSchedule,
+    group: &[&Claim],
+    due: Timestamp,
+) -> Result<bool, Error> {
+    for claim in group {
+        if own(context, schedule, claim, due)
+            .await?
+            .is_none_or(|there| !there.annotations().contains_key(HOOKS))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether a snapshot is of this schedule and claim.

@@ -112,6 +112,9 @@ impl Round<'_> {
     }
 
     async fn take(&self, group: &[&Claim]) -> Result<()> {
+        if claims::are_confirmed(self.context, self.schedule, group, self.due).await? {
+            return Ok(());
+        }
         self.discard(group).await?;
         let names: Vec<&str> = group.iter().map(|claim| claim.name.as_str()).collect();
         let quiesced: Quiesced = self.context.hooks.before(&self.namespace, &names).await?;
@@ -121,7 +124,7 @@ impl Round<'_> {
             // They may be taken after the second command.
             return result.and(self.discard(group).await);
         }
-        result
+        Ok(claims::confirm(self.context, self.schedule, group, self.due).await?)
     }
 
     /// Returns once their names are free.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use cairn_api::control::{UpdateVolumeRequest, Volume, VolumeState};
+use cairn_api::labels::DRIVER;
 use cairn_api::labels::{CLAIM, ORPHANED};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
@@ -17,7 +18,6 @@ use crate::context::{Context, Error};
 use crate::health::Heard;
 
 const LABEL_BYTES_MAX: usize = 255;
-const DRIVER: &str = "csi.cairn.storage";
 
 /// What Kubernetes wants.
 pub(super) struct Claims {

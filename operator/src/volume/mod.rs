@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`claims`] | finds a volume's PVC, and marks orphans |
 //! | [`bin`], [`rollout`] | note what undoing a deletion or a rollout needs |
+//! | [`tenancy`] | gives a volume its PVC's namespace, class and labels, and marks the PVC while it sleeps |
 //! | [`growth`] | expands PVCs whose filesystem is nearly full |
 //! | [`spec`], [`iscsi`] | apply a `Volume`'s spec |
 //! | [`status`] | computes a `Volume`'s status |
@@ -18,6 +19,7 @@ mod iscsi;
 mod rollout;
 mod spec;
 mod status;
+mod tenancy;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -41,6 +43,8 @@ use crate::engines;
 use crate::health::{self, Heard};
 
 /// The manager of the fields that are written here.
+pub(crate) use status::object_name;
+
 const MANAGER: &str = "cairn-operator-volume";
 /// The pause between two looks: how long a filesystem fills on before its claim is enlarged.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -71,7 +75,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 }
 
 /// All objects of a kind, and what has to be driven to keep them current.
-fn follow<K>(context: &Context) -> (Store<K>, impl Future<Output = ()> + use<K>)
+pub(crate) fn follow<K>(context: &Context) -> (Store<K>, impl Future<Output = ()> + use<K>)
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
@@ -100,7 +104,7 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
     volumes.sort_by_key(|volume| !growth::is_nearly_full(volume));
     let mut names: BTreeSet<String> = BTreeSet::new();
     for volume in &volumes {
-        let name: String = status::object_name(&volume.name);
+        let name: String = object_name(&volume.name);
         let mirror: Option<Arc<Volume>> = mirrors.get(&ObjectRef::new(&name));
         if let Err(error) = Box::pin(look_at(context, &heard, &claims, volume, mirror)).await {
             tracing::warn!(volume = volume.name, %error, "cannot reconcile a volume; retrying");
@@ -129,21 +133,22 @@ async fn look_at(
     let mirror: Arc<Volume> = match mirror {
         Some(mirror) => mirror,
         None => {
-            let new = Volume::new(&status::object_name(&volume.name), VolumeSpec::default());
+            let new = Volume::new(&object_name(&volume.name), VolumeSpec::default());
             Arc::new(mirrors.create(&PostParams::default(), &new).await?)
         }
     };
     let mut old: VolumeStatus = mirror.status.clone().unwrap_or_default();
-    if !old.id.is_empty() && old.id != volume.volume_id.to_string() {
+    if !old.id.is_empty() && old.id != volume.volume_id.to_string() && !tenancy::has_slept_as(volume, &old.id) {
         // Its wishes were for an earlier volume of this name.
         return remove(context, &mirror).await;
     }
     let exported: Result<(), String> =
         iscsi::apply(context, heard, volume, mirror.spec.iscsi.as_ref(), &mut old.iscsi).await;
-    let findings: [Finding; 3] = [
+    let findings: [Finding; 4] = [
         status::placed(volume, heard.health.as_ref()),
         spec::apply(context, heard, volume, &mirror.spec, exported.err()).await,
         room,
+        status::healthy(volume),
     ];
     let generation: i64 = mirror.metadata.generation.unwrap_or_default();
     let new: VolumeStatus = status::status(&old, volume, claims.name(volume), &findings, generation);
@@ -157,7 +162,9 @@ async fn look_at(
     bin::look(context, heard, claims, volume).await;
     claims.mark(context, heard, volume).await?;
     match claims.bound(volume) {
-        Some((_, claim)) => rollout::note(context, heard, volume, claim).await,
+        Some((_, claim)) => rollout::note(context, heard, volume, claim)
+            .await
+            .and(tenancy::note(context, heard, volume, claim).await),
         None => Ok(()),
     }
 }

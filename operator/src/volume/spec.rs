@@ -68,7 +68,11 @@ fn changes(volume: &Volume, spec: &VolumeSpec) -> Vec<Change> {
     if let Some(replicas) = spec.replicas.filter(differs) {
         changes.push(Change::Replicas(SetReplicasRequest { name: name(), replicas }));
     }
-    if let Some(pool) = spec.pool.clone().filter(|pool| *pool != volume.pool) {
+    if let Some(pool) = spec
+        .pool
+        .clone()
+        .filter(|pool| *pool != volume.pool && *pool != volume.warm_pool)
+    {
         changes.push(Change::Pool(MoveVolumeRequest {
             name: name(),
             pool,

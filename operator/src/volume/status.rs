@@ -11,7 +11,7 @@ use crate::crds::{ReplicaStatus, VolumeStatus};
 use crate::hash::hash;
 
 /// The volume's name if Kubernetes allows it, else one that is derived from it.
-pub(super) fn object_name(volume: &str) -> String {
+pub(crate) fn object_name(volume: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let is_label = |part: &str| {
         part.starts_with(is_plain)
@@ -98,6 +98,32 @@ pub(super) fn status(
         new.used_by.clone_from(&volume.attached_to);
     }
     new
+}
+
+/// Each change of its reason is an event on the claim.
+pub(super) fn healthy(volume: &Volume) -> Finding {
+    let backup: &str = volume.origin.as_ref().map_or("", |origin| &origin.name);
+    match volume.health.as_str() {
+        "unavailable" => Finding::new(
+            "Healthy",
+            State::Bad,
+            "VolumesUnavailable",
+            "its volume has no quorum, or does not answer: I/O waits",
+        ),
+        "degraded" => Finding::new(
+            "Healthy",
+            State::Bad,
+            "VolumesDegraded",
+            "a replica of its volume is missing or behind",
+        ),
+        _ if volume.asleep => Finding::new(
+            "Healthy",
+            State::Good,
+            "Asleep",
+            format!("its data is in the backup {backup}; the next pod wakes it"),
+        ),
+        _ => Finding::new("Healthy", State::Good, "Healthy", "its volume has all replicas"),
+    }
 }
 
 fn state(volume: &Volume, replica: &Replica) -> &'static str {

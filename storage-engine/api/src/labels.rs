@@ -2,6 +2,16 @@
 
 /// NAMESPACE/NAME of the claim that has the volume, or had it last.
 pub const CLAIM: &str = "cairn.storage/claim";
+/// The StorageClass of that claim.
+pub const CLASS: &str = "cairn.storage/class";
+/// In a backup: the tenant of its volume.
+pub const TENANT: &str = "cairn.storage/tenant";
+/// The start of all labels that Cairn sets.
+pub const OWN_PREFIX: &str = "cairn.storage/";
+/// The annotation of a claim whose volume sleeps.
+pub const SLEEPING: &str = "cairn.storage/asleep";
+/// The CSI driver's name.
+pub const DRIVER: &str = "csi.cairn.storage";
 /// The Unix time in seconds since when no claim wants the volume.
 pub const ORPHANED: &str = "cairn.storage/orphaned";
 

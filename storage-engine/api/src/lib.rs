@@ -13,4 +13,6 @@ pub mod ids;
 pub mod iscsi;
 pub mod labels;
 pub mod limits;
+pub mod quota;
+pub mod reserved;
 pub mod units;

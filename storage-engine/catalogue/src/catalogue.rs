@@ -7,6 +7,7 @@ use cairn_api::history::{REVERT_HOLDER, Revert};
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, REGIONS_MAX, SnapshotId};
 use cairn_core::event::Member;
 
+use crate::accounts::Accounts;
 use crate::former::{Fate, FormerNode};
 use crate::generation;
 use crate::group::Group;
@@ -31,6 +32,8 @@ pub struct Catalogue {
     pub replacements: BTreeMap<DiskId, Replacement>,
     /// The snapshots of each volume, by number.
     pub snapshots: BTreeMap<(GroupId, SnapshotId), SnapshotRecord>,
+    /// Quotas and usage.
+    pub accounts: Accounts,
 }
 
 impl Catalogue {
@@ -445,5 +448,33 @@ impl Catalogue {
         let all = groups.iter().flat_map(|group| self.snapshots_of(*group));
         all.filter(|snapshot| snapshot.together.is_some_and(|together| together.token == token))
             .collect()
+    }
+
+    /// Tenant, name, record and bytes of each volume that has backups, once for each repository.
+    pub fn backup_space(&self) -> impl Iterator<Item = (&str, &str, Option<&VolumeRecord>, u64)> {
+        let by_name: BTreeMap<&str, &VolumeRecord> = self
+            .visible_volumes()
+            .map(|volume| (volume.name.as_str(), volume))
+            .collect();
+        self.accounts
+            .backups
+            .values()
+            .flat_map(|backups| &backups.volumes)
+            .map(move |(name, space)| {
+                let volume: Option<&VolumeRecord> = by_name.get(name.as_str()).copied();
+                (
+                    volume.map_or(space.tenant.as_str(), |volume| &volume.policy.terms.tenant),
+                    name.as_str(),
+                    volume,
+                    space.bytes,
+                )
+            })
+    }
+
+    /// The node that a holder is, or runs on.
+    pub fn node_of_holder(&self, holder: NodeId) -> Option<&NodeRecord> {
+        let name: String = self.holder_name(holder);
+        self.node_by_name(&name)
+            .or_else(|| self.node_by_name(name.strip_prefix(FILE_SERVER_PREFIX)?))
     }
 }

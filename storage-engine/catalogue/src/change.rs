@@ -2,6 +2,7 @@
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, SnapshotId};
 
+use crate::accounts::Account;
 use crate::catalogue::Catalogue;
 use crate::member_changes::Replacement;
 use crate::records::{Cluster, NodeRecord, SnapshotRecord, VolumeRecord};
@@ -39,6 +40,9 @@ pub enum Refusal {
     /// Not in this state.
     #[error("{0}")]
     Precondition(String),
+    /// It would exceed a quota.
+    #[error("{0}")]
+    Quota(String),
 }
 
 /// A change of one record.
@@ -66,6 +70,8 @@ pub enum Change {
     Snapshot(SnapshotRecord),
     /// A snapshot is forgotten.
     ForgetSnapshot(GroupId, SnapshotId),
+    /// A quota, or a record of usage.
+    Account(Account),
 }
 
 /// What a command achieves, with the changes it makes.
@@ -83,6 +89,7 @@ pub(crate) fn invalid(what: &'static str, value: impl std::fmt::Display, rule: i
 pub fn carry_out(catalogue: &mut Catalogue, index: LogIndex, changes: &[Change]) {
     for change in changes {
         match change {
+            Change::Account(account) => catalogue.accounts.set(account.clone()),
             Change::Cluster(cluster) => catalogue.cluster = Some(cluster.clone()),
             Change::Node(node) => {
                 catalogue.nodes.insert(node.id, node.clone());

@@ -7,11 +7,13 @@ use cairn_core::event::Member;
 use crate::catalogue::Catalogue;
 use crate::former::Fate;
 use crate::member_changes::MoveStep;
+use crate::policy::VolumePolicy;
 use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{NodeRecord, WrappedKey};
 use crate::remains::Remains;
 use crate::sharing::SharingChange;
 use crate::undo::UndoCommand;
+use crate::wire::{BackupReport, Quota, Sample, Terms};
 
 /// A command of the catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -113,6 +115,8 @@ pub enum Command {
     Share(GroupId, SharingChange),
     /// The bin, recovery points and reverts.
     Undo(UndoCommand),
+    /// Terms, quotas, usage and cold data.
+    Tenancy(Box<TenancyCommand>),
     /// Gives a disk up for another one: every replica on it is to be replaced by one on the other.
     ReplaceDisk {
         /// The disk that is given up.
@@ -412,5 +416,47 @@ impl PlacementCommand {
 impl From<PlacementCommand> for Command {
     fn from(command: PlacementCommand) -> Self {
         Self::Placement(command)
+    }
+}
+
+/// Commands of version 9 of the rules. Every engine must know them before the first one is proposed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TenancyCommand {
+    /// A [`Command::CreateVolume`] whose volume has this policy from the start.
+    Create(Command, Box<VolumePolicy>),
+    /// Replaces a volume's terms, if they are still the first.
+    SetTerms(GroupId, Terms, Terms),
+    /// Replaces or removes a tenant's quota.
+    SetQuota(String, Option<Quota>),
+    /// Adds readings to the month's usage.
+    Sample(Sample),
+    /// Records the space of backups.
+    ReportBackups(BackupReport),
+    /// Sends a volume to its cold pool, or back.
+    SetCold(GroupId, bool),
+    /// Opens the attempt of this number to put a volume to sleep.
+    BeginSleep(GroupId, u64),
+    /// Completes it.
+    Sleep(GroupId, Sleep),
+    /// Ends an open attempt, or the sleep.
+    Wake(GroupId),
+}
+
+/// What replaces a volume's data while it sleeps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Sleep {
+    /// The attempt.
+    pub attempt: u64,
+    /// As [`Source::backup`].
+    pub backup: (String, String),
+    /// How much data that holds.
+    pub restore_bytes: u64,
+    /// A new key, if the volume is encrypted.
+    pub encryption: Option<PlannedEncryption>,
+}
+
+impl From<TenancyCommand> for Command {
+    fn from(command: TenancyCommand) -> Self {
+        Self::Tenancy(Box::new(command))
     }
 }

@@ -17,7 +17,7 @@ use cairn_api::ids::LogIndex;
 use cairn_api::units::BLOCK_BYTES;
 use prost::Message;
 
-use crate::codec::wire::{StateEntry, StatePart};
+use crate::wire::{StateEntry, StatePart};
 
 /// Bytes of a part: clients of the same disks do not feel a write of this size.
 pub const PART_BYTES: usize = 256 << 10;

@@ -6,17 +6,27 @@
 
 use crate::catalogue::Catalogue;
 use crate::change::{Decision, Outcome};
+use crate::command::TenancyCommand;
 use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageCommand, SnapshotCommand};
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
     bin, cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, history,
-    lost_disks, moves, nodes, policy, replacement, replicas, salvage, settings, sharing, snapshots, volumes,
+    lost_disks, moves, nodes, policy, replacement, replicas, salvage, settings, sharing, snapshots, terms, tiers,
+    usage, volumes,
 };
+use crate::quota;
 use crate::undo::{SnapshotKind, UndoCommand};
 
 /// Decides on `command` in the state `catalogue`.
 pub fn decide(catalogue: &Catalogue, command: &Command) -> Decision {
+    let (outcome, mut changes) = dispatch(catalogue, command)?;
+    quota::enforce(catalogue, command, &mut changes)?;
+    Ok((outcome, changes))
+}
+
+fn dispatch(catalogue: &Catalogue, command: &Command) -> Decision {
     match command {
+        Command::Tenancy(command) => decide_on_tenancy(catalogue, command),
         Command::FoundCluster {
             id,
             name,
@@ -169,5 +179,19 @@ fn decide_on_undo(catalogue: &Catalogue, command: &UndoCommand) -> Decision {
             name,
             unix_s,
         } => history::revert(catalogue, *group, *target, name, *unix_s),
+    }
+}
+
+fn decide_on_tenancy(catalogue: &Catalogue, command: &TenancyCommand) -> Decision {
+    match command {
+        TenancyCommand::Create(create, policy) => terms::create(dispatch(catalogue, create), policy),
+        TenancyCommand::SetTerms(group, from, to) => terms::set(catalogue, *group, from, to),
+        TenancyCommand::SetQuota(tenant, quota) => terms::set_quota(catalogue, tenant, quota.as_ref()),
+        TenancyCommand::Sample(sample) => usage::sample(catalogue, sample),
+        TenancyCommand::ReportBackups(report) => Ok((Outcome::Done, usage::report_backups(catalogue, report))),
+        TenancyCommand::SetCold(group, is_cold) => tiers::set_cold(catalogue, *group, *is_cold),
+        TenancyCommand::BeginSleep(group, attempt) => tiers::begin_sleep(catalogue, *group, *attempt),
+        TenancyCommand::Sleep(group, sleep) => tiers::sleep(catalogue, *group, sleep),
+        TenancyCommand::Wake(group) => tiers::wake(catalogue, *group),
     }
 }

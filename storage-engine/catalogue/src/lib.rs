@@ -7,6 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `records`, `policy`, `sharing`, `undo`, `member_changes`, `former`, `group` | the record types, and the planned membership changes of a Raft group |
+//! | `accounts`, [`quota`], [`tiering`] | what tenants may use and have used; when a volume may sleep |
 //! | `catalogue` | the state: all records |
 //! | `command`, `change` | commands and their results |
 //! | [`names`], [`limits`] | valid names, and limits on counts and sizes |
@@ -24,6 +25,7 @@
 //! behaviour may change between versions. The exceptions are `remains`, `generation` and `divergence`, which commands use.
 #![forbid(unsafe_code)]
 
+mod accounts;
 pub mod bin;
 mod catalogue;
 mod change;
@@ -47,6 +49,7 @@ pub mod placement;
 pub mod planner;
 mod policy;
 mod quorum;
+pub mod quota;
 mod records;
 mod remains;
 pub mod salvage;
@@ -54,14 +57,17 @@ pub mod salvage;
 pub mod samples;
 mod sharing;
 pub mod steps;
+pub mod tiering;
 mod undo;
 pub mod vote;
+mod wire;
 
+pub use accounts::{Account, Accounts};
 pub use catalogue::Catalogue;
 pub use change::{Change, Decision, Outcome, Refusal, carry_out};
 pub use command::{
-    Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SalvageCommand,
-    SnapshotCommand, Source,
+    Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SalvageCommand, Sleep,
+    SnapshotCommand, Source, TenancyCommand,
 };
 pub use decide::decide;
 pub use former::{Fate, FormerNode};
@@ -75,6 +81,9 @@ pub use records::{
 pub use remains::Remains;
 pub use sharing::{Sharer, Sharing, SharingChange};
 pub use undo::{Binned, Item, Protection, SnapshotKind, UndoCommand};
+pub use wire::{
+    BackupReport, BackupSpace, Backups, Counter, Meter, Meters, Month, Quota, Reading, Sample, Terms, Tier, UsageRow,
+};
 
 #[cfg(test)]
 mod tests;

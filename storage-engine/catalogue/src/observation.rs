@@ -53,8 +53,8 @@ pub struct ReplicaReport {
     pub lacks_room: bool,
     /// Rises as it receives entries or the leader's state.
     pub progress: u128,
-    /// Somebody uses the volume.
-    pub is_attached: bool,
+    /// Who uses the volume.
+    pub holder: Option<NodeId>,
     /// On the leader, the members that are silent or behind. Only it sees all of them at one instant.
     pub lagging: Vec<ReplicaId>,
 }
@@ -87,7 +87,7 @@ impl ReplicaReport {
                 status.last.get(),
                 status.catch_up.map(|catch_up| catch_up.staged_blocks),
             ),
-            is_attached: !status.holder.is_nil(),
+            holder: Some(status.holder).filter(|holder| !holder.is_nil()),
             lagging: status
                 .matched
                 .iter()

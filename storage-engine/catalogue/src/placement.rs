@@ -45,6 +45,8 @@ pub struct PlacementRequest<'a> {
     pub beside: &'a [DiskId],
     /// No zone may have so many that the volume would stop without it.
     pub is_strict: bool,
+    /// Replicas are only in these zones; anywhere if there are none.
+    pub zones: &'a [String],
 }
 
 impl<'a> PlacementRequest<'a> {
@@ -56,8 +58,13 @@ impl<'a> PlacementRequest<'a> {
             near: &[],
             size_bytes: 0,
             beside: &[],
+            zones: &[],
             is_strict: false,
         }
+    }
+
+    fn allows(&self, zone: &str) -> bool {
+        self.zones.is_empty() || self.zones.iter().any(|own| own == zone)
     }
 }
 
@@ -103,6 +110,7 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
     while taken.len() < all {
         let away: usize = taken.iter().filter(|own| own.node.drain.is_permitted).count();
         let mut candidates = layout.candidates(&taken);
+        candidates.retain(|own| wish.allows(own.node.zone()));
         candidates.retain(|own| own.disk.pool == wish.pool && (!wish.is_strict || layout.is_spread(own, &taken, all)));
         candidates.retain(|own| !own.node.drain.is_permitted || (away + 1) * 2 < all);
         let on = |node: &NodeId| {
@@ -140,6 +148,7 @@ fn details(layout: &Layout<'_>, reports: &[NodeReport], wish: &PlacementRequest<
             .collect();
         let node = disks.first()?.node;
         let state: String = match (&report.disks, disks.iter().map(|own| own.free_bytes).sum()) {
+            _ if !wish.allows(node.zone()) => format!("in zone '{}', not in {}", node.zone(), wish.zones.join(" or ")),
             (Err(problem), _) => problem.clone(),
             (Ok(_), 0) => "no healthy disk with free space".to_owned(),
             _ if node.drain.is_permitted => "is drained".to_owned(),

@@ -6,6 +6,7 @@ use cairn_api::ids::NodeId;
 use cairn_api::labels::EVICTING_HOLDER;
 
 use crate::undo::Protection;
+use crate::wire::{Terms, Tier};
 
 /// What a node may fail together with. Nodes without a zone are in one zone; so with racks, within a zone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -72,12 +73,21 @@ pub struct VolumePolicy {
     pub labels: BTreeMap<String, String>,
     /// Its protection from mistakes.
     pub protection: Protection,
+    /// Whose it is, and what its class has promised.
+    pub terms: Terms,
+    /// Where those have put it.
+    pub tier: Tier,
 }
 
 impl VolumePolicy {
     /// The pool that its replicas are to be in, if that is stored.
     pub fn wanted_pool(&self) -> Option<&str> {
         self.pool.as_deref().or(self.settled_pool.as_deref())
+    }
+
+    /// Whether a replica may be in this zone.
+    pub fn allows_zone(&self, zone: &str) -> bool {
+        self.terms.zones.is_empty() || self.terms.zones.iter().any(|own| own == zone)
     }
 }
 

@@ -450,6 +450,8 @@ pub enum ServiceKind {
     File,
     /// The Transit engine of Vault.
     Vault,
+    /// AWS KMS.
+    Kms,
 }
 
 impl ServiceKind {
@@ -458,6 +460,7 @@ impl ServiceKind {
         match self {
             Self::File => "file",
             Self::Vault => "vault",
+            Self::Kms => "kms",
         }
     }
 
@@ -466,6 +469,7 @@ impl ServiceKind {
         match self {
             Self::File => 1,
             Self::Vault => 2,
+            Self::Kms => 3,
         }
     }
 
@@ -474,6 +478,7 @@ impl ServiceKind {
         match code {
             1 => Some(Self::File),
             2 => Some(Self::Vault),
+            3 => Some(Self::Kms),
             _ => None,
         }
     }

@@ -22,6 +22,7 @@ use crate::names::DEFAULT_POOL;
 use crate::policy::{Domain, DrainRequest, PolicyChange};
 use crate::records::{DiskRecord, NodeRecord, ServiceKind, WrappedKey};
 use crate::{Binned, Item, Protection, UndoCommand};
+use crate::{Counter, Quota, Reading, Sample, Sleep, TenancyCommand};
 
 /// The id of the node of this number.
 pub fn node(number: u8) -> NodeId {
@@ -337,6 +338,7 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
         4 => create, 3 => placement(), 2 => rewrap, 4 => report, 2 => delete, 2 => replica_move, 5 => advance, 2 => register, 1 => Just(found(3)),
         8 => settings(), 5 => snapshot_commands(), 2 => whole, 5 => losses(), 5 => maintenance(),
         6 => undo_commands(),
+        5 => tenancy_commands(),
     ];
     prop::collection::vec(any_command, 1..40)
 }
@@ -387,4 +389,53 @@ pub fn undo_commands() -> impl Strategy<Value = Command> {
                 },
             })
         })
+}
+
+fn tenancy_commands() -> impl Strategy<Value = Command> {
+    (0_u8..8, 2_u64..6, 0_u64..3).prop_map(|(kind, number, small)| {
+        let group: GroupId = GroupId(number);
+        let reading: Reading = Reading {
+            stored_bytes: Some(4096),
+            counters: [(
+                "n".to_owned(),
+                Counter {
+                    process: 1,
+                    requests: small,
+                    bytes: 9,
+                },
+            )]
+            .into(),
+            ..Reading::default()
+        };
+        Command::from(match kind {
+            0 | 1 => TenancyCommand::SetCold(group, kind == 0),
+            2 => TenancyCommand::BeginSleep(group, 1),
+            3 => TenancyCommand::Sleep(
+                group,
+                Sleep {
+                    attempt: 1,
+                    backup: ("s3/v@asleep.1".to_owned(), "hold".to_owned()),
+                    restore_bytes: 4096,
+                    encryption: None,
+                },
+            ),
+            4 => TenancyCommand::Wake(group),
+            5 => TenancyCommand::SetQuota(
+                "other".to_owned(),
+                (small > 0).then(|| Quota {
+                    limits: [("volumes".to_owned(), small)].into(),
+                    ..Quota::default()
+                }),
+            ),
+            _ => TenancyCommand::Sample(Sample {
+                after_unix_s: small,
+                unix_s: small + 1,
+                seconds: 1,
+                month: 202_612,
+                has_all_engines: true,
+                is_last: kind == 6,
+                readings: [(number, reading)].into(),
+            }),
+        })
+    })
 }

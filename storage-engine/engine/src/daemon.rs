@@ -85,6 +85,9 @@ pub enum DaemonError {
     /// Something that the engine cannot do without has ended.
     #[error("{0}")]
     Fatal(String),
+    /// The machine does not fit its configuration.
+    #[error(transparent)]
+    Config(#[from] crate::config::ConfigError),
 }
 
 /// The listeners, opened before anything else so that a taken port stops the engine before it touches a disk.
@@ -205,7 +208,12 @@ pub async fn run(
     let sockets = [&listeners.nbd_socket, &listeners.control_socket];
     let socket_paths: Vec<PathBuf> = sockets.into_iter().flatten().map(|(_, path)| path.clone()).collect();
     let (fatal_sender, mut fatal) = mpsc::channel(4);
-    let addresses = listeners.addresses(&config);
+    let mut addresses: Addresses = listeners.addresses(&config);
+    if let Some(own) = config.replication_address()?
+        && let Ok(bound) = listeners.data.local_addr()
+    {
+        addresses.data = SocketAddr::new(own, bound.port()).to_string();
+    }
     let (engine, events) = assemble(config, backend, addresses, fatal_sender.clone())?;
     let result = async {
         if let Err(error) = engine.start_disks() {

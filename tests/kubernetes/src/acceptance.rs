@@ -18,7 +18,7 @@ use crate::scenarios::typing::patiently;
 use crate::scenarios::{
     NODES, alerts, backups, begin_with, claims, drains, end, faults, getting_started, image_for_nodes, installation,
     keys, migration, mistakes, nodes, plugin, pool_upgrades, removal, requests, salvage, shared, shared_filesystem,
-    snapshots, undo, upkeep, velero, watch,
+    snapshots, teams, undo, upkeep, velero, watch,
 };
 use crate::soak;
 
@@ -70,6 +70,9 @@ pub(crate) struct Options {
     /// Only the bin, reverts, rollbacks, hooks, branches and copies. No other run has them.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only", "shared_only"])]
     undo_only: bool,
+    /// Only quotas, usage, zones, locality, sleep, btrfs, the replication network and the CSI driver's alerts. No other run has them.
+    #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only", "shared_only", "undo_only"])]
+    teams_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -88,6 +91,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(velero::NODES, |cluster, _, _| velero::prove(cluster))]
     } else if options.shared_only {
         vec![(3, |cluster, _, _| shared::prove(cluster))]
+    } else if options.teams_only {
+        vec![(teams::NODES, |cluster, _, _| teams::prove(cluster))]
     } else if options.undo_only {
         vec![(3, |cluster, _, _| undo::prove(cluster))]
     } else if options.manual_only {

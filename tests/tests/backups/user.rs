@@ -21,9 +21,7 @@ pub(crate) fn alone() -> ClusterOptions {
 
 /// `cairn backup WORDS`, in the cluster's folder.
 pub(crate) fn backup(cluster: &Cluster, words: &str) -> Tool {
-    s3::as_user(cluster.cairn(), cluster.dir())
-        .args(["--timeout", "90s", "-o", "json", "backup"])
-        .args(words.split(' '))
+    cairn(cluster, &format!("backup {words}"))
 }
 
 pub(crate) fn json(cluster: &Cluster, words: &str) -> Result<Value> {
@@ -88,4 +86,42 @@ pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
         .flatten()
         .flat_map(|entry| files(&entry.path()));
     below.chain(path.is_file().then(|| path.to_owned())).collect()
+}
+
+/// Any command of `cairn`.
+pub(crate) fn cairn(cluster: &Cluster, words: &str) -> Tool {
+    s3::as_user(cluster.cairn(), cluster.dir())
+        .args(["--timeout", "90s", "-o", "json"])
+        .args(words.split(' '))
+}
+
+pub(crate) fn typed(cluster: &Cluster, words: &str) -> Result<Value> {
+    cairn(cluster, words).ok()?.json()
+}
+
+/// Adds the directory target `vault`.
+pub(crate) fn add_vault(cluster: &Cluster) -> Result<()> {
+    fs::create_dir_all(cluster.dir().join("vault"))?;
+    json(
+        cluster,
+        &format!(
+            "target add vault dir {0}/vault --recovery-key-file {0}/key",
+            cluster.dir().display()
+        ),
+    )
+    .map(drop)
+}
+
+/// Writes a block through this engine.
+pub(crate) fn write(cluster: &Cluster, engine: usize, volume: &str, block: u64, data: &[u8]) -> Result<()> {
+    let mut client: Client = Client::connect(&cluster.engines[engine].nbd_unix(), volume)?;
+    client.write(block * 4096, data).and_then(|()| client.disconnect())
+}
+
+pub(crate) fn await_volume(cluster: &Cluster, name: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+    cairn_tests::wait::until("the volume is as expected", std::time::Duration::from_secs(240), || {
+        let volume: Value = cluster.volume(name)?;
+        ensure!(holds(&volume), "{volume}");
+        Ok(())
+    })
 }

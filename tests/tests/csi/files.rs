@@ -12,7 +12,11 @@ const MIB: u64 = 1 << 20;
 #[test]
 fn a_pod_finds_again_what_the_last_one_wrote_and_nothing_is_left_behind() -> Result<()> {
     with_node(|cluster, node| {
-        for (name, filesystem, mib) in [("data-ext4", "ext4", 64), ("data-xfs", "xfs", 320)] {
+        for (name, filesystem, mib) in [
+            ("data-ext4", "ext4", 64),
+            ("data-xfs", "xfs", 320),
+            ("data-btrfs", "btrfs", 256),
+        ] {
             cluster.create_volume(name, mib * MIB)?;
             let pod = Pod::new(node, name, filesystem)?;
             pod.start()?;

@@ -25,7 +25,7 @@ const DRIVER: [&str; 2] = ["--device", "fuse"];
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The volume `data`, mounted on a node that is named as its engine.
-fn with_pod(
+pub(crate) fn with_pod(
     filesystem: &'static str,
     bytes: u64,
     work: impl FnOnce(&mut Cluster, &mut Pod<'_>) -> Result<()>,

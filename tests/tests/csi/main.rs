@@ -1,5 +1,6 @@
 //! The CSI driver on a node of its own, asked as the kubelet asks: its volumes outlive engines and drivers.
 
+mod btrfs;
 mod changes;
 mod crashes;
 mod files;

@@ -3,3 +3,4 @@
 
 mod rotation;
 mod secrecy;
+mod services;

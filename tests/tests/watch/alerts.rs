@@ -18,15 +18,24 @@ use crate::scene::{PATIENCE, create_claimed, named_file, problems};
 use crate::vault::Vault;
 
 /// The first takes more data than these disks hold: `nbd_clients` checks its metric. `cargo xtask kube test` makes the others.
-const NOT_MADE: [&str; 5] = [
+const NOT_MADE: [&str; 8] = [
     "MapMemoryLow",
+    "CsiDriverDown",
+    "CsiCreationSlow",
+    "CsiAttachFailing",
     "VolumesAtRisk",
     "GuardNotRunning",
     "NodesExpire",
     "SnapshotsOverdue",
 ];
 /// Engines tell of these after minutes and after hours.
-const NOT_IN_STATUS: [&str; 2] = ["WritesSlow", "DiskFullSoon"];
+const NOT_IN_STATUS: [&str; 5] = [
+    "AvailabilityBudgetBurn",
+    "LatencyBudgetBurn",
+    "QuotaNearlyUsed",
+    "WritesSlow",
+    "DiskFullSoon",
+];
 /// The engine whose disk is too small.
 const SMALL: usize = 2;
 /// More than that holds.
@@ -67,8 +76,16 @@ impl Trial {
     }
 
     /// A write, while both followers stand still for less than an election takes.
+    fn quota(&mut self) -> Result<()> {
+        self.cluster.json(&["volume", "set", "v", "--tenant", "shop"])?;
+        self.has_never_fired(&["QuotaNearlyUsed"])?;
+        self.fires(&["QuotaNearlyUsed"], |cluster| {
+            cluster.json(&["tenant", "set", "shop", "--volumes", "1"]).map(drop)
+        })
+    }
+
     fn slow_writes(&mut self) -> Result<()> {
-        self.fires(&["WritesSlow"], |cluster| {
+        self.fires(&["WritesSlow", "LatencyBudgetBurn"], |cluster| {
             let leader: usize = cluster.leader("v")?;
             let mut client = Client::connect(&cluster.engines[leader].nbd_tcp(), "v")?;
             client.write(0, &[1; 4096])?;
@@ -130,10 +147,14 @@ impl Trial {
 
     fn make_all(&mut self, data_dir: &SmallFilesystem, vault: &Vault) -> Result<()> {
         create_claimed(&self.cluster, "v", "shop/data", 400 << 20)?;
-        // One slow commit among the first few keeps an alert firing for two minutes.
+        // One slow commit among the first few keeps an alert firing for two minutes, and a burn rate for longer.
         wait::until("all is well", 3 * PATIENCE, || {
             ensure!(
-                self.prometheus.alerts("firing", "2s")?.is_empty() && problems(&self.cluster)?.is_empty(),
+                self.prometheus
+                    .alerts("firing", "2s")?
+                    .iter()
+                    .all(|id| id.ends_with("BudgetBurn"))
+                    && problems(&self.cluster)?.is_empty(),
                 "not yet"
             );
             Ok(())
@@ -148,6 +169,7 @@ impl Trial {
             "CatalogueUnwritten",
             "KeyTokenEnds",
         ])?;
+        self.quota()?;
         self.await_tokens()?;
         vault.renew_no_more();
         let issue = self.cluster.cairn().args([
@@ -183,9 +205,15 @@ impl Trial {
         self.fill()?;
         self.fires(&["CertificateEnds", "KeyTokenEnds"], |_| Ok(()))?;
 
+        self.lose_quorum()
+    }
+
+    fn lose_quorum(&mut self) -> Result<()> {
         self.cluster.engines[SMALL].kill()?;
         self.cluster.engines[1].kill()?;
-        self.fires(&["VolumesUnavailable", "NoMajority"], |_| Ok(()))?;
+        self.fires(&["VolumesUnavailable", "NoMajority", "AvailabilityBudgetBurn"], |_| {
+            Ok(())
+        })?;
         wait::until("an alert names the claim", PATIENCE, || {
             let named: &str = r#"ALERTS{alertname="CairnVolumesUnavailable", claim="shop/data"}"#;
             ensure!(self.prometheus.query(named)?.len() == 1, "none does");

@@ -158,6 +158,7 @@ impl Visitor {
         self.visit(&["Nodes"], "leads the meta group", "nodes")?;
         self.see_what_if()?;
         self.visit(&["Drain it"], "cairn node drain a", "drain")?;
+        self.visit(&["Usage"], "hours metered", "usage")?;
         self.visit(&["Audit log"], "alice (claimed by", "changes")
     }
 

@@ -32,8 +32,9 @@ const CORE_ROWS: Rows = &[
 
 const CATALOGUE: &str = "storage-engine/catalogue/src";
 const CATALOGUE_ROWS: Rows = &[
-    &["undo"],
+    &["undo", "wire"],
     &[
+        "accounts",
         "former",
         "generation",
         "member_changes",
@@ -46,8 +47,8 @@ const CATALOGUE_ROWS: Rows = &[
     &["records"],
     &["divergence", "group"],
     &["catalogue"],
-    &["bin", "change", "command", "duties", "steps", "vote"],
-    &["codec", "limits", "observation"],
+    &["bin", "change", "command", "duties", "steps", "tiering", "vote"],
+    &["codec", "limits", "observation", "quota"],
     &["layout", "quorum"],
     &["commands", "cut", "placement"],
     &["decide"],
@@ -59,11 +60,11 @@ const CATALOGUE_ROWS: Rows = &[
 const COMMANDS: &str = "storage-engine/catalogue/src/commands";
 const COMMANDS_ROWS: Rows = &[
     &["encryption", "nodes", "settings"],
-    &["deletion", "drains", "policy", "sharing"],
+    &["deletion", "drains", "policy", "sharing", "terms", "usage"],
     &["salvage", "snapshots"],
     &["bin", "clones", "group_snapshots", "history"],
     &["volumes"],
-    &["cancellation", "moves", "replicas"],
+    &["cancellation", "moves", "replicas", "tiers"],
     &["corrections", "replacement"],
     &["departures", "lost_disks"],
     &["mod"],
@@ -100,6 +101,7 @@ const OPERATOR_ROWS: Rows = &[
     &["cluster"],
     &["drain", "pool"],
     &["branch", "node", "revert", "volume"],
+    &["affinity", "quota"],
     &["run"],
     &["backups"],
     &["main"],
@@ -127,7 +129,7 @@ const ENGINE_ROWS: Rows = &[
 const CLI: &str = "cli/src";
 const CLI_ROWS: Rows = &[
     &["error", "moments", "progress"],
-    &["args", "contexts"],
+    &["args", "contexts", "prices"],
     &["views"],
     &["disk", "health", "output"],
     &["context"],
@@ -141,7 +143,7 @@ const CLI_ROWS: Rows = &[
 const CSI_DRIVER: &str = "csi-driver/src";
 const CSI_DRIVER_ROWS: Rows = &[
     &[
-        "calls", "crash", "engine", "kind", "loops", "names", "programs", "protocol", "sector",
+        "btrfs", "calls", "crash", "engine", "kind", "loops", "names", "programs", "protocol", "sector",
     ],
     &["capability"],
     &["attach", "condition", "identity", "points", "settings", "topology"],

@@ -25,7 +25,7 @@ rules:
     verbs: [list, create, patch, delete]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [list]
+    verbs: [get, list]
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get]

@@ -50,6 +50,9 @@ spec:
             {{- if .Values.csi.inlineVolumes }}
             - --inline-volumes
             {{- end }}
+            {{- if .Values.csi.zoneTopology }}
+            - --zone-topology
+            {{- end }}
             {{- with .Values.csi.volumesPerNode }}
             - --volumes-max={{ . }}
             {{- end }}

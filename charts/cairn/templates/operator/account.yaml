@@ -17,13 +17,13 @@ rules:
     resources: [storageclusters, storagepools, storagenodes]
     verbs: [get, list, watch, create, patch]
   - apiGroups: [cairn.storage]
-    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status, volumereverts/status]
+    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status, volumereverts/status, storagequotas/status]
     verbs: [patch]
   - apiGroups: [cairn.storage]
     resources: [volumes]
     verbs: [list, watch, create, delete]
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules, volumereverts]
+    resources: [snapshotschedules, volumereverts, storagequotas]
     verbs: [get, list, watch]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
@@ -120,7 +120,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules, volumereverts]
+    resources: [snapshotschedules, volumereverts, storagequotas]
     verbs: [get, list, watch]
 ---
 # The kubelets' heartbeat leases.

@@ -60,6 +60,15 @@ spec:
             {{- with (.Values.hooks).namespaces }}
             - {name: CAIRN_HOOK_NAMESPACES, value: {{ join "," (uniq .) | quote }}}
             {{- end }}
+            {{- if (.Values.quotas).enforceClasses }}
+            - {name: CAIRN_QUOTA_CLASSES, value: "true"}
+            {{- end }}
+            {{- with (.Values.usage).labels }}
+            - {name: CAIRN_USAGE_LABELS, value: {{ join "," . | quote }}}
+            {{- end }}
+            {{- if (.Values.scheduling).preferReplicaNodes }}
+            - {name: CAIRN_PREFER_REPLICA_NODES, value: "true"}
+            {{- end }}
             {{- if (.Values.branches).enabled }}
             - {name: CAIRN_BRANCHES, value: "true"}
             {{- end }}

@@ -16,6 +16,7 @@ pub(super) fn delete(
     filter: &Filter,
     is_forced: bool,
     collects: bool,
+    takes_asleep: bool,
 ) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
     let meant: Vec<BackupId> = path
@@ -31,8 +32,20 @@ pub(super) fn delete(
     }
     let mut view = CollectedView::default();
     let mut delete = repository.deleter();
+    let needed: Vec<String> = if takes_asleep {
+        job.cluster()?.plan_sleep(None).map_err(told)?.needed
+    } else {
+        Vec::new()
+    };
     for id in &meant {
-        delete(id).map_err(told).map_err(|error| CliError {
+        let is_free: bool =
+            takes_asleep && id.is_of_sleep() && !needed.iter().any(|path| path.ends_with(&format!("/{id}")));
+        let deleted: cairn_backup::Result<()> = if is_free {
+            repository.delete_after_sleep(id)
+        } else {
+            delete(id)
+        };
+        deleted.map_err(told).map_err(|error| CliError {
             what: format!("backup {id} is not deleted: {error}"),
             ..error
         })?;
@@ -57,7 +70,11 @@ pub(super) fn delete(
 pub(super) fn collect(job: &Job<'_>, target: &str, idle_max: Duration, forgets_missing: bool) -> Result<(), CliError> {
     let waiting = Waiting::start();
     waiting.say("looking for unreferenced data");
-    let collected = cairn_backup::collect(&job.open(target)?, idle_max, forgets_missing).map_err(told)?;
+    let repository: Repository = job.open(target)?;
+    if let Ok(Err(error)) = job.cluster().map(|cluster| cluster.maintain(&repository)) {
+        remark(&format!("warning: {error}"));
+    }
+    let collected = cairn_backup::collect(&repository, idle_max, forgets_missing).map_err(told)?;
     drop(waiting);
     job.output.show(&CollectedView {
         deleted: Vec::new(),

@@ -8,6 +8,7 @@ mod inspect;
 mod job;
 mod known;
 mod restore;
+mod sleep;
 mod targets;
 
 use crate::args::{BackupCommand, CopyCommand, GlobalArgs, TargetCommand};
@@ -52,6 +53,7 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
         BackupCommand::Target(TargetCommand::Remove { name, keep_snapshots }) => {
             targets::remove(job, name, *keep_snapshots)
         }
+        BackupCommand::Serve => sleep::serve(job),
         BackupCommand::Create(args) => create::create(job, args),
         BackupCommand::List { path, choice } => inspect::list(job, path.as_ref(), &choice.filter()),
         BackupCommand::Show { path, choice } => inspect::show(job, path, &choice.filter()),
@@ -65,8 +67,9 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
             path,
             force,
             no_collect,
+            asleep,
             choice,
-        } => delete::delete(job, path, &choice.filter(), *force, !no_collect),
+        } => delete::delete(job, path, &choice.filter(), *force, !no_collect, *asleep),
         BackupCommand::Collect {
             target,
             give_up_after,
@@ -77,4 +80,12 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
             None => claims::restore(job, args),
         },
     }
+}
+
+pub(crate) fn sleep(global: &GlobalArgs, name: &str, target: Option<&str>) -> Result<(), CliError> {
+    as_worker(global, |job| sleep::sleep(job, name, target))
+}
+
+pub(crate) fn wake(global: &GlobalArgs, name: &str) -> Result<(), CliError> {
+    as_worker(global, |job| sleep::wake(job, name))
 }

@@ -235,6 +235,7 @@ pub(super) fn list(job: &Job<'_>) -> Result<(), CliError> {
 }
 
 pub(super) fn remove(job: &Job<'_>, name: &str, keeps_snapshots: bool) -> Result<(), CliError> {
+    super::sleep::refuse_if_needed(job, name)?;
     let target: Option<Target> = job.target(name).ok();
     if let Some(target) = &target {
         let file: PathBuf = job.targets.common.retire(name, target).map_err(told)?;

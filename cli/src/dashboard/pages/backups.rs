@@ -108,7 +108,10 @@ pub(super) fn page(scene: &Scene<'_>) -> Page {
 /// A card with the volumes that still fetch data from a backup, or nothing if there are none.
 fn restores(volumes: &[VolumeView]) -> Markup {
     let row = |volume: &VolumeView| -> Option<Markup> {
-        let origin = volume.origin.as_ref().filter(|origin| origin.backup && !origin.whole)?;
+        let origin = volume
+            .origin
+            .as_ref()
+            .filter(|origin| origin.backup && !origin.whole && !origin.is_asleep)?;
         Some(html! {
             tr {
                 th scope="row" { (volume_link(volume)) small { "from " (origin.name) } }

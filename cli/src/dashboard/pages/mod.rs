@@ -12,6 +12,7 @@ mod problem;
 mod replicas;
 mod slowness;
 mod space;
+mod usage;
 mod volume;
 mod volumes;
 
@@ -27,12 +28,13 @@ use crate::views::{ProblemView, span};
 /// Seconds after which what a page shows is marked as old.
 const STALE_S: u64 = 15;
 /// Where each leads, and what it is called.
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 7] = [
     ("./", "Overview"),
     ("volumes", "Volumes"),
     ("space", "Capacity"),
     ("nodes", "Nodes"),
     ("backups", "Backups"),
+    ("usage", "Usage"),
     ("changes", "Audit log"),
 ];
 
@@ -85,6 +87,7 @@ pub(super) fn show(dashboard: &Dashboard, name: &str, query: &Fields) -> (Status
         "nodes" => nodes::page,
         "without" => nodes::without,
         "backups" => backups::page,
+        "usage" => usage::page,
         "changes" => changes::page,
         "do" => action::form,
         _ => |_| Page::missing("such page"),

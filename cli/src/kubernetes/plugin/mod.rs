@@ -13,6 +13,7 @@ use std::process::{ExitCode, ExitStatus};
 use clap::Parser as _;
 
 use crate::args::{Cli, Command, CopyArgs, DiskCommand};
+use crate::args::{UsageArgs, VolumeCommand};
 use crate::error::CliError;
 use crate::kubernetes::kubectl::{Kubectl, cannot_run};
 use pod::Pod;
@@ -54,6 +55,8 @@ pub fn forwards(command: &Command) -> bool {
                 | Node(_)
                 | Snapshot(_)
                 | Status
+                | Command::Tenant(_)
+                | Command::Usage(_)
                 | Volume(_)
                 | WhatIf(_)
         )
@@ -68,7 +71,10 @@ pub fn forward(cli: &Cli) -> Result<ExitCode, CliError> {
     if let Command::Disk(DiskCommand::Export(args)) = &cli.command {
         return export::run(&kubectl, &cli.global, args);
     }
-    let component: &str = if matches!(cli.command, Command::Backup(_) | Command::Copy(_)) {
+    let component: &str = if matches!(
+        cli.command,
+        Command::Backup(_) | Command::Copy(_) | Command::Volume(VolumeCommand::Sleep { .. } | VolumeCommand::Wake(_))
+    ) {
         "backup"
     } else {
         "engine"
@@ -76,6 +82,13 @@ pub fn forward(cli: &Cli) -> Result<ExitCode, CliError> {
     let pod = Pod::find(&kubectl, component, cli.global.on_behalf_of.is_none())?;
     let status: ExitStatus = match &cli.command {
         Command::Dashboard(args) => dashboard::forward(&pod, &cli.global, args)?,
+        Command::Usage(UsageArgs { prices: Some(path), .. }) if path != Path::new("-") => pod
+            .cairn(true)
+            .args(Words::sort(std::env::args_os().skip(1)).for_cairn)
+            .arg("--prices=-")
+            .stdin(crate::prices::open(path)?)
+            .status()
+            .map_err(|error| cannot_run(&error))?,
         _ => pod
             .cairn(false)
             .args(Words::sort(std::env::args_os().skip(1)).for_cairn)

@@ -472,6 +472,9 @@ pub struct CreateVolumeRequest {
     /// refused if the volume would stop without one zone; without one rack, where there is one zone
     #[prost(bool, tag = "90")]
     pub strict_spread: bool,
+    /// a clone without any has those of its source
+    #[prost(message, optional, tag = "91")]
+    pub terms: ::core::option::Option<VolumeTerms>,
 }
 /// What a clone was made of.
 #[derive(serde::Serialize)]
@@ -541,7 +544,7 @@ pub struct VolumeEncryption {
     /// "aes-256-xts"
     #[prost(string, tag = "1")]
     pub cipher: ::prost::alloc::string::String,
-    /// "file" or "vault": what wrapped the data key
+    /// "file", "vault" or "kms": what wrapped the data key
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
     /// the master key
@@ -740,6 +743,15 @@ pub struct Volume {
     /// What the operator has noted to recreate its PVC, as JSON.
     #[prost(string, tag = "97")]
     pub claim_manifest: ::prost::alloc::string::String,
+    /// absent if it has none
+    #[prost(message, optional, tag = "98")]
+    pub terms: ::core::option::Option<VolumeTerms>,
+    /// while it is in its cold pool: the one that it returns to
+    #[prost(string, tag = "99")]
+    pub warm_pool: ::prost::alloc::string::String,
+    /// its data is only in the backup that `origin` names
+    #[prost(bool, tag = "100")]
+    pub asleep: bool,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]
@@ -1587,6 +1599,9 @@ pub struct NodeHealth {
     /// replicas that are lost here or have to leave, and that no disk can take. 0 from earlier releases
     #[prost(uint32, tag = "13")]
     pub unplaced: u32,
+    /// as silent_ms, while it answers on the control network but not on that for replication
+    #[prost(uint64, tag = "14")]
+    pub isolated_ms: u64,
 }
 /// A sentence about a volume.
 #[derive(serde::Serialize)]
@@ -1753,6 +1768,9 @@ pub struct ReportSilenceRequest {
     /// for each node that it watches, by id; 0 if that answers
     #[prost(map = "string, uint64", tag = "2")]
     pub silent_ms: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// the same for nodes that answer, but whose data port is unreachable
+    #[prost(map = "string, uint64", tag = "3")]
+    pub isolated_ms: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2205,6 +2223,264 @@ pub struct CancelRevertRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelRevertReply {}
+/// Whose a volume is, and what its class has promised.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeTerms {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// replicas are only in these; anywhere if empty
+    #[prost(string, repeated, tag = "2")]
+    pub zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// a replica moves to the node that uses it
+    #[prost(bool, tag = "3")]
+    pub follows: bool,
+    /// it moves there after so long without a request
+    #[prost(string, tag = "4")]
+    pub cold_pool: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub cold_after_s: u64,
+    /// it sleeps in this backup target after so long without a client
+    #[prost(string, tag = "6")]
+    pub sleep_target: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub sleep_after_s: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetTermsRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub terms: ::core::option::Option<VolumeTerms>,
+    /// which to change: "tenant", "zones", "follows", "cold", "sleep"
+    #[prost(string, repeated, tag = "3")]
+    pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Quota {
+    /// By resource: "volumes", "snapshots", "capacity", "capacity/POOL", "snapshot-space", "backup-space", "iops", "bandwidth".
+    #[prost(map = "string, uint64", tag = "1")]
+    pub limits: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// for volumes without a limit of their own; 0 for none
+    #[prost(uint64, tag = "2")]
+    pub default_iops: u64,
+    #[prost(uint64, tag = "3")]
+    pub default_bytes_per_s: u64,
+    /// the program that keeps it up to date; empty for people
+    #[prost(string, tag = "4")]
+    pub manager: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetQuotaRequest {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// absent to remove it
+    #[prost(message, optional, tag = "2")]
+    pub quota: ::core::option::Option<Quota>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTenantsRequest {
+    /// empty for all that have a volume or a quota
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// "snapshot-space" is that of the last sample of usage, so that no other engine is asked
+    #[prost(bool, tag = "2")]
+    pub without_space: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Tenant {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub quota: ::core::option::Option<Quota>,
+    /// by resource
+    #[prost(map = "string, uint64", tag = "3")]
+    pub used: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTenantsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub tenants: ::prost::alloc::vec::Vec<Tenant>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSpace {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// counts only if the volume no longer exists
+    #[prost(string, tag = "2")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportBackupsRequest {
+    #[prost(string, tag = "1")]
+    pub repository: ::prost::alloc::string::String,
+    /// it replaces what is known of the volumes from this name on,
+    #[prost(string, tag = "2")]
+    pub first: ::prost::alloc::string::String,
+    /// up to and including this one; to the end if empty
+    #[prost(string, tag = "3")]
+    pub last: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub volumes: ::prost::alloc::vec::Vec<BackupSpace>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportBackupsReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetUsageRequest {
+    /// such as 202612, in UTC
+    #[prost(uint32, tag = "1")]
+    pub month: u32,
+    /// rows and idle volumes that earlier pages had
+    #[prost(uint32, tag = "2")]
+    pub skip: u32,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageRow {
+    /// empty for the sum of a tenant's volumes that got no row of their own
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub pool: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "4")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// these three count each replica
+    #[prost(double, tag = "5")]
+    pub provisioned_byte_s: f64,
+    #[prost(double, tag = "6")]
+    pub stored_byte_s: f64,
+    #[prost(double, tag = "7")]
+    pub snapshot_byte_s: f64,
+    #[prost(double, tag = "8")]
+    pub backup_byte_s: f64,
+    #[prost(uint64, tag = "9")]
+    pub requests: u64,
+    #[prost(uint64, tag = "10")]
+    pub transferred_bytes: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdleVolume {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// without a request
+    #[prost(uint64, tag = "2")]
+    pub idle_s: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageReport {
+    #[prost(uint32, tag = "1")]
+    pub month: u32,
+    /// all that are kept
+    #[prost(uint32, repeated, tag = "2")]
+    pub months: ::prost::alloc::vec::Vec<u32>,
+    /// of the month
+    #[prost(uint64, tag = "3")]
+    pub metered_s: u64,
+    /// the last sample of any month
+    #[prost(uint64, tag = "4")]
+    pub sampled_unix_s: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub rows: ::prost::alloc::vec::Vec<UsageRow>,
+    #[prost(message, repeated, tag = "6")]
+    pub idle: ::prost::alloc::vec::Vec<IdleVolume>,
+    /// `skip` of the next page; 0 after the last
+    #[prost(uint32, tag = "7")]
+    pub next: u32,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetTrafficRequest {}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeTraffic {
+    /// since the process started, without those of backups
+    #[prost(uint64, tag = "1")]
+    pub requests: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// a client on this node is connected
+    #[prost(bool, tag = "3")]
+    pub open: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Traffic {
+    #[prost(uint64, tag = "1")]
+    pub process: u64,
+    #[prost(map = "uint64, message", tag = "2")]
+    pub volumes: ::std::collections::HashMap<u64, VolumeTraffic>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanSleepRequest {
+    /// this one, whatever its terms; empty for those that are due
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// names of backups of sleeping volumes
+    #[prost(string, repeated, tag = "2")]
+    pub backups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SleepOrder {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub volume_id: u64,
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    /// the name that its backup must have; the snapshot must be taken after this answer
+    #[prost(string, tag = "4")]
+    pub backup: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SleepPlan {
+    #[prost(message, repeated, tag = "1")]
+    pub due: ::prost::alloc::vec::Vec<SleepOrder>,
+    /// of `backups`, those that no volume needs or can come to need
+    #[prost(string, repeated, tag = "2")]
+    pub obsolete: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// TARGET/VOLUME@NAME of those that volumes need
+    #[prost(string, repeated, tag = "3")]
+    pub needed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SleepVolumeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub order: ::core::option::Option<SleepOrder>,
+    /// these two as in CreateVolumeRequest
+    #[prost(string, tag = "2")]
+    pub source_backup: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub restore_bytes: u64,
+    /// the backup is bad: the volume stays awake, and its next order names another
+    #[prost(bool, tag = "4")]
+    pub abandon: bool,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4340,6 +4616,208 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "RegisterNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes a volume's terms. They count for the tenant's quota, but are never refused for it.
+        pub async fn set_terms(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetTermsRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/SetTerms",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "SetTerms"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces a tenant's quota, or removes it. What exceeds it stays.
+        pub async fn set_quota(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetQuotaRequest>,
+        ) -> std::result::Result<tonic::Response<super::SetQuotaReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/SetQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "SetQuota"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_tenants(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTenantsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTenantsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ListTenants",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ListTenants"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Workers say what the volumes' backups take in one repository.
+        pub async fn report_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportBackupsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/ReportBackups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "ReportBackups"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn get_usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetUsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageReport>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/GetUsage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetUsage"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Between engines: this engine's counters of its clients' requests.
+        pub async fn get_traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetTrafficRequest>,
+        ) -> std::result::Result<tonic::Response<super::Traffic>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/GetTraffic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "GetTraffic"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Which volumes a worker is to put to sleep, and which of its backups are no longer needed.
+        pub async fn plan_sleep(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanSleepRequest>,
+        ) -> std::result::Result<tonic::Response<super::SleepPlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/PlanSleep",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "PlanSleep"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Drops a volume's data in favour of a verified backup. ABORTED if it was used since the plan.
+        pub async fn sleep_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SleepVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/SleepVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "SleepVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lets workers restore a sleeping volume. Attaching or opening it does the same.
+        pub async fn wake_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/WakeVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "WakeVolume"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4834,6 +5312,55 @@ pub mod control_server {
             tonic::Response<super::RegisterNodeReply>,
             tonic::Status,
         >;
+        /// Changes a volume's terms. They count for the tenant's quota, but are never refused for it.
+        async fn set_terms(
+            &self,
+            request: tonic::Request<super::SetTermsRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        /// Replaces a tenant's quota, or removes it. What exceeds it stays.
+        async fn set_quota(
+            &self,
+            request: tonic::Request<super::SetQuotaRequest>,
+        ) -> std::result::Result<tonic::Response<super::SetQuotaReply>, tonic::Status>;
+        async fn list_tenants(
+            &self,
+            request: tonic::Request<super::ListTenantsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTenantsReply>,
+            tonic::Status,
+        >;
+        /// Workers say what the volumes' backups take in one repository.
+        async fn report_backups(
+            &self,
+            request: tonic::Request<super::ReportBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportBackupsReply>,
+            tonic::Status,
+        >;
+        async fn get_usage(
+            &self,
+            request: tonic::Request<super::GetUsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageReport>, tonic::Status>;
+        /// Between engines: this engine's counters of its clients' requests.
+        async fn get_traffic(
+            &self,
+            request: tonic::Request<super::GetTrafficRequest>,
+        ) -> std::result::Result<tonic::Response<super::Traffic>, tonic::Status>;
+        /// Which volumes a worker is to put to sleep, and which of its backups are no longer needed.
+        async fn plan_sleep(
+            &self,
+            request: tonic::Request<super::PlanSleepRequest>,
+        ) -> std::result::Result<tonic::Response<super::SleepPlan>, tonic::Status>;
+        /// Drops a volume's data in favour of a verified backup. ABORTED if it was used since the plan.
+        async fn sleep_volume(
+            &self,
+            request: tonic::Request<super::SleepVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        /// Lets workers restore a sleeping volume. Attaching or opening it does the same.
+        async fn wake_volume(
+            &self,
+            request: tonic::Request<super::GetVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct ControlServer<T> {
@@ -8244,6 +8771,401 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RegisterNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/SetTerms" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetTermsSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::SetTermsRequest>
+                    for SetTermsSvc<T> {
+                        type Response = super::Volume;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetTermsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::set_terms(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetTermsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/SetQuota" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetQuotaSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::SetQuotaRequest>
+                    for SetQuotaSvc<T> {
+                        type Response = super::SetQuotaReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetQuotaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::set_quota(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetQuotaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ListTenants" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTenantsSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ListTenantsRequest>
+                    for ListTenantsSvc<T> {
+                        type Response = super::ListTenantsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTenantsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_tenants(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTenantsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/ReportBackups" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportBackupsSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ReportBackupsRequest>
+                    for ReportBackupsSvc<T> {
+                        type Response = super::ReportBackupsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportBackupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::report_backups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportBackupsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/GetUsage" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetUsageSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::GetUsageRequest>
+                    for GetUsageSvc<T> {
+                        type Response = super::UsageReport;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetUsageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_usage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetUsageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/GetTraffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetTrafficSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetTrafficRequest>
+                    for GetTrafficSvc<T> {
+                        type Response = super::Traffic;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetTrafficRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetTrafficSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/PlanSleep" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanSleepSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::PlanSleepRequest>
+                    for PlanSleepSvc<T> {
+                        type Response = super::SleepPlan;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanSleepRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::plan_sleep(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanSleepSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/SleepVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct SleepVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::SleepVolumeRequest>
+                    for SleepVolumeSvc<T> {
+                        type Response = super::Volume;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SleepVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::sleep_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SleepVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/WakeVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct WakeVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::GetVolumeRequest>
+                    for WakeVolumeSvc<T> {
+                        type Response = super::Volume;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::wake_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WakeVolumeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -24,6 +24,7 @@ use serde::Serialize;
 use crate::error::{Error, Result};
 use crate::evidence::{Evidence, Live};
 use crate::format::{BackupId, Generation, Id, ObjectId, Origin};
+use crate::holds::Hold;
 use crate::mutation::Mutation;
 use crate::notes::note;
 use crate::receipts::{deletion, receipt, unless_refused};
@@ -135,7 +136,7 @@ impl Repository {
             ..collection.look
         };
         for (hold, since_unix_s) in self.holds()? {
-            if self.is_abandoned(hold.id, 0, since_unix_s, look)? {
+            if hold != Hold::of_sleep(&hold.backup) && self.is_abandoned(hold.id, 0, since_unix_s, look)? {
                 self.delete_all(hold.keys().into_iter())?;
             }
         }

@@ -34,6 +34,14 @@ impl Hold {
     pub(crate) fn keys(&self) -> [String; 2] {
         [format!("{}-{}", self.backup.key("pins"), self.id), self.to_string()]
     }
+
+    /// That of a sleeping volume on its backup. It does not expire.
+    pub fn of_sleep(backup: &BackupId) -> Self {
+        Self {
+            backup: backup.clone(),
+            id: backup.session,
+        }
+    }
 }
 
 impl fmt::Display for Hold {

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::{Error, Result, if_intact};
 use crate::format::{BackupId, Generation, Id, Manifest, Origin, TOMBSTONE};
+use crate::holds::Hold;
 use crate::repository::{Repository, folder};
 use crate::store::{Object, Span};
 
@@ -155,7 +156,19 @@ impl Repository {
     /// Deletes backups one after another as [`Self::delete`] does, but lists the repository for unwritten receipts only once.
     pub fn deleter(&self) -> impl FnMut(&BackupId) -> Result<()> {
         let mut has_receipts: bool = false;
-        move |id| self.delete_one(id, &mut has_receipts)
+        move |id| match id.is_of_sleep() {
+            true => Err(Error::Locked(
+                "it may be the only copy of a sleeping volume, and goes by itself after that is woken or deleted"
+                    .to_owned(),
+            )),
+            false => self.delete_one(id, &mut has_receipts),
+        }
+    }
+
+    /// Deletes the backup of a sleep, which no volume may need any more.
+    pub fn delete_after_sleep(&self, id: &BackupId) -> Result<()> {
+        self.release(&Hold::of_sleep(id))?;
+        self.delete_one(id, &mut false)
     }
 
     fn delete_one(&self, id: &BackupId, has_receipts: &mut bool) -> Result<()> {

@@ -1,8 +1,7 @@
 //! Recreates a volume's Kubernetes objects from what the operator has noted of them.
 
+use cairn_api::labels::DRIVER;
 use serde_json::{Value, json};
-
-const DRIVER: &str = "csi.cairn.storage";
 
 /// The PersistentVolume and the PVC, each reserved for the other.
 pub fn objects(note: &Value, (namespace, name): (&str, &str), volume: &str, size_bytes: u64) -> [Value; 2] {

@@ -47,6 +47,16 @@ pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
+/// An empty answer in place of the refusal of an earlier release.
+pub(crate) fn if_known<T: Default>(
+    answer: std::result::Result<Response<T>, Status>,
+) -> std::result::Result<Response<T>, Status> {
+    match answer {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(T::default())),
+        answer => answer,
+    }
+}
+
 pub(crate) fn labelling(
     volume: &str,
     labels: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,

@@ -13,6 +13,7 @@ use crate::failures::{self, Stage};
 use crate::latest;
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
+use crate::space::tenant_of;
 use crate::target::{IDLE_MAX, look};
 use crate::times::time_text;
 
@@ -158,6 +159,7 @@ impl Cluster {
                 is_begun = true;
                 continue;
             }
+            self.admit_backup(repository, volume, &order.name)?;
             lacking.push(volume.clone());
             is_begun |= repository.unfinished(volume)?.iter().any(|id| id.name == order.name);
             there.extend(
@@ -226,6 +228,7 @@ impl Cluster {
     /// Makes the snapshot for one volume's backup, unless it is there. For who never uses a name twice, and has to answer before the copy.
     pub fn cut_for(&self, repository: &Repository, volume: &str, backup: &str) -> Result<api::Snapshot> {
         repository.check_writable()?;
+        self.admit_backup(repository, volume, backup)?;
         Ok(self
             .cut(
                 &[self.source(volume)?.name],
@@ -245,10 +248,11 @@ impl Cluster {
     ) -> Result<Committed> {
         let volume: api::Volume = self.volume(&snapshot.volume)?;
         let replicas: u32 = replicas_of(&volume);
-        let mut labels: BTreeMap<String, String> = volume.labels.into_iter().collect();
+        let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
         labels.retain(|key, _| {
             !key.starts_with(failures::LABELS) && key != latest::LABEL && !key.starts_with(cairn_api::labels::COPY)
         });
+        labels.extend(tenant_of(&volume).map(|tenant| (cairn_api::labels::TENANT.to_owned(), tenant.to_owned())));
         labels.extend(order.volumes.get(&volume.name).cloned().unwrap_or_default());
         let mut request = Request {
             name: order.name.clone(),
@@ -289,6 +293,11 @@ impl Cluster {
             }
         };
         self.track(repository, snapshot, Stage::Committed(&order.name));
+        made.warnings.extend(
+            self.note_space(repository, &snapshot.volume)
+                .err()
+                .map(|error| format!("it does not count for its quota yet: {error}")),
+        );
         made.warnings.extend(memory_warning(&made.manifest));
         let ended = look(IDLE_MAX).and_then(|look| repository.give_up_idle(&snapshot.volume, look));
         made.warnings.extend(

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::reserved::is_for_backup;
 use cairn_backup_core::format::{BackupId, Id, RepositoryKey};
 use cairn_backup_core::{Error, Repository, Result};
 
@@ -29,14 +30,6 @@ pub(crate) fn name_for(repository: &Repository, backup: &str) -> String {
         prefix(repository.key()),
         Id(repository.key().hash(backup.as_bytes())).to_string()
     )
-}
-
-/// Whether a snapshot is one of these, of any repository, or holds a copy's round.
-pub fn is_for_backup(snapshot: &str) -> bool {
-    let is_hash = |part: &str, digits: usize| part.len() == digits && part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let parts: Option<(&str, &str)> = snapshot.strip_prefix("backup-").and_then(|rest| rest.split_once('-'));
-    parts.is_some_and(|(repository, name)| is_hash(repository, 8) && is_hash(name, 16))
-        || cairn_backup_core::copy::is_for_copy(snapshot)
 }
 
 impl Cluster {
@@ -157,6 +150,7 @@ impl Cluster {
         all.retain(|snapshot| is_for_backup(&snapshot.name));
         all.iter()
             .try_for_each(|snapshot| self.delete_snapshot(&snapshot.volume, &snapshot.name))?;
+        self.report_space(target.id(), None, &[])?;
         // A label may name a snapshot that was deleted earlier.
         let mut request: api::ListVolumesRequest = api::ListVolumesRequest {
             entries_max: PAGE_VOLUMES,

@@ -7,8 +7,8 @@ use super::records::{node_from_wire, node_to_wire};
 use super::wire::command::Kind;
 use super::{
     CodecError, cluster_id, collect, disk_id, key_from_wire, key_to_wire, limits_from_wire, limits_to_wire,
-    maintenance, member_from_wire, members_to_wire, place_from_wire, place_to_wire, placement, set_to_wire, snapshots,
-    some_if_any, step, wire,
+    maintenance, members_to_wire, place_from_wire, place_to_wire, placement, set_to_wire, snapshots, some_if_any, step,
+    wire,
 };
 use crate::command::{Command, LimitChange, PlannedEncryption, Source};
 use crate::member_changes::MoveStep;
@@ -19,7 +19,7 @@ pub fn encode_command(request: u64, command: &Command) -> Vec<u8> {
     wire::Command { request, kind }.encode_to_vec()
 }
 
-fn command_to_wire(command: Command) -> Kind {
+pub(super) fn command_to_wire(command: Command) -> Kind {
     match command {
         Command::FoundCluster {
             id,
@@ -72,6 +72,7 @@ fn command_to_wire(command: Command) -> Kind {
         Command::Snapshot(command) => snapshots::command_to_wire(command),
         Command::Maintenance(command) => Kind::Maintenance(maintenance::command_to_wire(command)),
         Command::Salvage(command) => Kind::Salvage(super::salvage::command_to_wire(command)),
+        Command::Tenancy(command) => Kind::Tenancy(super::tenancy::command_to_wire(*command)),
         Command::Undo(command) => Kind::Undo(super::undo::command_to_wire(command)),
         Command::Share(group, change) => Kind::Share(super::sharing::command_to_wire(group, change)),
         Command::Placement(command) => Kind::Placement(placement::command_to_wire(command)),
@@ -94,12 +95,19 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
         what: "a command",
         source,
     })?;
-    let command = match message.kind.ok_or(CodecError::UnknownKind)? {
+    Ok((
+        message.request,
+        command_from_wire(message.kind.ok_or(CodecError::UnknownKind)?)?,
+    ))
+}
+
+fn command_from_wire(kind: Kind) -> Result<Command, CodecError> {
+    Ok(match kind {
         Kind::FoundCluster(found) => Command::FoundCluster {
             id: cluster_id(&found.cluster)?,
             name: found.name,
             nodes: collect(found.nodes, node_from_wire)?,
-            members: found.members.iter().map(member_from_wire).collect::<Result<_, _>>()?,
+            members: super::members_from_wire(&found.members)?,
         },
         Kind::RegisterNode(register) => {
             Command::RegisterNode(node_from_wire(register.node.ok_or(CodecError::Field("node"))?)?)
@@ -149,6 +157,7 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
         },
         Kind::Maintenance(message) => maintenance::command_from_wire(message)?.into(),
         Kind::Salvage(message) => Command::Salvage(super::salvage::command_from_wire(message)?),
+        Kind::Tenancy(message) => super::tenancy::command_from_wire(message)?.into(),
         Kind::Undo(message) => Command::Undo(super::undo::command_from_wire(message)?),
         Kind::Share(message) => super::sharing::command_from_wire(message)?,
         Kind::Placement(message) => placement::command_from_wire(message)?.into(),
@@ -156,8 +165,7 @@ pub fn decode_command(data: &[u8]) -> Result<(u64, Command), CodecError> {
         Kind::KeepDisk(named) => Command::KeepDisk(disk_id(&named.disk)?),
         Kind::MoveReplica(moved) => relocation_from_wire(moved)?,
         Kind::AdvanceSwap(advance) => advance_from_wire(&advance)?,
-    };
-    Ok((message.request, command))
+    })
 }
 
 fn set_from_wire(set: wire::SetReplicas) -> Result<Command, CodecError> {
@@ -247,7 +255,7 @@ fn report_to_wire(group: GroupId, replica: ReplicaId, dropped: bool) -> wire::Re
     }
 }
 
-fn create_from_wire(create: wire::CreateVolume) -> Result<Command, CodecError> {
+pub(super) fn create_from_wire(create: wire::CreateVolume) -> Result<Command, CodecError> {
     Ok(Command::CreateVolume {
         name: create.name,
         size_bytes: create.size_bytes,
@@ -278,14 +286,14 @@ fn source_from_wire(source: &wire::Source) -> Source {
     }
 }
 
-fn planned_to_wire(planned: PlannedEncryption) -> wire::PlannedEncryption {
+pub(super) fn planned_to_wire(planned: PlannedEncryption) -> wire::PlannedEncryption {
     wire::PlannedEncryption {
         volume: planned.volume.get(),
         key: Some(key_to_wire(planned.key)),
     }
 }
 
-fn planned_from_wire(planned: wire::PlannedEncryption) -> Result<PlannedEncryption, CodecError> {
+pub(super) fn planned_from_wire(planned: wire::PlannedEncryption) -> Result<PlannedEncryption, CodecError> {
     Ok(PlannedEncryption {
         volume: GroupId(planned.volume),
         key: key_from_wire(planned.key.ok_or(CodecError::Field("key"))?)?,

@@ -118,6 +118,8 @@ pub(super) fn policy_to_wire(policy: VolumePolicy) -> Option<wire::Policy> {
         settled_pool: policy.settled_pool,
         replicas: policy.replicas,
         restore_bytes: policy.restore_bytes,
+        terms: Some(policy.terms).filter(|terms| *terms != wire::Terms::default()),
+        tier: Some(policy.tier).filter(|tier| *tier != wire::Tier::default()),
         protection: super::undo::protection_to_wire(policy.protection),
         labels: policy.labels,
     })
@@ -127,8 +129,14 @@ pub(super) fn policy_from_wire(policy: Option<wire::Policy>) -> Result<VolumePol
     let mut policy: wire::Policy = policy.unwrap_or_default();
     let (settled_pool, replicas, restore_bytes) = (policy.settled_pool.take(), policy.replicas, policy.restore_bytes);
     let protection: Protection = super::undo::protection_from_wire(policy.protection.take());
+    let (terms, tier): (wire::Terms, wire::Tier) = (
+        policy.terms.take().unwrap_or_default(),
+        policy.tier.take().unwrap_or_default(),
+    );
     let set: PolicyChange = change_from_wire(Some(policy))?;
     Ok(VolumePolicy {
+        terms,
+        tier,
         protection,
         settled_pool,
         replicas,

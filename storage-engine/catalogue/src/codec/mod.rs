@@ -10,6 +10,7 @@ mod records;
 mod salvage;
 mod sharing;
 mod snapshots;
+mod tenancy;
 mod undo;
 
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId, ReplicaId};
@@ -19,6 +20,7 @@ use cairn_core::event::Member;
 use crate::former::Fate;
 use crate::member_changes::MoveStep;
 use crate::records::{ServiceKind, WrappedKey};
+use crate::wire;
 
 pub use commands::{decode_command, encode_command};
 pub use records::{
@@ -27,19 +29,7 @@ pub use records::{
 };
 pub use salvage::{decode_remains, encode_remains};
 pub use snapshots::{decode_snapshot, encode_snapshot};
-
-/// The messages of `proto/meta.proto`.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated from proto/meta.proto"
-)]
-pub(crate) mod wire {
-    include!("generated/cairn.meta.v1.rs");
-}
+pub use tenancy::{decode_account, encode_account};
 
 /// The longest encoded command in bytes, as the log takes it.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;

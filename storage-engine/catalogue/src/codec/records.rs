@@ -349,6 +349,11 @@ pub fn encode_catalogue(catalogue: &Catalogue) -> Vec<u8> {
         nodes: catalogue.nodes.values().cloned().map(node_to_wire).collect(),
         volumes: catalogue.volumes.values().cloned().map(volume_to_wire).collect(),
         applied: catalogue.applied.get(),
+        accounts: catalogue
+            .accounts
+            .records()
+            .filter_map(super::tenancy::account_to_wire)
+            .collect(),
         replacements: catalogue.replacements.values().map(replacement_to_wire).collect(),
         snapshots: catalogue.snapshots.values().map(snapshots::to_wire).collect(),
     }
@@ -363,6 +368,7 @@ pub fn decode_catalogue(bytes: &[u8]) -> Result<Catalogue, CodecError> {
     })?;
     Ok(Catalogue {
         applied: LogIndex(message.applied),
+        accounts: super::tenancy::accounts_from_wire(message.accounts)?,
         cluster: message.cluster.map(cluster_from_wire).transpose()?,
         nodes: collect(message.nodes, node_from_wire)?
             .into_iter()

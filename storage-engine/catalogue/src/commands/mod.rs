@@ -44,4 +44,7 @@ pub(crate) mod salvage;
 pub(crate) mod settings;
 pub(crate) mod sharing;
 pub(crate) mod snapshots;
+pub mod terms;
+pub(crate) mod tiers;
+pub(crate) mod usage;
 pub mod volumes;

@@ -25,6 +25,8 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, change: &PolicyChange) 
             return Err(invalid("pool", pool, POOL_RULE));
         }
         policy.pool = Some(pool.clone());
+        // A cold volume that somebody sends elsewhere stays there.
+        policy.settled_pool = policy.tier.warm_pool.take().or(policy.settled_pool.take());
     }
     if let Some(home) = change.home {
         policy.home = (!home.is_nil()).then_some(home);
@@ -53,6 +55,7 @@ pub(crate) fn end_pool_move(catalogue: &Catalogue, group: GroupId, pool: &str) -
     // A record without a pool stays so: members of an earlier release may be applying this, too.
     if ended.is_some() && volume.policy.settled_pool.is_some() {
         volume.policy.settled_pool.clone_from(&ended);
+        volume.policy.tier.warm_pool.take_if(|warm| warm == pool);
     }
     Ok((Outcome::Done, Vec::from_iter(ended.map(|_| Change::Volume(volume)))))
 }

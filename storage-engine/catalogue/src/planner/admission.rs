@@ -67,6 +67,16 @@ pub fn revert(catalogue: &Catalogue, seen: &Observation, volume: &VolumeRecord, 
     if volume.origin.as_ref().is_some_and(|origin| !origin.is_whole()) {
         return Err("it is still being flattened or restored: wait for that".to_owned());
     }
+    room_on_own_disks(catalogue, seen, volume, bytes)
+}
+
+/// Whether each replica's disk can take so much more.
+pub fn room_on_own_disks(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    volume: &VolumeRecord,
+    bytes: u64,
+) -> Result<(), String> {
     let targets: Targets<'_> = forecast::promised(catalogue, seen, |_| false);
     let disks: Vec<DiskId> = volume
         .replicas
@@ -239,6 +249,14 @@ pub fn replacement(catalogue: &Catalogue, seen: &Observation, old: DiskId, new: 
             continue;
         };
         check_pool(catalogue, volume, from, to)?;
+        if !volume.policy.allows_zone(to.node.zone()) {
+            return Err(format!(
+                "node {} is outside the zones of volume '{}': choose a disk in {}",
+                to.node.name,
+                volume.name,
+                volume.policy.terms.zones.join(" or ")
+            ));
+        }
         let (beside, replicas) = (targets.beside(&group, member), group.planned().count());
         let is_spread = |own: &Candidate<'_>| targets.layout.is_spread(own, &beside, replicas);
         if volume.policy.is_strict && is_spread(from) && !is_spread(to) {
@@ -331,4 +349,19 @@ pub fn requested_move(
         )),
         Err(why) => Err(why),
     }
+}
+
+/// Whether every replica has a place in the zones that this command gives a volume.
+pub fn zone_change(catalogue: &Catalogue, seen: &Observation, id: GroupId, command: &Command) -> Result<(), String> {
+    let changed: Catalogue = forecast::after(catalogue, command)?;
+    let group: Group<'_> = changed.group(id).ok_or("it is being deleted")?;
+    let mut targets: Targets<'_> = forecast::promised(&changed, seen, |other| other.id == id);
+    forecast::play(&mut targets, &group, |_| true)
+        .into_iter()
+        .filter(|fate| fate.need == Need::Zone)
+        .try_for_each(|fate| {
+            fate.successor
+                .map(drop)
+                .map_err(|why| needs::unmet(&changed, id, fate.need, &fate.member, &why))
+        })
 }

@@ -24,10 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_api::ids::DiskId;
+use cairn_api::ids::NodeId;
 use cairn_core::event::Member;
 
 use super::targets::Targets;
 use super::{Planner, Proposal, needs};
+use crate::catalogue::Catalogue;
 use crate::command::Command;
 use crate::group::Group;
 use crate::layout::Candidate;
@@ -123,22 +125,23 @@ impl Planner {
 }
 
 /// The members that may move.
-fn movable(seen: &Observation, group: &Group<'_>) -> Vec<Member> {
+fn movable(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>) -> Vec<Member> {
+    let followed: Option<NodeId> = super::follow::user(catalogue, seen, group);
     let near: Option<Member> = seen
         .leader(group)
-        .filter(|(_, report)| report.is_attached)
+        .filter(|(_, report)| report.holder.is_some())
         .map(|(leader, _)| leader);
     group
         .members
         .iter()
         .copied()
-        .filter(|member| Some(*member) != near)
+        .filter(|member| Some(*member) != near && Some(member.node) != followed)
         .collect()
 }
 
 /// Moves replicas to where fewer of their group are.
 pub(super) fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec<Proposal> {
-    let seen: &Observation = targets.seen;
+    let (catalogue, seen): (&Catalogue, &Observation) = (targets.catalogue, targets.seen);
     // One disk stands for its rack, so that a group that is well placed costs no look at every disk.
     let mut racks: BTreeSet<(&str, &str, &str)> = BTreeSet::new();
     let samples = targets.layout.candidates(&[]).into_iter();
@@ -161,9 +164,11 @@ pub(super) fn spread<'a>(targets: &mut Targets<'a>, groups: &[Group<'a>]) -> Vec
             .begin(group, member, targets.pool(group), |own| better.contains(&own.disk.id))
             .ok()?
     };
-    let begun = groups
-        .iter()
-        .filter_map(|group| movable(seen, group).iter().find_map(|member| begin(group, member)));
+    let begun = groups.iter().filter_map(|group| {
+        movable(catalogue, seen, group)
+            .iter()
+            .find_map(|member| begin(group, member))
+    });
     begun
         .map(|(command, _)| (command, "it shares a zone or a rack, and need not"))
         .collect()
@@ -178,7 +183,7 @@ fn level<'a>(targets: &mut Targets<'a>, mut groups: Vec<Group<'a>>) -> Vec<Propo
     let mut proposals: Vec<Proposal> = Vec::new();
     for group in &groups {
         let weight: i128 = loads.weight(group);
-        let mut members: Vec<Member> = movable(targets.seen, group);
+        let mut members: Vec<Member> = movable(targets.catalogue, targets.seen, group);
         members.sort_by_key(|member| Reverse(loads.fill(member.disk, 0)));
         for member in &members {
             let beside = targets.beside(group, member);

@@ -8,6 +8,7 @@
 //! | `needs` | which replicas must move, the most urgent first |
 //! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
 //! | `cancel` | which moves are cancelled |
+//! | `follow` | when a replica moves to the node that uses its volume |
 //! | `balance` | which replicas should move for balance, once none must |
 //! | `permits` | whether a node may go offline (drain approval) |
 //! | `forecast`, [`admission`] | whether requested work can end |
@@ -22,6 +23,7 @@ mod balance;
 mod cancel;
 mod counts;
 mod explain;
+mod follow;
 mod forecast;
 mod laggards;
 mod losses;
@@ -61,6 +63,8 @@ pub struct Settings {
     pub balance_after: Option<Duration>,
     /// How long the balance leaves a volume alone that has moved.
     pub move_pause: Duration,
+    /// How long a volume that follows its user is used on a node before a replica moves there; `None` for never.
+    pub follow_after: Option<Duration>,
 }
 
 /// A command, with its reason for the log.
@@ -108,6 +112,8 @@ pub struct Planner {
     next_plan: Duration,
     /// The nodes at the last plan. Another zone, pool or disk may break a promise, or allow one to be kept.
     nodes: BTreeMap<NodeId, NodeRecord>,
+    /// Volumes that follow their users.
+    followers: follow::Followers,
 }
 
 impl Planner {
@@ -163,6 +169,7 @@ impl Planner {
         self.findings.balance_resumes_at = None;
         let mut proposals: Vec<Proposal> = known_to_all(seen, counts::complete_records(catalogue));
         proposals.extend(self.plan_needs(&mut targets, now));
+        proposals.extend(self.followers.plan(&mut targets, self.settings, now));
         let is_steady = self
             .settings
             .balance_after
@@ -175,7 +182,10 @@ impl Planner {
         self.findings.is_at_rest = may_balance && is_idle;
         let is_meta_whole: bool = catalogue.group(GroupId::META).is_none_or(|meta| seen.is_whole(&meta));
         let longest: Duration = if is_meta_whole { IDLE_PAUSE } else { META_PAUSE };
-        let pause: Duration = longest.min(self.settings.balance_after.unwrap_or(longest));
+        let pause: Duration = [self.settings.balance_after, self.settings.follow_after]
+            .into_iter()
+            .flatten()
+            .fold(longest, Duration::min);
         self.next_plan = if is_idle && self.findings.waiting.is_empty() {
             now + pause
         } else {

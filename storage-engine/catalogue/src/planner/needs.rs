@@ -39,6 +39,7 @@ pub(super) enum Need {
     Remove,
     Drain,
     Pool,
+    Zone,
     Spread,
     Home(NodeId),
 }
@@ -52,6 +53,7 @@ impl Need {
             Self::Remove => "its disk is being removed",
             Self::Drain => "its node is drained, and it is the only one",
             Self::Pool => "it belongs in another pool",
+            Self::Zone => "it belongs in another zone",
             Self::Spread => {
                 "the volume would stop without its node, or without its zone or rack despite a strict spread"
             }
@@ -64,7 +66,9 @@ impl Need {
         match self {
             Self::Lost | Self::Stranded => true,
             Self::Home(home) => own.node.id == home,
-            Self::Retire | Self::Remove | Self::Drain | Self::Pool | Self::Spread => !own.node.drain.is_requested(),
+            Self::Retire | Self::Remove | Self::Drain | Self::Pool | Self::Zone | Self::Spread => {
+                !own.node.drain.is_requested()
+            }
         }
     }
 }
@@ -138,6 +142,13 @@ pub(super) fn of_group<'a>(targets: &Targets<'a>, group: &Group<'a>) -> Vec<(Nee
                 .is_some_and(|pool| Some(pool) != targets.pool_at(member))
             {
                 return Some(Need::Pool);
+            }
+            if catalogue
+                .nodes
+                .get(&member.node)
+                .is_some_and(|node| !policy.allows_zone(node.zone()))
+            {
+                return Some(Need::Zone);
             }
             if is_crowded(targets, group, member, policy.is_strict) {
                 return Some(Need::Spread);

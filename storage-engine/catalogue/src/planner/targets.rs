@@ -177,17 +177,7 @@ impl<'a> Targets<'a> {
         keep(&|own| opens_log(own.node.id), &|| {
             "the engines that could take it are of an earlier release: upgrade them".to_owned()
         })?;
-        let is_strict = group.volume.is_some_and(|volume| volume.policy.is_strict);
-        let (replicas, kind) = (group.planned().count(), self.layout.domain_kind());
-        keep(
-            &|own| !is_strict || self.layout.is_spread(own, &beside, replicas),
-            &|| {
-                format!(
-                    "its spread is strict, and no further {kind} has a disk{}: add one",
-                    in_pool()
-                )
-            },
-        )?;
+        self.keep_promises(group, &beside, &in_pool(), &mut keep)?;
         let (bytes, owed) = self.demand(group, member);
         keep(
             &|own| group.volume.is_none() || self.spare_bytes(own, owed(&self.owed, own.disk.id)) > bytes,
@@ -199,6 +189,30 @@ impl<'a> Targets<'a> {
             },
         )?;
         Ok(found)
+    }
+
+    /// Narrows candidates down to the volume's zones and its spread.
+    fn keep_promises(
+        &self,
+        group: &Group<'_>,
+        beside: &[&Candidate<'a>],
+        in_pool: &str,
+        mut keep: impl FnMut(&dyn Fn(&Candidate<'a>) -> bool, &dyn Fn() -> String) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let Some(policy) = group.volume.map(|volume| &volume.policy) else {
+            return Ok(());
+        };
+        keep(&|own| policy.allows_zone(own.node.zone()), &|| {
+            format!(
+                "no further node in its zones ({}) has a disk{in_pool}: add one",
+                policy.terms.zones.join(", ")
+            )
+        })?;
+        let (replicas, kind): (usize, &str) = (group.planned().count(), self.layout.domain_kind());
+        keep(
+            &|own| !policy.is_strict || self.layout.is_spread(own, beside, replicas),
+            &|| format!("its spread is strict, and no further {kind} has a disk{in_pool}: add one"),
+        )
     }
 
     /// The bytes that a successor of `member` needs, and which work goes before it.

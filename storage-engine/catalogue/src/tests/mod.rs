@@ -9,6 +9,7 @@ mod salvage;
 mod sharing;
 mod snapshots;
 mod steps;
+mod tenancy;
 
 use cairn_api::ids::{ClusterId, GroupId, ReplicaId};
 use cairn_api::limits::VolumeLimits;

@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 75] = [
+pub(crate) const CALLS: [(&str, Nature); 84] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -54,6 +54,8 @@ pub(crate) const CALLS: [(&str, Nature); 75] = [
     ("GetReplacement", Reads),
     ("GetRevert", Reads),
     ("GetSnapshot", Reads),
+    ("GetTraffic", Internal),
+    ("GetUsage", Reads),
     ("GetVolume", Reads),
     ("HoldVolume", Internal),
     ("InitCluster", Changes(&[Operator])),
@@ -67,6 +69,7 @@ pub(crate) const CALLS: [(&str, Nature); 75] = [
     ("ListPoints", Reads),
     ("ListPools", Reads),
     ("ListSnapshots", Reads),
+    ("ListTenants", Reads),
     ("ListVolumes", Reads),
     ("LocateNode", Changes(&[Operator])),
     ("MoveVolume", Changes(&[Operator, CsiController])),
@@ -74,11 +77,13 @@ pub(crate) const CALLS: [(&str, Nature); 75] = [
     ("OpenNbd", Changes(&[CsiController])),
     ("Ping", Internal),
     ("PlanRevert", Reads),
+    ("PlanSleep", Reads),
     ("ProtectVolume", Changes(&[Operator, CsiController])),
     ("RegisterNode", Internal),
     ("RemoveDisk", Changes(&[])),
     ("RemoveNode", Changes(&[Operator])),
     ("ReplaceDisk", Changes(&[Operator])),
+    ("ReportBackups", Changes(&[CsiController])),
     ("ReportReplica", Internal),
     ("ReportSilence", Internal),
     ("ReportSnapshot", Internal),
@@ -92,11 +97,15 @@ pub(crate) const CALLS: [(&str, Nature); 75] = [
     ("SalvageReplica", Internal),
     ("SalvageVolume", Changes(&[])),
     ("ScrubDisk", Changes(&[])),
+    ("SetQuota", Changes(&[Operator])),
     ("SetReplicas", Changes(&[Operator, CsiController])),
+    ("SetTerms", Changes(&[Operator, CsiController])),
     ("ShareVolume", Changes(&[CsiController, CsiNode])),
+    ("SleepVolume", Changes(&[CsiController])),
     ("TakeOver", Internal),
     ("Undelete", Changes(&[])),
     ("UpdateVolume", Changes(&[Operator, CsiController])),
+    ("WakeVolume", Changes(&[Operator, CsiController])),
     ("WhatIf", Reads),
 ];
 

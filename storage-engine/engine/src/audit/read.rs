@@ -103,7 +103,7 @@ fn is_routine(line: &Value) -> bool {
         "ScrubDisk" => lacks("action"),
         "UpdateVolume" => lacks("strict_spread"),
         "ProtectVolume" => lacks("bin_s") && lacks("recovery_points"),
-        "CreatePoint" => true,
+        "CreatePoint" | "ReportBackups" => true,
         _ => false,
     };
     is_usual

@@ -96,10 +96,7 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
                 .collect::<Result<_, _>>()?,
             socket: socket("control.socket", file.control.socket)?,
         },
-        data: DataConfig {
-            listen: address("data.listen", file.data.listen.as_deref().unwrap_or(DATA_LISTEN))?,
-            advertise: optional_told("data.advertise", file.data.advertise)?,
-        },
+        data: data(file.data)?,
         nbd: nbd(file.nbd)?,
         iscsi: iscsi(file.iscsi)?,
         metrics: optional_address("metrics.listen", file.metrics.listen.as_deref())?,
@@ -115,7 +112,8 @@ pub(crate) fn check(file: FileConfig) -> Result<Config, ConfigError> {
             .map(|text| size("memory_budget", &text))
             .transpose()?,
         full_wait: full_wait(file.full_wait_s)?,
-        planner: super::planner::settings(file.lost_after_s, file.balance_after_s)?,
+        planner: super::planner::settings(file.lost_after_s, file.balance_after_s, file.follow_after_s)?,
+        usage_interval_s: super::planner::usage_interval(file.usage_interval_s)?,
         bin_retention_s: super::planner::bin_retention(file.bin_retention_s)?,
         domain: super::planner::domain(file.zone, file.rack)?,
     };
@@ -195,6 +193,14 @@ fn socket(key: &'static str, path: Option<PathBuf>) -> Result<Option<PathBuf>, C
         }
         path => Ok(path),
     }
+}
+
+fn data(file: super::file::FileData) -> Result<DataConfig, ConfigError> {
+    Ok(DataConfig {
+        listen: address("data.listen", file.listen.as_deref().unwrap_or(DATA_LISTEN))?,
+        advertise: optional_told("data.advertise", file.advertise)?,
+        network: super::network::prefixes(file.network)?,
+    })
 }
 
 fn iscsi(file: FileIscsi) -> Result<IscsiConfig, ConfigError> {

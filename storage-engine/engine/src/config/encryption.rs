@@ -5,8 +5,10 @@ use std::time::Duration;
 use cairn_catalogue::ServiceKind;
 
 use super::ConfigError;
+use super::file::FileKms;
 use super::file::{FileEncryption, FileVault};
 use super::value::invalid;
+use crate::keys::Kms;
 use crate::keys::{EncryptionConfig, Endpoint, VaultConfig, is_key_name};
 
 const KEY_NAME: &str = "main";
@@ -22,23 +24,32 @@ pub(super) fn check(file: FileEncryption) -> Result<EncryptionConfig, ConfigErro
         let rule = "a key's name is 1 to 63 of letters, digits, '-', '_' and '.'";
         return Err(invalid("encryption.key_name", key_name, rule));
     }
-    let service = match (file.service.as_deref(), &file.file, &file.vault) {
-        (None | Some("file"), Some(_), None) | (Some("file"), Some(_), Some(_)) => ServiceKind::File,
-        (None | Some("vault"), None, Some(_)) | (Some("vault"), Some(_), Some(_)) => ServiceKind::Vault,
-        (None, None, None) => {
+    let all: [(ServiceKind, bool); 3] = [
+        (ServiceKind::File, file.file.is_some()),
+        (ServiceKind::Vault, file.vault.is_some()),
+        (ServiceKind::Kms, file.kms.is_some()),
+    ];
+    let meant: Vec<ServiceKind> = all
+        .into_iter()
+        .filter(|(kind, is_there)| *is_there && file.service.as_ref().is_none_or(|name| name == kind.name()))
+        .map(|(kind, _)| kind)
+        .collect();
+    let service = match (file.service.as_deref(), &meant[..]) {
+        (_, [only]) => *only,
+        (None, []) => {
             return Err(ConfigError::Missing {
                 key: "encryption.file",
-                remedy: "write [encryption.file] with path = \"...\", or [encryption.vault]",
+                remedy: "write [encryption.file] with path = \"...\", [encryption.vault] or [encryption.kms]",
             });
         }
-        (None, Some(_), Some(_)) => {
+        (None, _) => {
             return Err(ConfigError::Missing {
                 key: "encryption.service",
-                remedy: "two services are configured: write service = \"file\" or \"vault\" for the one that wraps",
+                remedy: "several services are configured: write service = \"file\", \"vault\" or \"kms\" for the one that wraps",
             });
         }
         (Some(name), ..) => {
-            let rule = "it is \"file\" or \"vault\", and [encryption.file] or [encryption.vault] says where";
+            let rule = "it is \"file\", \"vault\" or \"kms\", and needs the section of that name";
             return Err(invalid("encryption.service", name, rule));
         }
     };
@@ -47,6 +58,39 @@ pub(super) fn check(file: FileEncryption) -> Result<EncryptionConfig, ConfigErro
         service,
         file: file.file.map(|file| file.path),
         vault: file.vault.map(vault).transpose()?,
+        kms: file.kms.map(kms).transpose()?,
+    })
+}
+
+fn kms(
+    FileKms {
+        region,
+        endpoint,
+        credentials,
+    }: FileKms,
+) -> Result<Kms, ConfigError> {
+    if region.is_empty() || !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        return Err(invalid("encryption.kms.region", region, "write it like eu-west-1"));
+    }
+    let endpoint: String = endpoint.unwrap_or_else(|| {
+        format!(
+            "https://kms.{region}.amazonaws.com{}",
+            if region.starts_with("cn-") { ".cn" } else { "" }
+        )
+    });
+    Endpoint::parse(&endpoint).map_err(|rule| invalid("encryption.kms.endpoint", &endpoint, rule))?;
+    if !["instance", "workload"].contains(&credentials.as_str()) && !credentials.starts_with('/') {
+        // It may be a secret.
+        return Err(invalid(
+            "encryption.kms.credentials",
+            "...",
+            "write \"instance\", \"workload\", or the absolute path of a file",
+        ));
+    }
+    Ok(Kms {
+        region,
+        endpoint,
+        credentials,
     })
 }
 

@@ -59,6 +59,10 @@ pub struct FileConfig {
     pub balance_after_s: Option<u64>,
     /// How long the bin keeps what was deleted.
     pub bin_retention_s: Option<u64>,
+    /// How long a volume that follows its user waits before it does.
+    pub follow_after_s: Option<u64>,
+    /// How often usage is sampled.
+    pub usage_interval_s: Option<u64>,
     /// The zone that the node is in.
     pub zone: Option<String>,
     /// The rack that it is in.
@@ -144,6 +148,9 @@ pub struct FileData {
     pub listen: Option<String>,
     /// The address that other engines are told; `listen` if absent.
     pub advertise: Option<String>,
+    /// Prefixes of the replication network.
+    #[serde(default)]
+    pub network: Vec<String>,
 }
 
 /// `[iscsi]`
@@ -242,6 +249,18 @@ pub struct FileAudit {
     pub files: Option<u32>,
 }
 
+/// `[encryption.kms]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileKms {
+    /// The keys' region.
+    pub region: String,
+    /// The service's URL; that of the region if absent.
+    pub endpoint: Option<String>,
+    /// `instance`, `workload`, or the path of a file.
+    pub credentials: String,
+}
+
 /// `[encryption]`
 #[derive(Clone, Default, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -254,6 +273,8 @@ pub struct FileEncryption {
     pub file: Option<FileKeys>,
     /// The Transit engine of Vault.
     pub vault: Option<FileVault>,
+    /// AWS KMS.
+    pub kms: Option<FileKms>,
 }
 
 /// `[encryption.file]`

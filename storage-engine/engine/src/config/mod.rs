@@ -75,6 +75,8 @@ pub struct Config {
     pub planner: Settings,
     /// How long the bin keeps what was deleted.
     pub bin_retention_s: u64,
+    /// How often usage is sampled; 0 for never.
+    pub usage_interval_s: u64,
     /// Its zone and rack, as far as they are said here.
     pub domain: Domain,
 }
@@ -122,6 +124,8 @@ pub struct DataConfig {
     pub listen: SocketAddr,
     /// What others are told; the bound address if none.
     pub advertise: Option<String>,
+    /// Prefixes of the replication network.
+    pub network: Vec<ipnet::IpNet>,
 }
 
 /// The NBD listeners.

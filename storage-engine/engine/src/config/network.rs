@@ -1,5 +1,7 @@
 //! The listeners on TCP, and which of them other machines may reach.
 
+use ipnet::IpNet;
+use std::net::IpAddr;
 use std::net::SocketAddr;
 
 use super::file::Allowed;
@@ -68,7 +70,7 @@ impl Listener {
         config.host.is_some()
             || match self {
                 Self::Control => config.control.advertise.is_some(),
-                Self::Data => config.data.advertise.is_some(),
+                Self::Data => config.data.advertise.is_some() || !config.data.network.is_empty(),
                 Self::Nbd => config.nbd.advertise.is_some(),
                 Self::Iscsi => config.iscsi.advertise.is_some(),
                 Self::Metrics => true,
@@ -124,4 +126,50 @@ pub(super) fn check_network(config: &Config) -> Result<(), ConfigError> {
         }
     }
     Ok(())
+}
+
+pub(super) fn prefixes(texts: Vec<String>) -> Result<Vec<IpNet>, ConfigError> {
+    texts
+        .into_iter()
+        .map(|text| {
+            text.parse().map_err(|_| {
+                invalid(
+                    "data.network",
+                    text,
+                    "write a prefix such as 10.1.0.0/24 or fd00:1::/64",
+                )
+            })
+        })
+        .collect()
+}
+
+impl Config {
+    /// This machine's address in the replication network, if one is set.
+    pub(crate) fn replication_address(&self) -> Result<Option<IpAddr>, ConfigError> {
+        if self.data.network.is_empty() {
+            return Ok(None);
+        }
+        let addresses = nix::ifaddrs::getifaddrs()
+            .into_iter()
+            .flatten()
+            .filter_map(|interface| interface.address);
+        let own: Vec<IpAddr> = addresses
+            .filter_map(|own| {
+                own.as_sockaddr_in()
+                    .map(|own| own.ip().into())
+                    .or_else(|| Some(own.as_sockaddr_in6()?.ip().into()))
+            })
+            .collect();
+        let listen: IpAddr = self.data.listen.ip();
+        let is_heard =
+            |own: &&IpAddr| **own == listen || (listen.is_unspecified() && (listen.is_ipv6() || own.is_ipv4()));
+        let found: Option<&IpAddr> = self
+            .data
+            .network
+            .iter()
+            .find_map(|prefix| own.iter().filter(is_heard).find(|own| prefix.contains(*own)));
+        found.map(|found| Some(*found)).ok_or_else(|| {
+            invalid("data.network", format!("{:?}", self.data.network), format!("this machine has the addresses {own:?} and listens on {listen}: give it an address in that network, or correct the prefix"))
+        })
+    }
 }

@@ -14,12 +14,18 @@ use super::value::invalid;
 const LOST_AFTER_S: u64 = 600;
 /// Machines are added and replaced several at a time; the balance waits for the last.
 const BALANCE_AFTER_S: u64 = 1800;
+const FOLLOW_AFTER_S: u64 = 600;
+const USAGE_INTERVAL_S_MAX: u64 = 3600;
 /// Who would wait for more than a week means never.
 const WAIT_S_MAX: u64 = 7 * 24 * 3600;
 /// Volumes fill and empty with the day.
 const MOVE_PAUSE: Duration = Duration::from_secs(24 * 3600);
 
-pub(super) fn settings(lost_after_s: Option<u64>, balance_after_s: Option<u64>) -> Result<Settings, ConfigError> {
+pub(super) fn settings(
+    lost_after_s: Option<u64>,
+    balance_after_s: Option<u64>,
+    follow_after_s: Option<u64>,
+) -> Result<Settings, ConfigError> {
     let wait = |key: &'static str, seconds: u64| match seconds {
         0 => Ok(None),
         1..=WAIT_S_MAX => Ok(Some(Duration::from_secs(seconds))),
@@ -33,6 +39,7 @@ pub(super) fn settings(lost_after_s: Option<u64>, balance_after_s: Option<u64>) 
         lost_after: wait("lost_after_s", lost_after_s.unwrap_or(LOST_AFTER_S))?,
         balance_after: wait("balance_after_s", balance_after_s.unwrap_or(BALANCE_AFTER_S))?,
         move_pause: MOVE_PAUSE,
+        follow_after: wait("follow_after_s", follow_after_s.unwrap_or(FOLLOW_AFTER_S))?,
     })
 }
 
@@ -54,6 +61,17 @@ pub(super) fn bin_retention(seconds: Option<u64>) -> Result<u64, ConfigError> {
             "bin_retention_s",
             seconds,
             format!("it must be 0 (no bin) to {BIN_S_MAX} seconds"),
+        )),
+    }
+}
+
+pub(super) fn usage_interval(seconds: Option<u64>) -> Result<u64, ConfigError> {
+    match seconds.unwrap_or(USAGE_INTERVAL_S_MAX) {
+        seconds @ 0..=USAGE_INTERVAL_S_MAX => Ok(seconds),
+        seconds => Err(invalid(
+            "usage_interval_s",
+            seconds,
+            format!("it must be 0 (never) to {USAGE_INTERVAL_S_MAX} seconds"),
         )),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::ids::GroupId;
 use cairn_api::limits::BIN_S_DEFAULT;
+use cairn_api::reserved::ASLEEP;
 use cairn_catalogue::{Binned, Catalogue, Command, Protection, UndoCommand, VolumeRecord};
 use tonic::Status;
 
@@ -17,7 +18,13 @@ use crate::state::Engine;
 /// A creation or a restore could not be completed in the bin.
 fn stay_for(volume: &VolumeRecord, seconds: u64) -> Option<Binned> {
     let now: u64 = now_unix_s();
-    (seconds > 0 && !volume.deleting && volume.has_majority() && !volume.is_restoring()).then_some(Binned {
+    // The backup of a volume that sleeps or wakes stays for as long as the volume is in the bin.
+    let is_complete: bool = !volume.is_restoring()
+        || volume
+            .origin
+            .as_ref()
+            .is_some_and(|origin| origin.name.contains(&format!("@{ASLEEP}")));
+    (seconds > 0 && !volume.deleting && volume.has_majority() && is_complete).then_some(Binned {
         deleted_unix_s: now,
         until_unix_s: now + seconds,
     })

@@ -133,6 +133,7 @@ pub(super) async fn plan(
         writable_bytes: writable_bytes(&turn.seen, &places, asked.size_bytes),
         places,
         pool: catalogue.pool_of(volume).to_owned(),
+        warm_pool: volume.policy.tier.warm_pool.clone(),
         replicas: volume.replicas_wanted(),
         // Whoever leaves the count to the source leaves it the spread, too.
         is_strict: request.replicas == 0 && volume.policy.is_strict,

@@ -14,7 +14,8 @@ use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::PlacementRequest;
 use cairn_catalogue::planner::admission::with_room_for;
 use cairn_catalogue::{
-    Catalogue, Outcome, PlacementCommand, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source, VolumePhase,
+    Catalogue, Command, Outcome, PlacementCommand, PlannedEncryption, PolicyChange, Refusal, ReplicaRecord, Source,
+    Terms, VolumePhase,
 };
 use tokio::time::Instant;
 use tonic::Status;
@@ -22,7 +23,7 @@ use tonic::Status;
 use super::admission::{self, Turn};
 use super::encryption::{self, DataKey};
 use super::new_volume::{Creation, NewVolume, VolumeShape, existing, writable_bytes};
-use super::{clones, hung, moves, restore};
+use super::{clones, hung, moves, restore, terms};
 use crate::meta::group::MetaError;
 use crate::peers::route::refuse;
 use crate::peers::{convert, observe, pools, rules, survey};
@@ -40,7 +41,8 @@ const LATE_PAUSE: Duration = Duration::from_millis(250);
 const RACES_MAX: u32 = 16;
 
 /// On the meta leader: makes the volume that is asked for, unless it is there.
-pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
+pub(super) async fn create(engine: &Arc<Engine>, mut request: api::CreateVolumeRequest) -> Result<api::Volume, Status> {
+    let terms: Terms = terms::of_creation(engine, &mut request).await?;
     if request.strict_spread {
         rules::catalogue_with_permits(engine).await?;
     }
@@ -62,10 +64,18 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateVolumeReque
         return Err(Status::invalid_argument(reason));
     };
     let (group, is_strict, writable_bytes) = match plan {
-        Creation::Exists(group) => (group, false, None),
+        Creation::Exists(group) => {
+            terms::check_same(&engine.meta.view(), group, &terms)?;
+            (group, false, None)
+        }
         Creation::New(volume) => {
-            let group: GroupId = commit(engine, &volume).await?;
-            record(engine, group, &volume, request.restore_bytes).await?;
+            let group: GroupId = commit(engine, &volume.name, volume.key.as_ref(), |key| {
+                volume.command(key, &terms, request.restore_bytes)
+            })
+            .await?;
+            if terms == Terms::default() {
+                record(engine, group, &volume, request.restore_bytes).await?;
+            }
             (group, volume.is_strict, volume.writable_bytes)
         }
     };
@@ -127,6 +137,7 @@ async fn plan(
     let near = convert::nodes_named(&catalogue, &request.near)?;
     let wish = PlacementRequest {
         near: &near,
+        zones: request.terms.as_ref().map_or(&[], |terms| &terms.zones),
         is_strict: request.strict_spread,
         // Thin volumes fit anywhere, but whoever only prefers a node does not want to crowd it.
         size_bytes: if request.near_only { 0 } else { request.size_bytes },
@@ -148,6 +159,7 @@ async fn plan(
         writable_bytes: writable_bytes(&seen, &places, request.size_bytes),
         places,
         pool: pool_or_default(request.pool.clone()),
+        warm_pool: None,
         replicas,
         is_strict: request.strict_spread,
         limits,
@@ -176,9 +188,14 @@ fn explained(status: Status, data_bytes: u64, told: &[observe::Answer]) -> Statu
 }
 
 /// Makes the volume's record. A key is wrapped for the number that the volume will get, so that it is of no use to any other.
-async fn commit(engine: &Arc<Engine>, volume: &NewVolume) -> Result<GroupId, Status> {
-    let Some(key) = &volume.key else {
-        return number_of(&engine.meta.execute(&volume.command(None)).await?);
+pub(super) async fn commit(
+    engine: &Arc<Engine>,
+    name: &str,
+    key: Option<&DataKey>,
+    command: impl Fn(Option<PlannedEncryption>) -> Command,
+) -> Result<GroupId, Status> {
+    let Some(key) = key else {
+        return number_of(&engine.meta.execute(&command(None)).await?);
     };
     let _turn = engine.encrypting.lock().await;
     for _ in 0..RACES_MAX {
@@ -186,16 +203,16 @@ async fn commit(engine: &Arc<Engine>, volume: &NewVolume) -> Result<GroupId, Sta
         let next = |catalogue: &Catalogue| catalogue.cluster.as_ref().map(|cluster| cluster.next_group);
         let number = next(&catalogue).unwrap_or_default();
         let key = key.wrap(engine, encryption::owner(&catalogue, number)?).await?;
+        encryption::check_service(engine, &key).await?;
         let planned = PlannedEncryption { volume: number, key };
-        match engine.meta.execute(&volume.command(Some(planned))).await {
+        match engine.meta.execute(&command(Some(planned))).await {
             // Another volume has got the number: the key that was wrapped for it is nobody's, and is forgotten.
             Err(MetaError::Refused(Refusal::Precondition(_))) if next(&engine.meta.view()) != Some(number) => {}
             verdict => return number_of(&verdict?),
         }
     }
     Err(Status::aborted(format!(
-        "volume '{}' was not created: {RACES_MAX} others were being created at the same time; retry",
-        volume.name
+        "volume '{name}' was not created: {RACES_MAX} others were being created at the same time; retry"
     )))
 }
 
@@ -208,7 +225,7 @@ fn number_of(outcome: &Outcome) -> Result<GroupId, Status> {
 
 /// The volume once all its replicas are made and one of them leads, or as it is when patience ends. Replicas whose engines do not answer are not waited
 /// for: they are made when those are back, and a majority serves until then.
-async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Result<api::Volume, Status> {
+pub(super) async fn until_it_serves(engine: &Arc<Engine>, group: GroupId) -> Result<api::Volume, Status> {
     let begun = Instant::now();
     loop {
         let view = engine.meta.view();

@@ -12,6 +12,7 @@ use cairn_crypto::Owner;
 use tonic::Status;
 
 use crate::keys::{KeyError, Rewrapped, is_key_name};
+use crate::peers::rules;
 use crate::peers::{convert, lookup, route};
 use crate::state::Engine;
 
@@ -54,6 +55,14 @@ pub fn owner(catalogue: &Catalogue, volume: GroupId) -> Result<Owner, Status> {
         cluster: cluster.id,
         volume,
     })
+}
+
+/// Engines of earlier releases cannot read a record that names KMS.
+pub(super) async fn check_service(engine: &Engine, key: &WrappedKey) -> Result<(), Status> {
+    if key.service == ServiceKind::Kms {
+        rules::catalogue_with(engine, rules::TENANCY).await?;
+    }
+    Ok(())
 }
 
 /// The data key of a new volume, and the name of the master key that is to wrap it, if one is named.
@@ -112,6 +121,7 @@ pub(super) async fn rewrap(
     let Rewrapped::Anew(anew) = rewrapped else {
         return Ok(reply(false, key));
     };
+    check_service(engine, &anew).await?;
     let command = Command::RewrapVolume {
         group: volume.group,
         replaces: key.bytes.clone(),

@@ -100,6 +100,7 @@ async fn around(
     mode: api::Freeze,
     take: impl Future<Output = Result<Vec<api::Snapshot>, Status>>,
 ) -> Result<Vec<api::Snapshot>, Status> {
+    super::tenants::admit_snapshots(engine, volumes, name).await?;
     // The catalogue refuses such a group, so nothing is frozen for it.
     let is_invalid: bool = volumes.len() > TOGETHER_MAX || BTreeSet::from_iter(volumes).len() < volumes.len();
     if mode == api::Freeze::Never || is_invalid {

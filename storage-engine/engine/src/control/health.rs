@@ -54,7 +54,11 @@ pub(super) async fn get_here(engine: &Arc<Engine>, view: Arc<Catalogue>, why: St
 
 async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
     let planner = engine.planning.planner.lock().await;
-    let (found, verdicts) = (planner.findings(), engine.planning.verdicts());
+    let (found, verdicts, isolations) = (
+        planner.findings(),
+        engine.planning.verdicts(),
+        engine.planning.isolations(),
+    );
     let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
     for group in catalogue.groups() {
         group
@@ -69,6 +73,9 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
             zone: node.zone().to_owned(),
             rack: node.rack().to_owned(),
             silent_ms: u64::try_from(verdict.silent.as_millis()).unwrap_or(u64::MAX),
+            isolated_ms: isolations
+                .get(&node.id)
+                .map_or(0, |own| u64::try_from(own.silent.as_millis()).unwrap_or(u64::MAX)),
             watchers: count(verdict.watchers),
             gone: catalogue.is_gone(node),
             meta_member: catalogue.is_meta_member(node.id),

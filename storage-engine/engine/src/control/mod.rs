@@ -29,9 +29,13 @@ mod salvage;
 mod scrub;
 mod settings;
 pub(crate) mod sharing;
+pub(crate) mod sleep;
 pub mod snapshots;
+pub(crate) mod tenants;
+mod terms;
 mod tokens;
 mod tunnel;
+mod usage;
 mod volume_leader;
 mod volumes;
 
@@ -45,7 +49,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
-use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey};
+use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey, traffic};
 use crate::reconcile::{hold, init, join, openings};
 use crate::state::Engine;
 pub use tunnel::Forwarded;
@@ -178,12 +182,14 @@ impl Control for ControlService {
 
     async fn share_volume(&self, request: Request<api::AttachVolumeRequest>) -> Reply<api::Attachment> {
         access::check_client(&request, &request.get_ref().client)?;
+        sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
         on_leader!(&self.engine, request, share_volume, |engine, request| sharing::share(
             &engine, request
         ))
     }
 
     async fn export_volume(&self, request: Request<api::ExportVolumeRequest>) -> Reply<api::IscsiTarget> {
+        sleep::catalogue_for_use(&self.engine, &request.get_ref().name).await?;
         on_leader!(&self.engine, request, export_volume, |engine, request| iscsi::export(
             &engine, request
         ))
@@ -515,6 +521,56 @@ impl Control for ControlService {
 
     async fn register_node(&self, request: Request<api::RegisterNodeRequest>) -> Reply<api::RegisterNodeReply> {
         report::register_node(&self.engine, request).await
+    }
+
+    async fn set_terms(&self, request: Request<api::SetTermsRequest>) -> Reply<api::Volume> {
+        on_leader!(&self.engine, request, set_terms, |engine, request| terms::set(
+            &engine, request
+        ))
+    }
+
+    async fn set_quota(&self, request: Request<api::SetQuotaRequest>) -> Reply<api::SetQuotaReply> {
+        on_leader!(&self.engine, request, set_quota, |engine, request| tenants::set_quota(
+            &engine, request
+        ))
+    }
+
+    async fn list_tenants(&self, request: Request<api::ListTenantsRequest>) -> Reply<api::ListTenantsReply> {
+        on_leader!(&self.engine, request, list_tenants, |engine, request| tenants::list(
+            &engine, request
+        ))
+    }
+
+    async fn report_backups(&self, request: Request<api::ReportBackupsRequest>) -> Reply<api::ReportBackupsReply> {
+        on_leader!(&self.engine, request, report_backups, |engine, request| {
+            usage::report_backups(&engine, request)
+        })
+    }
+
+    async fn get_usage(&self, request: Request<api::GetUsageRequest>) -> Reply<api::UsageReport> {
+        on_leader!(&self.engine, request, get_usage, |engine, request| usage::get(
+            &engine, request
+        ))
+    }
+
+    async fn plan_sleep(&self, request: Request<api::PlanSleepRequest>) -> Reply<api::SleepPlan> {
+        on_leader!(&self.engine, request, plan_sleep, |engine, request| sleep::plan(
+            &engine, request
+        ))
+    }
+
+    async fn sleep_volume(&self, request: Request<api::SleepVolumeRequest>) -> Reply<api::Volume> {
+        on_leader!(&self.engine, request, sleep_volume, |engine, request| {
+            to_the_end(async move { sleep::complete(&engine, request).await })
+        })
+    }
+
+    async fn wake_volume(&self, request: Request<api::GetVolumeRequest>) -> Reply<api::Volume> {
+        sleep::wake(&self.engine, request).await
+    }
+
+    async fn get_traffic(&self, _request: Request<api::GetTrafficRequest>) -> Reply<api::Traffic> {
+        Ok(Response::new(traffic::own(&self.engine)))
     }
 }
 

@@ -43,7 +43,7 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
         .all()
         .all(|member| catalogue.disk(member.disk).is_some_and(|disk| disk.pool == pool));
     let is_settled: bool = policy.settled_pool.as_ref().is_none_or(|settled| settled == pool);
-    if policy.pool.map_or(is_there && is_settled, |sent| sent == pool) {
+    if policy.tier.warm_pool.is_none() && policy.pool.map_or(is_there && is_settled, |sent| sent == pool) {
         return Ok(());
     }
     let turn: Turn<'_> = turn(engine).await?;
@@ -51,6 +51,7 @@ async fn to_pool(engine: &Arc<Engine>, catalogue: &Catalogue, group: &Group<'_>,
     if !is_there && policy.settled_pool.as_deref() != Some(pool) {
         let wish = PlacementRequest {
             is_strict: policy.is_strict,
+            zones: &policy.terms.zones,
             ..PlacementRequest::new(group.planned().count(), pool)
         };
         pools::check_nodes(&turn.catalogue, &turn.seen, &wish)?;

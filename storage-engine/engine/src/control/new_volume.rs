@@ -6,7 +6,7 @@ use cairn_catalogue::commands::clones::check_same;
 use cairn_catalogue::commands::encryption::{WantedEncryption, check_wanted};
 use cairn_catalogue::commands::volumes::existing_volume;
 use cairn_catalogue::observation::Observation;
-use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source};
+use cairn_catalogue::{Catalogue, Command, PlannedEncryption, Source, TenancyCommand, Terms, Tier, VolumePolicy};
 use tonic::Status;
 
 use super::encryption::DataKey;
@@ -44,19 +44,36 @@ pub(super) struct NewVolume {
     pub(super) is_strict: bool,
     /// What its smallest disk holds, if that is less than its size.
     pub(super) writable_bytes: Option<u64>,
+    /// For a clone of a cold volume: the pool that it goes to.
+    pub(super) warm_pool: Option<String>,
 }
 
 impl NewVolume {
     /// What makes its record; an encrypted one's key is wrapped.
-    pub(super) fn command(&self, encryption: Option<PlannedEncryption>) -> Command {
-        Command::CreateVolume {
+    pub(super) fn command(&self, encryption: Option<PlannedEncryption>, terms: &Terms, restore_bytes: u64) -> Command {
+        let create: Command = Command::CreateVolume {
             name: self.name.clone(),
             size_bytes: self.size_bytes,
             places: self.places.clone(),
             limits: self.limits,
             encryption,
             source: self.source.clone(),
+        };
+        if *terms == Terms::default() {
+            return create;
         }
+        let policy: VolumePolicy = VolumePolicy {
+            settled_pool: Some(self.pool.clone()),
+            replicas: u32::try_from(self.replicas).ok(),
+            restore_bytes,
+            terms: terms.clone(),
+            tier: Tier {
+                warm_pool: self.warm_pool.clone(),
+                ..Tier::default()
+            },
+            ..VolumePolicy::default()
+        };
+        TenancyCommand::Create(create, policy.into()).into()
     }
 }
 

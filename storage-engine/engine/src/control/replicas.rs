@@ -89,6 +89,7 @@ async fn change(engine: &Arc<Engine>, name: &str, wanted: usize) -> Result<(), S
         let wish = PlacementRequest {
             beside: &disks,
             is_strict: volume.policy.is_strict,
+            zones: &volume.policy.terms.zones,
             ..PlacementRequest::new(wanted - planned, catalogue.pool_of(volume))
         };
         pools::check_nodes(catalogue, seen, &wish)?;

@@ -25,7 +25,9 @@ pub(super) async fn list(
 ) -> Result<api::ListVolumesReply, Status> {
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_soon(engine).await?;
-    let is_meant = |volume: &&VolumeRecord| !request.restoring || (volume.is_restoring() && !volume.deleting);
+    let is_meant = |volume: &&VolumeRecord| {
+        !request.restoring || (volume.is_restoring() && !volume.deleting && !volume.policy.tier.is_asleep)
+    };
     let (page, more) = page(catalogue.visible_volumes().filter(is_meant).collect(), request);
     if page.is_empty() {
         return Ok(api::ListVolumesReply::default());

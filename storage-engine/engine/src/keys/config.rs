@@ -17,4 +17,6 @@ pub struct EncryptionConfig {
     pub file: Option<PathBuf>,
     /// The Transit engine of Vault.
     pub vault: Option<VaultConfig>,
+    /// AWS KMS.
+    pub kms: Option<super::Kms>,
 }

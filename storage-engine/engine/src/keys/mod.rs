@@ -11,6 +11,7 @@
 mod config;
 mod file;
 mod http;
+mod kms;
 mod name;
 mod random;
 mod ring;
@@ -21,6 +22,7 @@ mod vault;
 pub use config::EncryptionConfig;
 pub use file::KeyFile;
 pub(crate) use http::Endpoint;
+pub use kms::Kms;
 pub(crate) use name::is_key_name;
 pub use ring::{Keyring, Rewrapped};
 pub use service::{KeyError, KeyService};

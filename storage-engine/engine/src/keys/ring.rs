@@ -63,6 +63,9 @@ impl Keyring {
         if let Some(vault) = &config.vault {
             services.push(Arc::new(Vault::new(vault.clone())));
         }
+        if let Some(kms) = &config.kms {
+            services.push(Arc::new(kms.clone()));
+        }
         Self::with(services, config.service, config.key_name.clone())
     }
 

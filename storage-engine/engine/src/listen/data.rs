@@ -81,6 +81,10 @@ fn report(engine: &Engine, limit: &RateLimit, remote: SocketAddr, what: &dyn std
 }
 
 async fn greet(engine: &Engine, stream: TcpStream) -> Result<(), Refused> {
+    // The failure detector only connects.
+    if in_time(async { Ok(stream.peek(&mut [0]).await.unwrap_or(0)) }).await? == 0 {
+        return Ok(());
+    }
     let (mut link, hello) = in_time(hear(engine, stream)).await?;
     let verdict = judge(engine, &hello, link.peer().identity.as_ref());
     let code = verdict.as_ref().map_or_else(|code| *code, |_| HelloCode::Accepted);

@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use super::successor;
 use crate::control::attach::{self, Opener};
 use crate::control::encryption;
+use crate::control::sleep;
 use crate::disks::DiskThread;
 use crate::peers::route;
 use crate::state::Engine;
@@ -202,6 +203,13 @@ impl<'a> Lookups<'a> {
         let has = |known: &Catalogue| find(known, name, None).is_ok_and(|(volume, _)| is_admitted(volume));
         let catalogue = route::catalogue_with(self.engine, has).await?;
         let (volume, snapshot) = find(&catalogue, name, self.identity.as_ref())?;
+        if snapshot.is_none()
+            && sleep::wake_for_use(self.engine, name, &catalogue)
+                .await?
+                .is_some_and(|group| group != volume.group)
+        {
+            return Err(Miss::NoLeader("the volume is waking up".to_owned()));
+        }
         if !is_admitted(volume) {
             return Err(Refusal::Refused(format!("'{export}' was detached, or attached again")).into());
         }

@@ -16,8 +16,11 @@ const ENGINES_MAX: usize = 5;
 
 /// What becomes of a connection to `export` when the engine stops.
 pub(super) fn relay(engine: &Arc<Engine>, group: GroupId, export: String) -> Successor {
+    // The thread keeps the successor for as long as the connection.
+    let connected: Arc<()> = engine.metrics.connect(group);
     let engine: Weak<Engine> = Arc::downgrade(engine);
     Box::new(move |socket: OwnedFd, unread: Vec<u8>| {
+        drop(connected);
         let Some(engine) = engine.upgrade() else { return };
         let Some(path) = &engine.config.nbd.socket else { return };
         let route = Route {

@@ -144,6 +144,7 @@ fn all(catalogue: &Catalogue) -> Vec<Change> {
         .chain(volumes)
         .chain(snapshots)
         .chain(replacements)
+        .chain(catalogue.accounts.records().map(Change::Account))
         .collect()
 }
 

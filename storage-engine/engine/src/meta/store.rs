@@ -23,6 +23,7 @@ pub(super) const KEY_APPLIED: &[u8] = b"applied";
 /// Followed by a revision.
 pub(super) const KEY_FORMER: &[u8] = b"former";
 pub(super) const KEY_CLUSTER: &[u8] = b"cluster";
+const PREFIX_ACCOUNT: u8 = b't';
 const PREFIX_NODE: u8 = b'n';
 const PREFIX_VOLUME: u8 = b'v';
 const PREFIX_REPLACEMENT: u8 = b'r';
@@ -290,6 +291,7 @@ fn read_record(catalogue: &mut Catalogue, key: &[u8], value: &[u8]) -> Result<()
             catalogue.applied = LogIndex(u64::from_be_bytes(bytes));
         }
         (_, KEY_CLUSTER) => catalogue.cluster = Some(codec::decode_cluster(value)?),
+        (Some(&PREFIX_ACCOUNT), _) => catalogue.accounts.set(codec::decode_account(value)?),
         (Some(&PREFIX_NODE), _) => {
             let node = codec::decode_node(value)?;
             catalogue.nodes.insert(node.id, node);
@@ -329,6 +331,10 @@ pub(super) fn write(batch: &mut sled::Batch, before: &Catalogue, change: &Change
             codec::encode_snapshot(snapshot),
         ),
         Change::ForgetSnapshot(group, snapshot) => batch.remove(snapshot_key(*group, *snapshot)),
+        Change::Account(account) => match codec::encode_account(account) {
+            Some(bytes) => batch.insert(key(PREFIX_ACCOUNT, account.key().as_bytes()), bytes),
+            None => batch.remove(key(PREFIX_ACCOUNT, account.key().as_bytes())),
+        },
         Change::KeepDisk(disk) => batch.remove(key(PREFIX_REPLACEMENT, &disk.to_bytes())),
         Change::Replacement(replacement) => batch.insert(
             key(PREFIX_REPLACEMENT, &replacement.old.to_bytes()),

@@ -7,6 +7,7 @@ mod recent;
 mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -66,6 +67,8 @@ pub struct Metrics {
     pub nbd_refused: AtomicU64,
     /// Peers' connections refused.
     pub links_refused: AtomicU64,
+    /// The volumes that clients on this node are connected to.
+    connected: Mutex<BTreeMap<GroupId, Weak<()>>>,
 }
 
 /// What a volume takes, in blocks, and whether it is whole.
@@ -255,5 +258,22 @@ impl Metrics {
 
     pub(crate) fn groups_led(&self) -> usize {
         locked(&self.led).len()
+    }
+
+    /// Counts a volume as connected while the result lives.
+    pub(crate) fn connect(&self, group: GroupId) -> Arc<()> {
+        let mut all = locked(&self.connected);
+        all.retain(|_, own| own.strong_count() > 0);
+        let own: Arc<()> = all.get(&group).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(group, Arc::downgrade(&own));
+        own
+    }
+
+    pub(crate) fn connected(&self) -> Vec<GroupId> {
+        locked(&self.connected)
+            .iter()
+            .filter(|(_, own)| own.strong_count() > 0)
+            .map(|(group, _)| *group)
+            .collect()
     }
 }

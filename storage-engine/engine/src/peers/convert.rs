@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, NodeId, REGIONS_MAX, ReplicaId};
 use cairn_api::limits::{BURST_MS_DEFAULT, VolumeLimits};
+use cairn_catalogue::Terms;
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
 use cairn_catalogue::{
@@ -109,7 +110,7 @@ pub fn limits(message: Option<&api::VolumeLimits>) -> VolumeLimits {
     })
 }
 
-fn limits_message(limits: &VolumeLimits) -> api::VolumeLimits {
+pub(crate) fn limits_message(limits: &VolumeLimits) -> api::VolumeLimits {
     api::VolumeLimits {
         iops: limits.iops.unwrap_or_default(),
         bytes_per_s: limits.bytes_per_s.unwrap_or_default(),
@@ -172,6 +173,9 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
             .map(|export| export.target.clone())
             .unwrap_or_default(),
         strict_spread: volume.policy.is_strict,
+        terms: terms_message(volume.policy.terms.clone()),
+        warm_pool: volume.policy.tier.warm_pool.clone().unwrap_or_default(),
+        asleep: volume.policy.tier.is_asleep,
         bin_s: volume.policy.protection.bin_s,
         recovery_points: volume.policy.protection.points == Some(true),
         claim_manifest: volume.policy.protection.claim.clone().unwrap_or_default(),
@@ -394,7 +398,7 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         snapshotted_bytes: status.shared_bytes + status.snapshot_bytes,
         lacks_room: status.lacking_bytes > 0,
         progress: ReplicaReport::progress(status.last, status.catch_up.map(|catch_up| catch_up.staged_blocks)),
-        is_attached: !status.holder.is_empty(),
+        holder: status.holder.parse().ok(),
         lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),
     }
 }
@@ -445,4 +449,50 @@ pub(crate) fn regions_of(catalogue: &Catalogue, disk: DiskId) -> Vec<DiskId> {
         .map(|number| disk.region(number))
         .filter(is_known)
         .collect()
+}
+
+fn terms_message(terms: Terms) -> Option<api::VolumeTerms> {
+    let Terms {
+        tenant,
+        zones,
+        follows,
+        cold_pool,
+        cold_after_s,
+        sleep_target,
+        sleep_after_s,
+    } = terms;
+    Some(api::VolumeTerms {
+        tenant,
+        zones,
+        follows,
+        cold_pool,
+        cold_after_s,
+        sleep_target,
+        sleep_after_s,
+    })
+    .filter(|own| *own != api::VolumeTerms::default())
+}
+
+/// Terms as they are stored, with sorted zones.
+pub(crate) fn terms(message: Option<&api::VolumeTerms>) -> Terms {
+    let api::VolumeTerms {
+        tenant,
+        mut zones,
+        follows,
+        cold_pool,
+        cold_after_s,
+        sleep_target,
+        sleep_after_s,
+    } = message.cloned().unwrap_or_default();
+    zones.sort();
+    zones.dedup();
+    Terms {
+        tenant,
+        zones,
+        follows,
+        cold_pool,
+        cold_after_s,
+        sleep_target,
+        sleep_after_s,
+    }
 }

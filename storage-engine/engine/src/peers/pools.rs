@@ -19,7 +19,7 @@ use crate::state::Engine;
 const REPLICAS_DEFAULT: usize = 3;
 
 /// Refuses a pool that has no disk, and names those that have.
-fn check(catalogue: &Catalogue, pool: &str) -> Result<(), Status> {
+pub(crate) fn check(catalogue: &Catalogue, pool: &str) -> Result<(), Status> {
     let pools = catalogue.pools();
     // Without any disk there is more to say than that.
     if pools.is_empty() || pools.contains(pool) {
@@ -37,7 +37,7 @@ pub(crate) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &str) -> 
         return Ok(());
     };
     let pool = catalogue.pool_of(volume);
-    if pool == asked {
+    if pool == asked || volume.policy.tier.warm_pool.as_deref() == Some(asked) {
         return Ok(());
     }
     Err(Status::already_exists(format!(

@@ -196,15 +196,18 @@ pub(crate) async fn report_silence(
 }
 
 fn take_silences(engine: &Engine, request: &api::ReportSilenceRequest) -> Result<api::ReportSilenceReply, Status> {
-    let mut silences = Silences::new();
-    for (node, silent_ms) in &request.silent_ms {
-        silences.insert(
-            convert::parse_id("a key of silent_ms", node)?,
-            Duration::from_millis(*silent_ms),
-        );
-    }
+    let [silent, isolated]: [Result<Silences, Status>; 2] = [&request.silent_ms, &request.isolated_ms].map(|all| {
+        all.iter()
+            .map(|(node, ms)| {
+                Ok((
+                    convert::parse_id("a key of silent_ms", node)?,
+                    Duration::from_millis(*ms),
+                ))
+            })
+            .collect()
+    });
     engine
         .planning
-        .take_report(convert::parse_id("node_id", &request.node_id)?, silences);
+        .take_report(convert::parse_id("node_id", &request.node_id)?, silent?, isolated?);
     Ok(api::ReportSilenceReply {})
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_catalogue::Accounts;
 use cairn_catalogue::{Catalogue, Refusal, generation};
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderMap;
@@ -56,7 +57,7 @@ impl From<MetaError> for Status {
             MetaError::NotLeader => no_leader(text),
             MetaError::Uncertain | MetaError::Log(_) => Self::unavailable(text),
             MetaError::TimedOut => Self::deadline_exceeded(text),
-            MetaError::NoSpace => Self::resource_exhausted(text),
+            MetaError::NoSpace | MetaError::Refused(Refusal::Quota(_)) => Self::resource_exhausted(text),
         }
     }
 }
@@ -359,7 +360,15 @@ pub(crate) async fn serve_catalogue(
     }
     // Only engines count hops.
     Ok(if hops > 0 {
-        super::convert::catalogue_record(&catalogue)
+        // Usage is large, and only the meta leader is asked for it.
+        let accounts: Accounts = Accounts {
+            quotas: catalogue.accounts.quotas.clone(),
+            ..Accounts::default()
+        };
+        super::convert::catalogue_record(&Catalogue {
+            accounts,
+            ..Catalogue::clone(&catalogue)
+        })
     } else {
         super::convert::catalogue(&catalogue)
     })

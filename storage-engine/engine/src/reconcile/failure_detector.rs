@@ -1,35 +1,45 @@
 //! The failure detector: pings a few other engines, and reports the unreachable ones to the meta leader ([`cairn_catalogue::vote`]).
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::NodeId;
+use cairn_catalogue::NodeRecord;
 use cairn_catalogue::vote::{self, ROUND, Watcher};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::{Code, Request};
 
+use crate::peers::rules;
 use crate::peers::{remains, report};
 use crate::state::Engine;
 
 /// Runs until the engine drains.
 pub(super) async fn run(engine: &Arc<Engine>) {
-    let mut watcher = Watcher::default();
+    let (mut watcher, mut isolation): (Watcher, Watcher) = Default::default();
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !engine.is_draining() {
         rounds.tick().await;
         let view = engine.meta.view();
-        let mut asked: JoinSet<(NodeId, bool)> = JoinSet::new();
+        let mut asked: JoinSet<(NodeId, bool, bool)> = JoinSet::new();
         for node in vote::watched(&view, engine.node())
             .iter()
             .filter_map(|id| view.nodes.get(id))
         {
-            let (engine, id, address) = (Arc::clone(engine), node.id, node.control_address.clone());
-            asked.spawn(async move { (id, timeout(ROUND, answers(&engine, id, &address)).await == Ok(true)) });
+            let (engine, node): (Arc<Engine>, NodeRecord) = (Arc::clone(engine), node.clone());
+            asked.spawn(async move {
+                let (control, data) = tokio::join!(
+                    timeout(ROUND, answers(&engine, node.id, &node.control_address)),
+                    timeout(ROUND, reaches_data_port(&node))
+                );
+                (node.id, control == Ok(true), data == Ok(true))
+            });
         }
-        let mut heard: Vec<(NodeId, bool)> = Vec::new();
+        let mut heard: Vec<(NodeId, bool, bool)> = Vec::new();
         while let Some(answer) = asked.join_next().await {
             heard.extend(answer);
         }
@@ -38,7 +48,22 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         };
         let request = api::ReportSilenceRequest {
             node_id: engine.node().to_string(),
-            silent_ms: watcher.round(heard, engine.planning.now()).iter().map(in_ms).collect(),
+            silent_ms: watcher
+                .round(
+                    heard.iter().map(|&(node, control, data)| (node, control && data)),
+                    engine.planning.now(),
+                )
+                .iter()
+                .map(in_ms)
+                .collect(),
+            isolated_ms: isolation
+                .round(
+                    heard.iter().map(|&(node, control, data)| (node, !control || data)),
+                    engine.planning.now(),
+                )
+                .iter()
+                .map(in_ms)
+                .collect(),
         };
         // Without a leader there is nobody to tell; the next report has all of this one.
         let _ = timeout(ROUND, report::report_silence(engine, Request::new(request))).await;
@@ -61,4 +86,16 @@ async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
         // An engine of an earlier release.
         Err(status) => status.code() == Code::Unimplemented,
     }
+}
+
+/// Tried only if replication has an address of its own. A stopping engine refuses the connection, which shows that the network works.
+async fn reaches_data_port(node: &NodeRecord) -> bool {
+    let [control, data]: [Option<&str>; 2] =
+        [&node.control_address, &node.data_address].map(|address| Some(address.rsplit_once(':')?.0));
+    control == data
+        || node.rules < rules::TENANCY
+        || TcpStream::connect(&node.data_address)
+            .await
+            .err()
+            .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
 }

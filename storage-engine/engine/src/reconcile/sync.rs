@@ -63,6 +63,8 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<super::bin::BinDriver>(Arc::clone(&engine)),
         watch::run::<super::points::PointDriver>(Arc::clone(&engine)),
         watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine)),
+        super::metering::run(&engine),
+        super::tiers::run(&engine),
         watch::run::<tell::Teller>(Arc::clone(&engine))
     );
 }

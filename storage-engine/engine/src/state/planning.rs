@@ -16,6 +16,10 @@ pub(crate) struct Planning {
     pub(crate) planner: Arc<tokio::sync::Mutex<Planner>>,
     /// Held from the check that work has room until it is committed.
     pub(crate) admission: tokio::sync::Mutex<()>,
+    /// The vote on which nodes are cut off from the replication network only.
+    isolation: Mutex<Vote>,
+    /// Held during an attempt to put a volume to sleep.
+    pub(crate) sleeping: tokio::sync::Mutex<()>,
 }
 
 impl Planning {
@@ -23,6 +27,8 @@ impl Planning {
         Self {
             started: Instant::now(),
             vote: Mutex::default(),
+            isolation: Mutex::default(),
+            sleeping: tokio::sync::Mutex::default(),
             admission: tokio::sync::Mutex::default(),
             planner: Arc::new(Planner::new(settings).into()),
         }
@@ -33,7 +39,11 @@ impl Planning {
     }
 
     /// A watcher reports.
-    pub(crate) fn take_report(&self, watcher: NodeId, silences: Silences) {
+    pub(crate) fn take_report(&self, watcher: NodeId, silences: Silences, isolations: Silences) {
+        self.isolation
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take(watcher, isolations, self.now());
         self.vote
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -43,6 +53,14 @@ impl Planning {
     /// What the watchers of each node say.
     pub(crate) fn verdicts(&self) -> BTreeMap<NodeId, Verdict> {
         self.vote
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .count(self.now())
+    }
+
+    /// The same for nodes that are only cut off from the replication network.
+    pub(crate) fn isolations(&self) -> BTreeMap<NodeId, Verdict> {
+        self.isolation
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .count(self.now())

@@ -25,6 +25,7 @@ const SETTINGS: Settings = Settings {
     lost_after: Some(Duration::from_secs(8)),
     balance_after: Some(Duration::from_secs(4)),
     move_pause: Duration::ZERO,
+    follow_after: Some(Duration::from_secs(5)),
 };
 
 /// What an engine has in memory.

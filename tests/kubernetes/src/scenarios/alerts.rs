@@ -154,3 +154,21 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         workers(1).map(drop)
     })
 }
+
+/// The alert is silent, and fires once its fault is made.
+pub(super) fn fires_for(cluster: &Cluster, id: &str, fault: impl Fn() -> Result<()> + Sync) -> Result<()> {
+    let program = apt::of_prometheus("prometheus")?;
+    cluster.within(|| {
+        let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || start(cluster, &program))?;
+        ensure!(
+            !prometheus.alerts("firing", "3s")?.contains(id),
+            "{id} fires without its fault"
+        );
+        patiently(&format!("the alert {id} fires"), || {
+            fault()?;
+            let firing: BTreeSet<String> = prometheus.alerts("firing", "3s")?;
+            ensure!(firing.contains(id), "{firing:?} do");
+            Ok(())
+        })
+    })
+}

@@ -74,7 +74,7 @@ spec:
     only_claim(name, source) + &pod
 }
 
-fn only_claim(name: &str, source: &str) -> String {
+pub(super) fn only_claim(name: &str, source: &str) -> String {
     format!(
         "apiVersion: v1
 kind: PersistentVolumeClaim

@@ -13,7 +13,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use cairn_support::apt::{self, CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, Package, RSYNC, UTIL_LINUX, XFSPROGS};
+use cairn_support::apt::{
+    self, BTRFS_PROGS, CA_CERTIFICATES, E2FSPROGS, GCC, MOUNT, Package, RSYNC, UTIL_LINUX, XFSPROGS,
+};
 use cairn_support::go::{self, Group};
 use cairn_support::{cargo, progress, root, target_dir};
 use cairn_tests::Tool;
@@ -34,7 +36,7 @@ pub const OWN: [(&str, &str); 4] = [
     ("cairn-cli", "cairn"),
 ];
 /// Debian's programs that volumes and their migration need.
-const TOOLS: [&str; 13] = [
+const TOOLS: [&str; 15] = [
     "mkfs.ext4",
     "e2fsck",
     "resize2fs",
@@ -42,6 +44,8 @@ const TOOLS: [&str; 13] = [
     "xfs_repair",
     "xfs_growfs",
     "xfs_io",
+    "mkfs.btrfs",
+    "btrfs",
     "fstrim",
     "blkid",
     "mount",
@@ -50,7 +54,15 @@ const TOOLS: [&str; 13] = [
     "rsync",
 ];
 /// Which have them.
-pub const PACKAGES: [Package; 6] = [CA_CERTIFICATES, E2FSPROGS, MOUNT, RSYNC, UTIL_LINUX, XFSPROGS];
+pub const PACKAGES: [Package; 7] = [
+    BTRFS_PROGS,
+    CA_CERTIFICATES,
+    E2FSPROGS,
+    MOUNT,
+    RSYNC,
+    UTIL_LINUX,
+    XFSPROGS,
+];
 /// Where Cairn's programs and the sidecars are in the image.
 const PROGRAMS: &str = "usr/local/bin";
 

@@ -6,6 +6,7 @@
 
 mod backups;
 mod beside;
+mod compression;
 mod core;
 mod csi;
 mod encryption;
@@ -49,7 +50,7 @@ struct Section {
 }
 
 /// In the order of running.
-const SECTIONS: [Section; 19] = [
+const SECTIONS: [Section; 20] = [
     Section {
         name: "limits",
         about: "accuracy of limits over ten seconds, changes while it runs, two volumes on one disk",
@@ -124,6 +125,11 @@ const SECTIONS: [Section; 19] = [
         name: "revert",
         about: "a revert beside a client that writes the same blocks, and what recovery points cost",
         run: revert::run,
+    },
+    Section {
+        name: "compression",
+        about: "space and speed of PostgreSQL under pgbench, on ext4 and on compressed btrfs",
+        run: compression::run,
     },
     Section {
         name: "postgres",

@@ -1,7 +1,7 @@
 //! PostgreSQL under pgbench is reverted to a minute. pgbench's history table says when each transaction began.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -15,7 +15,8 @@ const MINUTE_US: i64 = 60_000_000;
 /// One transaction of each of pgbench's clients is unfinished at any instant.
 const CLIENTS: usize = 4;
 
-pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
+/// A cluster, and where PostgreSQL is.
+pub(super) fn prepare(stage: &Stage, name: &str) -> Result<(Cluster, PathBuf)> {
     apt::ensure(&[apt::LIBNBD])?;
     let root: PathBuf = if PathBuf::from("/usr/lib/postgresql").exists() {
         "/".into()
@@ -24,29 +25,38 @@ pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
     };
     let options: ClusterOptions = ClusterOptions {
         disk_bytes: 1 << 30,
-        dir: Some(stage.dir.join("postgres")),
+        dir: Some(stage.dir.join(name)),
         ..ClusterOptions::default()
     };
-    let cluster: Cluster = Cluster::start(stage.binaries()?, &options)?;
+    Ok((Cluster::start(stage.binaries()?, &options)?, root))
+}
+
+/// Runs `postgres.sh` on the volume `db`.
+pub(super) fn script(cluster: &Cluster, root: &Path, mode: &str) -> Result<String> {
+    let script: Tool = Tool::new("unshare").args([
+        "--mount-proc",
+        "--pid",
+        "--fork",
+        "bash",
+        "-ec",
+        include_str!("postgres.sh"),
+        "postgres",
+    ]);
+    Ok(script
+        .arg(cluster.engines[0].uri("db"))
+        .arg(root)
+        .arg(mode)
+        .timeout(Duration::from_secs(900))
+        .ok()?
+        .stdout)
+}
+
+pub(super) fn run(stage: &Stage) -> Result<Vec<Report>> {
+    let (cluster, root): (Cluster, PathBuf) = prepare(stage, "postgres")?;
     cluster.create_volume("db", 1 << 30)?;
     cluster.json(&["volume", "protect", "db", "--points", "on"])?;
     let transactions = |mode: &str| -> Result<BTreeSet<i64>> {
-        let script: Tool = Tool::new("unshare").args([
-            "--mount-proc",
-            "--pid",
-            "--fork",
-            "bash",
-            "-ec",
-            include_str!("postgres.sh"),
-            "postgres",
-        ]);
-        let said: String = script
-            .arg(cluster.engines[0].uri("db"))
-            .arg(&root)
-            .arg(mode)
-            .timeout(Duration::from_secs(900))
-            .ok()?
-            .stdout;
+        let said: String = script(&cluster, &root, mode)?;
         let times: &str = said.strip_prefix("1\n").context("the balances do not add up")?;
         Ok(times.lines().map(str::parse).collect::<Result<_, _>>()?)
     };

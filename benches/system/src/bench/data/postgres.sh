@@ -1,4 +1,5 @@
-# Runs in mount and PID namespaces of its own. $1 is the volume's URI, $2 where PostgreSQL is unpacked, and $3 "load" or "check".
+# Runs in mount and PID namespaces of its own. $1 is the volume's URI, $2 where PostgreSQL is unpacked, and $3 "load", "check",
+# or the filesystem to measure.
 mount -t tmpfs none /mnt
 mkdir /mnt/nbd /mnt/data /mnt/root
 mount --bind "$2" /mnt/root
@@ -6,8 +7,14 @@ bin=$(echo /mnt/root/usr/lib/postgresql/*/bin)
 cd /mnt
 nbdfuse nbd/disk "$1" &
 until [ -e nbd/disk ]; do kill -0 $! && sleep 0.1 || exit; done
-[ "$3" = check ] || mkfs.ext4 -q -E root_owner=65534:65534 nbd/disk
-mount -o loop nbd/disk data
+options=loop
+case $3 in
+    check) ;;
+    btrfs) mkfs.btrfs -q -K -m single nbd/disk >&2 && options=loop,compress=zstd:1 ;;
+    *) mkfs.ext4 -q nbd/disk ;;
+esac
+mount -o $options nbd/disk data
+chown 65534:65534 data
 export PGDATA=/mnt/data/db PGHOST=/mnt PGUSER=nobody PGDATABASE=postgres LC_ALL=C
 pg() { setpriv --reuid 65534 --regid 65534 --clear-groups "$bin/$1" "${@:2}"; }
 trap 'pg pg_ctl -s -t 600 stop || true; umount data; until umount nbd; do sleep 0.1; done; wait' EXIT
@@ -17,6 +24,13 @@ pg pg_ctl -s -t 600 -l /mnt/log -o "-k /mnt -h ''" start
 if [ "$3" = load ]; then
     pg pgbench -q -i -s 2 >&2
     pg pgbench -c 4 -T $((80 - ($(date +%s) + 10) % 60)) >&2
+elif [ "$3" != check ]; then
+    pg pgbench -q -i -s 10 >&2
+    pg pgbench -c 4 -T 20 | awk '/^tps/ {print $3}'
+    pg psql -qc checkpoint
+    sync -f data
+    df -B1 --output=used data | tail -1
+    exit
 fi
 # Each transaction adds the same amount to four tables.
 pg psql -Atc "select count(distinct sum) from (select sum(abalance) from pgbench_accounts union all select sum(tbalance) from pgbench_tellers

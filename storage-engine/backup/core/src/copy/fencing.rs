@@ -56,14 +56,14 @@ impl Replicator<'_> {
             }
             (Some(Phase::Primary), state) => {
                 self.lease(role, volume, asked_s)?;
+                self.site.add_mark(
+                    volume,
+                    &Mark {
+                        version: (role.epoch, 0),
+                        holding: Holding::Own,
+                    },
+                )?;
                 if state == VolumeState::Fenced {
-                    self.site.add_mark(
-                        volume,
-                        &Mark {
-                            version: (role.epoch, 0),
-                            holding: Holding::Own,
-                        },
-                    )?;
                     self.site.unfence(volume, self.fence(role, &only, false)?[volume])?;
                 }
                 Ok(())
@@ -82,11 +82,17 @@ impl Replicator<'_> {
                 Err(Error::Conflict(_)) if force => self
                     .journal
                     .confirm(role)
+                    .and_then(|()| self.require_member(volume))
                     .and_then(|()| self.site.fence(volume, true))?,
                 token => token?,
             };
             // It may have been released meanwhile.
-            self.require_member(volume)?;
+            if let Err(error) = self.require_member(volume) {
+                if self.site.mark(volume)? == Mark::RELEASED {
+                    self.site.unfence(volume, token)?;
+                }
+                return Err(error);
+            }
             tokens.insert(volume.clone(), token);
         }
         self.journal.confirm(role).map(|()| tokens)

@@ -51,10 +51,11 @@ impl Replicator<'_> {
         round: &Round,
         positions: BTreeMap<String, Position>,
     ) -> Result<()> {
-        for (volume, member) in &round.members {
+        let volumes: BTreeSet<String> = role.members_of(round);
+        for (volume, member) in round.members.iter().filter(|(volume, _)| volumes.contains(*volume)) {
             self.site.provide(volume, &member.shape, member.id()?.size_bytes)?;
         }
-        let tokens: Tokens = self.fence(role, &round.members.keys().cloned().collect(), true)?;
+        let tokens: Tokens = self.fence(role, &volumes, true)?;
         let mut download: Download<'_> = Download {
             copy: self,
             role,
@@ -62,7 +63,7 @@ impl Replicator<'_> {
             tokens,
             record: own.clone(),
         };
-        round.members.keys().try_for_each(|volume| download.preserve(volume))?;
+        volumes.iter().try_for_each(|volume| download.preserve(volume))?;
         let is_new: bool = positions.is_empty() && own.round() != Some(round);
         download.record.work = Some(Work::Download(round.clone(), positions));
         self.save(&mut download.record)?;
@@ -95,7 +96,10 @@ impl Download<'_> {
             .get(volume)
             .filter(|own| own.1 == lineage)
             .map(|own| own.0);
-        if preserved > tenure.map(|own| own.epoch) || Mutation::DivergenceDropped.is_on() {
+        // An undeleted volume is not the one that the record speaks of.
+        if (preserved > tenure.map(|own| own.epoch) && site.mark(volume)?.holding != Holding::Own)
+            || Mutation::DivergenceDropped.is_on()
+        {
             return Ok(());
         }
         let name: String = format!("{DIVERGED_PREFIX}{}-{:.8}", role.epoch, self.record.writer.to_string());
@@ -124,7 +128,13 @@ impl Download<'_> {
     }
 
     fn finish(&mut self) -> Result<()> {
-        for (volume, member) in &self.round.members {
+        let volumes: BTreeSet<String> = self.tokens.keys().cloned().collect();
+        for (volume, member) in self
+            .round
+            .members
+            .iter()
+            .filter(|(volume, _)| volumes.contains(*volume))
+        {
             if let Err(error) = self.update(volume, member) {
                 if matches!(error, Error::Damaged { .. }) {
                     // The primary's next round does without that object.
@@ -135,7 +145,7 @@ impl Download<'_> {
                 return Err(error);
             }
         }
-        let volumes: BTreeSet<String> = self.tokens.keys().cloned().collect();
+
         self.record.complete = Some((self.round.clone(), self.cut(&volumes, "")?));
         self.record.work = None;
         self.record.preserved.retain(|volume, _| volumes.contains(volume));

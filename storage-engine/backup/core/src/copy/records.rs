@@ -100,6 +100,14 @@ impl Role {
         let is_sending: bool = matches!(self.phase, Phase::Primary | Phase::Demoting);
         self.round.as_ref() == Some(round) || (is_sending && (self.since..=self.epoch).contains(&round.number.0))
     }
+
+    /// The round's volumes that are still in the group, or all if none is.
+    pub(super) fn members_of(&self, round: &Round) -> BTreeSet<String> {
+        let sent: BTreeSet<String> = round.members.keys().cloned().collect();
+        Some(&sent & &self.settings.volumes)
+            .filter(|still| !still.is_empty())
+            .unwrap_or(sent)
+    }
 }
 
 /// A volume's properties.

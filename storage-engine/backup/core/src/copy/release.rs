@@ -20,7 +20,8 @@ pub(super) fn dismiss(site: &dyn Site, volume: &str) -> Result<()> {
         return Ok(());
     }
     delete_snapshots(site, volume, |_| true)?;
-    site.dismiss(volume)
+    site.dismiss(volume)?;
+    site.add_mark(volume, &Mark::RELEASED)
 }
 
 /// The name and time of the snapshots to go back to, if one of the volumes is a standby.
@@ -34,7 +35,7 @@ fn last_round(site: &dyn Site, volumes: &[&String]) -> Result<Option<(String, u6
         return Ok(None);
     };
     let missing = || {
-        Error::Conflict("these volumes have no complete round in common: release those that have joined or left the group separately, or delete them with --force".to_owned())
+        Error::Conflict("these volumes have no complete round in common: release those that have joined or left the group separately. Otherwise `cairn volume clone` gives their present content, which may be half a round".to_owned())
     };
     let (name, mut unix_s): (String, u64) = (name.ok_or_else(missing)?, 0);
     for volume in volumes {
@@ -78,11 +79,10 @@ pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64
         }
     }
     // Before any complete round is deleted, so that an interrupted release can be repeated.
-    let last: Mark = Mark {
-        version: (u64::MAX, 0),
-        holding: Holding::Own,
-    };
-    volumes.iter().try_for_each(|volume| site.add_mark(volume, &last))?;
+
+    volumes
+        .iter()
+        .try_for_each(|volume| site.add_mark(volume, &Mark::RELEASED))?;
     for volume in volumes {
         delete_snapshots(site, volume, |_| true)?;
         if Mutation::DismissedLast.is_on() {

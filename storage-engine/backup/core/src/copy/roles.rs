@@ -170,7 +170,7 @@ impl Replicator<'_> {
         };
         // What cannot be done must fail before the role is taken, which fences the primary.
         let mut is_ready: bool = obstacle.is_none();
-        for volume in round.members.keys() {
+        for volume in &role.members_of(&round) {
             is_ready &= self.site.state(volume)? != VolumeState::Outside && self.held(&own, volume)?.is_some();
         }
         if !is_ready {
@@ -187,10 +187,7 @@ impl Replicator<'_> {
         role.tenures
             .entry(role.site.clone())
             .and_modify(|tenure| tenure.handed_over = Some(round.number));
-        let sent: BTreeSet<String> = round.members.keys().cloned().collect();
-        let volumes: BTreeSet<String> = Some(&sent & &role.settings.volumes)
-            .filter(|still| !still.is_empty())
-            .unwrap_or(sent);
+        let volumes: BTreeSet<String> = role.members_of(&round);
         let is_leased: bool = role.settings.fence_after_s > 0 && role.phase != Phase::Demoted;
         self.journal.advance(Role {
             site: self.site.id().to_owned(),

@@ -51,6 +51,14 @@ pub struct Mark {
     pub holding: Holding,
 }
 
+impl Mark {
+    /// The last one: the volume is whole, and has left the copy.
+    pub const RELEASED: Self = Self {
+        version: (u64::MAX, 0),
+        holding: Holding::Own,
+    };
+}
+
 /// Blocks and their new content, which is empty for zeros.
 pub type Patch = (Range<u64>, Bytes);
 

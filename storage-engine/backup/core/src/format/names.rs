@@ -143,6 +143,11 @@ impl BackupId {
         check_name("volume", volume).and(check_name("backup", &id.name)).ok()?;
         (id.key(folder) == key).then_some(id)
     }
+
+    /// Whether a sleeping volume may depend on it.
+    pub fn is_of_sleep(&self) -> bool {
+        self.name.starts_with(cairn_api::reserved::ASLEEP)
+    }
 }
 
 impl fmt::Display for BackupId {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::BLOCK_BYTES;
 use super::extent::Extent;
 use super::keys::Digest;
 use super::names::{Id, ObjectId};
@@ -91,7 +92,7 @@ impl Manifest {
     pub fn data_bytes(&self) -> u64 {
         self.packs
             .iter()
-            .map(|PackUse(_, blocks, _)| blocks * super::BLOCK_BYTES)
+            .map(|PackUse(_, blocks, _)| blocks * BLOCK_BYTES)
             .sum()
     }
 
@@ -107,6 +108,16 @@ impl Manifest {
         self.pack_ids()
             .map(ObjectId::pack)
             .chain(self.layer_ids().map(ObjectId::layer))
+    }
+
+    /// The key and size of each pack that it names. For manifests without sizes, that of the data before compression.
+    pub fn pack_sizes(&self) -> impl Iterator<Item = (String, u64)> {
+        self.packs.iter().enumerate().map(|(place, own)| {
+            (
+                own.0.pack(),
+                self.pack_bytes.get(place).copied().unwrap_or(own.1 * BLOCK_BYTES),
+            )
+        })
     }
 }
 

@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::copies::{Run, promote, volumes};
-use super::sites::{Content, Model};
+use super::sites::{Content, Disk, Model};
 use crate::Result;
-use crate::copy::{Journal, Replicator, Site, release};
+use crate::copy::{Journal, Replicator, Settings, Site, release};
 use crate::mutation::{Mutation, SEEDED};
 
 /// Runs `job` in the west, with `meanwhile` before its call number `pause`. Returns whether it got so far.
@@ -149,4 +149,52 @@ fn a_worker_does_not_write_into_a_release() {
         !holds(Some(Mutation::DismissedLast)),
         "the seeded mistake is not caught"
     );
+}
+
+#[test]
+fn a_paused_worker_leaves_released_volumes_open() {
+    for pause in 0.. {
+        let run: Run = synced();
+        send(&run);
+        if !interleave(&run, pause, |copy| copy.step(true), || drop(released(&run))) {
+            break;
+        }
+        assert!(
+            run.clusters
+                .lock()
+                .unwrap()
+                .disks
+                .values()
+                .all(|disk| disk.token.is_none()),
+            "paused at call {pause}"
+        );
+    }
+}
+
+#[test]
+fn a_released_volume_that_has_left_the_group_does_not_block_a_promotion() {
+    let run: Run = synced();
+    run.at("east", 0, |copy| {
+        copy.configure(&Settings {
+            volumes: ["data".to_owned()].into(),
+            ..copy.journal.role()?.settings
+        })
+    })
+    .unwrap();
+    release(&run.model("west", 0), &["wal".to_owned()].into()).unwrap();
+    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    assert!(!run.model("west", 0).is_fenced("data").unwrap());
+}
+
+#[test]
+fn an_undeleted_former_primary_keeps_its_unsent_writes() {
+    let (run, key): (Run, (&str, String)) = (synced(), ("east", "data".to_owned()));
+    run.write("east", 9);
+    let deleted: Disk = run.clusters.lock().unwrap().disks.remove(&key).unwrap();
+    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    run.sync();
+    run.clusters.lock().unwrap().disks.insert(key, deleted);
+    run.sync();
+    assert!(run.contents("east") == run.contents("west"));
+    assert_eq!(run.world.state().violations.first(), None);
 }

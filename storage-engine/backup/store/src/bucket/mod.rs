@@ -7,6 +7,7 @@
 //! anyone with credentials can put a newer version or a delete marker on top, and that must not hide the data. Deleting an object deletes
 //! all its versions, so that the space is freed.
 
+mod aws_call;
 mod checksum;
 mod client;
 mod credentials;
@@ -35,6 +36,7 @@ use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
 use crate::task::{now_unix_s, spawn};
+pub use aws_call::AwsCall;
 use client::{Call, Client};
 pub use credentials::{Credentials, Identity};
 use listing::{Entry, Listing};

@@ -74,8 +74,18 @@ impl Cluster {
         let snapshot: api::Snapshot = self
             .cut(&[volume.to_owned()], "restored", api::Freeze::Never)?
             .remove(0);
+        self.digest_of(repository, &snapshot, bytes_per_s)
+    }
+
+    /// Reads all of a snapshot.
+    pub(crate) fn digest_of(
+        &self,
+        repository: &Repository,
+        snapshot: &api::Snapshot,
+        bytes_per_s: Option<u64>,
+    ) -> Result<Digest> {
         let (source, mut digest) = (
-            Snapshots::new(self, &snapshot, None, &|_, _, _| {}, bytes_per_s),
+            Snapshots::new(self, snapshot, None, &|_, _, _| {}, bytes_per_s),
             Digest::default(),
         );
         for change in source.changes(false, 0) {

@@ -9,7 +9,7 @@ pub struct Command {
     pub request: u64,
     #[prost(
         oneof = "command::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91, 92, 93"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 30, 40, 41, 42, 43, 44, 45, 46, 80, 81, 82, 90, 91, 92, 93, 94"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -69,6 +69,8 @@ pub mod command {
         Share(super::Share),
         #[prost(message, tag = "93")]
         Undo(super::Undo),
+        #[prost(message, tag = "94")]
+        Tenancy(super::Tenancy),
     }
 }
 /// An entry of the log that is no command. An engine that does not know it takes it for a command of an unknown kind, and stops.
@@ -157,7 +159,7 @@ pub struct ReportWhole {
 /// A data key, wrapped by a version of a master key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WrappedKey {
-    /// 1 a file, 2 Vault
+    /// 1 a file, 2 Vault, 3 AWS KMS
     #[prost(uint32, tag = "1")]
     pub service: u32,
     /// the master key
@@ -547,6 +549,10 @@ pub struct Policy {
     pub restore_bytes: u64,
     #[prost(message, optional, tag = "8")]
     pub protection: ::core::option::Option<Protection>,
+    #[prost(message, optional, tag = "9")]
+    pub terms: ::core::option::Option<Terms>,
+    #[prost(message, optional, tag = "10")]
+    pub tier: ::core::option::Option<Tier>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdvanceSwap {
@@ -888,6 +894,8 @@ pub struct Snapshot {
     pub replacements: ::prost::alloc::vec::Vec<Replacement>,
     #[prost(message, repeated, tag = "40")]
     pub snapshots: ::prost::alloc::vec::Vec<VolumeSnapshot>,
+    #[prost(message, repeated, tag = "41")]
+    pub accounts: ::prost::alloc::vec::Vec<Account>,
 }
 /// Begins the salvage of a volume if it names a survivor, and else completes it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1041,5 +1049,281 @@ pub mod undo {
                 _ => None,
             }
         }
+    }
+}
+/// Whose a volume is, and what its class has promised. `VolumeTerms` of the control API explains the fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Terms {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub follows: bool,
+    #[prost(string, tag = "4")]
+    pub cold_pool: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub cold_after_s: u64,
+    #[prost(string, tag = "6")]
+    pub sleep_target: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub sleep_after_s: u64,
+}
+/// Where a volume's terms have put it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tier {
+    /// while it is cold: the pool that it returns to
+    #[prost(string, optional, tag = "1")]
+    pub warm_pool: ::core::option::Option<::prost::alloc::string::String>,
+    /// to put it to sleep; the number of each is the token of its fence
+    #[prost(uint64, tag = "2")]
+    pub attempts: u64,
+    /// the last attempt may still succeed
+    #[prost(bool, tag = "3")]
+    pub is_falling_asleep: bool,
+    #[prost(bool, tag = "4")]
+    pub is_asleep: bool,
+}
+/// A tenant's limits. `Quota` of the control API explains the fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Quota {
+    #[prost(btree_map = "string, uint64", tag = "1")]
+    pub limits: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    #[prost(uint64, tag = "2")]
+    pub default_iops: u64,
+    #[prost(uint64, tag = "3")]
+    pub default_bytes_per_s: u64,
+    #[prost(string, tag = "4")]
+    pub manager: ::prost::alloc::string::String,
+}
+/// What one engine process has served of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Counter {
+    #[prost(uint64, tag = "1")]
+    pub process: u64,
+    #[prost(uint64, tag = "2")]
+    pub requests: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+/// A volume at one instant.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Reading {
+    /// of one replica; absent if none answers
+    #[prost(uint64, optional, tag = "1")]
+    pub stored_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "2")]
+    pub snapshot_bytes: u64,
+    /// by the node's name
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub counters: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Counter,
+    >,
+    #[prost(bool, tag = "4")]
+    pub is_open: bool,
+    /// of its attachments
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
+}
+/// A volume's last reading.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Meter {
+    #[prost(message, optional, tag = "1")]
+    pub reading: ::core::option::Option<Reading>,
+    #[prost(uint64, tag = "2")]
+    pub unix_s: u64,
+    /// without a request
+    #[prost(uint64, tag = "3")]
+    pub idle_s: u64,
+    /// and without a client
+    #[prost(uint64, tag = "4")]
+    pub unused_s: u64,
+}
+/// The state of metering.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Meters {
+    /// of the last complete sample
+    #[prost(uint64, tag = "1")]
+    pub unix_s: u64,
+    #[prost(btree_map = "uint64, message", tag = "2")]
+    pub volumes: ::prost::alloc::collections::BTreeMap<u64, Meter>,
+}
+/// What a volume has used in a month, for one tenant and in one pool.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageRow {
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint64, tag = "2")]
+    pub provisioned_block_s: u64,
+    #[prost(uint64, tag = "3")]
+    pub stored_block_s: u64,
+    #[prost(uint64, tag = "4")]
+    pub snapshot_block_s: u64,
+    #[prost(uint64, tag = "5")]
+    pub backup_block_s: u64,
+    #[prost(uint64, tag = "6")]
+    pub requests: u64,
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+}
+/// The usage of a month.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Month {
+    #[prost(uint64, tag = "1")]
+    pub metered_s: u64,
+    /// by TENANT/POOL/VOLUME
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub rows: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        UsageRow,
+    >,
+}
+/// What a volume's backups take in one repository.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSpace {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+/// The same for all volumes, by name.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Backups {
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub volumes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupSpace,
+    >,
+}
+/// One record of the accounts, by its tenant, month or repository.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Account {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub month: u32,
+    #[prost(oneof = "account::Record", tags = "3, 4, 5, 6")]
+    pub record: ::core::option::Option<account::Record>,
+}
+/// Nested message and enum types in `Account`.
+pub mod account {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Record {
+        #[prost(message, tag = "3")]
+        Quota(super::Quota),
+        #[prost(message, tag = "4")]
+        Meters(super::Meters),
+        #[prost(message, tag = "5")]
+        Usage(super::Month),
+        #[prost(message, tag = "6")]
+        Backups(super::Backups),
+    }
+}
+/// A part of the readings of one instant.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Sample {
+    /// refused unless that is the last complete sample
+    #[prost(uint64, tag = "1")]
+    pub after_unix_s: u64,
+    #[prost(uint64, tag = "2")]
+    pub unix_s: u64,
+    /// that it stands for
+    #[prost(uint64, tag = "3")]
+    pub seconds: u64,
+    #[prost(uint32, tag = "4")]
+    pub month: u32,
+    #[prost(bool, tag = "5")]
+    pub has_all_engines: bool,
+    #[prost(bool, tag = "6")]
+    pub is_last: bool,
+    #[prost(btree_map = "uint64, message", tag = "7")]
+    pub readings: ::prost::alloc::collections::BTreeMap<u64, Reading>,
+}
+/// Replaces what is known of a range of volumes' backups.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupReport {
+    #[prost(string, tag = "1")]
+    pub repository: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub first: ::prost::alloc::string::String,
+    /// empty for no end
+    #[prost(string, tag = "3")]
+    pub last: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, message", tag = "4")]
+    pub volumes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupSpace,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Creation {
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<CreateVolume>,
+    #[prost(message, optional, tag = "2")]
+    pub policy: ::core::option::Option<Policy>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TermsChange {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Terms>,
+    #[prost(message, optional, tag = "2")]
+    pub to: ::core::option::Option<Terms>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaChange {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub quota: ::core::option::Option<Quota>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sleep {
+    #[prost(uint64, tag = "1")]
+    pub attempt: u64,
+    #[prost(string, tag = "2")]
+    pub backup_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub backup: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub restore_bytes: u64,
+    #[prost(message, optional, tag = "5")]
+    pub encryption: ::core::option::Option<PlannedEncryption>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Tenancy {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(oneof = "tenancy::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub kind: ::core::option::Option<tenancy::Kind>,
+}
+/// Nested message and enum types in `Tenancy`.
+pub mod tenancy {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "2")]
+        Create(super::Creation),
+        #[prost(message, tag = "3")]
+        SetTerms(super::TermsChange),
+        #[prost(message, tag = "4")]
+        SetQuota(super::QuotaChange),
+        #[prost(message, tag = "5")]
+        Sample(super::Sample),
+        #[prost(message, tag = "6")]
+        ReportBackups(super::BackupReport),
+        #[prost(bool, tag = "7")]
+        SetCold(bool),
+        #[prost(uint64, tag = "8")]
+        BeginSleep(u64),
+        #[prost(message, tag = "9")]
+        Sleep(super::Sleep),
+        #[prost(bool, tag = "10")]
+        Wake(bool),
     }
 }

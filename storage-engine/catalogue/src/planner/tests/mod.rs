@@ -7,6 +7,7 @@ mod departures;
 mod losses;
 mod permits;
 mod promises;
+mod terms;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,6 +31,8 @@ struct Scene {
     void: BTreeSet<ReplicaId>,
     /// What each volume holds.
     stored_bytes: u64,
+    /// The node that uses all volumes.
+    user: Option<NodeId>,
 }
 
 impl Scene {
@@ -43,6 +46,7 @@ impl Scene {
             lost_after: Some(Duration::from_secs(600)),
             balance_after: Some(Duration::from_secs(1800)),
             move_pause: Duration::ZERO,
+            follow_after: Some(Duration::from_secs(600)),
         };
         Self {
             catalogue,
@@ -50,6 +54,7 @@ impl Scene {
             now: Duration::ZERO,
             silent: BTreeSet::new(),
             void: BTreeSet::new(),
+            user: None,
             stored_bytes: 0,
         }
     }
@@ -167,6 +172,7 @@ impl Scene {
                     member.replica,
                     ReplicaReport {
                         role,
+                        holder: self.user,
                         stored_bytes: self.stored_bytes,
                         allocated_bytes: if group.volume.is_some_and(|volume| volume.origin.is_none()) {
                             self.stored_bytes

@@ -417,7 +417,10 @@ fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 4] {
         (
             "cairn_volumes_restoring",
             "Volumes that still depend on a backup",
-            view.volumes.values().filter(|volume| volume.is_restoring()).count() as u64,
+            view.volumes
+                .values()
+                .filter(|volume| volume.is_restoring() && !volume.policy.tier.is_asleep)
+                .count() as u64,
         ),
     ]
 }

@@ -1,12 +1,15 @@
 //! Per-volume and per-disk Prometheus metrics: a volume's PVC, traffic, throttling and stalls, and a disk's latency,
 //! stalls and corrupt blocks.
 
+use cairn_api::control::Tenant;
 use cairn_api::labels;
 use cairn_catalogue::{Catalogue, VolumePhase, VolumeRecord};
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
+use std::collections::BTreeSet;
 
 use super::collect::{Encoded, counter, gauge};
+use crate::control::tenants;
 use crate::metrics::{Tally, Traffic};
 use crate::state::Engine;
 
@@ -15,6 +18,7 @@ pub(super) fn encode(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> En
     let mut family = encoder.encode_descriptor("cairn_build_info", help, None, MetricType::Gauge)?;
     gauge(family.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?, 1)?;
     owners(engine, encoder)?;
+    quotas(engine, encoder)?;
     traffic(engine, encoder)?;
     waits(engine, encoder)?;
     disks(engine, encoder)
@@ -56,13 +60,25 @@ fn owners(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         let is_here: bool = volume.members().iter().any(|member| member.node == engine.node());
         volume.phase() != VolumePhase::Deleting && (leads || is_here) && has_series(&view, volume)
     };
-    let help: &str =
-        "1 for each volume with a replica here (all volumes on the meta leader), with NAMESPACE/NAME of its PVC";
+    let help: &str = "1 for each volume with a replica here (all volumes on the meta leader), with NAMESPACE/NAME of its PVC, its class, its tenant and the zones of its replicas";
     let mut family = encoder.encode_descriptor("cairn_volume_info", help, None, MetricType::Gauge)?;
     for volume in view.volumes.values().filter(is_told) {
-        let claim: &str = volume.policy.labels.get(labels::CLAIM).map_or("", String::as_str);
+        let zones: BTreeSet<&str> = volume
+            .replicas
+            .iter()
+            .filter_map(|replica| Some(view.nodes.get(&replica.node)?.zone()))
+            .filter(|zone| !zone.is_empty())
+            .collect();
+        let zone: String = Vec::from_iter(zones).join(",");
+        let label = |key: &str| volume.policy.labels.get(key).map_or("", String::as_str);
         gauge(
-            family.encode_family(&[("volume", volume.name.as_str()), ("claim", claim)])?,
+            family.encode_family(&[
+                ("volume", volume.name.as_str()),
+                ("claim", label(labels::CLAIM)),
+                ("class", label(labels::CLASS)),
+                ("tenant", &volume.policy.terms.tenant),
+                ("zone", &zone),
+            ])?,
             1,
         )?;
     }
@@ -155,6 +171,44 @@ fn disks(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
             family.encode_family(&[("disk", disk.to_string())])?,
             metrics.harm().blocks,
         )?;
+    }
+    Ok(())
+}
+
+fn quotas(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
+    let view = engine.meta.view();
+    let is_told: bool = engine.meta.is_leader() && !view.accounts.quotas.is_empty();
+    let tenants: Vec<Tenant> = if is_told {
+        tenants::describe(&view, None, None)
+    } else {
+        Vec::new()
+    };
+    for (name, help, is_use) in [
+        (
+            "cairn_quota_limit",
+            "A tenant's limit for a resource; on the meta leader",
+            false,
+        ),
+        (
+            "cairn_quota_used",
+            "What a tenant uses of a limited resource; on the meta leader",
+            true,
+        ),
+    ] {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for tenant in &tenants {
+            for (resource, limit) in tenant.quota.iter().flat_map(|quota| &quota.limits) {
+                let value: u64 = if is_use {
+                    tenant.used.get(resource).copied().unwrap_or(0)
+                } else {
+                    *limit
+                };
+                gauge(
+                    family.encode_family(&[("tenant", tenant.name.as_str()), ("resource", resource)])?,
+                    value,
+                )?;
+            }
+        }
     }
     Ok(())
 }

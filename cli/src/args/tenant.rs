@@ -1,0 +1,187 @@
+//! Arguments for tenants, their volumes' terms, and usage reports.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cairn_api::units::ByteSize;
+use clap::{Args, Subcommand};
+
+use super::values::parse_period;
+use super::volume::Ceiling;
+
+/// `cairn tenant …`
+#[derive(Subcommand, Debug)]
+pub enum TenantCommand {
+    /// Show tenants' use and limits
+    #[command(
+        visible_alias = "show",
+        after_help = "Examples:
+  cairn tenant list"
+    )]
+    List {
+        /// Only this tenant
+        name: Option<String>,
+    },
+    /// Set limits of a tenant; others stay as they are, and `none` removes one
+    #[command(after_help = "Examples:
+  cairn tenant set shop --volumes 20 --capacity 3TiB --capacity fast=600GiB
+  cairn tenant set shop --iops 50000 --default-iops 2000")]
+    Set(Box<QuotaArgs>),
+    /// Remove a tenant's quota. Its volumes stay
+    #[command(after_help = "Examples:
+  cairn tenant delete shop")]
+    Delete {
+        /// The tenant
+        name: String,
+    },
+}
+
+/// Arguments of `cairn tenant set`.
+#[derive(Args, Debug)]
+pub struct QuotaArgs {
+    /// The tenant
+    pub name: String,
+    /// Number of volumes
+    #[arg(long, value_name = "COUNT", value_parser = parse_count)]
+    pub volumes: Option<Ceiling>,
+    /// Number of snapshots
+    #[arg(long, value_name = "COUNT", value_parser = parse_count)]
+    pub snapshots: Option<Ceiling>,
+    /// Space that only snapshots keep, times replicas
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub snapshot_space: Option<Ceiling>,
+    /// Space in backup targets
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub backup_space: Option<Ceiling>,
+    /// Sum of the volumes' IOPS limits
+    #[arg(long, value_name = "COUNT", value_parser = parse_count)]
+    pub iops: Option<Ceiling>,
+    /// IOPS limit of volumes without their own
+    #[arg(long, value_name = "COUNT", value_parser = parse_count)]
+    pub default_iops: Option<Ceiling>,
+    /// Sum of the volumes' bandwidth limits, per second
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub bandwidth: Option<Ceiling>,
+    /// Bandwidth limit of volumes without their own, per second
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub default_bandwidth: Option<Ceiling>,
+    /// Size times replicas, in all pools or in one; repeatable
+    #[arg(long, value_name = "[POOL=]SIZE", value_parser = parse_capacity)]
+    pub capacity: Vec<(String, Ceiling)>,
+}
+
+/// A volume's terms.
+#[derive(Args, Debug, Clone, Default)]
+pub struct TermsFlags {
+    /// The tenant that it counts for; '' for none
+    #[arg(long, value_name = "NAME")]
+    pub tenant: Option<String>,
+    /// Keep all replicas in these zones, separated by commas; '' for any
+    #[arg(long, value_name = "ZONES")]
+    pub zones: Option<String>,
+    /// With `follow`, a replica moves to the node that uses the volume
+    #[arg(long, value_parser = ["preferred", "follow"])]
+    pub locality: Option<String>,
+    /// Move it to this pool while it is idle
+    #[arg(long, value_name = "POOL", requires = "cold_after")]
+    pub cold_pool: Option<String>,
+    /// After so long without a request; 0 for never
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    pub cold_after: Option<Duration>,
+    /// Let it sleep in this backup target while it is unused. This needs `cairn backup serve`
+    #[arg(long, value_name = "TARGET", requires = "sleep_after")]
+    pub sleep_target: Option<String>,
+    /// After so long without a client; 0 for never
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    pub sleep_after: Option<Duration>,
+}
+
+/// Arguments of `cairn volume set`.
+#[derive(Args, Debug, Clone)]
+pub struct SetArgs {
+    /// The volume
+    pub name: String,
+    /// A label for `cairn usage --by label:KEY`; an empty value removes it; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub label: Vec<(String, String)>,
+    /// Its terms.
+    #[command(flatten)]
+    pub terms: TermsFlags,
+}
+
+/// What a usage report has a row for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Grouping {
+    /// Each tenant.
+    Tenant,
+    /// Each volume.
+    Volume,
+    /// Each value of this label.
+    Label(String),
+}
+
+/// Arguments of `cairn usage`.
+#[derive(Args, Debug)]
+pub struct UsageArgs {
+    /// The month, in UTC [default: the current one]
+    #[arg(long, value_name = "YYYY-MM", value_parser = parse_month)]
+    pub month: Option<u32>,
+    /// A CSV file with the columns resource, price and, optionally, pool; - for standard input
+    #[arg(long, value_name = "FILE", overrides_with = "prices")]
+    pub prices: Option<PathBuf>,
+    /// What gets a row: tenant, volume or label:KEY
+    #[arg(long, value_name = "GROUP", default_value = "tenant", value_parser = parse_grouping)]
+    pub by: Grouping,
+}
+
+fn parse_count(text: &str) -> Result<Ceiling, String> {
+    (text != "none")
+        .then(|| text.parse())
+        .transpose()
+        .map(Ceiling)
+        .map_err(|_| "write a whole number, or none".to_owned())
+}
+
+fn parse_bytes(text: &str) -> Result<Ceiling, String> {
+    (text != "none")
+        .then(|| text.parse::<ByteSize>().map(|size| size.0))
+        .transpose()
+        .map(Ceiling)
+        .map_err(|error| error.to_string())
+}
+
+fn parse_capacity(text: &str) -> Result<(String, Ceiling), String> {
+    Ok(match text.split_once('=') {
+        Some((pool, size)) => (cairn_api::quota::capacity_in(pool), parse_bytes(size)?),
+        None => (cairn_api::quota::CAPACITY.to_owned(), parse_bytes(text)?),
+    })
+}
+
+fn parse_label(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.starts_with(cairn_api::labels::OWN_PREFIX) => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(format!(
+            "write KEY=VALUE, with a key that does not begin with {}",
+            cairn_api::labels::OWN_PREFIX
+        )),
+    }
+}
+
+fn parse_month(text: &str) -> Result<u32, String> {
+    match text
+        .split_once('-')
+        .map(|(year, month)| (year.parse::<u32>(), month.parse::<u32>()))
+    {
+        Some((Ok(year @ 2000..3000), Ok(month @ 1..=12))) => Ok(year * 100 + month),
+        _ => Err("write a month such as 2026-11".to_owned()),
+    }
+}
+
+fn parse_grouping(text: &str) -> Result<Grouping, String> {
+    match (text, text.strip_prefix("label:")) {
+        ("tenant", _) => Ok(Grouping::Tenant),
+        ("volume", _) => Ok(Grouping::Volume),
+        (_, Some(key)) if !key.is_empty() => Ok(Grouping::Label(key.to_owned())),
+        _ => Err("write tenant, volume or label:KEY".to_owned()),
+    }
+}

@@ -1,0 +1,151 @@
+//! `cairn volume sleep`, `cairn volume wake`, and `cairn backup serve`, which does both by the volumes' policies.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cairn_api::control::{SleepOrder, Volume};
+use cairn_backup::restore::{attend, is_whole};
+use cairn_backup::{Cluster, IDLE_MAX, Repository};
+
+use super::job::{Job, told};
+use crate::context::Context;
+use crate::error::{CliError, Kind};
+use crate::output::remark;
+use crate::progress::ByteBar;
+use crate::views::VolumeView;
+
+const PAUSE: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(600);
+const MAINTENANCE_PAUSE: Duration = Duration::from_secs(86_400);
+
+fn show(job: &Job<'_>, volume: &Volume) -> Result<(), CliError> {
+    job.output.show(&VolumeView::new(
+        volume,
+        &job.runtime.block_on(Context::new(job.global)?.node_names()),
+    ))
+}
+
+fn target_of(volume: &Volume) -> Option<&str> {
+    Some(
+        volume
+            .origin
+            .as_ref()
+            .filter(|_| !is_whole(volume))?
+            .name
+            .split_once('/')?
+            .0,
+    )
+}
+
+pub(super) fn sleep(job: &Job<'_>, name: &str, target: Option<&str>) -> Result<(), CliError> {
+    let cluster: Cluster = job.cluster()?;
+    let volume: Volume = cluster.volume(name).map_err(told)?;
+    if volume.asleep && target.is_none_or(|target| target_of(&volume) == Some(target)) {
+        return show(job, &volume);
+    }
+    let mut order: SleepOrder = cluster
+        .plan_sleep(Some(name))
+        .map_err(told)?
+        .due
+        .pop()
+        .unwrap_or_default();
+    order.target = target.map_or(order.target, str::to_owned);
+    if order.target.is_empty() {
+        return Err(CliError::new(
+            Kind::Usage,
+            format!("volume '{name}' has no sleep target"),
+            "name one with --to",
+        ));
+    }
+    let bar: ByteBar = ByteBar::start(volume.size_bytes, format!("backing up {name}"));
+    let asleep: Volume = cluster
+        .put_to_sleep(&job.open(&order.target)?, &order, &|what, done, all| {
+            bar.say(what, done, all);
+        })
+        .map_err(told)?;
+    drop(bar);
+    show(job, &asleep)
+}
+
+pub(super) fn wake(job: &Job<'_>, name: &str) -> Result<(), CliError> {
+    let cluster: Cluster = job.cluster()?;
+    let volume: Volume = cluster.wake(name).map_err(told)?;
+    if let Some(target) = target_of(&volume) {
+        let repository: Repository = job.open(target)?;
+        remark(&format!(
+            "Volume '{name}' can be used now. Let this run until it is fully restored."
+        ));
+        let bar: ByteBar = ByteBar::start(volume.size_bytes, format!("restoring {name}"));
+        cluster
+            .fill(&repository, &volume, &|what, done, all| bar.say(what, done, all))
+            .map_err(told)?;
+    }
+    show(job, &cluster.volume(name).map_err(told)?)
+}
+
+pub(super) fn refuse_if_needed(job: &Job<'_>, target: &str) -> Result<(), CliError> {
+    let needed: Vec<String> = job
+        .cluster()
+        .ok()
+        .and_then(|cluster| cluster.plan_sleep(None).ok())
+        .unwrap_or_default()
+        .needed;
+    match needed
+        .iter()
+        .find_map(|path| path.strip_prefix(target)?.strip_prefix('/')?.split('@').next())
+    {
+        Some(volume) => Err(CliError::new(
+            Kind::Refused,
+            format!("volume '{volume}' sleeps in target '{target}'"),
+            "wake it first, or delete it, also from the bin",
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn serve(job: &Job<'_>) -> Result<(), CliError> {
+    let cluster: Cluster = job.cluster()?;
+    let _restorer = attend(
+        Context::new(job.global)?.engines,
+        job.targets.own.clone(),
+        job.runtime.clone(),
+    );
+    let mut resting: BTreeMap<String, Instant> = BTreeMap::new();
+    let mut once_in = |pause: Duration, what: String, work: &dyn Fn() -> Result<(), CliError>| {
+        resting.retain(|_, until| Instant::now() < *until);
+        resting.entry(what).or_insert_with_key(|what| {
+            remark(&work().map_or_else(|error| format!("{what}: {error}"), |()| format!("{what}: done")));
+            Instant::now() + pause
+        });
+    };
+    loop {
+        for order in cluster
+            .plan_sleep(None)
+            .inspect_err(|error| remark(&error.to_string()))
+            .unwrap_or_default()
+            .due
+        {
+            once_in(
+                RETRY_PAUSE,
+                format!("sleep of {} in {}", order.volume, order.backup),
+                &|| {
+                    cluster
+                        .put_to_sleep(&job.open(&order.target)?, &order, &|_, _, _| {})
+                        .map(drop)
+                        .map_err(told)
+                },
+            );
+        }
+        for target in job.targets.own.names() {
+            once_in(MAINTENANCE_PAUSE, format!("maintenance of {target}"), &|| {
+                let repository: Repository = job.open(&target)?;
+                cluster
+                    .maintain(&repository)
+                    .and(cairn_backup::collect(&repository, IDLE_MAX, false))
+                    .map(drop)
+                    .map_err(told)
+            });
+        }
+        std::thread::sleep(PAUSE);
+    }
+}

@@ -1,0 +1,237 @@
+//! The price list of `cairn usage`: a CSV file, in the encodings, separators and number formats that spreadsheets save.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use csv::{ReaderBuilder, StringRecord, Trim};
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+
+use crate::error::{CliError, Kind};
+
+/// What can have a price.
+pub(crate) const RESOURCES: [&str; 6] = [
+    "provisioned",
+    "stored",
+    "snapshots",
+    "backups",
+    "requests",
+    "transferred",
+];
+const BYTES_MAX: u64 = 1 << 20;
+const REMEDY: &str = "save it as CSV, with the columns resource, price and, optionally, pool";
+
+/// By resource and pool; the empty pool stands for all others.
+#[derive(PartialEq, Debug)]
+pub(crate) struct Prices(BTreeMap<(&'static str, String), f64>);
+
+fn refusal(path: &Path, what: impl std::fmt::Display) -> CliError {
+    CliError::new(Kind::Usage, format!("price list {}: {what}", path.display()), REMEDY)
+}
+
+pub(crate) fn open(path: &Path) -> Result<File, CliError> {
+    File::open(path).map_err(|error| refusal(path, error))
+}
+
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let encoding: &encoding_rs::Encoding = match bytes {
+        [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
+            return Err("it is a workbook (xlsx, xls or ods)".to_owned());
+        }
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => return Err("it is UTF-32 or binary".to_owned()),
+        _ if bytes.len() as u64 > BYTES_MAX => return Err("it is larger than 1 MiB".to_owned()),
+        [_, 0, ..] => UTF_16LE,
+        [0, ..] => UTF_16BE,
+        _ if str::from_utf8(bytes).is_ok() => UTF_8,
+        _ => WINDOWS_1252,
+    };
+    // A byte order mark overrides the guess.
+    Ok(encoding
+        .decode(bytes)
+        .0
+        .trim_end_matches('\u{1a}')
+        .replace("\r\n", "\n")
+        .replace('\r', "\n"))
+}
+
+/// The number, and the currency around it.
+fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
+    let text: String = cell.replace(|letter: char| letter.is_whitespace() || "'’".contains(letter), "");
+    let number: &str = text.trim_matches(|letter: char| letter.is_alphabetic() || "$€£¥₹₩₽₺₪".contains(letter));
+    let (whole, fraction): (&str, &str) = number.rsplit_once(['.', ',']).unwrap_or((number, ""));
+    let point: char = number[whole.len()..].chars().next().unwrap_or('.');
+    // Semicolons go with decimal commas, and commas with decimal points.
+    let is_usual: bool = matches!((separator, point), (b';', ',') | (b',', '.'));
+    if !is_usual && fraction.len() == 3 && whole.parse::<u32>().is_ok_and(|whole| (1..1000).contains(&whole)) {
+        return Err(
+            "may have a thousands separator or decimals: write it without the former, or with four of the latter",
+        );
+    }
+    let is_grouped: bool = !whole.contains(point) && whole.split(['.', ',']).skip(1).all(|group| group.len() == 3);
+    let plain: String = if fraction.is_empty() {
+        whole.to_owned()
+    } else {
+        format!("{}.{fraction}", whole.replace(['.', ','], ""))
+    };
+    let value: Option<f64> = plain
+        .parse()
+        .ok()
+        .filter(|value| is_grouped && (0.0..1e12).contains(value));
+    Ok((
+        value.ok_or("is not a price: write a number such as 0.08")?,
+        text.replace(number, ""),
+    ))
+}
+
+/// The rows with their line numbers, from the header on.
+fn rows(text: &str, separator: u8) -> Vec<(usize, StringRecord)> {
+    let reader = ReaderBuilder::new()
+        .delimiter(separator)
+        .has_headers(false)
+        .flexible(true)
+        .trim(Trim::All)
+        .from_reader(text.as_bytes());
+    let rows = reader
+        .into_records()
+        .flatten()
+        .filter(|row| !row.as_slice().is_empty() && !row.as_slice().starts_with('#'));
+    let line = |row: &StringRecord| {
+        let (line, start): (usize, usize) = row
+            .position()
+            .and_then(|at| at.line().try_into().ok().zip(at.byte().try_into().ok()))
+            .unwrap_or_default();
+        line + text.as_bytes()[start..]
+            .iter()
+            .take_while(|byte| **byte == b'\n')
+            .count()
+    };
+    rows.skip_while(|row| column(row, "resource").and(column(row, "price")).is_none())
+        .map(|row| (line(&row), row))
+        .collect()
+}
+
+/// A title may go on, as in "Price (EUR)".
+fn column(header: &StringRecord, name: &str) -> Option<usize> {
+    let is_meant = |title: &str| {
+        title
+            .split([' ', '('])
+            .next()
+            .is_some_and(|word| word.eq_ignore_ascii_case(name))
+    };
+    let found: Vec<usize> = (0..header.len()).filter(|place| is_meant(&header[*place])).collect();
+    (found.len() == 1).then(|| found[0])
+}
+
+impl Prices {
+    pub(crate) fn load(path: &Path) -> Result<Self, CliError> {
+        let source: Box<dyn Read> = if path == Path::new("-") {
+            Box::new(std::io::stdin())
+        } else {
+            Box::new(open(path)?)
+        };
+        let mut bytes: Vec<u8> = Vec::new();
+        source
+            .take(BYTES_MAX + 1)
+            .read_to_end(&mut bytes)
+            .map_err(|error| refusal(path, error))?;
+        Self::parse(&bytes).map_err(|what| refusal(path, what))
+    }
+
+    fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let text: String = decode(bytes)?;
+        let (separator, all) = b",;\t|"
+            .iter()
+            .map(|separator| (*separator, rows(&text, *separator)))
+            .find(|(_, all)| all.len() > 1)
+            .ok_or("it needs a row that has the titles resource and price once each, and prices below it")?;
+        let (header, mut prices, mut currency): (&StringRecord, Self, Option<String>) =
+            (&all[0].1, Self(BTreeMap::new()), None);
+        let columns: [Option<usize>; 3] = ["resource", "price", "pool"].map(|name| column(header, name));
+        for (line, row) in &all[1..] {
+            let [name, price, pool]: [&str; 3] =
+                columns.map(|place| place.and_then(|place| row.get(place)).unwrap_or_default());
+            let refuse =
+                |cell: &str, why: &str| format!("line {line}: '{:.60}' {why}", cell.escape_debug().to_string());
+            if let Some(extra) = row.iter().skip(header.len()).find(|cell| !cell.is_empty()) {
+                return Err(refuse(
+                    extra,
+                    "is in no column: put quotes around a number with a comma",
+                ));
+            }
+            let resource: &str = RESOURCES
+                .into_iter()
+                .find(|own| own.eq_ignore_ascii_case(name))
+                .ok_or_else(|| refuse(name, &format!("is not one of {}", RESOURCES.join(", "))))?;
+            let (value, unit): (f64, String) = amount(price, separator).map_err(|why| refuse(price, why))?;
+            if !unit.is_empty() && *currency.get_or_insert_with(|| unit.clone()) != unit {
+                return Err(refuse(price, "is in another currency than the prices above it"));
+            }
+            if prices.0.insert((resource, pool.to_lowercase()), value).is_some() {
+                return Err(refuse(name, "has a price for this pool already"));
+            }
+        }
+        Ok(prices)
+    }
+
+    /// A resource without any price is free. One that has prices only for other pools has none.
+    pub(crate) fn of(&self, resource: &'static str, pool: &str) -> Option<f64> {
+        let own: Option<f64> = [pool, ""]
+            .into_iter()
+            .find_map(|pool| self.0.get(&(resource, pool.to_owned())).copied());
+        own.or_else(|| self.0.keys().all(|(other, _)| *other != resource).then_some(0.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_the_same_however_it_was_saved() {
+        let plain: &str = "resource,price,pool\nstored,0.125,\nstored,1234.5,fast\n";
+        let unicode: Vec<u8> = format!("\u{feff}{plain}")
+            .replace(',', "\t")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        let files: [&[u8]; 4] = [
+            &unicode,
+            b"sep=;\r\nPool;Resource;Price (EUR);\r\n;Stored;0,125 \x80;\r\nFast;stored;1.234,50\xa0\x80;\r\n;;;\r\n",
+            b"\xef\xbb\xbfresource,price,pool,note\rstored, $0.125\rstored,\"$1,234.50\",fast,\"a\rb\"",
+            b"Our prices,,\n\nresource,price,pool\nstored,1.25E-01\nstored,1'234.5,fast",
+        ];
+        let expected: Prices = Prices::parse(plain.as_bytes()).unwrap();
+        assert_eq!(
+            [
+                expected.of("stored", "fast"),
+                expected.of("stored", "slow"),
+                expected.of("backups", "")
+            ],
+            [1234.5, 0.125, 0.0].map(Some)
+        );
+        files
+            .iter()
+            .for_each(|file| assert_eq!(Prices::parse(file).as_ref(), Ok(&expected)));
+    }
+
+    #[test]
+    fn what_could_be_misread_is_refused_with_its_line() {
+        for row in [
+            "stored,0,08",
+            "stored,\"1,500\"",
+            "stored,-1",
+            "stored,NaN",
+            "stored,",
+            "stored,5%",
+            "stored,1.2.3",
+            "storage,1",
+            "backups,2",
+            "stored,€1",
+        ] {
+            let refusal: String = Prices::parse(format!("resource,price\nbackups,$1\n\n{row}").as_bytes()).unwrap_err();
+            assert!(refusal.starts_with("line 4: "), "{row}: {refusal}");
+        }
+        assert!(Prices::parse(b"PK\x03\x04").unwrap_err().contains("workbook"));
+    }
+}

@@ -1,0 +1,156 @@
+//! Tenants, and the terms of a volume.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::control as api;
+use cairn_api::quota::{BANDWIDTH, IOPS, VOLUMES, amount};
+use serde::{Deserialize, Serialize};
+
+use super::table::{Column, layout};
+use super::{View, non_empty, or_nothing, span};
+
+/// A tenant. The maps are by resource.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct TenantView {
+    /// Its name.
+    pub name: String,
+    /// What it uses.
+    pub used: BTreeMap<String, u64>,
+    /// Its quota.
+    pub limits: BTreeMap<String, u64>,
+    /// The limits of volumes without their own.
+    pub defaults: BTreeMap<String, u64>,
+}
+
+/// Tenants.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct TenantListView {
+    /// By name.
+    pub tenants: Vec<TenantView>,
+}
+
+impl TenantListView {
+    pub(crate) fn new(tenants: Vec<api::Tenant>) -> Self {
+        let view = |api::Tenant { name, quota, used }| {
+            let quota: api::Quota = quota.unwrap_or_default();
+            let defaults = [
+                (IOPS.to_owned(), quota.default_iops),
+                (BANDWIDTH.to_owned(), quota.default_bytes_per_s),
+            ]
+            .into_iter()
+            .filter(|(_, value)| *value > 0);
+            TenantView {
+                name,
+                used: used.into_iter().collect(),
+                limits: quota.limits.into_iter().collect(),
+                defaults: defaults.collect(),
+            }
+        };
+        Self {
+            tenants: tenants.into_iter().map(view).collect(),
+        }
+    }
+}
+
+impl View for TenantListView {
+    fn table(&self) -> String {
+        let mut rows: Vec<Vec<String>> = Vec::new();
+        for own in &self.tenants {
+            let named = own
+                .used
+                .iter()
+                .filter(|(_, used)| **used > 0)
+                .chain(&own.limits)
+                .chain(&own.defaults);
+            for resource in BTreeSet::from_iter(named.map(|(resource, _)| resource.as_str()).chain([VOLUMES])) {
+                let cell = |value: Option<&u64>| or_nothing(value.map(|value| amount(resource, *value)).as_deref());
+                rows.push(vec![
+                    own.name.clone(),
+                    resource.to_owned(),
+                    cell(own.used.get(resource).or(Some(&0))),
+                    cell(own.limits.get(resource)),
+                    cell(own.defaults.get(resource)),
+                ]);
+            }
+        }
+        layout(
+            &[
+                Column::Words("TENANT"),
+                Column::Words("RESOURCE"),
+                Column::Number("USED"),
+                Column::Number("LIMIT"),
+                Column::Number("DEFAULT"),
+            ],
+            rows,
+        )
+    }
+}
+
+/// Whose a volume is, what it was promised, and where that has put it.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[serde(default)]
+pub struct TermsView {
+    /// Its tenant.
+    pub tenant: Option<String>,
+    /// Where its replicas may be; anywhere if empty.
+    pub zones: Vec<String>,
+    /// Whether a replica moves to its user.
+    pub follows: bool,
+    /// Where it goes while it is idle.
+    pub cold_pool: Option<String>,
+    /// After how long.
+    pub cold_after_s: u64,
+    /// While it is cold: where it returns to.
+    pub warm_pool: Option<String>,
+    /// Where it sleeps while it is unused.
+    pub sleep_target: Option<String>,
+    /// After how long.
+    pub sleep_after_s: u64,
+    /// Whether it sleeps now.
+    pub asleep: bool,
+}
+
+impl TermsView {
+    pub(super) fn new(volume: &api::Volume) -> Self {
+        let own: api::VolumeTerms = volume.terms.clone().unwrap_or_default();
+        Self {
+            tenant: non_empty(&own.tenant),
+            zones: own.zones,
+            follows: own.follows,
+            cold_pool: non_empty(&own.cold_pool),
+            cold_after_s: own.cold_after_s,
+            warm_pool: non_empty(&volume.warm_pool),
+            sleep_target: non_empty(&own.sleep_target),
+            sleep_after_s: own.sleep_after_s,
+            asleep: volume.asleep,
+        }
+    }
+
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (&'static str, String)> {
+        [
+            ("Tenant", self.tenant.clone()),
+            ("Zones", non_empty(&self.zones.join(", "))),
+            ("Locality", self.follows.then(|| "follow".to_owned())),
+            (
+                "Cold pool",
+                self.cold_pool
+                    .as_ref()
+                    .map(|pool| format!("{pool}, after {}", span(self.cold_after_s))),
+            ),
+            (
+                "Returns to",
+                self.warm_pool
+                    .as_ref()
+                    .map(|pool| format!("pool {pool}, when it is used")),
+            ),
+            (
+                "Sleep target",
+                self.sleep_target
+                    .as_ref()
+                    .map(|target| format!("{target}, after {}", span(self.sleep_after_s))),
+            ),
+        ]
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value?)))
+    }
+}

@@ -1,0 +1,58 @@
+//! Puts the volumes to sleep that the engines find due. A failure is an event on the claim.
+
+use anyhow::{Context as _, Result};
+use cairn_api::control::SleepOrder;
+use cairn_api::labels::CLAIM;
+use cairn_backup::{Cluster, Target};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::Api;
+use tokio::runtime::Handle;
+
+use super::pod::{PATIENCE, Pod, blocking};
+use super::targets::Targets;
+use super::worker::{Job, Worker};
+use crate::conditions::{Finding, State};
+
+pub(super) async fn look(pod: &Pod, targets: &Targets, worker: &mut Worker) -> Result<()> {
+    let cluster: Cluster = pod.cluster().await?;
+    let asking: Cluster = cluster.clone();
+    for order in blocking(move |_| asking.plan_sleep(None)).await?.due {
+        let (pod, cluster, target): (Pod, Cluster, Option<Target>) = (
+            pod.clone(),
+            cluster.clone(),
+            targets.get(&order.target).map(|open| open.target.clone()),
+        );
+        worker.offer(Job {
+            owner: format!("sleep of {}", order.volume),
+            occasion: order.backup.clone(),
+            target: order.target.clone(),
+            work: Box::new(move |runtime| {
+                let slept: Result<()> = sleep(&cluster, target, &order, runtime);
+                if let Err(error) = &slept
+                    && let Some((namespace, name)) = cluster
+                        .volume(&order.volume)?
+                        .labels
+                        .get(CLAIM)
+                        .and_then(|claim| claim.split_once('/'))
+                {
+                    let claim: PersistentVolumeClaim =
+                        runtime.block_on(Api::namespaced(pod.client.clone(), namespace).get(name))?;
+                    runtime.block_on(pod.judge(
+                        &claim,
+                        &[],
+                        &[Finding::new("Sleep", State::Bad, "SleepFailed", format!("{error:#}"))],
+                    ));
+                }
+                slept
+            }),
+        });
+    }
+    Ok(())
+}
+
+fn sleep(cluster: &Cluster, target: Option<Target>, order: &SleepOrder, runtime: &Handle) -> Result<()> {
+    let target: Target = target.with_context(|| format!("the BackupTarget {} is missing or unusable", order.target))?;
+    cluster.put_to_sleep(&target.open(runtime, PATIENCE)?, order, &|_, _, _| {})?;
+    tracing::info!(volume = order.volume, backup = order.backup, "asleep");
+    Ok(())
+}

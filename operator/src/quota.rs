@@ -1,0 +1,215 @@
+//! Gives the engines each namespace's `StorageQuota`, and reports its use. The engines enforce it, also without the operator.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cairn_api::{control as api, quota};
+use cairn_client::{Engines, Failure};
+use kube::{Api, ResourceExt as _};
+
+use crate::conditions::{Finding, State, conditions, news};
+use crate::context::{Context, RETRY_PAUSE, write_status};
+use crate::crds::{Size, StorageQuota, StorageQuotaSpec, StorageQuotaStatus};
+use crate::{engines, health, pool, volume};
+
+const MANAGER: &str = "cairn-operator";
+const TICK: Duration = Duration::from_millis(250);
+const PAUSE: Duration = Duration::from_secs(15);
+
+pub(crate) async fn run(context: &Context) {
+    let (store, keep) = volume::follow::<StorageQuota>(context);
+    let looks = async {
+        let (mut applied, mut looked): (Option<BTreeMap<_, _>>, Instant) = (None, Instant::now());
+        // Before the first list, every quota would seem to be deleted.
+        while store.wait_until_ready().await.is_ok() {
+            let all: Vec<Arc<StorageQuota>> = store.state();
+            let specs: BTreeMap<Option<String>, Option<i64>> =
+                all.iter().map(|own| (own.uid(), own.metadata.generation)).collect();
+            if applied.as_ref() != Some(&specs) || (!all.is_empty() && looked.elapsed() >= PAUSE) {
+                let done: Result<()> = look(context, &all)
+                    .await
+                    .inspect_err(|error| tracing::debug!(%error, "cannot reconcile quotas; retrying"));
+                (applied, looked) = (done.is_ok().then_some(specs), Instant::now());
+            }
+            tokio::time::sleep(if applied.is_some() { TICK } else { RETRY_PAUSE }).await;
+        }
+    };
+    tokio::join!(looks, keep);
+}
+
+/// The lowest of each limit.
+fn combined(specs: &[&StorageQuotaSpec]) -> api::Quota {
+    let bytes = |size: Option<&Size>| pool::bytes(&size?.0).map(i64::unsigned_abs);
+    let mut all: api::Quota = api::Quota {
+        default_iops: specs.iter().filter_map(|spec| spec.default_iops).min().unwrap_or(0),
+        default_bytes_per_s: specs
+            .iter()
+            .filter_map(|spec| bytes(spec.default_bandwidth.as_ref()))
+            .min()
+            .unwrap_or(0),
+        manager: MANAGER.to_owned(),
+        ..api::Quota::default()
+    };
+    for spec in specs {
+        let named: [(&str, Option<u64>); 7] = [
+            (quota::VOLUMES, spec.volumes),
+            (quota::SNAPSHOTS, spec.snapshots),
+            (quota::IOPS, spec.iops),
+            (quota::CAPACITY, bytes(spec.capacity.as_ref())),
+            (quota::SNAPSHOT_SPACE, bytes(spec.snapshot_space.as_ref())),
+            (quota::BACKUP_SPACE, bytes(spec.backup_space.as_ref())),
+            (quota::BANDWIDTH, bytes(spec.bandwidth.as_ref())),
+        ];
+        let pools = spec
+            .pools
+            .iter()
+            .flatten()
+            .map(|(name, size)| (quota::capacity_in(name), bytes(Some(size))));
+        for (resource, limit) in named
+            .into_iter()
+            .map(|(resource, limit)| (resource.to_owned(), limit))
+            .chain(pools)
+        {
+            let lowest: Option<u64> = all.limits.get(&resource).copied().into_iter().chain(limit).min();
+            all.limits.extend(lowest.map(|lowest| (resource, lowest)));
+        }
+    }
+    all
+}
+
+async fn set(engines: &Engines, tenant: &api::Tenant, quota: Option<api::Quota>) -> Result<(), Failure> {
+    if tenant.quota == quota {
+        return Ok(());
+    }
+    let request: api::SetQuotaRequest = api::SetQuotaRequest {
+        tenant: tenant.name.clone(),
+        quota,
+    };
+    engines
+        .renewed()
+        .call("the engines have not taken it", async |client| {
+            client.set_quota(request.clone()).await
+        })
+        .await
+        .map(drop)
+}
+
+async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
+    let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
+    let request: api::ListTenantsRequest = api::ListTenantsRequest {
+        name: String::new(),
+        without_space: all.iter().all(|own| own.spec.snapshot_space.is_none()),
+    };
+    let listed: api::ListTenantsReply = engines
+        .call("cannot list tenants", async |client| {
+            client.list_tenants(request.clone()).await
+        })
+        .await?
+        .into_inner();
+    let mut tenants: BTreeMap<String, api::Tenant> =
+        listed.tenants.into_iter().map(|own| (own.name.clone(), own)).collect();
+    let mut by_namespace: BTreeMap<String, Vec<&StorageQuota>> = BTreeMap::new();
+    all.iter().for_each(|own| {
+        by_namespace
+            .entry(own.namespace().unwrap_or_default())
+            .or_default()
+            .push(own);
+    });
+    let mut result: Result<()> = Ok(());
+    for (name, objects) in by_namespace {
+        let tenant: api::Tenant = tenants.remove(&name).unwrap_or(api::Tenant {
+            name,
+            ..api::Tenant::default()
+        });
+        let wanted: api::Quota = combined(&Vec::from_iter(objects.iter().map(|own| &own.spec)));
+        let refusal: Option<String> = set(&engines, &tenant, Some(wanted))
+            .await
+            .err()
+            .map(|failure| failure.what);
+        for object in objects {
+            result = result.and(report(context, object, &tenant, refusal.as_deref()).await);
+        }
+    }
+    for tenant in tenants
+        .values()
+        .filter(|own| own.quota.as_ref().is_some_and(|quota| quota.manager == MANAGER))
+    {
+        set(&engines, tenant, None).await?;
+    }
+    result
+}
+
+async fn report(context: &Context, object: &StorageQuota, tenant: &api::Tenant, refusal: Option<&str>) -> Result<()> {
+    let limits: BTreeMap<String, u64> = combined(&[&object.spec]).limits.into_iter().collect();
+    let used = |resource: &str| tenant.used.get(resource).copied().unwrap_or(0);
+    let high: Vec<String> = limits
+        .iter()
+        .filter(|(resource, limit)| used(resource) >= (**limit - **limit / 5).max(1))
+        .map(|(resource, limit)| {
+            format!(
+                "{resource}: {} of {}",
+                quota::amount(resource, used(resource)),
+                quota::amount(resource, *limit)
+            )
+        })
+        .collect();
+    let unenforced: Option<&str> = (object.spec.classes.is_some() && !context.args.quota_classes)
+        .then_some("classes needs the Helm value quotas.enforceClasses=true");
+    let findings: [Finding; 2] = [
+        match refusal.or(unenforced) {
+            Some(why) => Finding::new("Ready", State::Bad, "QuotaNotEnforced", why),
+            None => Finding::new("Ready", State::Good, "Enforced", ""),
+        },
+        match high.is_empty() {
+            true => Finding::new("Headroom", State::Good, "BelowLimits", ""),
+            false => Finding::new("Headroom", State::Bad, "QuotaNearlyUsed", high.join(", ")),
+        },
+    ];
+    let old: StorageQuotaStatus = object.status.clone().unwrap_or_default();
+    let shown = limits
+        .keys()
+        .map(String::as_str)
+        .chain([quota::VOLUMES, quota::CAPACITY]);
+    let new: StorageQuotaStatus = StorageQuotaStatus {
+        used: shown
+            .map(|resource| (resource.to_owned(), quota::amount(resource, used(resource))))
+            .collect(),
+        conditions: conditions(
+            &old.conditions,
+            &findings,
+            object.metadata.generation.unwrap_or_default(),
+        ),
+    };
+    write_status(
+        &Api::namespaced(context.client.clone(), &tenant.name),
+        MANAGER,
+        object,
+        object.status.as_ref(),
+        &new,
+    )
+    .await?;
+    context.tell(object, &news(&old.conditions, &findings)).await;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_several_quotas_the_lowest_limit_counts() {
+        let [one, other]: [StorageQuotaSpec; 2] = [
+            r#"{"volumes": 0, "pools": {"fast": "1T"}}"#,
+            r#"{"volumes": 4, "capacity": "2Ki", "pools": {"fast": "3k"}}"#,
+        ]
+        .map(|text| serde_json::from_str(text).unwrap());
+        assert_eq!(
+            combined(&[&one, &other]).limits,
+            [("volumes", 0), ("capacity", 2048), ("capacity/fast", 3000)]
+                .map(|(name, limit)| (name.to_owned(), limit))
+                .into()
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! What a bound volume and its PVC have to know of each other for quotas, usage reports and sleep.
+
+use std::collections::HashMap;
+
+use cairn_api::control::{SetTermsRequest, UpdateVolumeRequest, Volume, VolumeTerms};
+use cairn_api::labels::{CLASS, SLEEPING};
+use cairn_api::reserved::ASLEEP;
+use cairn_client::Failure;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::json;
+
+use crate::context::{Context, Error};
+use crate::health::Heard;
+
+/// A volume gets a new id when it falls asleep. The name of its backup has the old one, third from the end.
+pub(super) fn has_slept_as(volume: &Volume, id: &str) -> bool {
+    let backup: Option<&str> = volume
+        .origin
+        .as_ref()
+        .and_then(|origin| origin.name.split_once('@')?.1.strip_prefix(ASLEEP));
+    backup.is_some_and(|name| name.rsplit('.').nth(2) == Some(id))
+}
+
+pub(super) async fn note(
+    context: &Context,
+    heard: &Heard,
+    volume: &Volume,
+    claim: &PersistentVolumeClaim,
+) -> Result<(), Error> {
+    let namespace: String = claim.namespace().unwrap_or_default();
+    if claim.annotations().contains_key(SLEEPING) != volume.asleep {
+        let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
+        claims
+            .patch(
+                &claim.name_any(),
+                &PatchParams::default(),
+                &Patch::Merge(json!({"metadata": {"annotations": {SLEEPING: volume.asleep.then_some("true")}}})),
+            )
+            .await?;
+    }
+    match label(context, heard, volume, claim)
+        .await
+        .and(adopt(context, heard, volume, namespace).await)
+    {
+        // During an upgrade.
+        Err(failure) if failure.code == Some(tonic::Code::Unimplemented) => Ok(()),
+        result => Ok(result?),
+    }
+}
+
+async fn label(
+    context: &Context,
+    heard: &Heard,
+    volume: &Volume,
+    claim: &PersistentVolumeClaim,
+) -> Result<(), Failure> {
+    let class: Option<&String> = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+    let wanted = context
+        .args
+        .usage_labels
+        .iter()
+        .map(|key| (key.as_str(), claim.labels().get(key)))
+        .chain([(CLASS, class)]);
+    let labels: HashMap<String, String> = wanted
+        .filter(|(key, value)| volume.labels.get(*key) != value.filter(|value| !value.is_empty()))
+        .map(|(key, value)| (key.to_owned(), value.cloned().unwrap_or_default()))
+        .collect();
+    if labels.is_empty() {
+        return Ok(());
+    }
+    let request: UpdateVolumeRequest = UpdateVolumeRequest {
+        name: volume.name.clone(),
+        labels,
+        strict_spread: None,
+    };
+    heard
+        .engines(context)
+        .call_once("its labels were not changed", async |client| {
+            client.update_volume(request.clone()).await
+        })
+        .await
+        .map(drop)
+}
+
+async fn adopt(context: &Context, heard: &Heard, volume: &Volume, tenant: String) -> Result<(), Failure> {
+    if volume.terms.as_ref().is_some_and(|terms| terms.tenant == tenant) {
+        return Ok(());
+    }
+    let request: SetTermsRequest = SetTermsRequest {
+        name: volume.name.clone(),
+        terms: Some(VolumeTerms {
+            tenant,
+            ..VolumeTerms::default()
+        }),
+        parts: vec!["tenant".to_owned()],
+    };
+    heard
+        .engines(context)
+        .call_once("its tenant was not set", async |client| {
+            client.set_terms(request.clone()).await
+        })
+        .await
+        .map(drop)
+}

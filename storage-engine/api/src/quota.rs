@@ -1,0 +1,59 @@
+//! The resources that a quota limits, by their names in the control API.
+
+use crate::units::ByteSize;
+
+/// The number of volumes.
+pub const VOLUMES: &str = "volumes";
+/// The number of snapshots.
+pub const SNAPSHOTS: &str = "snapshots";
+/// Size times replicas, in all pools.
+pub const CAPACITY: &str = "capacity";
+/// Bytes that only snapshots keep, times replicas.
+pub const SNAPSHOT_SPACE: &str = "snapshot-space";
+/// Bytes in backup targets.
+pub const BACKUP_SPACE: &str = "backup-space";
+/// The sum of the volumes' IOPS limits.
+pub const IOPS: &str = "iops";
+/// The sum of their bandwidth limits.
+pub const BANDWIDTH: &str = "bandwidth";
+/// All but those of single pools.
+pub const RESOURCES: [&str; 7] = [
+    VOLUMES,
+    SNAPSHOTS,
+    CAPACITY,
+    SNAPSHOT_SPACE,
+    BACKUP_SPACE,
+    IOPS,
+    BANDWIDTH,
+];
+
+/// Size times replicas, in one pool.
+pub fn capacity_in(pool: &str) -> String {
+    format!("{CAPACITY}/{pool}")
+}
+
+/// The pool of such a resource.
+pub fn pool_of(resource: &str) -> Option<&str> {
+    resource.strip_prefix(CAPACITY)?.strip_prefix('/')
+}
+
+/// An amount of a resource, for people.
+pub fn amount(resource: &str, value: u64) -> String {
+    match resource {
+        VOLUMES | SNAPSHOTS | IOPS => value.to_string(),
+        BANDWIDTH => format!("{}/s", ByteSize(value)),
+        _ => ByteSize(value).to_string(),
+    }
+}
+
+/// The text of a refusal. `requested` is unknown for what is only measured afterwards.
+pub fn exceeded(tenant: &str, resource: &str, used: u64, requested: Option<u64>, limit: u64) -> String {
+    let requested: String = requested
+        .map(|more| format!(", requested {}", amount(resource, more)))
+        .unwrap_or_default();
+    format!(
+        "tenant '{tenant}' has reached its quota for {resource} (used {}{requested}, limit {}): release some, or have the quota raised",
+        amount(resource, used),
+        amount(resource, limit)
+    )
+}

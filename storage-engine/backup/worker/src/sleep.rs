@@ -1,0 +1,171 @@
+//! The worker's part in putting volumes to sleep (RFC 0014). The engines decide which volume may sleep, and which backup may go.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::control as api;
+use cairn_api::labels::{CLAIM, ORPHANED};
+use cairn_backup_core::backup::Committed;
+use cairn_backup_core::format::BackupId;
+use cairn_backup_core::{Error, Hold, Repository, Result};
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Progress, if_known};
+use crate::create::{KUBERNETES_LABEL, Order};
+use crate::snapshots::name_for;
+
+const NAMES_MAX: usize = 1000;
+
+/// So that a restore of its namespace includes it.
+fn claim_objects(volume: &api::Volume) -> Option<String> {
+    let claim: (&str, &str) = volume
+        .labels
+        .get(CLAIM)
+        .filter(|_| !volume.labels.contains_key(ORPHANED))?
+        .split_once('/')?;
+    let [object, mut own]: [Value; 2] = crate::claims::objects(
+        &serde_json::from_str(&volume.claim_manifest).ok()?,
+        claim,
+        &volume.name,
+        volume.size_bytes,
+    );
+    own["metadata"]["namespace"] = claim.0.into();
+    Some(json!([own, object]).to_string())
+}
+
+impl Cluster {
+    /// The volumes that are due to sleep, or the order for this one, and the backups that volumes sleep in.
+    pub fn plan_sleep(&self, volume: Option<&str>) -> Result<api::SleepPlan> {
+        let request: api::PlanSleepRequest = api::PlanSleepRequest {
+            volume: volume.unwrap_or_default().to_owned(),
+            backups: Vec::new(),
+        };
+        self.call("cannot put a volume to sleep", async |client| {
+            let answer = client.plan_sleep(request.clone()).await;
+            if volume.is_some() { answer } else { if_known(answer) }
+        })
+    }
+
+    /// Backs a volume up, reads both in full to compare them, and has the engines drop its data. Repeating it resumes.
+    pub fn put_to_sleep(
+        &self,
+        repository: &Repository,
+        order: &api::SleepOrder,
+        progress: Progress<'_>,
+    ) -> Result<api::Volume> {
+        let slept: Result<api::Volume> = self.try_to_sleep(repository, order, progress);
+        if matches!(slept, Err(Error::Damaged { .. } | Error::Conflict(_))) {
+            self.outdate(order)?;
+        }
+        slept
+    }
+
+    /// Afterwards the next attempt makes a new backup, and this one becomes obsolete.
+    fn outdate(&self, order: &api::SleepOrder) -> Result<()> {
+        if !self
+            .plan_sleep(Some(&order.volume))
+            .is_ok_and(|plan| plan.due.iter().any(|own| own.backup == order.backup))
+        {
+            return Ok(());
+        }
+        let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
+            order: Some(order.clone()),
+            abandon: true,
+            ..Default::default()
+        };
+        self.call("cannot abandon a sleep", async |client| {
+            client.sleep_volume(request.clone()).await
+        })
+        .map(drop)
+    }
+
+    fn try_to_sleep(
+        &self,
+        repository: &Repository,
+        order: &api::SleepOrder,
+        progress: Progress<'_>,
+    ) -> Result<api::Volume> {
+        let labels: BTreeMap<String, String> = claim_objects(&self.volume(&order.volume)?)
+            .map(|text| (KUBERNETES_LABEL.to_owned(), text))
+            .into_iter()
+            .collect();
+        let backup: Order = Order {
+            volumes: [(order.volume.clone(), labels)].into(),
+            name: order.backup.clone(),
+            locked_until_unix_s: None,
+            bytes_per_s: None,
+            keeps_existing: true,
+        };
+        let Committed { id, manifest, .. } = self.back_up(repository, &backup, progress)?.remove(0).backup;
+        let hold: Hold = Hold::of_sleep(&id);
+        repository.hold(&hold, &manifest)?;
+        repository.verify(&id, &manifest, &|done| progress("verifying", done, id.size_bytes))?;
+        // Taken anew if another backup has pruned it. The engines refuse the sleep if anybody could write since the order.
+        let snapshot: api::Snapshot = self
+            .cut(
+                std::slice::from_ref(&order.volume),
+                &name_for(repository, &order.backup),
+                api::Freeze::Never,
+            )?
+            .remove(0);
+        if snapshot.volume_id != order.volume_id || self.digest_of(repository, &snapshot, None)? != manifest.digest {
+            return Err(Error::Conflict(format!(
+                "backup {id} differs from the volume, which stays awake"
+            )));
+        }
+        let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
+            order: Some(order.clone()),
+            source_backup: hold.to_string(),
+            restore_bytes: manifest.data_bytes(),
+            abandon: false,
+        };
+        let asleep: api::Volume = self.call("cannot put a volume to sleep", async |client| {
+            client.sleep_volume(request.clone()).await
+        })?;
+        if let Err(error) = self.measure_space(repository, Some(&order.volume)) {
+            tracing::info!(%error, "the backup counts from the next collection on");
+        }
+        Ok(asleep)
+    }
+
+    /// Ends a volume's sleep. Somebody has to [`Self::fill`] it.
+    pub fn wake(&self, name: &str) -> Result<api::Volume> {
+        self.call(&format!("cannot wake volume '{name}'"), async |client| {
+            client
+                .wake_volume(api::GetVolumeRequest { name: name.to_owned() })
+                .await
+        })
+    }
+
+    /// Deletes the backups of sleeps that are over or have failed: of one volume, or of all.
+    pub fn delete_after_sleep(&self, repository: &Repository, volume: Option<&str>) -> Result<()> {
+        let all: Vec<BackupId> = repository
+            .backups(volume)?
+            .into_iter()
+            .filter(BackupId::is_of_sleep)
+            .collect();
+        for ids in all.chunks(NAMES_MAX) {
+            let request: api::PlanSleepRequest = api::PlanSleepRequest {
+                volume: String::new(),
+                backups: ids.iter().map(|id| id.name.clone()).collect(),
+            };
+            let obsolete: BTreeSet<String> = self
+                .call("cannot ask which volumes sleep", async |client| {
+                    if_known(client.plan_sleep(request.clone()).await)
+                })?
+                .obsolete
+                .into_iter()
+                .collect();
+            for id in ids.iter().filter(|id| obsolete.contains(&id.name)) {
+                self.forget(repository, &id.volume, &id.name)?;
+                repository.delete_after_sleep(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The cluster's part in a repository's maintenance, before its garbage is collected.
+    pub fn maintain(&self, repository: &Repository) -> Result<()> {
+        self.delete_after_sleep(repository, None)
+            .and(self.measure_space(repository, None))
+    }
+}

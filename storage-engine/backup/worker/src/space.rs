@@ -1,0 +1,129 @@
+//! Measures what volumes' backups take, for quotas and usage reports. A pack counts once for each volume whose backups name it.
+
+use std::collections::BTreeMap;
+
+use cairn_api::control as api;
+use cairn_api::labels::{CLAIM, TENANT};
+use cairn_api::quota::{BACKUP_SPACE, exceeded};
+use cairn_api::reserved::ASLEEP;
+use cairn_backup_core::format::{BackupId, Manifest};
+use cairn_backup_core::{Error, Repository, Result};
+
+use crate::cluster::{Cluster, if_known};
+
+const PAGE_VOLUMES: usize = 1000;
+
+pub(crate) fn tenant_of(volume: &api::Volume) -> Option<&str> {
+    Some(volume.terms.as_ref()?.tenant.as_str()).filter(|tenant| !tenant.is_empty())
+}
+
+impl Cluster {
+    /// Tells the engines what this cluster's backups take: those of one volume, or all.
+    pub fn measure_space(&self, repository: &Repository, only: Option<&str>) -> Result<()> {
+        let mut by_volume: BTreeMap<String, Vec<BackupId>> = BTreeMap::new();
+        repository
+            .backups(only)?
+            .into_iter()
+            .for_each(|id| by_volume.entry(id.volume.clone()).or_default().push(id));
+        let mut all: Vec<api::BackupSpace> = Vec::new();
+        for (volume, ids) in by_volume {
+            let (mut packs, mut tenant): (BTreeMap<String, u64>, String) = Default::default();
+            for id in ids {
+                let manifest: Manifest = match repository.manifest(&id) {
+                    Ok(manifest) if manifest.subject.cluster == self.id() => manifest,
+                    Ok(_) | Err(Error::NotFound(_) | Error::Damaged { .. }) => continue,
+                    Err(error) => return Err(error),
+                };
+                packs.extend(manifest.pack_sizes());
+                let owner: Option<&str> = [TENANT, CLAIM]
+                    .iter()
+                    .find_map(|key| manifest.subject.labels.get(*key)?.split('/').next());
+                tenant = owner.map_or(tenant, str::to_owned);
+            }
+            all.extend((!packs.is_empty()).then(|| api::BackupSpace {
+                volume,
+                tenant,
+                bytes: packs.values().sum(),
+            }));
+        }
+        self.report_space(repository.key().id().to_string(), only, &all)
+    }
+
+    /// `all` is sorted by name.
+    pub(crate) fn report_space(
+        &self,
+        repository: String,
+        only: Option<&str>,
+        mut all: &[api::BackupSpace],
+    ) -> Result<()> {
+        let mut request: api::ReportBackupsRequest = api::ReportBackupsRequest {
+            repository,
+            last: only.unwrap_or_default().to_owned(),
+            ..Default::default()
+        };
+        loop {
+            // Pages overlap in one volume, so that their ranges leave no gap.
+            let next: Option<&str> = all.get(PAGE_VOLUMES).map(|own| own.volume.as_str());
+            request.first = std::mem::replace(&mut request.last, next.or(only).unwrap_or_default().to_owned());
+            request.volumes = all.iter().take(PAGE_VOLUMES + 1).cloned().collect();
+            self.call("cannot report the space of backups", async |client| {
+                if_known(client.report_backups(request.clone()).await)
+            })?;
+            if next.is_none() {
+                return Ok(());
+            }
+            all = &all[PAGE_VOLUMES..];
+        }
+    }
+
+    /// The volume's tenant, its use and its limit, if it has one.
+    fn quota(&self, volume: &str) -> Result<Option<(String, u64, u64)>> {
+        let Some(name) = tenant_of(&self.volume(volume)?).map(str::to_owned) else {
+            return Ok(None);
+        };
+        let request: api::ListTenantsRequest = api::ListTenantsRequest {
+            name,
+            without_space: true,
+        };
+        let listed: api::ListTenantsReply = self.call("cannot read the quota", async |client| {
+            client.list_tenants(request.clone()).await
+        })?;
+        Ok(listed.tenants.into_iter().find_map(|own| {
+            Some((
+                own.name,
+                own.used.get(BACKUP_SPACE).copied().unwrap_or(0),
+                *own.quota?.limits.get(BACKUP_SPACE)?,
+            ))
+        }))
+    }
+
+    /// After a backup. Without a limit, the next collection suffices.
+    pub(crate) fn note_space(&self, repository: &Repository, volume: &str) -> Result<()> {
+        self.quota(volume)?
+            .map_or(Ok(()), |_| self.measure_space(repository, Some(volume)))
+    }
+
+    /// Refuses a new backup of a tenant that is at its limit. That of a sleep frees more than it takes.
+    pub(crate) fn admit_backup(&self, repository: &Repository, volume: &str, name: &str) -> Result<()> {
+        let reached = || {
+            self.quota(volume)
+                .map(|quota| quota.filter(|(_, used, limit)| used >= limit))
+        };
+        if name.starts_with(ASLEEP) {
+            let is_ordered: bool = self
+                .plan_sleep(Some(volume))?
+                .due
+                .iter()
+                .any(|order| order.backup == name);
+            return is_ordered.then_some(()).ok_or_else(|| Error::Conflict(format!("names that begin with '{ASLEEP}' are reserved, and '{name}' is not the one under which volume '{volume}' can sleep now")));
+        }
+        if reached()?.is_none() {
+            return Ok(());
+        }
+        // Some may have been deleted since.
+        self.measure_space(repository, None)?;
+        reached()?.map_or(Ok(()), |(tenant, used, limit)| {
+            Err(Error::Failed(exceeded(&tenant, BACKUP_SPACE, used, None, limit)))
+        })
+    }
+}

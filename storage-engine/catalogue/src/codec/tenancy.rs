@@ -1,0 +1,139 @@
+//! Protobuf encoding of [`TenancyCommand`] and of the accounts.
+
+use std::sync::Arc;
+
+use cairn_api::ids::GroupId;
+use prost::Message as _;
+
+use super::commands::{self, create_from_wire, planned_from_wire, planned_to_wire};
+use super::maintenance::{policy_from_wire, policy_to_wire};
+use super::wire::account::Record;
+use super::wire::tenancy::Kind;
+use super::{CodecError, wire};
+use crate::accounts::{Account, Accounts};
+use crate::command::{Sleep, TenancyCommand};
+
+pub(super) fn account_to_wire(account: Account) -> Option<wire::Account> {
+    let (name, month, record): (String, u32, Record) = match account {
+        Account::Quota(tenant, quota) => (tenant, 0, Record::Quota(Arc::unwrap_or_clone(quota?))),
+        Account::Meters(meters) => (String::new(), 0, Record::Meters(Arc::unwrap_or_clone(meters))),
+        Account::Month(month, usage) => (String::new(), month, Record::Usage(Arc::unwrap_or_clone(usage?))),
+        Account::Backups(repository, backups) => (repository, 0, Record::Backups(Arc::unwrap_or_clone(backups?))),
+    };
+    Some(wire::Account {
+        name,
+        month,
+        record: Some(record),
+    })
+}
+
+fn account_from_wire(message: wire::Account) -> Result<Account, CodecError> {
+    Ok(match message.record.ok_or(CodecError::Field("record"))? {
+        Record::Quota(quota) => Account::Quota(message.name, Some(quota.into())),
+        Record::Meters(meters) => Account::Meters(meters.into()),
+        Record::Usage(usage) => Account::Month(message.month, Some(usage.into())),
+        Record::Backups(backups) => Account::Backups(message.name, Some(backups.into())),
+    })
+}
+
+pub(super) fn accounts_from_wire(messages: Vec<wire::Account>) -> Result<Accounts, CodecError> {
+    let mut accounts: Accounts = Accounts::default();
+    for message in messages {
+        accounts.set(account_from_wire(message)?);
+    }
+    Ok(accounts)
+}
+
+/// Encodes a record of the accounts, unless it is a removal.
+pub fn encode_account(account: &Account) -> Option<Vec<u8>> {
+    Some(account_to_wire(account.clone())?.encode_to_vec())
+}
+
+/// Decodes one.
+pub fn decode_account(bytes: &[u8]) -> Result<Account, CodecError> {
+    account_from_wire(wire::Account::decode(bytes).map_err(|source| CodecError::Malformed {
+        what: "a record of the accounts",
+        source,
+    })?)
+}
+
+pub(super) fn command_to_wire(command: TenancyCommand) -> wire::Tenancy {
+    let (group, kind): (GroupId, Kind) = match command {
+        TenancyCommand::Create(create, policy) => {
+            let volume: Option<wire::CreateVolume> = match commands::command_to_wire(create) {
+                wire::command::Kind::CreateVolume(volume) => Some(volume),
+                _ => None,
+            };
+            (
+                GroupId(0),
+                Kind::Create(wire::Creation {
+                    volume,
+                    policy: policy_to_wire(*policy),
+                }),
+            )
+        }
+        TenancyCommand::SetTerms(group, from, to) => (
+            group,
+            Kind::SetTerms(wire::TermsChange {
+                from: Some(from),
+                to: Some(to),
+            }),
+        ),
+        TenancyCommand::SetQuota(tenant, quota) => (GroupId(0), Kind::SetQuota(wire::QuotaChange { tenant, quota })),
+        TenancyCommand::Sample(sample) => (GroupId(0), Kind::Sample(sample)),
+        TenancyCommand::ReportBackups(report) => (GroupId(0), Kind::ReportBackups(report)),
+        TenancyCommand::SetCold(group, is_cold) => (group, Kind::SetCold(is_cold)),
+        TenancyCommand::BeginSleep(group, attempt) => (group, Kind::BeginSleep(attempt)),
+        TenancyCommand::Sleep(
+            group,
+            Sleep {
+                attempt,
+                backup: (backup_name, backup),
+                restore_bytes,
+                encryption,
+            },
+        ) => (
+            group,
+            Kind::Sleep(wire::Sleep {
+                attempt,
+                backup_name,
+                backup,
+                restore_bytes,
+                encryption: encryption.map(planned_to_wire),
+            }),
+        ),
+        TenancyCommand::Wake(group) => (group, Kind::Wake(true)),
+    };
+    wire::Tenancy {
+        group: group.get(),
+        kind: Some(kind),
+    }
+}
+
+pub(super) fn command_from_wire(message: wire::Tenancy) -> Result<TenancyCommand, CodecError> {
+    let group: GroupId = GroupId(message.group);
+    Ok(match message.kind.ok_or(CodecError::UnknownKind)? {
+        Kind::Create(create) => TenancyCommand::Create(
+            create_from_wire(create.volume.ok_or(CodecError::Field("volume"))?)?,
+            policy_from_wire(create.policy)?.into(),
+        ),
+        Kind::SetTerms(change) => {
+            TenancyCommand::SetTerms(group, change.from.unwrap_or_default(), change.to.unwrap_or_default())
+        }
+        Kind::SetQuota(change) => TenancyCommand::SetQuota(change.tenant, change.quota),
+        Kind::Sample(sample) => TenancyCommand::Sample(sample),
+        Kind::ReportBackups(report) => TenancyCommand::ReportBackups(report),
+        Kind::SetCold(is_cold) => TenancyCommand::SetCold(group, is_cold),
+        Kind::BeginSleep(attempt) => TenancyCommand::BeginSleep(group, attempt),
+        Kind::Sleep(sleep) => TenancyCommand::Sleep(
+            group,
+            Sleep {
+                attempt: sleep.attempt,
+                backup: (sleep.backup_name, sleep.backup),
+                restore_bytes: sleep.restore_bytes,
+                encryption: sleep.encryption.map(planned_from_wire).transpose()?,
+            },
+        ),
+        Kind::Wake(_) => TenancyCommand::Wake(group),
+    })
+}

@@ -1,0 +1,174 @@
+//! A volume's terms, and a tenant's quota.
+
+use cairn_api::ids::GroupId;
+use cairn_api::limits::VolumeLimits;
+use cairn_api::quota::{BANDWIDTH, IOPS, RESOURCES, pool_of};
+
+use crate::accounts::Account;
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, Refusal, invalid};
+use crate::commands::settings::living;
+use crate::limits::check_limits;
+use crate::names::{DOMAIN_RULE, POOL_RULE, is_domain_name, is_label, is_pool_name};
+use crate::policy::VolumePolicy;
+use crate::records::VolumeRecord;
+use crate::wire::{Quota, Terms};
+
+const ZONES_MAX: usize = 16;
+const QUOTAS_MAX: usize = 10_000;
+const LIMITS_MAX: usize = 64;
+
+/// Checks a tenant's name.
+pub fn check_tenant(name: &str) -> Result<(), Refusal> {
+    is_label(name).then_some(()).ok_or_else(|| {
+        invalid(
+            "tenant",
+            format!("{name:.80}"),
+            "a tenant's name is 1 to 63 of a-z, 0-9 and '-'",
+        )
+    })
+}
+
+/// Checks what does not depend on the catalogue.
+pub fn check(terms: &Terms) -> Result<(), Refusal> {
+    if !terms.tenant.is_empty() {
+        check_tenant(&terms.tenant)?;
+    }
+    if terms.zones.len() > ZONES_MAX {
+        return Err(invalid(
+            "the number of zones",
+            terms.zones.len(),
+            format!("name at most {ZONES_MAX}"),
+        ));
+    }
+    if let Some(zone) = terms.zones.iter().find(|zone| zone.is_empty() || !is_domain_name(zone)) {
+        return Err(invalid("zone", zone, DOMAIN_RULE));
+    }
+    if !terms.cold_pool.is_empty() && !is_pool_name(&terms.cold_pool) {
+        return Err(invalid("the cold pool", &terms.cold_pool, POOL_RULE));
+    }
+    if terms.sleep_target.len() > 253 || !terms.sleep_target.split('.').all(is_domain_name) {
+        return Err(invalid(
+            "the sleep target",
+            &terms.sleep_target,
+            "it must be the name of a backup target",
+        ));
+    }
+    for (what, place, after_s) in [
+        ("the cold pool", &terms.cold_pool, terms.cold_after_s),
+        ("the sleep target", &terms.sleep_target, terms.sleep_after_s),
+    ] {
+        if place.is_empty() != (after_s == 0) {
+            return Err(invalid(
+                what,
+                place,
+                format!("its idle time is {after_s} s; set both, or neither"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Gives the volume of a creation its policy, unless it existed.
+pub(crate) fn create(creation: Decision, policy: &VolumePolicy) -> Decision {
+    check(&policy.terms)?;
+    let (outcome, mut changes) = creation?;
+    for change in &mut changes {
+        if let Change::Volume(volume) = change {
+            volume.policy.clone_from(policy);
+        }
+    }
+    Ok((outcome, changes))
+}
+
+pub(crate) fn set(catalogue: &Catalogue, group: GroupId, from: &Terms, to: &Terms) -> Decision {
+    check(to)?;
+    let mut volume: VolumeRecord = living(catalogue, group)?.clone();
+    if volume.policy.terms == *to {
+        return Ok((Outcome::Done, Vec::new()));
+    }
+    if volume.policy.terms != *from || volume.policy.settled_pool.is_none() || volume.policy.replicas.is_none() {
+        return Err(Refusal::Precondition(format!(
+            "volume '{}' was changed meanwhile: retry",
+            volume.name
+        )));
+    }
+    volume.policy.terms.clone_from(to);
+    Ok((Outcome::Done, vec![Change::Volume(volume)]))
+}
+
+fn check_quota(quota: &Quota) -> Result<(), Refusal> {
+    if quota.limits.len() > LIMITS_MAX {
+        return Err(invalid(
+            "the number of limits",
+            quota.limits.len(),
+            format!("a quota has at most {LIMITS_MAX}"),
+        ));
+    }
+    if !is_domain_name(&quota.manager) {
+        return Err(invalid(
+            "manager",
+            &quota.manager,
+            "it is a word of at most 63 characters",
+        ));
+    }
+    if let Some(unknown) = quota
+        .limits
+        .keys()
+        .find(|name| !RESOURCES.contains(&name.as_str()) && !pool_of(name).is_some_and(is_pool_name))
+    {
+        return Err(invalid(
+            "a quota's resource",
+            unknown,
+            format!("choose from {} and capacity/POOL", RESOURCES.join(", ")),
+        ));
+    }
+    for (resource, default) in [(IOPS, quota.default_iops), (BANDWIDTH, quota.default_bytes_per_s)] {
+        if let Some(limit) = quota.limits.get(resource).filter(|_| default == 0) {
+            return Err(invalid(
+                resource,
+                limit,
+                format!(
+                    "it is the sum of the volumes' limits, so set the default {resource} of volumes without one, too"
+                ),
+            ));
+        }
+    }
+    check_limits(&quota.complete(VolumeLimits::default()))
+}
+
+pub(crate) fn set_quota(catalogue: &Catalogue, tenant: &str, quota: Option<&Quota>) -> Decision {
+    check_tenant(tenant)?;
+    quota.map_or(Ok(()), check_quota)?;
+    let known: Option<&Quota> = catalogue.accounts.quotas.get(tenant).map(|own| &**own);
+    if known == quota {
+        return Ok((Outcome::Done, Vec::new()));
+    }
+    if known.is_none() && catalogue.accounts.quotas.len() >= QUOTAS_MAX {
+        return Err(Refusal::Precondition(format!(
+            "the cluster has {QUOTAS_MAX} quotas, the maximum: remove one"
+        )));
+    }
+    // A limit that equals the old default follows the new one, so that a default can be taken back.
+    let old: VolumeLimits = known
+        .map(|known| known.complete(VolumeLimits::default()))
+        .unwrap_or_default();
+    let volumes = catalogue
+        .volumes
+        .values()
+        .filter(|volume| volume.policy.terms.tenant == tenant)
+        .filter_map(|volume| {
+            let mut limits: VolumeLimits = volume.limits;
+            limits.iops.take_if(|own| Some(*own) == old.iops);
+            limits.bytes_per_s.take_if(|own| Some(*own) == old.bytes_per_s);
+            let limits: VolumeLimits = quota.map_or(limits, |quota| quota.complete(limits));
+            (limits != volume.limits).then(|| {
+                Change::Volume(VolumeRecord {
+                    limits,
+                    ..volume.clone()
+                })
+            })
+        });
+    let record: Account = Account::Quota(tenant.to_owned(), quota.cloned().map(Into::into));
+    Ok((Outcome::Done, volumes.chain([Change::Account(record)]).collect()))
+}

@@ -1,0 +1,107 @@
+//! Cold data: moving a volume to its cold pool and back, and putting it to sleep (RFC 0014).
+
+use cairn_api::ids::{DiskId, GroupId, NodeId};
+
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
+use crate::command::{Sleep, Source};
+use crate::commands::settings::living;
+use crate::commands::volumes::RequestedVolume;
+use crate::commands::{deletion, terms, volumes};
+use crate::policy::VolumePolicy;
+use crate::records::VolumeRecord;
+use crate::tiering::obstacle;
+use crate::wire::Tier;
+
+fn change(catalogue: &Catalogue, group: GroupId, edit: impl FnOnce(&mut VolumePolicy)) -> Decision {
+    let known: &VolumeRecord = living(catalogue, group)?;
+    let mut volume: VolumeRecord = known.clone();
+    edit(&mut volume.policy);
+    Ok((
+        Outcome::Volume(group),
+        Vec::from_iter((volume != *known).then_some(Change::Volume(volume))),
+    ))
+}
+
+pub(crate) fn set_cold(catalogue: &Catalogue, group: GroupId, is_cold: bool) -> Decision {
+    change(catalogue, group, |policy| match &policy.tier.warm_pool {
+        Some(warm) if !is_cold => policy.pool = Some(warm.clone()),
+        _ if is_cold && policy.pool.is_none() && !policy.terms.cold_pool.is_empty() => {
+            policy.tier.warm_pool = policy.tier.warm_pool.take().or_else(|| policy.settled_pool.clone());
+            policy.pool = Some(policy.terms.cold_pool.clone());
+        }
+        _ => {}
+    })
+}
+
+fn sleepy(catalogue: &Catalogue, group: GroupId, is_current: impl Fn(&Tier) -> bool) -> Result<&VolumeRecord, Refusal> {
+    let volume: &VolumeRecord = living(catalogue, group)?;
+    match obstacle(catalogue, volume).or((!is_current(&volume.policy.tier)).then_some("it was used meanwhile")) {
+        Some(why) => Err(Refusal::Precondition(format!(
+            "volume '{}' cannot sleep, since {why}",
+            volume.name
+        ))),
+        None => Ok(volume),
+    }
+}
+
+pub(crate) fn begin_sleep(catalogue: &Catalogue, group: GroupId, attempt: u64) -> Decision {
+    sleepy(catalogue, group, |tier| tier.attempts + 1 == attempt)?;
+    change(catalogue, group, |policy| {
+        (policy.tier.attempts, policy.tier.is_falling_asleep) = (attempt, true);
+    })
+}
+
+/// Deletes the volume and creates an empty one in its place, whose origin is the backup.
+pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Decision {
+    let old: &VolumeRecord = sleepy(catalogue, group, |tier| {
+        tier.is_falling_asleep && tier.attempts == sleep.attempt
+    })?;
+    let (_, mut changes) = deletion::delete(catalogue, group, true, false)?;
+    // Until its replicas are dropped it would be listed twice under one name.
+    for change in &mut changes {
+        if let Change::Volume(volume) = change
+            && volume.group == group
+        {
+            volume.name = format!("cairn-replaced-{}", group.get());
+            volume.policy.labels.clear();
+        }
+    }
+    let mut after: Catalogue = catalogue.clone();
+    carry_out(&mut after, catalogue.applied, &changes);
+    let asked: RequestedVolume<'_> = RequestedVolume {
+        name: &old.name,
+        size_bytes: old.size_bytes,
+        limits: old.limits,
+    };
+    let places: Vec<(NodeId, DiskId)> = old
+        .replicas
+        .iter()
+        .map(|replica| (replica.node, replica.disk))
+        .collect();
+    let source: Source = Source {
+        backup: Some(sleep.backup.clone()),
+        ..Source::default()
+    };
+    let policy: VolumePolicy = VolumePolicy {
+        restore_bytes: sleep.restore_bytes,
+        tier: Tier {
+            warm_pool: old.policy.tier.warm_pool.clone(),
+            is_asleep: true,
+            ..Tier::default()
+        },
+        ..old.policy.clone()
+    };
+    let (outcome, created) = terms::create(
+        volumes::create(&after, asked, &places, sleep.encryption.as_ref(), Some(&source)),
+        &policy,
+    )?;
+    changes.extend(created);
+    Ok((outcome, changes))
+}
+
+pub(crate) fn wake(catalogue: &Catalogue, group: GroupId) -> Decision {
+    change(catalogue, group, |policy| {
+        (policy.tier.is_falling_asleep, policy.tier.is_asleep) = (false, false);
+    })
+}

@@ -1,0 +1,182 @@
+//! Adds samples to a month's usage.
+//!
+//! A sample names the one before it, and each volume's meter names its last. So nothing counts twice, whoever repeats a part. Requests
+//! are sent as the engines' running counters, so those of a sample that is lost count with the next.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_api::ids::GroupId;
+use cairn_api::labels::{CLAIM, CLASS, OWN_PREFIX};
+use cairn_api::units::BLOCK_BYTES;
+
+use crate::accounts::Account;
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Decision, Outcome, Refusal};
+use crate::records::VolumeRecord;
+use crate::wire::{BackupReport, Backups, Counter, Meter, Meters, Month, Reading, Sample, UsageRow};
+
+/// The current one and 13 before it.
+const MONTHS_MAX: usize = 14;
+/// Of a month. Further volumes are summed up by tenant and pool.
+const ROWS_MAX: usize = 20_000;
+
+fn row<'a>(month: &'a mut Month, tenant: &str, name: &str, volume: Option<&VolumeRecord>) -> &'a mut UsageRow {
+    let pool: &str = volume
+        .and_then(|volume| volume.policy.wanted_pool())
+        .unwrap_or_default();
+    let key: String = format!("{tenant}/{pool}/{name}");
+    if month.rows.len() >= ROWS_MAX && !month.rows.contains_key(&key) {
+        return month.rows.entry(format!("{tenant}/{pool}/")).or_default();
+    }
+    let row: &mut UsageRow = month.rows.entry(key).or_default();
+    if let Some(volume) = volume {
+        row.labels.clone_from(&volume.policy.labels);
+        row.labels
+            .retain(|key, _| !key.starts_with(OWN_PREFIX) || key == CLAIM || key == CLASS);
+    }
+    row
+}
+
+const fn accrue(block_s: &mut u64, bytes: u64, seconds: u64) {
+    *block_s = block_s.saturating_add(bytes.div_ceil(BLOCK_BYTES).saturating_mul(seconds));
+}
+
+impl Meter {
+    /// The requests and bytes that were served since its reading.
+    pub fn served(&self, counters: &BTreeMap<String, Counter>) -> (u64, u64) {
+        counters.iter().fold((0, 0), |(requests, bytes), (node, now)| {
+            let known: Option<&Counter> = self.reading.as_ref().and_then(|last| last.counters.get(node));
+            let then: Counter = known
+                .filter(|then| then.process == now.process)
+                .copied()
+                .unwrap_or_default();
+            (
+                requests.saturating_add(now.requests.saturating_sub(then.requests)),
+                bytes.saturating_add(now.bytes.saturating_sub(then.bytes)),
+            )
+        })
+    }
+
+    fn advance(&mut self, sample: &Sample, reading: &Reading) -> &Reading {
+        let is_idle: bool = self.reading.is_some() && self.served(&reading.counters).0 == 0;
+        let last: &mut Reading = self.reading.get_or_insert_default();
+        // A silent engine may be serving it.
+        let seconds: u64 = if sample.has_all_engines { sample.seconds } else { 0 };
+        let is_unused: bool = is_idle && !reading.is_open && !last.is_open && reading.epoch <= last.epoch;
+        self.idle_s = if is_idle { self.idle_s + seconds } else { 0 };
+        self.unused_s = if is_unused { self.unused_s + seconds } else { 0 };
+        self.unix_s = sample.unix_s;
+        let mut counters: BTreeMap<String, Counter> = std::mem::take(&mut last.counters);
+        counters.retain(|_, _| !sample.has_all_engines);
+        counters.extend(reading.counters.clone());
+        *last = Reading {
+            counters,
+            ..*if reading.stored_bytes.is_some() {
+                reading
+            } else {
+                &*last
+            }
+        };
+        last
+    }
+}
+
+fn charge(
+    catalogue: &Catalogue,
+    month: &mut Month,
+    volume: &VolumeRecord,
+    now: &Reading,
+    served: (u64, u64),
+    seconds: u64,
+) {
+    // The bin is free, since its space is.
+    let is_kept: bool = !volume.deleting && (!volume.hidden || catalogue.has_visible_snapshots(volume.group));
+    if !is_kept && served.0 == 0 {
+        return;
+    }
+    let row: &mut UsageRow = row(month, &volume.policy.terms.tenant, &volume.name, Some(volume));
+    (row.requests, row.bytes) = (
+        row.requests.saturating_add(served.0),
+        row.bytes.saturating_add(served.1),
+    );
+    let seconds: u64 = seconds * volume.replicas_wanted() as u64 * u64::from(is_kept);
+    accrue(&mut row.snapshot_block_s, now.snapshot_bytes, seconds);
+    if volume.hidden {
+        accrue(&mut row.snapshot_block_s, now.stored_bytes(), seconds);
+    } else if !volume.policy.tier.is_asleep {
+        accrue(&mut row.stored_block_s, now.stored_bytes(), seconds);
+        accrue(&mut row.provisioned_block_s, volume.size_bytes, seconds);
+    }
+}
+
+pub(crate) fn sample(catalogue: &Catalogue, sample: &Sample) -> Decision {
+    let mut meters: Meters = catalogue.accounts.meters.as_deref().cloned().unwrap_or_default();
+    if meters.unix_s != sample.after_unix_s || meters.unix_s == sample.unix_s {
+        return Err(Refusal::Precondition("another sample was taken meanwhile".to_owned()));
+    }
+    let mut month: Month = catalogue
+        .accounts
+        .months
+        .get(&sample.month)
+        .cloned()
+        .map(Arc::unwrap_or_clone)
+        .unwrap_or_default();
+    for (group, reading) in &sample.readings {
+        let meter: &mut Meter = meters.volumes.entry(*group).or_default();
+        if let Some(volume) = catalogue
+            .volumes
+            .get(&GroupId(*group))
+            .filter(|_| meter.unix_s != sample.unix_s)
+        {
+            // Less if it was in a part of a sample that was never completed.
+            let seconds: u64 = sample.seconds.min(sample.unix_s.saturating_sub(meter.unix_s));
+            let served: (u64, u64) = meter.served(&reading.counters);
+            charge(
+                catalogue,
+                &mut month,
+                volume,
+                meter.advance(sample, reading),
+                served,
+                seconds,
+            );
+        }
+    }
+    if sample.is_last {
+        for (tenant, name, volume, bytes) in catalogue.backup_space() {
+            accrue(
+                &mut row(&mut month, tenant, name, volume).backup_block_s,
+                bytes,
+                sample.seconds,
+            );
+        }
+        meters
+            .volumes
+            .retain(|group, _| catalogue.volumes.contains_key(&GroupId(*group)));
+        meters.unix_s = sample.unix_s;
+        month.metered_s += sample.seconds;
+    }
+    let others = catalogue
+        .accounts
+        .months
+        .keys()
+        .rev()
+        .filter(|other| **other != sample.month);
+    let expired = others.skip(MONTHS_MAX - 1).map(|old| Account::Month(*old, None));
+    let records: [Account; 2] = [
+        Account::Meters(meters.into()),
+        Account::Month(sample.month, Some(month.into())),
+    ];
+    Ok((Outcome::Done, expired.chain(records).map(Change::Account).collect()))
+}
+
+pub(crate) fn report_backups(catalogue: &Catalogue, report: &BackupReport) -> Vec<Change> {
+    let known: Option<&Arc<Backups>> = catalogue.accounts.backups.get(&report.repository);
+    let mut backups: Backups = known.cloned().map(Arc::unwrap_or_clone).unwrap_or_default();
+    backups
+        .volumes
+        .retain(|name, _| *name < report.first || (!report.last.is_empty() && *name > report.last));
+    backups.volumes.extend(report.volumes.clone());
+    let new: Option<Arc<Backups>> = (!backups.volumes.is_empty()).then(|| backups.into());
+    Vec::from_iter((new.as_ref() != known).then(|| Change::Account(Account::Backups(report.repository.clone(), new))))
+}

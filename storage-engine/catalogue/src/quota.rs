@@ -1,0 +1,163 @@
+//! Exact quotas. They are checked on the changes of every command, so no command has to know of them.
+//!
+//! A command is refused if it raises a tenant's use of a resource and leaves it above the limit. Use follows only from what was asked
+//! for: the stored count, and the pools that a volume belongs in. So repairs never raise it. A volume that is sent to another pool
+//! counts in both until it has arrived, and a cold or sleeping one counts as it did before. So every way back is open.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::ids::{GroupId, SnapshotId};
+use cairn_api::limits::VolumeLimits;
+use cairn_api::quota::{BANDWIDTH, CAPACITY, IOPS, SNAPSHOTS, VOLUMES, capacity_in, exceeded};
+use cairn_api::reserved::is_for_backup;
+
+use crate::catalogue::Catalogue;
+use crate::change::{Change, Refusal};
+use crate::command::{Command, TenancyCommand};
+use crate::policy::VolumePolicy;
+use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::wire::Quota;
+
+/// Amounts by resource.
+pub type Use = BTreeMap<String, u64>;
+
+fn add<'a>(sum: &mut Use, volume: &VolumeRecord, snapshots: impl Iterator<Item = &'a SnapshotRecord>) {
+    let mut count = |resource: &str, more: u64| {
+        let own: &mut u64 = sum.entry(resource.to_owned()).or_default();
+        *own = own.saturating_add(more);
+    };
+    if volume.deleting {
+        return;
+    }
+    count(
+        SNAPSHOTS,
+        snapshots
+            .filter(|own| !own.hidden && own.phase != SnapshotPhase::Deleting && !is_for_backup(&own.name))
+            .count() as u64,
+    );
+    if volume.hidden {
+        return;
+    }
+    let (policy, bytes): (&VolumePolicy, u64) = (&volume.policy, volume.size_bytes * volume.replicas_wanted() as u64);
+    let pools: BTreeSet<&String> = match &policy.tier.warm_pool {
+        Some(warm) => [warm].into(),
+        None => policy.pool.iter().chain(&policy.settled_pool).collect(),
+    };
+    pools.into_iter().for_each(|pool| count(&capacity_in(pool), bytes));
+    count(CAPACITY, bytes);
+    count(VOLUMES, 1);
+    count(IOPS, volume.limits.iops.unwrap_or(0));
+    count(BANDWIDTH, volume.limits.bytes_per_s.unwrap_or(0));
+}
+
+/// What tenants use of the exact resources: one, or all.
+pub fn used<'a>(catalogue: &'a Catalogue, only: Option<&str>) -> BTreeMap<&'a str, Use> {
+    let mut all: BTreeMap<&str, Use> = BTreeMap::new();
+    for volume in catalogue.volumes.values() {
+        let tenant: &str = &volume.policy.terms.tenant;
+        if only.map_or(!tenant.is_empty(), |only| only == tenant) {
+            add(
+                all.entry(tenant).or_default(),
+                volume,
+                catalogue.snapshots_of(volume.group),
+            );
+        }
+    }
+    all
+}
+
+impl Quota {
+    /// These limits, with the defaults for those that are missing.
+    #[must_use]
+    pub fn complete(&self, limits: VolumeLimits) -> VolumeLimits {
+        let some = |value: u64| (value > 0).then_some(value);
+        VolumeLimits {
+            iops: limits.iops.or(some(self.default_iops)),
+            bytes_per_s: limits.bytes_per_s.or(some(self.default_bytes_per_s)),
+            ..limits
+        }
+    }
+}
+
+/// For each tenant with a quota: what the changed volumes use before and after.
+fn effect<'a>(catalogue: &'a Catalogue, changes: &'a [Change]) -> BTreeMap<&'a String, [Use; 2]> {
+    let mut volumes: BTreeMap<GroupId, Option<&VolumeRecord>> = BTreeMap::new();
+    let mut snapshots: BTreeMap<GroupId, BTreeMap<SnapshotId, &SnapshotRecord>> = BTreeMap::new();
+    for change in changes {
+        match change {
+            Change::Volume(volume) => _ = volumes.insert(volume.group, Some(volume)),
+            Change::Forget(group) => _ = volumes.insert(*group, None),
+            Change::Snapshot(own) => {
+                volumes.entry(own.group).or_insert(catalogue.volumes.get(&own.group));
+                snapshots.entry(own.group).or_default().insert(own.id, own);
+            }
+            _ => {}
+        }
+    }
+    let is_limited = |volume: &&VolumeRecord| catalogue.accounts.quotas.contains_key(&volume.policy.terms.tenant);
+    let mut sums: BTreeMap<&String, [Use; 2]> = BTreeMap::new();
+    for (group, after) in volumes {
+        if let Some(before) = catalogue.volumes.get(&group).filter(is_limited) {
+            add(
+                &mut sums.entry(&before.policy.terms.tenant).or_default()[0],
+                before,
+                catalogue.snapshots_of(group),
+            );
+        }
+        if let Some(after) = after.filter(is_limited) {
+            let changed: BTreeMap<SnapshotId, &SnapshotRecord> = snapshots.remove(&group).unwrap_or_default();
+            let kept = catalogue
+                .snapshots_of(group)
+                .filter(|own| !changed.contains_key(&own.id));
+            add(
+                &mut sums.entry(&after.policy.terms.tenant).or_default()[1],
+                after,
+                kept.chain(changed.values().copied()),
+            );
+        }
+    }
+    sums
+}
+
+/// Gives changed volumes their tenants' default limits, and refuses what exceeds a quota.
+pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [Change]) -> Result<(), Refusal> {
+    let (quotas, tenancy) = (
+        &catalogue.accounts.quotas,
+        if let Command::Tenancy(own) = command {
+            Some(&**own)
+        } else {
+            None
+        },
+    );
+    if quotas.is_empty() || matches!(tenancy, Some(TenancyCommand::SetQuota(..))) {
+        return Ok(());
+    }
+    for change in &mut *changes {
+        if let Change::Volume(volume) = change
+            && let Some(quota) = quotas.get(&volume.policy.terms.tenant)
+        {
+            volume.limits = quota.complete(volume.limits);
+        }
+    }
+    // These only record what is there already.
+    if matches!(command, Command::Salvage(_)) || matches!(tenancy, Some(TenancyCommand::SetTerms(..))) {
+        return Ok(());
+    }
+    let of = |sum: &Use, resource: &str| sum.get(resource).copied().unwrap_or(0);
+    for (tenant, [before, after]) in effect(catalogue, changes) {
+        let mut total: Option<Use> = None;
+        for (resource, limit) in quotas.get(tenant).into_iter().flat_map(|quota| &quota.limits) {
+            let more: u64 = of(&after, resource).saturating_sub(of(&before, resource));
+            if more > 0 {
+                let now: u64 = of(
+                    total.get_or_insert_with(|| used(catalogue, Some(tenant)).into_values().next().unwrap_or_default()),
+                    resource,
+                );
+                if now.saturating_add(more) > *limit {
+                    return Err(Refusal::Quota(exceeded(tenant, resource, now, Some(more), *limit)));
+                }
+            }
+        }
+    }
+    Ok(())
+}

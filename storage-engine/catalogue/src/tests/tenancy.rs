@@ -1,0 +1,207 @@
+//! Quotas under any order of commands, usage that counts once, and the steps of a sleep.
+
+use cairn_api::ids::GroupId;
+use proptest::prelude::*;
+
+use crate::samples::{commands, disk, node, run, sample};
+use crate::{
+    Catalogue, Command, Counter, Quota, Reading, Refusal, Sample, Sleep, SnapshotPhase, TenancyCommand, Terms,
+    UsageRow, VolumePolicy, codec, tiering,
+};
+
+const FIRST: GroupId = GroupId::FIRST_VOLUME;
+
+fn for_shop(command: Command) -> Command {
+    let Command::CreateVolume { places, .. } = &command else {
+        return command;
+    };
+    let terms: Terms = Terms {
+        tenant: "shop".to_owned(),
+        cold_pool: "cold".to_owned(),
+        cold_after_s: 1,
+        ..Terms::default()
+    };
+    let policy: VolumePolicy = VolumePolicy {
+        settled_pool: Some("default".to_owned()),
+        replicas: places.len().try_into().ok(),
+        terms,
+        ..VolumePolicy::default()
+    };
+    TenancyCommand::Create(command, policy.into()).into()
+}
+
+/// With one volume of one block, which is ready.
+fn shop(limits: &[(&str, u64)]) -> Catalogue {
+    let mut catalogue: Catalogue = sample(5);
+    let quota: Quota = Quota {
+        limits: limits
+            .iter()
+            .map(|(name, limit)| ((*name).to_owned(), *limit))
+            .collect(),
+        default_iops: 100,
+        ..Quota::default()
+    };
+    run(
+        &mut catalogue,
+        &TenancyCommand::SetQuota("shop".to_owned(), Some(quota)).into(),
+    )
+    .unwrap();
+    run(
+        &mut catalogue,
+        &for_shop(Command::CreateVolume {
+            name: "first".to_owned(),
+            size_bytes: 4096,
+            places: vec![(node(1), disk(1))],
+            limits: Default::default(),
+            encryption: None,
+            source: None,
+        }),
+    )
+    .unwrap();
+    let replica = catalogue.volumes[&FIRST].replicas[0].id;
+    run(
+        &mut catalogue,
+        &Command::ReportReplica {
+            group: FIRST,
+            replica,
+            dropped: false,
+        },
+    )
+    .unwrap();
+    catalogue
+}
+
+/// Counted apart from the code that enforces it.
+fn walk(catalogue: &Catalogue) -> [u64; 5] {
+    let volumes = || catalogue.volumes.values().filter(|own| !own.hidden && !own.deleting);
+    let in_fast =
+        volumes().filter(|own| own.policy.tier.warm_pool.as_deref().or(own.policy.wanted_pool()) == Some("fast"));
+    [
+        volumes().count() as u64,
+        catalogue
+            .snapshots
+            .values()
+            .filter(|own| {
+                !own.hidden && own.phase != SnapshotPhase::Deleting && !catalogue.volumes[&own.group].deleting
+            })
+            .count() as u64,
+        volumes().map(|own| own.size_bytes * own.replicas_wanted() as u64).sum(),
+        in_fast.map(|own| own.size_bytes * own.replicas_wanted() as u64).sum(),
+        volumes().map(|own| own.limits.iops.unwrap()).sum(),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn no_order_of_commands_passes_a_limit(logs in prop::collection::vec(commands(), 6), room in [0_u64..3, 0..3, 0..9, 0..2, 0..7]) {
+        let limits: [(&str, u64); 5] = [
+            ("volumes", 1 + room[0]),
+            ("snapshots", room[1]),
+            ("capacity", (1 + room[2]) * 4096),
+            ("capacity/fast", room[3] * 4096),
+            ("iops", (1 + room[4]) * 100),
+        ];
+        let mut catalogue: Catalogue = shop(&limits);
+        for command in logs.into_iter().flatten().map(for_shop) {
+            prop_assert_eq!(&codec::decode_command(&codec::encode_command(1, &command)).unwrap().1, &command);
+            let is_done: bool = run(&mut catalogue, &command).is_ok();
+            let is_refused: bool = matches!(run(&mut catalogue, &command), Err(Refusal::Quota(_)));
+            prop_assert!(!(is_done && is_refused), "its repetition is refused: {:?}", command);
+            let used: [u64; 5] = walk(&catalogue);
+            prop_assert!(limits.iter().zip(used).all(|((_, limit), used)| used <= *limit), "{:?} after {:?}", used, command);
+        }
+        prop_assert_eq!(codec::decode_catalogue(&codec::encode_catalogue(&catalogue)).unwrap(), catalogue);
+    }
+}
+
+#[test]
+fn repeated_and_abandoned_samples_count_each_second_and_request_once() {
+    let mut catalogue: Catalogue = shop(&[]);
+    // A part that its leader does not complete, the next leader's, and one after the engine's restart.
+    for (after_unix_s, unix_s, is_last, process, requests) in [
+        (0, 10, false, 1, 5),
+        (0, 20, false, 1, 7),
+        (0, 20, true, 1, 8),
+        (20, 30, true, 1, 9),
+        (30, 40, true, 2, 4),
+    ] {
+        let reading: Reading = Reading {
+            stored_bytes: (unix_s != 30).then_some(4096),
+            counters: [(
+                "a".to_owned(),
+                Counter {
+                    process,
+                    requests,
+                    bytes: 0,
+                },
+            )]
+            .into(),
+            ..Reading::default()
+        };
+        let command: Command = TenancyCommand::Sample(Sample {
+            after_unix_s,
+            unix_s,
+            seconds: unix_s - after_unix_s,
+            month: 1,
+            has_all_engines: true,
+            is_last,
+            readings: [(FIRST.get(), reading)].into(),
+        })
+        .into();
+        run(&mut catalogue, &command).unwrap();
+        assert_eq!(run(&mut catalogue, &command).is_err(), is_last);
+    }
+    let row: &UsageRow = &catalogue.accounts.months[&1].rows["shop/default/first"];
+    assert_eq!(
+        (
+            catalogue.accounts.months[&1].metered_s,
+            row.stored_block_s,
+            row.requests
+        ),
+        (40, 40, 13)
+    );
+}
+
+#[test]
+fn only_the_open_attempt_puts_a_volume_to_sleep_and_no_quota_refuses_it() {
+    let mut catalogue: Catalogue = shop(&[("volumes", 1), ("capacity/cold", 0)]);
+    let name: String = tiering::backup_name(&catalogue, &catalogue.volumes[&FIRST], 7);
+    assert_eq!(tiering::parse_backup_name(&catalogue, &name), Some((FIRST, 7)));
+    let sleep = |attempt: u64| {
+        TenancyCommand::Sleep(
+            FIRST,
+            Sleep {
+                attempt,
+                backup: (format!("s3/first@{name}"), "hold".to_owned()),
+                restore_bytes: 1,
+                encryption: None,
+            },
+        )
+    };
+    let (begin, wake) = (
+        |attempt: u64| TenancyCommand::BeginSleep(FIRST, attempt),
+        || TenancyCommand::Wake(FIRST),
+    );
+    for (command, succeeds) in [
+        (TenancyCommand::SetCold(FIRST, true), true),
+        (begin(1), true),
+        (wake(), true),
+        (sleep(1), false),
+        (begin(1), false),
+        (begin(2), true),
+        (sleep(1), false),
+        (sleep(2), true),
+        (wake(), false),
+    ] {
+        assert_eq!(
+            run(&mut catalogue, &command.clone().into()).is_ok(),
+            succeeds,
+            "{command:?}"
+        );
+    }
+    assert!(catalogue.volume_by_name("first").unwrap().policy.tier.is_asleep);
+    assert_eq!(
+        tiering::needed(&catalogue).map(|(_, own)| own).collect::<Vec<&str>>(),
+        [&name]
+    );
+}

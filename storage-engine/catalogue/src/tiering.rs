@@ -1,0 +1,80 @@
+//! When a volume may sleep, and when its backup may go. RFC 0014 has the argument.
+
+use cairn_api::ids::GroupId;
+use cairn_api::labels::COPY;
+use cairn_api::reserved::{ASLEEP, is_for_backup};
+
+use crate::catalogue::Catalogue;
+use crate::records::{SnapshotPhase, VolumePhase, VolumeRecord};
+
+/// Why a volume cannot sleep, by the catalogue alone.
+pub fn obstacle(catalogue: &Catalogue, volume: &VolumeRecord) -> Option<&'static str> {
+    let has_snapshots: bool = catalogue
+        .snapshots_of(volume.group)
+        .any(|own| own.phase != SnapshotPhase::Deleting && (own.hidden || !is_for_backup(&own.name)));
+    [
+        (
+            volume.hidden || volume.phase() != VolumePhase::Ready,
+            "it is being created or deleted",
+        ),
+        (volume.policy.tier.is_asleep, "it is asleep"),
+        (
+            volume.origin.as_ref().is_some_and(|origin| !origin.is_released),
+            "it is still being restored or flattened: wait for that",
+        ),
+        (
+            has_snapshots,
+            "it has snapshots, which its backup would not keep: delete them, also from the bin",
+        ),
+        (volume.sharing.is_active(), "it is shared or exported: detach it"),
+        (
+            volume.policy.labels.contains_key(COPY),
+            "it is part of a copy: remove it from that",
+        ),
+        (
+            volume.member_changes.is_under_way() || volume.member_changes.is_salvaging(),
+            "its replicas are moving: wait for that",
+        ),
+    ]
+    .into_iter()
+    .find_map(|(holds, why)| holds.then_some(why))
+}
+
+/// A salvaged catalogue may have lost the record of a sleep, so it takes earlier backups for another cluster's.
+fn prefix(catalogue: &Catalogue) -> String {
+    let cluster: String = catalogue
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.id.to_string())
+        .unwrap_or_default();
+    format!("{ASLEEP}{:.16}.{}.", cluster.replace('-', ""), catalogue.generation())
+}
+
+/// The name of the backup of a detached volume. Its content cannot change while its attachment epoch stays the same.
+pub fn backup_name(catalogue: &Catalogue, volume: &VolumeRecord, epoch: u64) -> String {
+    format!(
+        "{}{}.{}.{epoch}",
+        prefix(catalogue),
+        volume.group.get(),
+        volume.member_changes.generation()
+    )
+}
+
+/// The volume and the epoch in such a name, if this catalogue has given it out.
+pub fn parse_backup_name(catalogue: &Catalogue, name: &str) -> Option<(GroupId, u64)> {
+    let mut parts = name.strip_prefix(&prefix(catalogue))?.split('.');
+    Some((GroupId(parts.next()?.parse().ok()?), parts.nth(1)?.parse().ok()?))
+}
+
+/// `TARGET/VOLUME@NAME` and `NAME` of each such backup that a volume still reads from, also one in the bin.
+pub fn needed(catalogue: &Catalogue) -> impl Iterator<Item = (&str, &str)> {
+    let origins = catalogue
+        .volumes
+        .values()
+        .filter(|volume| !volume.deleting)
+        .filter_map(|volume| volume.origin.as_ref());
+    origins
+        .filter(|origin| !origin.is_released && origin.base().is_backup())
+        .filter_map(|origin| Some((origin.name.as_str(), origin.name.split_once('@')?.1)))
+        .filter(|(_, name)| name.starts_with(ASLEEP))
+}

@@ -1,0 +1,272 @@
+//! Puts volumes to sleep in a backup, and wakes them. RFC 0014 has the argument.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_api::client::ClientId;
+use cairn_api::control as api;
+use cairn_api::ids::{Epoch, GroupId};
+use cairn_catalogue::planner::admission::room_on_own_disks;
+use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, tiering};
+use cairn_core::event::Handing;
+use tonic::{Request, Response, Status};
+
+use super::admission::{self, Turn};
+use super::encryption::DataKey;
+use super::{create, settings};
+use crate::peers::handing::hand;
+use crate::peers::survey::{self, Survey};
+use crate::peers::traffic::ClusterTraffic;
+use crate::peers::{lookup, on_leader, route, rules};
+use crate::reconcile::tiers::end_attempts;
+use crate::state::Engine;
+
+const ORDERS_MAX: usize = 100;
+
+/// What a worker needs to put it to sleep now.
+async fn order(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volume: &VolumeRecord,
+    traffic: &ClusterTraffic,
+) -> Result<(api::SleepOrder, u64), Status> {
+    let text = |why: &str| format!("volume '{}' cannot sleep, since {why}", volume.name);
+    if let Some(why) = tiering::obstacle(catalogue, volume) {
+        return Err(Status::failed_precondition(text(why)));
+    }
+    let seen: Survey = survey::survey(engine, catalogue, Some(volume)).await;
+    let (_, status) = survey::leader_of(volume, &seen)
+        .filter(|_| traffic.has_all_engines)
+        .ok_or_else(|| Status::unavailable(text("an engine does not answer")))?;
+    if !status.holder.is_empty() || traffic.is_open(volume) {
+        return Err(Status::failed_precondition(text(
+            "it is attached: disconnect its client, or run `cairn volume detach`",
+        )));
+    }
+    let order: api::SleepOrder = api::SleepOrder {
+        volume: volume.name.clone(),
+        volume_id: volume.group.get(),
+        target: volume.policy.terms.sleep_target.clone(),
+        backup: tiering::backup_name(catalogue, volume, status.epoch),
+    };
+    Ok((order, status.epoch))
+}
+
+async fn due(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::SleepOrder> {
+    let is_due = |volume: &&VolumeRecord| {
+        let meter = catalogue
+            .accounts
+            .meters
+            .as_ref()
+            .and_then(|meters| meters.volumes.get(&volume.group.get()));
+        meter.is_some_and(|meter| (1..=meter.unused_s).contains(&volume.policy.terms.sleep_after_s))
+            && tiering::obstacle(catalogue, volume).is_none()
+    };
+    let (mut volumes, mut orders): (Vec<&VolumeRecord>, Vec<api::SleepOrder>) =
+        (catalogue.volumes.values().filter(is_due).collect(), Vec::new());
+    if volumes.is_empty() {
+        return orders;
+    }
+    // Those that keep failing must not hide the others.
+    volumes.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+    let traffic: ClusterTraffic = ClusterTraffic::gather(engine).await;
+    for volume in volumes.into_iter().filter(|_| traffic.has_all_engines).take(ORDERS_MAX) {
+        if let Some(last) = traffic.idle(catalogue, volume).and_then(|meter| meter.reading.as_ref())
+            && let Ok((order, epoch)) = order(engine, catalogue, volume, &traffic).await
+            && epoch == last.epoch
+        {
+            orders.push(order);
+        }
+    }
+    orders
+}
+
+/// Epochs are read first, and the catalogue afterwards: an attempt that begins later finds the higher epoch, and fails.
+async fn obsolete(engine: &Arc<Engine>, before: &Catalogue, backups: Vec<String>) -> Result<Vec<String>, Status> {
+    let mut outdated: Vec<(GroupId, String)> = Vec::new();
+    for name in backups {
+        let Some((group, epoch)) = tiering::parse_backup_name(before, &name) else {
+            continue;
+        };
+        let is_outdated: bool = match before.volumes.get(&group) {
+            Some(volume) => survey::leader_of(volume, &survey::survey(engine, before, Some(volume)).await)
+                .is_some_and(|(_, status)| status.epoch > epoch),
+            None => before
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| group < cluster.next_group),
+        };
+        outdated.extend(is_outdated.then_some((group, name)));
+    }
+    let after: Arc<Catalogue> = engine.meta.barrier().await?;
+    let needed: BTreeSet<&str> = tiering::needed(&after).map(|(_, name)| name).collect();
+    outdated.retain(|(group, name)| {
+        !needed.contains(name.as_str())
+            && after
+                .volumes
+                .get(group)
+                .is_none_or(|volume| !volume.policy.tier.is_falling_asleep)
+    });
+    Ok(outdated.into_iter().map(|(_, name)| name).collect())
+}
+
+pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -> Result<api::SleepPlan, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let due: Vec<api::SleepOrder> = match request.volume.as_str() {
+        "" if request.backups.is_empty() => due(engine, &catalogue).await,
+        "" => Vec::new(),
+        name => {
+            rules::catalogue_with(engine, rules::TENANCY).await?;
+            vec![
+                order(
+                    engine,
+                    &catalogue,
+                    lookup::volume(&catalogue, name)?,
+                    &ClusterTraffic::gather(engine).await,
+                )
+                .await?
+                .0,
+            ]
+        }
+    };
+    Ok(api::SleepPlan {
+        due,
+        obsolete: obsolete(engine, &catalogue, request.backups).await?,
+        needed: tiering::needed(&catalogue).map(|(path, _)| path.to_owned()).collect(),
+    })
+}
+
+pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequest) -> Result<api::Volume, Status> {
+    let _turn = engine.planning.sleeping.lock().await;
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::TENANCY).await?;
+    let asked: api::SleepOrder = request.order.unwrap_or_default();
+    let (volume, path): (&VolumeRecord, String) = (
+        lookup::volume(&catalogue, &asked.volume)?,
+        format!("{}/{}@{}", asked.target, asked.volume, asked.backup),
+    );
+    if volume.origin.as_ref().is_some_and(|origin| origin.name == path) {
+        return settings::present(engine, volume.group).await;
+    }
+    if asked.target.is_empty() || !(request.abandon || request.source_backup.contains(&asked.backup)) {
+        return Err(Status::invalid_argument(
+            "the target is missing, or source_backup is not the backup of the order",
+        ));
+    }
+    let used = || Status::aborted(format!("volume '{}' was used meanwhile, and stays awake", volume.name));
+    let (current, epoch): (api::SleepOrder, u64) =
+        order(engine, &catalogue, volume, &ClusterTraffic::gather(engine).await).await?;
+    if current.backup != asked.backup {
+        return Err(used());
+    }
+    let attempt: u64 = volume.policy.tier.attempts + 1;
+    engine
+        .meta
+        .execute(&TenancyCommand::BeginSleep(volume.group, attempt).into())
+        .await?;
+    tracing::info!(
+        volume = volume.name,
+        attempt,
+        backup = path,
+        "a volume begins to fall asleep"
+    );
+    let replaced = async {
+        if hand(engine, volume, Handing::take(ClientId::standby(attempt), false)).await? != Epoch(epoch + 1) {
+            return Err(used());
+        }
+        // The fence has raised the epoch, which is part of the backup's name.
+        if request.abandon {
+            return Ok(volume.group);
+        }
+        tracing::info!(volume = volume.name, attempt, "a volume is fenced for its sleep");
+        let key: Option<DataKey> = volume
+            .encryption
+            .as_ref()
+            .map(|key| DataKey::Fresh(Some(key.key_name.clone())));
+        create::commit(engine, &volume.name, key.as_ref(), |encryption| {
+            TenancyCommand::Sleep(
+                volume.group,
+                Sleep {
+                    attempt,
+                    backup: (path.clone(), request.source_backup.clone()),
+                    restore_bytes: request.restore_bytes,
+                    encryption,
+                },
+            )
+            .into()
+        })
+        .await
+    };
+    let replaced: Result<GroupId, Status> = replaced.await;
+    if (replaced.is_err() || request.abandon)
+        && let Some(volume) = engine.meta.view().volumes.get(&volume.group)
+    {
+        end_attempts(engine, volume).await?;
+    }
+    engine.wake.notify_one();
+    create::until_it_serves(engine, replaced?).await
+}
+
+async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Result<api::Volume, Status> {
+    // An attempt that is under way takes a moment.
+    drop(engine.planning.sleeping.lock().await);
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    if volume.policy.tier.is_asleep {
+        let turn: Turn<'_> = admission::turn(engine).await?;
+        if turn
+            .catalogue
+            .volumes
+            .get(&volume.group)
+            .is_some_and(|now| now.policy.tier.is_asleep)
+        {
+            room_on_own_disks(&turn.catalogue, &turn.seen, volume, volume.policy.restore_bytes).map_err(|why| {
+                Status::failed_precondition(format!(
+                    "volume '{}' cannot wake up, since {why}, or move it with `cairn volume move`",
+                    volume.name
+                ))
+            })?;
+            engine.meta.execute(&TenancyCommand::Wake(volume.group).into()).await?;
+        }
+    } else if volume.policy.tier.attempts > 0 {
+        end_attempts(engine, volume).await?;
+    }
+    settings::present(engine, volume.group).await
+}
+
+pub(super) async fn wake(
+    engine: &Arc<Engine>,
+    request: Request<api::GetVolumeRequest>,
+) -> Result<Response<api::Volume>, Status> {
+    on_leader!(engine, request, wake_volume, |engine, request| wake_here(
+        &engine, request
+    ))
+}
+
+/// Before a client gets a volume: wakes it if it sleeps or is about to, and then returns its number.
+pub(crate) async fn wake_for_use(
+    engine: &Arc<Engine>,
+    name: &str,
+    known: &Catalogue,
+) -> Result<Option<GroupId>, Status> {
+    if known
+        .volume_by_name(name)
+        .is_none_or(|volume| !volume.policy.tier.is_asleep && !volume.policy.tier.is_falling_asleep)
+    {
+        return Ok(None);
+    }
+    Ok(Some(GroupId(
+        wake(engine, Request::new(api::GetVolumeRequest { name: name.to_owned() }))
+            .await?
+            .get_ref()
+            .volume_id,
+    )))
+}
+
+/// A catalogue in which a volume of that name is awake, if there is one.
+pub(super) async fn catalogue_for_use(engine: &Arc<Engine>, name: &str) -> Result<Arc<Catalogue>, Status> {
+    let known: Arc<Catalogue> = route::catalogue_with_volume(engine, name).await?;
+    match wake_for_use(engine, name, &known).await? {
+        Some(_) => route::current_catalogue(engine).await,
+        None => Ok(known),
+    }
+}

@@ -1,0 +1,173 @@
+//! Tenants' quotas, and what they use now. All of it runs on the meta leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::SnapshotId;
+use cairn_api::quota::{BACKUP_SPACE, SNAPSHOT_SPACE, exceeded};
+use cairn_api::reserved::is_for_backup;
+use cairn_catalogue::limits::TOGETHER_MAX;
+use cairn_catalogue::quota::{self, Use};
+use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeRecord};
+use tonic::Status;
+
+use crate::peers::rules;
+use crate::peers::survey::{self, Survey};
+use crate::state::Engine;
+
+pub(super) async fn set_quota(
+    engine: &Arc<Engine>,
+    request: api::SetQuotaRequest,
+) -> Result<api::SetQuotaReply, Status> {
+    rules::catalogue_with(engine, rules::TENANCY).await?;
+    let quota: Option<Quota> = request.quota.map(|own| Quota {
+        limits: own.limits.into_iter().collect(),
+        default_iops: own.default_iops,
+        default_bytes_per_s: own.default_bytes_per_s,
+        manager: own.manager,
+    });
+    engine
+        .meta
+        .execute(&TenancyCommand::SetQuota(request.tenant, quota).into())
+        .await?;
+    engine.wake.notify_one();
+    Ok(api::SetQuotaReply {})
+}
+
+/// What only the tenant's own snapshots keep on one replica, by the leader's word or else by the last sample.
+fn snapshot_bytes(catalogue: &Catalogue, volume: &VolumeRecord, seen: Option<&Survey>) -> Option<u64> {
+    let is_own = |id: u64| {
+        catalogue
+            .snapshots
+            .get(&(volume.group, SnapshotId(id)))
+            .is_some_and(|own| !own.hidden && !is_for_backup(&own.name))
+    };
+    let first: u64 = catalogue
+        .snapshots_of(volume.group)
+        .map(|own| own.id.get())
+        .find(|id| is_own(*id) && !volume.deleting)?;
+    let (stored, kept): (u64, u64) = match seen.and_then(|seen| survey::leader_of(volume, seen)) {
+        Some((_, status)) => {
+            // Deleting a snapshot has to help at once, although it stays in the bin.
+            let index = |id: u64| {
+                catalogue
+                    .snapshots
+                    .get(&(volume.group, SnapshotId(id)))
+                    .map(|own| own.index)
+            };
+            let others = status.snapshot_space.iter().filter(|space| !is_own(space.snapshot_id));
+            let free: u64 = others
+                .map(|space| {
+                    if index(space.snapshot_id).is_some_and(|own| Some(own) < index(first)) {
+                        space.kept_bytes
+                    } else {
+                        space.exclusive_bytes
+                    }
+                })
+                .sum();
+            (status.allocated_bytes, status.snapshot_bytes.saturating_sub(free))
+        }
+        None => catalogue
+            .accounts
+            .meters
+            .as_ref()?
+            .volumes
+            .get(&volume.group.get())?
+            .reading
+            .as_ref()
+            .map(|last| (last.stored_bytes(), last.snapshot_bytes))?,
+    };
+    Some(if volume.hidden { stored + kept } else { kept })
+}
+
+pub(crate) fn describe(catalogue: &Catalogue, only: Option<&str>, seen: Option<&Survey>) -> Vec<api::Tenant> {
+    let mut all: BTreeMap<&str, Use> = quota::used(catalogue, only);
+    let snapshots = catalogue.volumes.values().filter_map(|volume| {
+        Some((
+            volume.policy.terms.tenant.as_str(),
+            SNAPSHOT_SPACE,
+            snapshot_bytes(catalogue, volume, seen)? * volume.replicas_wanted() as u64,
+        ))
+    });
+    let backups = catalogue
+        .backup_space()
+        .map(|(tenant, _, _, bytes)| (tenant, BACKUP_SPACE, bytes));
+    let limited = catalogue
+        .accounts
+        .quotas
+        .keys()
+        .map(|tenant| (tenant.as_str(), SNAPSHOT_SPACE, 0));
+    for (tenant, resource, bytes) in snapshots.chain(backups).chain(limited) {
+        if only.map_or(!tenant.is_empty(), |only| only == tenant) {
+            let sum: &mut u64 = all.entry(tenant).or_default().entry(resource.to_owned()).or_default();
+            *sum = sum.saturating_add(bytes);
+        }
+    }
+    let message = |own: &Arc<Quota>| api::Quota {
+        limits: own.limits.clone().into_iter().collect(),
+        default_iops: own.default_iops,
+        default_bytes_per_s: own.default_bytes_per_s,
+        manager: own.manager.clone(),
+    };
+    all.into_iter()
+        .map(|(name, used)| api::Tenant {
+            name: name.to_owned(),
+            quota: catalogue.accounts.quotas.get(name).map(message),
+            used: used.into_iter().collect(),
+        })
+        .collect()
+}
+
+pub(super) async fn list(
+    engine: &Arc<Engine>,
+    request: api::ListTenantsRequest,
+) -> Result<api::ListTenantsReply, Status> {
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let seen: Option<Survey> = if request.without_space {
+        None
+    } else {
+        Some(survey::survey_with_snapshots(engine, &catalogue, None).await)
+    };
+    Ok(api::ListTenantsReply {
+        tenants: describe(
+            &catalogue,
+            Some(request.name.as_str()).filter(|name| !name.is_empty()),
+            seen.as_ref(),
+        ),
+    })
+}
+
+/// Refuses new snapshots of a tenant whose snapshots keep too much.
+pub(super) async fn admit_snapshots(engine: &Arc<Engine>, volumes: &[String], name: &str) -> Result<(), Status> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    if view.accounts.quotas.is_empty() || is_for_backup(name) {
+        return Ok(());
+    }
+    let new = volumes
+        .iter()
+        .take(TOGETHER_MAX)
+        .filter_map(|volume| view.volume_by_name(volume))
+        .filter(|volume| view.snapshot_by_name(volume.group, name).is_none());
+    let limits: BTreeSet<(&String, u64)> = new
+        .map(|volume| &volume.policy.terms.tenant)
+        .filter_map(|tenant| Some((tenant, *view.accounts.quotas.get(tenant)?.limits.get(SNAPSHOT_SPACE)?)))
+        .collect();
+    for (tenant, limit) in limits {
+        let seen: Survey = survey::survey_with_snapshots(engine, &view, None).await;
+        let used: u64 = describe(&view, Some(tenant), Some(&seen))
+            .iter()
+            .filter_map(|own| own.used.get(SNAPSHOT_SPACE))
+            .sum();
+        if used >= limit {
+            return Err(Status::resource_exhausted(exceeded(
+                tenant,
+                SNAPSHOT_SPACE,
+                used,
+                None,
+                limit,
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! A volume's terms, at its creation and later. All of it runs on the meta leader.
+
+use std::sync::Arc;
+
+use cairn_api::control as api;
+use cairn_api::ids::GroupId;
+use cairn_catalogue::commands::terms::check;
+use cairn_catalogue::planner::{admission, record_of};
+use cairn_catalogue::{Catalogue, Command, TenancyCommand, Terms, VolumeRecord};
+use tonic::Status;
+
+use super::admission::{Turn, turn};
+use super::settings;
+use crate::peers::route::refuse;
+use crate::peers::{convert, lookup, pools, rules};
+use crate::state::Engine;
+
+fn check_new(engine: &Engine, catalogue: &Catalogue, old: &Terms, new: &Terms) -> Result<(), Status> {
+    check(new).map_err(refuse)?;
+    if engine.config.usage_interval_s == 0
+        && (new.cold_after_s > old.cold_after_s || new.sleep_after_s > old.sleep_after_s)
+    {
+        return Err(Status::failed_precondition(
+            "idle volumes are found by metering, and usage_interval_s is 0: set it in the engines' configuration",
+        ));
+    }
+    if !new.cold_pool.is_empty() && new.cold_pool != old.cold_pool {
+        pools::check(catalogue, &new.cold_pool)?;
+    }
+    Ok(())
+}
+
+/// The terms of a new volume. The request gets its tenant's default limits, so that a repetition finds the same volume.
+pub(super) async fn of_creation(engine: &Arc<Engine>, request: &mut api::CreateVolumeRequest) -> Result<Terms, Status> {
+    if request.terms.is_none() && request.source_volume.is_empty() {
+        return Ok(Terms::default());
+    }
+    let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let source: Option<&VolumeRecord> = catalogue.volume_or_kept(&request.source_volume);
+    let inherited: Terms = source.map(|source| source.policy.terms.clone()).unwrap_or_default();
+    let terms: Terms = if request.terms.is_some() {
+        convert::terms(request.terms.as_ref())
+    } else {
+        inherited.clone()
+    };
+    check_new(engine, &catalogue, &inherited, &terms)?;
+    let quota = catalogue.accounts.quotas.get(&terms.tenant);
+    if !rules::are_known(engine, &catalogue, rules::TENANCY) {
+        // Every claim names its tenant, and must not wait for the end of an upgrade. The operator adds it afterwards.
+        if quota.is_none()
+            && (Terms {
+                tenant: String::new(),
+                ..terms.clone()
+            }) == Terms::default()
+        {
+            return Ok(Terms::default());
+        }
+        rules::catalogue_with(engine, rules::TENANCY).await?;
+    }
+    let mut nodes = source
+        .iter()
+        .flat_map(|source| &source.replicas)
+        .filter_map(|replica| catalogue.nodes.get(&replica.node));
+    if let Some(node) = nodes.find(|node| !terms.zones.is_empty() && terms.zones.iter().all(|zone| zone != node.zone()))
+    {
+        return Err(Status::failed_precondition(format!(
+            "a clone is created where its source is, and node {} is not in {}: restore a backup instead",
+            node.name,
+            terms.zones.join(" or ")
+        )));
+    }
+    if let Some(quota) = quota {
+        request.limits = Some(convert::limits_message(
+            &quota.complete(convert::limits(request.limits.as_ref())),
+        ));
+    }
+    Ok(terms)
+}
+
+/// Refuses a creation that has found a volume with other terms. One without any may be from before an upgrade.
+pub(super) fn check_same(catalogue: &Catalogue, group: GroupId, asked: &Terms) -> Result<(), Status> {
+    match catalogue.volumes.get(&group) {
+        Some(volume)
+            if volume.policy.terms != *asked && ![asked, &volume.policy.terms].contains(&&Terms::default()) =>
+        {
+            Err(Status::already_exists(format!(
+                "volume '{}' exists with another tenant, other zones or another policy (`cairn volume set` changes them)",
+                volume.name
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) async fn set(engine: &Arc<Engine>, request: api::SetTermsRequest) -> Result<api::Volume, Status> {
+    let catalogue: Arc<Catalogue> = rules::catalogue_with(engine, rules::TENANCY).await?;
+    let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
+    let (old, mut new): (&Terms, Terms) = (&volume.policy.terms, volume.policy.terms.clone());
+    for part in &request.parts {
+        let asked: Terms = convert::terms(request.terms.as_ref());
+        match part.as_str() {
+            "tenant" => new.tenant = asked.tenant,
+            "zones" => new.zones = asked.zones,
+            "follows" => new.follows = asked.follows,
+            "cold" => (new.cold_pool, new.cold_after_s) = (asked.cold_pool, asked.cold_after_s),
+            "sleep" => (new.sleep_target, new.sleep_after_s) = (asked.sleep_target, asked.sleep_after_s),
+            _ => {
+                return Err(Status::invalid_argument(format!(
+                    "'{part:.80}' is not a part of the terms: choose from tenant, zones, follows, cold and sleep"
+                )));
+            }
+        }
+    }
+    check_new(engine, &catalogue, old, &new)?;
+    if volume.policy.settled_pool.is_none() || volume.policy.replicas.is_none() {
+        engine.meta.execute(&record_of(&catalogue, volume)).await?;
+    }
+    let turn: Option<Turn<'_>> = if new.zones == old.zones {
+        None
+    } else {
+        Some(turn(engine).await?)
+    };
+    let command: Command = TenancyCommand::SetTerms(volume.group, old.clone(), new).into();
+    if let Some(turn) = &turn {
+        admission::zone_change(&turn.catalogue, &turn.seen, volume.group, &command)
+            .map_err(Status::failed_precondition)?;
+    }
+    engine.meta.execute(&command).await?;
+    if turn.is_some() {
+        drop(turn);
+        engine.planning.planner.lock().await.plan_soon();
+    }
+    engine.wake.notify_one();
+    settings::present(engine, volume.group).await
+}

@@ -1,0 +1,80 @@
+//! Changes who holds a volume, through a gateway of this engine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::client::STANDBY;
+use cairn_api::history::REVERT_HOLDER;
+use cairn_api::ids::{Epoch, NodeId};
+use cairn_catalogue::{Catalogue, VolumeRecord};
+use cairn_core::event::{Command as CoreCommand, CommandError, CommandReply, Handing};
+use tonic::Status;
+
+use crate::disks::{AskError, ask};
+use crate::state::Engine;
+
+/// How long it may take.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Passes a volume on, through a gateway here.
+pub(crate) async fn hand(engine: &Arc<Engine>, volume: &VolumeRecord, handing: Handing) -> Result<Epoch, Status> {
+    let (_, thread) = engine
+        .disk_for(volume)
+        .and_then(|disk| Some((disk, engine.disks.thread_of(disk)?)))
+        .ok_or_else(|| Status::unavailable(format!("engine '{}' has no disk that serves", engine.config.name)))?;
+    let command = CoreCommand::Attach {
+        spec: volume.present_spec(),
+        handing,
+    };
+    let doing = if handing.holder.is_nil() {
+        "detached"
+    } else {
+        "attached"
+    };
+    let name = &volume.name;
+    match ask(&thread, command, PATIENCE).await {
+        Ok(CommandReply::Attached(epoch)) => Ok(epoch),
+        Ok(_) => Err(Status::internal("the disk's thread answered something else")),
+        Err(AskError::Core(CommandError::Refused(reason))) => {
+            let reason = with_names(engine, reason);
+            Err(Status::failed_precondition(format!(
+                "volume '{name}' was not {doing}: {reason}"
+            )))
+        }
+        Err(AskError::TimedOut) => Err(Status::deadline_exceeded(format!(
+            "volume '{name}' was not {doing} within {} s: its leader does not answer",
+            PATIENCE.as_secs()
+        ))),
+        Err(error) => Err(Status::unavailable(format!("volume '{name}' was not {doing}: {error}"))),
+    }
+}
+
+/// People know nodes and clients by their names; the core knows their ids only.
+fn with_names(engine: &Engine, text: String) -> String {
+    let view = engine.meta.view();
+    let ids: Vec<(String, NodeId)> = text
+        .split(|character: char| !character.is_ascii_hexdigit() && character != '-')
+        .filter_map(|word| Some((word.to_owned(), word.parse().ok()?)))
+        .collect();
+    ids.iter().fold(text, |text, (word, id)| {
+        let name = engine.clients.name_of(*id).unwrap_or_else(|| view.holder_name(*id));
+        let who = holder_words(&view, &name);
+        text.replace(&format!("from another node, {word}"), &format!("by {who}"))
+            .replace(word, &who)
+    })
+}
+
+/// Who has a volume, for a sentence: `name` is what [`super::survey::describe`] calls him.
+pub(crate) fn holder_words(catalogue: &Catalogue, name: &str) -> String {
+    if name == REVERT_HOLDER {
+        "a revert, which ends by itself or with `cairn volume revert NAME --cancel`".to_owned()
+    } else if name == STANDBY {
+        "its copy, which has fenced it (see `cairn copy status`)".to_owned()
+    } else if catalogue.node_by_name(name).is_some() {
+        format!("node '{name}'")
+    } else if name.parse::<NodeId>().is_ok() {
+        format!("a client that named itself elsewhere ({name})")
+    } else {
+        format!("client '{name}'")
+    }
+}

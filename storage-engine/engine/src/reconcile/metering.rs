@@ -1,0 +1,117 @@
+//! On the meta leader: samples what all volumes use, once in each interval of the wall clock.
+//!
+//! A sample stands for the time since the last one, but for three intervals at most. So an outage or a jump of the clock shows as time
+//! that was not metered, and makes no volume look idle for long.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::control as api;
+use cairn_catalogue::codec::COMMAND_BYTES_MAX;
+use cairn_catalogue::{Catalogue, Reading, Sample, TenancyCommand};
+use jiff::Timestamp;
+use jiff::tz::Offset;
+use prost::Message as _;
+use tonic::Status;
+
+use crate::clock::now_unix_s;
+use crate::peers::rules;
+use crate::peers::survey::{self, Survey};
+use crate::peers::traffic::ClusterTraffic;
+use crate::state::Engine;
+
+const INTERVALS_MAX: u64 = 3;
+/// With short intervals, a sample may still span a change of leader.
+const SPAN_S_MIN: u64 = 300;
+
+pub(super) async fn run(engine: &Arc<Engine>) {
+    let interval_s: u64 = engine.config.usage_interval_s;
+    let started: Option<u64> = now_unix_s().checked_div(interval_s);
+    while interval_s > 0 && !engine.is_draining() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let (view, now_s): (Arc<Catalogue>, u64) = (engine.meta.view(), now_unix_s());
+        // The first sample stands for an interval that has ended while this engine ran.
+        let has_begun: bool =
+            view.accounts.meters.is_some() || (!view.volumes.is_empty() && Some(now_s / interval_s) != started);
+        if has_begun
+            && engine.meta.is_leader()
+            && let Some(sample) = due(view.accounts.sampled_unix_s(), now_s, interval_s)
+            && rules::are_known(engine, &view, rules::TENANCY)
+            && let Err(status) = take(engine, sample).await
+        {
+            tracing::debug!(%status, "usage was not sampled");
+            tokio::time::sleep(Duration::from_secs(interval_s / 60)).await;
+        }
+    }
+}
+
+fn due(after_unix_s: u64, now_s: u64, interval_s: u64) -> Option<Sample> {
+    let (unix_s, span_s): (u64, u64) = (now_s - now_s % interval_s, (interval_s * INTERVALS_MAX).max(SPAN_S_MIN));
+    let seconds: u64 = match unix_s.checked_sub(after_unix_s) {
+        _ if after_unix_s == 0 => interval_s,
+        Some(seconds @ 1..) => seconds.min(span_s),
+        // An earlier leader's clock was far ahead.
+        None if after_unix_s - unix_s > span_s => 0,
+        _ => return None,
+    };
+    let date: jiff::civil::DateTime = Offset::UTC.to_datetime(Timestamp::from_second(unix_s.cast_signed() - 1).ok()?);
+    let month: u32 = u32::from(date.year().unsigned_abs()) * 100 + u32::from(date.month().unsigned_abs());
+    Some(Sample {
+        after_unix_s,
+        unix_s,
+        seconds,
+        month,
+        ..Sample::default()
+    })
+}
+
+async fn take(engine: &Arc<Engine>, mut sample: Sample) -> Result<(), Status> {
+    let view: Arc<Catalogue> = engine.meta.barrier().await?;
+    let (seen, mut traffic): (Survey, ClusterTraffic) =
+        tokio::join!(survey::survey(engine, &view, None), ClusterTraffic::gather(engine));
+    sample.has_all_engines = traffic.has_all_engines;
+    let mut bytes: usize = 0;
+    for volume in view.volumes.values() {
+        let mut reading: Reading = traffic.volumes.remove(&volume.group.get()).unwrap_or_default();
+        let leader: Option<&api::ReplicaStatus> = survey::leader_of(volume, &seen).map(|(_, status)| status);
+        if let Some(status) = leader {
+            (reading.stored_bytes, reading.snapshot_bytes) = (Some(status.allocated_bytes), status.snapshot_bytes);
+            (reading.is_open, reading.epoch) = (reading.is_open || !status.holder.is_empty(), status.epoch);
+        }
+        bytes += reading.encoded_len() + 16;
+        sample.readings.insert(volume.group.get(), reading);
+        if bytes > COMMAND_BYTES_MAX / 4 {
+            engine
+                .meta
+                .execute(&TenancyCommand::Sample(sample.clone()).into())
+                .await?;
+            (sample.readings, bytes) = Default::default();
+        }
+    }
+    engine
+        .meta
+        .execute(
+            &TenancyCommand::Sample(Sample {
+                is_last: true,
+                ..sample
+            })
+            .into(),
+        )
+        .await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_costs_at_most_three_intervals() {
+        let (new_year, hour): (u64, u64) = (1_798_761_600, 3600);
+        let at = |now_s: u64| due(new_year - hour, now_s, hour).map(|sample| (sample.month, sample.seconds));
+        assert_eq!(at(new_year + 5), Some((202_612, hour)));
+        assert_eq!([at(new_year - 1), at(new_year - 2 * hour)], [None, None]);
+        assert_eq!(at(new_year + 900 * hour), Some((202_702, 3 * hour)));
+        assert_eq!(at(new_year - 90 * hour), Some((202_612, 0)));
+    }
+}

@@ -1,0 +1,121 @@
+//! On the meta leader: sends idle volumes to their cold pools and used ones back, and ends what attempts to sleep have left (RFC 0014).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::client::{ClientId, STANDBY};
+use cairn_catalogue::observation::Observation;
+use cairn_catalogue::planner::admission;
+use cairn_catalogue::{Catalogue, TenancyCommand, VolumePolicy, VolumeRecord};
+use cairn_core::event::Handing;
+use tonic::Status;
+
+use crate::peers::handing::hand;
+use crate::peers::observe;
+use crate::peers::survey::{self, Survey};
+use crate::peers::traffic::ClusterTraffic;
+use crate::state::Engine;
+
+const PAUSE_S_MAX: u64 = 10;
+/// Volumes on their way to a cold pool at a time.
+const COOLING_MAX: usize = 8;
+
+pub(super) async fn run(engine: &Arc<Engine>) {
+    let pause_s: u64 = Some(engine.config.usage_interval_s)
+        .filter(|own| (1..PAUSE_S_MAX).contains(own))
+        .unwrap_or(PAUSE_S_MAX);
+    let is_tiered =
+        |volume: &VolumeRecord| !volume.policy.terms.cold_pool.is_empty() || volume.policy.tier != Default::default();
+    while !engine.is_draining() {
+        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        if engine.meta.is_leader()
+            && engine.meta.view().volumes.values().any(is_tiered)
+            && let Err(status) = look(engine).await
+        {
+            tracing::debug!(%status, "cold volumes were not reconciled");
+        }
+    }
+}
+
+/// Whether it is to go to its cold pool, or back.
+fn direction(policy: &VolumePolicy, idle_s: u64) -> Option<bool> {
+    let cold: &str = &policy.terms.cold_pool;
+    let is_cold: bool = !cold.is_empty() && idle_s >= policy.terms.cold_after_s;
+    match &policy.tier.warm_pool {
+        _ if policy.tier.is_asleep => None,
+        Some(warm) if !is_cold => (policy.pool.as_ref() != Some(warm)).then_some(false),
+        _ => (is_cold && policy.pool.is_none() && policy.wanted_pool() != Some(cold)).then_some(true),
+    }
+}
+
+async fn look(engine: &Arc<Engine>) -> Result<(), Status> {
+    let (view, traffic): (Arc<Catalogue>, ClusterTraffic) =
+        (engine.meta.barrier().await?, ClusterTraffic::gather(engine).await);
+    let mut cooling: Vec<&VolumeRecord> = Vec::new();
+    for volume in view.visible_volumes().filter(|volume| !volume.deleting) {
+        match direction(
+            &volume.policy,
+            traffic.idle(&view, volume).map_or(0, |meter| meter.idle_s),
+        ) {
+            Some(true) => cooling.push(volume),
+            Some(false) => {
+                _ = engine
+                    .meta
+                    .execute(&TenancyCommand::SetCold(volume.group, false).into())
+                    .await?;
+            }
+            None => {}
+        }
+        if volume.policy.tier.attempts > 0
+            && let Ok(_turn) = engine.planning.sleeping.try_lock()
+            && let Err(status) = end_attempts(engine, volume).await
+        {
+            tracing::debug!(volume = volume.name, %status, "a volume may still be fenced");
+        }
+    }
+    cool(engine, &view, cooling).await
+}
+
+async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRecord>) -> Result<(), Status> {
+    let moving: usize = view
+        .visible_volumes()
+        .filter(|volume| volume.policy.pool.as_ref() == Some(&volume.policy.terms.cold_pool))
+        .count();
+    if volumes.is_empty() || moving >= COOLING_MAX {
+        return Ok(());
+    }
+    // Those that do not fit must not keep the others from being tried.
+    volumes.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+    let seen: Observation = observe::everything(engine, view).await;
+    let _turn = engine.planning.admission.lock().await;
+    for volume in volumes.into_iter().take(COOLING_MAX - moving) {
+        match admission::pool_move(&engine.meta.view(), &seen, volume.group, &volume.policy.terms.cold_pool) {
+            Ok(()) => {
+                _ = engine
+                    .meta
+                    .execute(&TenancyCommand::SetCold(volume.group, true).into())
+                    .await?;
+            }
+            Err(why) => tracing::debug!(volume = volume.name, why, "an idle volume stays in its pool"),
+        }
+    }
+    Ok(())
+}
+
+/// Makes sure that no attempt so far can succeed, and only then lifts a fence that one of them has left.
+pub(crate) async fn end_attempts(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<(), Status> {
+    let seen: Survey = survey::survey(engine, &engine.meta.view(), Some(volume)).await;
+    let holder: Option<ClientId> =
+        survey::leader_of(volume, &seen).and_then(|(_, status)| ClientId::of_holder(status.holder.parse().ok()?));
+    let fence: Option<ClientId> = holder.filter(|own| {
+        own.is_called(STANDBY) && own.generation() <= ClientId::standby(volume.policy.tier.attempts).generation()
+    });
+    if fence.is_some() || volume.policy.tier.is_falling_asleep {
+        // Refused if one has succeeded: that deletes this record.
+        engine.meta.execute(&TenancyCommand::Wake(volume.group).into()).await?;
+    }
+    if let Some(fence) = fence {
+        hand(engine, volume, Handing::give_back(fence)).await?;
+    }
+    Ok(())
+}

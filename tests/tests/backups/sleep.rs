@@ -1,0 +1,239 @@
+//! Volumes sleep in a backup and wake. `CAIRN_SLEEPS=50` asks for more rounds with kills, on three engines.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::nbd::Client;
+use cairn_tests::s3::Server;
+use cairn_tests::{Cluster, ClusterOptions, keys, wait};
+
+use crate::gate::Gate;
+use crate::sites::{PATIENCE, Worker};
+use crate::user::{
+    MIB, add_vault, alone, await_volume, cairn, files, json, listed, noisy, read, refused, typed, write,
+};
+
+const SLEEP: &str = "volume sleep v --to s3";
+
+struct Trial<'a> {
+    cluster: &'a mut Cluster,
+    server: Server,
+    gate: Gate,
+    data: Vec<u8>,
+    kills: usize,
+}
+
+fn with_trial(options: &ClusterOptions, work: impl FnOnce(&mut Trial<'_>) -> Result<()>) -> Result<()> {
+    with_fresh(options, |cluster| {
+        let server: Server = Server::new(cluster.dir())?;
+        server.create_bucket("bucket", false)?;
+        let gate: Gate = Gate::before(server.port)?;
+        json(
+            cluster,
+            &format!(
+                "target add s3 s3 {}/bucket --recovery-key-file {}/key",
+                gate.url,
+                cluster.dir().display()
+            ),
+        )?;
+        work(&mut Trial {
+            data: noisy(cluster, "v", 2 * MIB)?,
+            cluster,
+            server,
+            gate,
+            kills: 0,
+        })
+    })
+}
+
+/// Once the sleep is pinned, only its verification reads the bucket.
+fn pins(request: &str) -> bool {
+    request.starts_with("PUT /bucket/holds/")
+}
+
+impl Trial<'_> {
+    fn insist(&self, words: &str) -> Result<()> {
+        wait::until(words, PATIENCE, || typed(self.cluster, words).map(drop))
+    }
+
+    fn change(&mut self, round: usize) -> Result<()> {
+        let block: &mut [u8] = &mut self.data[round % 512 * 4096..][..4096];
+        block.fill(round.to_le_bytes()[0] | 1);
+        wait::until("it takes a write", PATIENCE, || {
+            write(self.cluster, 0, "v", round as u64 % 512, block)
+        })?;
+        await_volume(self.cluster, "v", |volume| volume["attached_to"].is_null())
+    }
+
+    fn crash(&mut self, worker: Worker, passes: bool) -> Result<()> {
+        self.cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
+        drop(worker);
+        self.gate.release(passes);
+        self.server.kill();
+        self.kills += 1;
+        self.server
+            .start()
+            .and_then(|()| self.cluster.start_engines())
+            .and_then(|()| self.cluster.wait_ready())
+    }
+
+    /// Kills everything at a request to the store. `step` then names the next one, or the first if there was no such request.
+    fn interrupt(&mut self, words: &str, step: &mut usize) -> Result<()> {
+        let counts: fn(&str) -> bool =
+            |request| !request.starts_with("GET") || request.starts_with("GET /bucket/packs/");
+        let Some(worker) = self.gate.stop_at(cairn(self.cluster, words), counts, *step)? else {
+            eprintln!("`{words}` has {} steps", std::mem::take(step));
+            return Ok(());
+        };
+        *step += 1;
+        self.crash(Worker(worker), step.is_multiple_of(2))
+    }
+
+    /// Kills everything as soon as the meta leader has logged this.
+    fn interrupt_engines(&mut self, words: &str) -> Result<()> {
+        let count = || {
+            self.cluster
+                .engines
+                .iter()
+                .map(|engine| engine.log().matches(words).count())
+                .sum::<usize>()
+        };
+        let (before, mut worker): (usize, Worker) = (count(), Worker(cairn(self.cluster, SLEEP).start()?));
+        while count() == before && worker.0.try_wait()?.is_none() {
+            std::thread::sleep(Duration::from_micros(200));
+        }
+        self.crash(worker, false)
+    }
+
+    fn check(&self) -> Result<()> {
+        self.insist("volume wake v")?;
+        ensure!(
+            wait::until("it is read", PATIENCE, || read(self.cluster, "v,access=read"))? == self.data,
+            "it has other content"
+        );
+        Ok(())
+    }
+}
+
+#[test]
+fn whatever_is_killed_a_volume_wakes_with_its_content() -> Result<()> {
+    let asked: Option<usize> = std::env::var("CAIRN_SLEEPS")
+        .ok()
+        .map(|count| count.parse())
+        .transpose()?;
+    with_trial(&asked.map_or_else(alone, |_| ClusterOptions::default()), |trial| {
+        let (rounds, mut steps, mut stayed): (usize, [usize; 3], usize) =
+            (asked.unwrap_or(4), [asked.map_or(4, |_| 0), 0, 0], 0);
+        for round in 0..rounds {
+            trial.change(round)?;
+            match round % 4 {
+                1 => trial.interrupt_engines("a volume begins to fall asleep")?,
+                3 => trial.interrupt_engines("a volume is fenced for its sleep")?,
+                _ => trial.interrupt(SLEEP, &mut steps[0])?,
+            }
+            trial.insist("backup collect s3")?;
+            if trial.cluster.volume("v")?["asleep"] != true {
+                stayed += round % 2;
+                // What the interrupted attempt has stored is then outdated.
+                (round % 3 == 0).then(|| trial.change(round + 256)).transpose()?;
+            }
+            trial.insist(SLEEP)?;
+            trial.interrupt("backup collect s3", &mut steps[1])?;
+            trial.interrupt("volume wake v", &mut steps[2])?;
+            trial.insist("backup collect s3")?;
+            trial.check().with_context(|| format!("round {round}"))?;
+        }
+        eprintln!(
+            "{rounds} sleeps and wakes, {} kills of worker, engines and store; {stayed} within the engines' steps",
+            trial.kills
+        );
+        wait::until("no backup is left", PATIENCE, || {
+            typed(trial.cluster, "backup collect s3")?;
+            ensure!(listed(trial.cluster, "s3")?.is_empty(), "some are");
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn a_write_or_a_damaged_backup_keeps_a_volume_awake() -> Result<()> {
+    with_trial(&alone(), |trial| {
+        for is_written in [true, false] {
+            trial.change(1)?;
+            let mut worker: Worker = Worker(
+                trial
+                    .gate
+                    .stop_at(cairn(trial.cluster, SLEEP), pins, 0)?
+                    .context("no hold")?,
+            );
+            if is_written {
+                trial.change(2)?;
+            } else {
+                files(&trial.server.file("bucket/packs"))
+                    .iter()
+                    .try_for_each(fs::remove_file)?;
+            }
+            trial.gate.release(true);
+            ensure!(
+                !worker.0.wait()?.success() && trial.cluster.volume("v")?["asleep"] == false,
+                "it sleeps"
+            );
+            trial.check()?;
+        }
+        // The damaged backup does not block the next attempt.
+        trial.insist(SLEEP).and_then(|()| trial.check())
+    })
+}
+
+#[test]
+fn an_unused_volume_sleeps_by_its_policy_survives_the_bin_and_wakes_for_a_client() -> Result<()> {
+    let cluster: &Cluster = &keys::cluster(
+        &ClusterOptions {
+            settings: "usage_interval_s = 1\n",
+            ..ClusterOptions::default()
+        },
+        |_| Ok(()),
+    )?;
+    add_vault(cluster)?;
+    keys::create_encrypted(cluster, "v", MIB)?;
+    write(cluster, 0, "v", 3, &[7; 4096])?;
+    let reader: Client = Client::connect(&cluster.engines[1].nbd_unix(), "v,access=read")?;
+    await_volume(cluster, "v", |volume| volume["attached_to"].is_null())?;
+    refused(cairn(cluster, "volume sleep v --to vault"), 1, &["it is attached"])?;
+    drop(reader);
+    typed(cluster, "volume set v --sleep-target vault --sleep-after 2s")?;
+    let _worker: Worker = Worker(cairn(cluster, "backup serve").start()?);
+    await_volume(cluster, "v", |volume| {
+        volume["asleep"] == true && volume["allocated_bytes"] == 0
+    })?;
+    refused(
+        cairn(cluster, "backup delete vault/v --force --asleep"),
+        6,
+        &["only copy"],
+    )?;
+    refused(cairn(cluster, "backup target remove vault"), 6, &["sleeps"])?;
+    refused(cairn(cluster, "snapshot create v --name a"), 1, &["asleep"])?;
+    for words in [
+        "volume set v --sleep-after 0",
+        "volume resize v --size 2MiB",
+        "volume protect v --bin 1d",
+        "volume delete v",
+        "backup collect vault",
+        "volume undelete v --as w",
+    ] {
+        typed(cluster, words)?;
+    }
+    let (begun, data): (Instant, Vec<u8>) = (Instant::now(), read(cluster, "w")?);
+    eprintln!("a sleeping volume was read in {:.1?}", begun.elapsed());
+    ensure!(
+        data == [vec![0; 3 * 4096], vec![7; 4096], vec![0; 508 * 4096]].concat(),
+        "it has other content"
+    );
+    ensure!(
+        !cluster.volume("w")?["encryption"].is_null(),
+        "it is no longer encrypted"
+    );
+    Ok(())
+}

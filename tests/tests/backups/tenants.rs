@@ -1,0 +1,214 @@
+//! Quotas, usage reports, zones, locality and cold pools on real engines.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::cluster::with_fresh;
+use cairn_tests::command::Ran;
+use cairn_tests::metrics::Page;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, ClusterOptions, wait};
+use serde_json::Value;
+
+use crate::sites::PATIENCE;
+use crate::user::{MIB, add_vault, alone, await_volume, cairn, noisy, read, refused, typed, write};
+
+#[test]
+fn of_a_hundred_creations_at_once_exactly_ten_fit_a_quota_for_ten() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        typed(
+            cluster,
+            "tenant set shop --volumes 10 --capacity default=33MiB --iops 1100 --default-iops 100",
+        )?;
+        let threads = Vec::from_iter((0..100).map(|number| {
+            let command =
+                cairn(cluster, &format!("volume create v{number} --size 1MiB --tenant shop")).timeout(PATIENCE);
+            std::thread::spawn(|| command.run())
+        }));
+        let mut made: Vec<usize> = Vec::new();
+        for (number, thread) in threads.into_iter().enumerate() {
+            let ran: Ran = thread.join().ok().context("a panic")??;
+            ensure!(
+                ran.code == Some(0) || ran.stderr.contains("(used 10, requested 1, limit 10)"),
+                "{}",
+                ran.text()
+            );
+            made.extend((ran.code == Some(0)).then_some(number));
+        }
+        ensure!(made.len() == 10, "{made:?} were created");
+        let own: String = format!("v{}", made[0]);
+        typed(cluster, &format!("volume create {own} --size 1MiB --tenant shop"))?;
+        for (words, resource) in [
+            ("resize OWN --size 3MiB", "capacity/default"),
+            ("clone OWN copy", "volumes"),
+            ("limit OWN --iops 201", "iops"),
+        ] {
+            refused(
+                cairn(cluster, &format!("volume {}", words.replace("OWN", &own))),
+                1,
+                &[resource, "quota"],
+            )?;
+        }
+        typed(cluster, &format!("volume delete {own}"))?;
+        typed(cluster, "volume create other --size 1MiB --tenant shop")?;
+        refused(cairn(cluster, &format!("volume undelete {own}")), 1, &["quota"])?;
+        typed(cluster, "tenant delete shop")?;
+        ensure!(
+            typed(cluster, "tenant list")?["tenants"][0]["used"]["iops"] == 0,
+            "the default limit has stayed"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<()> {
+    with_fresh(&alone(), |cluster| {
+        let data: Vec<u8> = noisy(cluster, "v", MIB)?;
+        add_vault(cluster)?;
+        typed(cluster, "volume set v --tenant shop")?;
+        typed(
+            cluster,
+            "tenant set shop --snapshots 2 --snapshot-space 512KiB --backup-space 512KiB",
+        )?;
+        typed(cluster, "snapshot create v --name a")?;
+        write(cluster, 0, "v", 0, &data)?;
+        typed(cluster, "snapshot create v --name a")?;
+        refused(
+            cairn(cluster, "snapshot create v --name b"),
+            1,
+            &["snapshot-space (used 1"],
+        )?;
+        typed(cluster, "backup create v --to vault --name a")?;
+        refused(
+            cairn(cluster, "backup create v --to vault --name b"),
+            1,
+            &["backup-space (used 1"],
+        )?;
+        for words in [
+            "snapshot delete v a",
+            "snapshot create v --name b",
+            "snapshot create v --name c",
+            "backup delete vault/v@a",
+            "backup create v --to vault --name b",
+        ] {
+            typed(cluster, words)?;
+        }
+        refused(cairn(cluster, "snapshot create v --name d"), 1, &["snapshots (used 2"])
+    })
+}
+
+fn usage_with(cluster: &Cluster, requests: f64) -> Result<Value> {
+    wait::until("the report has all requests", PATIENCE, || {
+        let report: Value = typed(cluster, "usage")?;
+        ensure!(
+            report["total"]["requests"].as_f64() == Some(requests),
+            "not {requests}: {report}"
+        );
+        Ok(report)
+    })
+}
+
+#[test]
+fn the_report_has_the_engines_counts_across_changes_of_leader() -> Result<()> {
+    with_fresh(
+        &ClusterOptions {
+            settings: "usage_interval_s = 1\n",
+            ..ClusterOptions::default()
+        },
+        |cluster| {
+            noisy(cluster, "v", 4 * MIB)?;
+            typed(cluster, "volume set v --tenant shop --label team==1+1")?;
+            let counted = |cluster: &Cluster, index: usize| {
+                let config = &cluster.engines[index].config;
+                Page::fetch(config.at(config.metrics))
+                    .map(|page| page.sum("cairn_volume_requests_total").unwrap_or(0.0))
+            };
+            read(cluster, "v")?;
+            let first: Value = usage_with(cluster, counted(cluster, 0)?)?;
+            let (mut last, mut of_killed): (Value, f64) = (Value::Null, 0.0);
+            // One of them is the meta leader, and then its successor, unless that was killed before.
+            for index in [0, 1, 2, 0] {
+                of_killed += counted(cluster, index)?;
+                cluster.engines[index].kill()?;
+                let mut client: Client =
+                    Client::connect(&cluster.engines[(index + 1) % 3].nbd_unix(), "v,access=read")?;
+                (0..100).try_for_each(|block| client.read(block * 4096, 4096).map(drop))?;
+                cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+                last = usage_with(
+                    cluster,
+                    of_killed + (0..3).map(|index| counted(cluster, index)).sum::<Result<f64>>()?,
+                )?;
+            }
+            let number = |report: &Value, path: &str| report.pointer(path).and_then(Value::as_f64).unwrap_or(f64::NAN);
+            let grown = |path: &str| number(&last, path) - number(&first, path);
+            let mib: f64 =
+                grown("/total/stored_gib_months") * 1024.0 * number(&last, "/month_hours") / grown("/metered_hours");
+            eprintln!(
+                "{} requests, as the engines count; {mib:.3} of 12 MiB stored; {:.0} s missing",
+                last["total"]["requests"],
+                grown("/missing_hours") * 3600.0
+            );
+            ensure!(
+                (mib / 12.0 - 1.0).abs() < 0.01 && grown("/missing_hours").abs() < 1e-6,
+                "{first} became {last}"
+            );
+            let prices: PathBuf = cluster.dir().join("prices.csv");
+            fs::write(&prices, "\u{feff}Resource;Price\r\nrequests;1.000.000,00 €\r\n")?;
+            let csv: String = cluster
+                .cairn()
+                .args("usage --by label:team -o csv --prices".split(' '))
+                .arg(&prices)
+                .ok()?
+                .stdout;
+            let cells: Vec<&str> = csv.lines().last().context("no row")?.split(',').collect();
+            ensure!(
+                cells[0] == "\"'=1+1\"" && cells[7] == format!("{}.000000", cells[5]),
+                "{csv}"
+            );
+            refused(cairn(cluster, "usage --month 2001-01"), 3, &["2001-01"])
+        },
+    )
+}
+
+#[test]
+fn a_volume_cools_returns_and_follows_its_user_within_its_zones() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 4,
+        pools: vec!["default", "default", "cold", "cold"],
+        zones: vec!["x", "x", "y", "x"],
+        settings: "usage_interval_s = 1\nfollow_after_s = 1\n",
+        ..ClusterOptions::default()
+    };
+    with_fresh(&options, |cluster| {
+        let is_on =
+            |volume: &Value, node: &str| volume["replicas"][0]["node"] == node && volume["replicas"][1].is_null();
+        refused(
+            cairn(cluster, "volume create w --size 1MiB --replicas 1 --zones y"),
+            1,
+            &["not in y"],
+        )?;
+        typed(cluster, "tenant set shop --capacity cold=0")?;
+        typed(
+            cluster,
+            "volume create v --size 1MiB --replicas 1 --tenant shop --zones x --cold-pool cold --cold-after 2s",
+        )?;
+        write(cluster, 0, "v", 0, &[7; 4096])?;
+        await_volume(cluster, "v", |volume| {
+            is_on(volume, "d") && volume["warm_pool"] == "default"
+        })?;
+        await_volume(cluster, "v", |volume| {
+            read(cluster, "v,access=read").is_ok_and(|data| data[0] == 7) && volume["warm_pool"].is_null()
+        })?;
+        typed(cluster, "volume set v --cold-after 0 --locality follow")?;
+        for (index, node) in [(0, "a"), (1, "b")] {
+            if !is_on(&cluster.volume("v")?, node) {
+                let mut client: Client = Client::connect(&cluster.engines[index].nbd_unix(), "v")?;
+                client.write(0, &[8; 4096])?;
+                return await_volume(cluster, "v", |volume| is_on(volume, node));
+            }
+        }
+        anyhow::bail!("it is on two nodes")
+    })
+}

@@ -1,0 +1,144 @@
+//! Key services that others wrote: Vault, and moto's emulation of AWS KMS. CONTRIBUTING.md says how to install them.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Child;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::scratch_dir;
+use cairn_tests::nbd::Client;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Tool, ports, wait};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+/// The policy that the manual asks for.
+const VAULT: &str = r#"vault secrets enable transit; vault write -f transit/keys/main; vault write -f transit/keys/team
+echo 'path "transit/keys/*" { capabilities = ["read"] }' >policy
+for call in encrypt decrypt rewrap; do echo "path \"transit/$call/*\" { capabilities = [\"update\"] }" >>policy; done
+vault policy write cairn policy; vault token create -policy=cairn -period=10s -field=token >token"#;
+/// From its last line on, moto checks signatures and the policy.
+const KMS: &str = r#"
+import boto3, json, requests, sys
+url, step = sys.argv[1:]
+iam, kms = (boto3.client(name, endpoint_url=url, region_name="eu-west-1", aws_access_key_id="a", aws_secret_access_key="b")
+            for name in ("iam", "kms"))
+check_after = lambda count: requests.post(url + "/moto-api/reset-auth", data=count).raise_for_status()
+check_after("1000")
+if step == "start":
+    iam.create_user(UserName="cairn")
+    policy = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": ["kms:Encrypt", "kms:Decrypt"], "Resource": "*"}]}
+    iam.put_user_policy(UserName="cairn", PolicyName="keys", PolicyDocument=json.dumps(policy))
+    key = iam.create_access_key(UserName="cairn")["AccessKey"]
+    open("credentials", "w").write("[default]\naws_access_key_id = %(AccessKeyId)s\naws_secret_access_key = %(SecretAccessKey)s" % key)
+for name in ("alias/main", "alias/team"):
+    (kms.create_alias if step == "start" else kms.update_alias)(AliasName=name, TargetKeyId=kms.create_key()["KeyMetadata"]["KeyId"])
+check_after("0")
+"#;
+
+struct Service(Child, u16);
+
+impl Service {
+    fn start(line: &str) -> Result<Self> {
+        let port: u16 = ports::free()?;
+        let service: Self = Self(
+            Tool::new("sh")
+                .args(["-c", &format!("exec {line}{port} >/dev/null 2>&1")])
+                .start()?,
+            port,
+        );
+        wait::until(line, PATIENCE, || {
+            Ok(std::net::TcpStream::connect(("127.0.0.1", port))?)
+        })?;
+        Ok(service)
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}
+
+fn prove(settings: &str, rotate: impl Fn() -> Result<()>, revoke: impl Fn() -> Result<()>) -> Result<()> {
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &ClusterOptions::default())?;
+    cluster
+        .engines
+        .iter_mut()
+        .for_each(|engine| engine.config.settings = format!("{settings}\n"));
+    cluster.found(ClusterOptions::default().disk_bytes)?;
+    let typed = |words: &str| cluster.json(&Vec::from_iter(words.split(' ')));
+    let before = typed("volume create v --size 1MiB --encrypted --key-name team")?;
+    ensure!(
+        typed("volume create w --size 1MiB --encrypted --key-name missing").is_err(),
+        "there is no such key"
+    );
+    Client::connect(&cluster.engines[0].nbd_unix(), "v")?.write(0, &[7; 4096])?;
+    rotate()?;
+    typed("volume rewrap v")
+        .and_then(|_| typed("key status"))
+        .and_then(|_| typed("volume clone v copy"))?;
+    ensure!(
+        cluster.volume("v")?["encryption"] != before["encryption"],
+        "it is wrapped as before"
+    );
+    ensure!(
+        Client::connect(&cluster.engines[1].nbd_unix(), "copy")?.read(0, 4096)? == [7; 4096],
+        "another content"
+    );
+    revoke()?;
+    ensure!(
+        Client::connect(&cluster.engines[2].nbd_unix(), "v").is_err(),
+        "it opens without its key"
+    );
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs vault"]
+fn vault() -> Result<()> {
+    let (dir, service): (PathBuf, Service) = (
+        scratch_dir("vault")?,
+        Service::start("vault server -dev -dev-no-store-token -dev-root-token-id=root -dev-listen-address=127.0.0.1:")?,
+    );
+    let url: String = format!("http://127.0.0.1:{}", service.1);
+    let shell = |script: &str| {
+        Tool::new("sh")
+            .args(["-ec", script])
+            .env("VAULT_ADDR", &url)
+            .env("VAULT_TOKEN", "root")
+            .dir(&dir)
+            .ok()
+            .map(drop)
+    };
+    wait::until("Vault is unsealed", PATIENCE, || shell("vault token lookup"))?;
+    shell(VAULT)?;
+    // The token lives that long only if engines renew it.
+    prove(
+        &format!(
+            "encryption.vault = {{ address = {url:?}, token_file = {:?} }}",
+            dir.join("token")
+        ),
+        || shell("sleep 25; vault write -f transit/keys/team/rotate"),
+        || shell("vault operator seal"),
+    )
+}
+
+#[test]
+#[ignore = "needs moto"]
+fn kms() -> Result<()> {
+    let (dir, service): (PathBuf, Service) = (scratch_dir("kms")?, Service::start("moto_server -H 127.0.0.1 -p ")?);
+    let (url, file): (String, PathBuf) = (format!("http://127.0.0.1:{}", service.1), dir.join("credentials"));
+    let script = |step: &str| {
+        Tool::new("python")
+            .args(["-c", KMS, &url, step])
+            .dir(&dir)
+            .ok()
+            .map(drop)
+    };
+    script("start")?;
+    prove(
+        &format!("encryption.kms = {{ region = \"eu-west-1\", endpoint = {url:?}, credentials = {file:?} }}"),
+        || script("rotate"),
+        || Ok(fs::write(&file, fs::read_to_string(&file)? + "wrong")?),
+    )
+}
