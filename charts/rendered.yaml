@@ -154,7 +154,7 @@ rules:
     verbs: [list, create, patch, delete]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [list]
+    verbs: [get, list]
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get]
@@ -224,13 +224,13 @@ rules:
     resources: [storageclusters, storagepools, storagenodes]
     verbs: [get, list, watch, create, patch]
   - apiGroups: [cairn.storage]
-    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status, volumereverts/status]
+    resources: [storageclusters/status, storagepools/status, storagenodes/status, snapshotschedules/status, volumes/status, volumereverts/status, storagequotas/status]
     verbs: [patch]
   - apiGroups: [cairn.storage]
     resources: [volumes]
     verbs: [list, watch, create, delete]
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules, volumereverts]
+    resources: [snapshotschedules, volumereverts, storagequotas]
     verbs: [get, list, watch]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
@@ -310,7 +310,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [cairn.storage]
-    resources: [snapshotschedules, volumereverts]
+    resources: [snapshotschedules, volumereverts, storagequotas]
     verbs: [get, list, watch]
 ---
 # Source: cairn/templates/backups/account.yaml

@@ -157,7 +157,7 @@ spec:
                   description: Labels of the nodes that run an engine. The default is all nodes. Every node whose pods use volumes needs an engine, even without disks. A running engine stays until no volume needs its node.
                   type: object
                 pauseUpgradeAfter:
-                  description: A rolling upgrade pauses once so many engines are new. Raise or remove it to go on. A rollback does not pause.
+                  description: Any change that replaces the engines pauses once so many are new. Raise or remove it to go on, or undo the change.
                   maximum: 65535.0
                   minimum: 0.0
                   nullable: true

@@ -65,8 +65,8 @@ csi:
   # Whether Kubernetes creates VolumeAttachment objects. They delay a pod's start by a few seconds. This can only be
   # changed after `helm uninstall`.
   attachRequired: false
-  # Allow CSI ephemeral inline volumes, which are deleted with their pod. Quotas do not count them. Generic ephemeral
-  # volumes work without this. It can only be changed after `helm uninstall`.
+  # Allow CSI ephemeral inline volumes, which are deleted with their pod. Only a StorageQuota counts them. Generic
+  # ephemeral volumes work without this. It can only be changed after `helm uninstall`.
   inlineVolumes: false
   # Maximum number of attached volumes per node, which the scheduler also respects; 0 for no limit.
   volumesPerNode: 0

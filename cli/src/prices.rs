@@ -1,6 +1,6 @@
 //! The price list of `cairn usage`: a CSV file, in the encodings, separators and number formats that spreadsheets save.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -19,6 +19,7 @@ pub(crate) const RESOURCES: [&str; 6] = [
     "requests",
     "transferred",
 ];
+const SYMBOLS: &str = "$€£¥₹₩₽₺₪";
 const BYTES_MAX: u64 = 1 << 20;
 const REMEDY: &str = "save it as CSV, with the columns resource, price and, optionally, pool";
 
@@ -58,7 +59,15 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 /// The number, and the currency around it.
 fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
     let text: String = cell.replace(|letter: char| letter.is_whitespace() || "'’".contains(letter), "");
-    let number: &str = text.trim_matches(|letter: char| letter.is_alphabetic() || "$€£¥₹₩₽₺₪".contains(letter));
+    let number: &str = text.trim_matches(|letter: char| letter.is_alphabetic() || SYMBOLS.contains(letter));
+    let unit: String = text.replace(number, "");
+    let code: String = unit.replace(|letter: char| SYMBOLS.contains(letter), "");
+    // EUR, $ or US$, but neither "k" nor "ct".
+    let is_code: bool = code.bytes().all(|letter| letter.is_ascii_uppercase())
+        && (matches!(code.len(), 0 | 3) || text.starts_with(&format!("{code}$")));
+    if !is_code && !["kr", "zł", "Kč", "Ft"].contains(&unit.as_str()) {
+        return Err("is not a price: write a number such as 0.08, with at most a currency's symbol or code");
+    }
     let (whole, fraction): (&str, &str) = number.rsplit_once(['.', ',']).unwrap_or((number, ""));
     let point: char = number[whole.len()..].chars().next().unwrap_or('.');
     // Semicolons go with decimal commas, and commas with decimal points.
@@ -78,10 +87,7 @@ fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
         .parse()
         .ok()
         .filter(|value| is_grouped && (0.0..1e12).contains(value));
-    Ok((
-        value.ok_or("is not a price: write a number such as 0.08")?,
-        text.replace(number, ""),
-    ))
+    Ok((value.ok_or("is not a price: write a number such as 0.08")?, unit))
 }
 
 /// The rows with their line numbers, from the header on.
@@ -148,6 +154,15 @@ impl Prices {
         let (header, mut prices, mut currency): (&StringRecord, Self, Option<String>) =
             (&all[0].1, Self(BTreeMap::new()), None);
         let columns: [Option<usize>; 3] = ["resource", "price", "pool"].map(|name| column(header, name));
+        if let Some(title) = header
+            .iter()
+            .find(|title| columns[2].is_none() && title.to_lowercase().contains("pool"))
+        {
+            return Err(format!(
+                "line {}: '{title:.60}' may mean the pool: let exactly one title begin with that word",
+                all[0].0
+            ));
+        }
         for (line, row) in &all[1..] {
             let [name, price, pool]: [&str; 3] =
                 columns.map(|place| place.and_then(|place| row.get(place)).unwrap_or_default());
@@ -157,6 +172,12 @@ impl Prices {
                 return Err(refuse(
                     extra,
                     "is in no column: put quotes around a number with a comma",
+                ));
+            }
+            if separator == b',' && [price, pool].iter().all(|cell| cell.parse::<u64>().is_ok()) {
+                return Err(refuse(
+                    pool,
+                    "may be a pool or decimals: write the price with a decimal point",
                 ));
             }
             let resource: &str = RESOURCES
@@ -172,6 +193,15 @@ impl Prices {
             }
         }
         Ok(prices)
+    }
+
+    /// The pools with prices of their own.
+    pub(crate) fn pools(&self) -> BTreeSet<&str> {
+        self.0
+            .keys()
+            .map(|(_, pool)| pool.as_str())
+            .filter(|pool| !pool.is_empty())
+            .collect()
     }
 
     /// A resource without any price is free. One that has prices only for other pools has none.
@@ -231,6 +261,19 @@ mod tests {
         ] {
             let refusal: String = Prices::parse(format!("resource,price\nbackups,$1\n\n{row}").as_bytes()).unwrap_err();
             assert!(refusal.starts_with("line 4: "), "{row}: {refusal}");
+        }
+        for rest in [
+            "\nstored,5k",
+            "\nstored,$5K",
+            "\nstored,4 ct",
+            ",pool,note\nstored,0,10,fast",
+            ",Storage pool\nstored,1,fast",
+            ",pool,pool name\nstored,1,a,b",
+        ] {
+            assert!(
+                Prices::parse(format!("resource,price{rest}").as_bytes()).is_err(),
+                "{rest}"
+            );
         }
         assert!(Prices::parse(b"PK\x03\x04").unwrap_err().contains("workbook"));
     }

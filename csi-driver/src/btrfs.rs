@@ -1,6 +1,6 @@
 //! Where btrfs differs from ext4 and XFS: the kernel finds it by its id, and gives its mounts device numbers of their own.
 //!
-//! A clone has its source's id, and kernels before 6.7 cannot mount both. So each mount for writing begins with a new id. `btrfstune`
+//! A clone has its source's id, and kernels before 6.7 cannot mount both. So the id is derived from the volume's name. `btrfstune`
 //! must not set it: that commits a transaction, after which a log that was not replayed yet makes the filesystem unmountable. With the
 //! feature `metadata_uuid`, the visible id is only in the superblock, so one atomic write changes it and leaves the log valid.
 
@@ -20,11 +20,13 @@ const METADATA_ID_AT: usize = 0x23b;
 /// The byte and bit of `metadata_uuid` in the incompatible features.
 const FEATURE: (usize, u8) = (0xbd, 1 << 2);
 
-/// Leaves a filesystem alone that is mounted somewhere, or whose checksum is wrong or not CRC32C.
-pub(crate) fn renew_id(device: &Path) -> io::Result<()> {
+/// Leaves a filesystem alone that is mounted somewhere, or whose checksum is wrong or not CRC32C. Fails if a read-only one needs a change.
+pub(crate) fn ensure_id(device: &Path, volume: &str, is_read_only: bool) -> io::Result<()> {
+    let hash: blake3::Hash = blake3::hash(volume.as_bytes());
+    let id: &[u8] = &hash.as_bytes()[..ID.len()];
     let file: File = match File::options()
         .read(true)
-        .write(true)
+        .write(!is_read_only)
         .custom_flags(OFlag::O_EXCL.bits())
         .open(device)
     {
@@ -34,14 +36,17 @@ pub(crate) fn renew_id(device: &Path) -> io::Result<()> {
     let mut block: [u8; 4096] = [0; 4096];
     let checksum = |block: &[u8]| crc32c::crc32c(&block[ID.start..]).to_le_bytes();
     file.read_exact_at(&mut block, SUPERBLOCK_AT)?;
-    if block[..4] != checksum(&block) {
+    if block[..4] != checksum(&block) || block[ID] == *id {
         return Ok(());
+    }
+    if is_read_only {
+        return Err(io::Error::other("its btrfs has the id of another volume"));
     }
     if block[FEATURE.0] & FEATURE.1 == 0 {
         block[FEATURE.0] |= FEATURE.1;
         block.copy_within(ID, METADATA_ID_AT);
     }
-    getrandom::fill(&mut block[ID]).map_err(|error| io::Error::other(error.to_string()))?;
+    block[ID].copy_from_slice(id);
     let sum: [u8; 4] = checksum(&block);
     block[..4].copy_from_slice(&sum);
     file.write_all_at(&block, SUPERBLOCK_AT)?;

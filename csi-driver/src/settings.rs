@@ -135,7 +135,7 @@ pub(crate) struct Node {
     /// The NBD socket of this node's engine.
     #[arg(long, default_value = "/run/cairn/nbd.sock", value_name = "PATH")]
     pub(crate) nbd_socket: PathBuf,
-    /// Allow CSI ephemeral inline volumes, which are deleted with their pod. Quotas do not count them.
+    /// Allow CSI ephemeral inline volumes, which are deleted with their pod. Only a StorageQuota counts them.
     #[arg(long)]
     pub(crate) inline_volumes: bool,
     /// Report the node's zone as topology, so that allowedTopologies can name zones. Every node then needs one.

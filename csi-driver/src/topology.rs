@@ -73,19 +73,42 @@ pub(crate) fn narrow_zones(zones: &mut Vec<String>, requirement: Option<&Topolog
     Ok(())
 }
 
-/// A node's zone, which the operator has told the engines. The kubelet asks again until it is known.
-pub(crate) async fn zone_of(engines: &Engines, name: &str) -> Result<String, Status> {
+async fn zoned_nodes(engines: &Engines) -> Result<impl Iterator<Item = (String, String)>, Status> {
     let health: Health = engines
         .call(
             GetHealthRequest { without_leader: true },
             |mut client, request| async move { client.get_health(request).await },
         )
         .await?;
-    let found = health
+    Ok(health
         .nodes
         .into_iter()
-        .find(|own| own.name == name && !own.gone && !own.zone.is_empty());
-    found.map(|own| own.zone).ok_or_else(|| {
+        .filter(|own| !own.gone && !own.zone.is_empty())
+        .map(|own| (own.name, own.zone)))
+}
+
+/// With zones in `allowedTopologies`, the provisioner names only the pod's zone. These are its nodes, in another order for each volume.
+pub(crate) async fn in_preferred_zone(
+    engines: &Engines,
+    requirement: Option<&TopologyRequirement>,
+    volume: &str,
+) -> Result<Vec<String>, Status> {
+    let Some(zone) = requirement.and_then(|wanted| wanted.preferred.first()?.segments.get(ZONE)) else {
+        return Ok(Vec::new());
+    };
+    let mut nodes: Vec<String> = zoned_nodes(engines)
+        .await?
+        .filter(|(_, own)| own == zone)
+        .map(|(name, _)| name)
+        .collect();
+    nodes.sort_by_cached_key(|node| *blake3::hash(format!("{volume}/{node}").as_bytes()).as_bytes());
+    Ok(nodes)
+}
+
+/// A node's zone, which the operator has told the engines. The kubelet asks again until it is known.
+pub(crate) async fn zone_of(engines: &Engines, name: &str) -> Result<String, Status> {
+    let found: Option<(String, String)> = zoned_nodes(engines).await?.find(|(own, _)| own == name);
+    found.map(|(_, zone)| zone).ok_or_else(|| {
         Status::unavailable(format!(
             "the zone of node {name} is not known yet: it needs the label {ZONE}"
         ))

@@ -102,12 +102,24 @@ async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
         name: String::new(),
         without_space: all.iter().all(|own| own.spec.snapshot_space.is_none()),
     };
-    let listed: api::ListTenantsReply = engines
-        .call("cannot list tenants", async |client| {
+    let listed: api::ListTenantsReply = match engines
+        .call("the engines have not taken it", async |client| {
             client.list_tenants(request.clone()).await
         })
-        .await?
-        .into_inner();
+        .await
+    {
+        Ok(reply) => reply.into_inner(),
+        Err(failure) => {
+            for object in all.iter().filter(|own| own.status.is_none()) {
+                let tenant: api::Tenant = api::Tenant {
+                    name: object.namespace().unwrap_or_default(),
+                    ..api::Tenant::default()
+                };
+                report(context, object, &tenant, Some(&failure.what)).await?;
+            }
+            return Err(failure.into());
+        }
+    };
     let mut tenants: BTreeMap<String, api::Tenant> =
         listed.tenants.into_iter().map(|own| (own.name.clone(), own)).collect();
     let mut by_namespace: BTreeMap<String, Vec<&StorageQuota>> = BTreeMap::new();

@@ -82,6 +82,36 @@ groups:
         for: "10m"
         labels: {"severity":"warning"}
         annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook CatalogueUnwritten` says what to do.","summary":"An engine cannot write the catalogue to its data directory."}
+      - alert: "CairnAvailabilityBudgetBurn"
+        expr: "(1 - avg_over_time(((count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[1h:30s]) > 0.0144 and 1 - avg_over_time(((count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[5m:30s]) > 0.0144) or (1 - avg_over_time(((count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[6h:30s]) > 0.006 and 1 - avg_over_time(((count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[30m:30s]) > 0.006)"
+        for: "10m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"The whole cluster. `cairn runbook AvailabilityBudgetBurn` says what to do.","summary":"Volumes are unavailable too often for an objective of 99.9%."}
+      - alert: "CairnLatencyBudgetBurn"
+        expr: "(1 - sum(rate(cairn_stage_seconds_bucket{stage=\"commit\", le=\"0.1\"}[1h])) / sum(rate(cairn_stage_seconds_count{stage=\"commit\"}[1h])) > 0.0144 and 1 - sum(rate(cairn_stage_seconds_bucket{stage=\"commit\", le=\"0.1\"}[5m])) / sum(rate(cairn_stage_seconds_count{stage=\"commit\"}[5m])) > 0.0144) or (1 - sum(rate(cairn_stage_seconds_bucket{stage=\"commit\", le=\"0.1\"}[6h])) / sum(rate(cairn_stage_seconds_count{stage=\"commit\"}[6h])) > 0.006 and 1 - sum(rate(cairn_stage_seconds_bucket{stage=\"commit\", le=\"0.1\"}[30m])) / sum(rate(cairn_stage_seconds_count{stage=\"commit\"}[30m])) > 0.006)"
+        for: "15m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"The whole cluster. `cairn runbook LatencyBudgetBurn` says what to do.","summary":"Too many writes are slow for an objective of 99.9% within 100 ms."}
+      - alert: "CairnCsiDriverDown"
+        expr: "up{job=~\"(.*/)?cairn-csi-(controller|node)\"} == 0 or ((absent(up{job=~\"(.*/)?cairn-csi-controller\"}) or absent(up{job=~\"(.*/)?cairn-csi-node\"})) and on () up{job=~\"(.*/)?cairn-operator\"})"
+        for: "5m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"{{ or $labels.pod $labels.job \"All controllers or all node plugins\" }}. `cairn runbook CsiDriverDown` says what to do.","summary":"A pod of the CSI driver does not answer."}
+      - alert: "CairnCsiCreationSlow"
+        expr: "1 - sum(rate(cairn_csi_call_duration_seconds_bucket{method=\"CreateVolume\", code!~\"InvalidArgument|OutOfRange|ResourceExhausted\", le=~\"10(.0)?\"}[15m])) / sum(rate(cairn_csi_call_duration_seconds_count{method=\"CreateVolume\", code!~\"InvalidArgument|OutOfRange|ResourceExhausted\"}[15m])) > 0.1"
+        for: "10m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"The CSI controller. `cairn runbook CsiCreationSlow` says what to do.","summary":"More than a tenth of volume creations take over 10 seconds."}
+      - alert: "CairnCsiAttachFailing"
+        expr: "sum by (instance, pod) (rate(cairn_csi_call_duration_seconds_count{method=~\"ControllerPublishVolume|NodeGetInfo|NodeStageVolume|NodePublishVolume\", code!=\"Ok\"}[5m])) > 0"
+        for: "15m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"{{ or $labels.pod $labels.instance }}. `cairn runbook CsiAttachFailing` says what to do.","summary":"Volumes keep failing to attach or mount."}
+      - alert: "CairnQuotaNearlyUsed"
+        expr: "max by (tenant, resource) (cairn_quota_used / cairn_quota_limit) >= 0.8"
+        for: "15m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"Tenant {{ $labels.tenant }}, {{ $labels.resource }}. `cairn runbook QuotaNearlyUsed` says what to do.","summary":"A tenant uses at least 80% of a limit."}
       - alert: "CairnVolumesAtRisk"
         expr: "max(cairn_volumes_at_risk) > 0"
         for: "5m"

@@ -54,6 +54,15 @@ pub(crate) async fn report(engines: &Engines, month: Option<u32>) -> Result<api:
 pub(crate) async fn run(context: &Context, args: &UsageArgs) -> Result<(), CliError> {
     let prices: Option<Prices> = args.prices.as_deref().map(Prices::load).transpose()?;
     let mut report: api::UsageReport = report(&context.engines, args.month).await?;
+    for pool in prices
+        .iter()
+        .flat_map(Prices::pools)
+        .filter(|pool| report.rows.iter().all(|row| row.pool != *pool))
+    {
+        remark(&format!(
+            "warning: the price list names the pool {pool:?}, which nothing used in this month: check its spelling"
+        ));
+    }
     report.rows.retain(|row| context.shows(Some(&row.tenant)));
     if report.metered_s == 0 {
         remark(

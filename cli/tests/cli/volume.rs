@@ -258,6 +258,8 @@ fn show_as_json_has_the_documented_fields() {
         ],
         "joining": [],
         "encryption": null, "changing_pool": false, "spread": "best", "labels": {}, "claim": null,
+        "tenant": null, "zones": [], "follows": false, "cold_pool": null, "cold_after_s": 0, "warm_pool": null,
+        "sleep_target": null, "sleep_after_s": 0, "asleep": false,
     });
     assert_eq!(json, expected);
 }

@@ -122,7 +122,11 @@ impl ControllerService {
         content::check(source.as_ref(), &uses)?;
         let is_local = parameters.is_local;
         let cloned: Option<&Source> = source.as_ref().filter(|source| source.backup.is_none());
-        let near = place::near(request.accessibility_requirements.as_ref(), is_local, cloned)?;
+        let mut near: Vec<String> = place::near(request.accessibility_requirements.as_ref(), is_local, cloned)?;
+        if near.is_empty() && cloned.is_none() {
+            near =
+                topology::in_preferred_zone(&self.engines, request.accessibility_requirements.as_ref(), given).await?;
+        }
         let size_bytes = match &source {
             Some(source) => source.size(&range)?,
             None => range.smallest()?,

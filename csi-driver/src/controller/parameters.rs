@@ -559,7 +559,7 @@ mod tests {
             read(&[("replica", "3")]).unwrap_err(),
             "the storage class has a parameter 'replica', which does not exist: valid parameters are pool, replicas, encrypted, iops, \
              bandwidth, iopsPerGiB, bandwidthPerGiB, mkfsOptions, locality, spread, growUpTo, sectorSize, binRetention, \
-             recoveryPoints and csi.storage.k8s.io/fstype"
+             recoveryPoints, keyName, zones, coldPool, coldAfter, sleepTarget, sleepAfter and csi.storage.k8s.io/fstype"
         );
     }
 

@@ -2,8 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write as _};
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tonic::{Code, Status};
 
@@ -26,6 +25,7 @@ enum Content {
 /// What somebody wants to be different from the defaults.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MountOptions<'a> {
+    pub(crate) volume: &'a str,
     /// For `mkfs`, if a filesystem has to be made.
     pub(crate) mkfs: &'a [&'a str],
     /// For `mount`.
@@ -66,7 +66,7 @@ pub(crate) async fn mount(
             )));
         }
     }
-    let flags = options.flags;
+    let MountOptions { flags, volume, .. } = options;
     let mut options: Vec<&str> = flags.iter().map(String::as_str).collect();
     if is_read_only {
         options.push("ro");
@@ -75,11 +75,12 @@ pub(crate) async fn mount(
         // A copy of a volume has the same identifier, and may be on the same node.
         options.push("nouuid");
     }
-    if wanted == Filesystem::Btrfs && !is_read_only {
-        let path: PathBuf = device.into();
-        let renewed: io::Result<()> = tokio::task::spawn_blocking(move || btrfs::renew_id(&path))
-            .await
-            .unwrap_or_else(|error| Err(io::Error::other(error)));
+    if wanted == Filesystem::Btrfs {
+        let (path, volume): (PathBuf, String) = (device.into(), volume.into());
+        let renewed: io::Result<()> =
+            tokio::task::spawn_blocking(move || btrfs::ensure_id(&path, &volume, is_read_only))
+                .await
+                .unwrap_or_else(|error| Err(io::Error::other(error)));
         renewed.map_err(|error| Status::internal(format!("{device}: {error}")))?;
         options.extend(btrfs::default_compression(flags));
     }
@@ -216,8 +217,7 @@ fn mkfs_args(wanted: Filesystem, options: &[&str]) -> Vec<&'static str> {
     let sized = |args: &'static [&'static str]| if is_sized { &[][..] } else { args };
     match wanted {
         Filesystem::Ext4 => [&["-q", "-m", "0", "-E", "nodiscard"], sized(&["-b", "4096"])].concat(),
-        // The replicas are the second copy of its metadata.
-        Filesystem::Btrfs => vec!["-q", "-K", "-s", "4096", "-m", "single"],
+        Filesystem::Btrfs => vec!["-q", "-K", "-s", "4096"],
         Filesystem::Xfs => {
             // What the oldest kernel cannot mount that Cairn runs on, though newer programs take it for granted. An option must not stand twice.
             const TOO_NEW: &str = "nrext64";

@@ -125,6 +125,7 @@ impl Staging<'_> {
                 unmount(path).await?;
             }
             let options = MountOptions {
+                volume,
                 mkfs: mkfs_options,
                 flags,
             };
@@ -143,7 +144,7 @@ impl Staging<'_> {
             }
             crash::point("mounted");
         }
-        if wanted.is_read_only {
+        if wanted.is_read_only || flags.iter().flat_map(|flag| flag.split(',')).any(|flag| flag == "ro") {
             return Ok(());
         }
         filesystem::fill(&device.path, path, filesystem.name()).await
@@ -154,7 +155,11 @@ impl Staging<'_> {
     async fn recover(self, filesystem: Filesystem) -> Result<Device, Status> {
         self.devices.close(self.volume).await?;
         let device = self.open(Role::Writer).await?;
-        filesystem::mount(&device.path, self.path, filesystem, MountOptions::default(), false).await?;
+        let options: MountOptions<'_> = MountOptions {
+            volume: self.volume,
+            ..MountOptions::default()
+        };
+        filesystem::mount(&device.path, self.path, filesystem, options, false).await?;
         unmount(self.path).await?;
         self.devices.close(self.volume).await?;
         self.open(Role::Reader).await

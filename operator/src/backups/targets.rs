@@ -190,13 +190,16 @@ fn maintain(
         return;
     }
     let (target, reports, reporter): (Target, Reports, String) = (target.clone(), Arc::clone(reports), owner.clone());
-    let pod: Pod = pod.clone();
+    let (pod, name): (Pod, String) = (pod.clone(), wished.name_any());
     let work = move |runtime: &tokio::runtime::Handle| {
         let repository: Repository = target.open(runtime, PATIENCE)?;
         if let Err(error) = runtime
             .block_on(pod.cluster())
-            .and_then(|cluster| Ok(cluster.maintain(&repository)?))
+            .and_then(|cluster| Ok(cluster.maintain(&name, &repository)?))
         {
+            if matches!(error.downcast_ref(), Some(Error::Conflict(_))) {
+                return Err(error);
+            }
             tracing::warn!(%error, "the space of backups was not measured, or those of woken volumes stay");
         }
         let collected = cairn_backup::collect(&repository, IDLE_MAX, false);

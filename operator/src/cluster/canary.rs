@@ -17,7 +17,7 @@ use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error};
-use crate::engines::{EnginePod, MILLI, TEMPLATE_ANNOTATION};
+use crate::engines::{CONFIG_ANNOTATION, EnginePod, MILLI, TEMPLATE_ANNOTATION};
 use crate::hash::hash;
 use crate::pods;
 
@@ -231,7 +231,31 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
         second["image"] = helper.clone();
         trial["spec"]["initContainers"] = json!([second]);
     }
+    if let Some(command) = template["metadata"]["annotations"][CONFIG_ANNOTATION]
+        .as_str()
+        .and_then(network_check)
+    {
+        trial["spec"]["containers"][0]["command"] = json!(command);
+        trial["spec"]["hostNetwork"] = json!(true);
+    }
     trial
+}
+
+/// With a replication network, the node also needs an address in it.
+fn network_check(configuration: &str) -> Option<Vec<String>> {
+    let section: &str = configuration.split_once("[data]")?.1;
+    let value = |key: &str| {
+        section
+            .lines()
+            .find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))
+    };
+    let prefixes: Vec<String> = serde_json::from_str(value("network")?).ok()?;
+    let mut command: Vec<String> = vec![
+        "/usr/local/bin/cairn-engine".to_owned(),
+        format!("--data-listen={}", value("listen")?.trim_matches('"')),
+    ];
+    command.extend(prefixes.iter().map(|prefix| format!("--check-network={prefix}")));
+    Some(command)
 }
 
 /// What the new engine asks for beyond what the old one gives back.

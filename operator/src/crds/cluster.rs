@@ -93,7 +93,7 @@ pub(crate) struct StorageClusterSpec {
         )
     )]
     pub(crate) replication_network: Vec<String>,
-    /// A rolling upgrade pauses once so many engines are new. Raise or remove it to go on. A rollback does not pause.
+    /// Any change that replaces the engines pauses once so many are new. Raise or remove it to go on, or undo the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pause_upgrade_after: Option<u16>,
     /// Seconds between two samples of usage; 3600 if absent. 0 turns off usage reports and the policies for cold data.

@@ -42,9 +42,9 @@ use crate::crds::{Volume, VolumeSpec, VolumeStatus};
 use crate::engines;
 use crate::health::{self, Heard};
 
-/// The manager of the fields that are written here.
 pub(crate) use status::object_name;
 
+/// The manager of the fields that are written here.
 const MANAGER: &str = "cairn-operator-volume";
 /// The pause between two looks: how long a filesystem fills on before its claim is enlarged.
 const PAUSE: Duration = Duration::from_secs(5);

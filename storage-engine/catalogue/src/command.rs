@@ -453,6 +453,8 @@ pub struct Sleep {
     pub restore_bytes: u64,
     /// A new key, if the volume is encrypted.
     pub encryption: Option<PlannedEncryption>,
+    /// Only for a volume that sleeps already: its new disks.
+    pub places: Vec<(NodeId, DiskId)>,
 }
 
 impl From<TenancyCommand> for Command {

@@ -85,6 +85,11 @@ impl VolumePolicy {
         self.pool.as_deref().or(self.settled_pool.as_deref())
     }
 
+    /// Whether it is on its way to no pool, or only back from its cold one.
+    pub fn may_cool(&self) -> bool {
+        self.pool.is_none() || self.pool == self.tier.warm_pool
+    }
+
     /// Whether a replica may be in this zone.
     pub fn allows_zone(&self, zone: &str) -> bool {
         self.terms.zones.is_empty() || self.terms.zones.iter().any(|own| own == zone)

@@ -413,6 +413,7 @@ fn tenancy_commands() -> impl Strategy<Value = Command> {
             3 => TenancyCommand::Sleep(
                 group,
                 Sleep {
+                    places: Vec::new(),
                     attempt: 1,
                     backup: ("s3/v@asleep.1".to_owned(), "hold".to_owned()),
                     restore_bytes: 4096,

@@ -13,9 +13,12 @@ pub struct Args {
     /// Export a volume from a disk, and exit. `cairn disk export` passes its arguments here, as JSON.
     #[arg(long, hide = true, value_name = "REQUEST")]
     pub export: Option<String>,
+    /// For the operator's canary pod: fails unless this machine has an address in one of these networks that --data-listen covers.
+    #[arg(long, hide = true, value_name = "PREFIX")]
+    pub check_network: Vec<ipnet::IpNet>,
 
     /// The configuration file.
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["print_config", "print_manual", "export"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["print_config", "print_manual", "export", "check_network"])]
     pub config: Option<PathBuf>,
     /// Validate the configuration, check that everything it refers to exists, and exit.
     #[arg(long)]

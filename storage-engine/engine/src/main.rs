@@ -2,11 +2,12 @@
 #![forbid(unsafe_code)]
 
 use std::io::Write as _;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use cairn_engine::args::Args;
-use cairn_engine::config::{COMMENTED_DEFAULT, Config};
+use cairn_engine::config::{COMMENTED_DEFAULT, Config, address_in};
 use cairn_engine::disks::real::Reactors;
 use cairn_engine::{certificate, check, daemon, export, logs, relay};
 use clap::{CommandFactory as _, Parser as _};
@@ -36,6 +37,9 @@ fn main() -> ExitCode {
     }
     if let Some(request) = &args.export {
         return export::run(request);
+    }
+    if !args.check_network.is_empty() {
+        return check_network(&args);
     }
     let Some(path) = &args.config else {
         return ExitCode::from(EXIT_USAGE);
@@ -115,4 +119,18 @@ fn run(config: Config, is_relay: bool) -> anyhow::Result<()> {
     // What still runs has nothing left to do; waiting for it could only delay the end.
     runtime.shutdown_background();
     result
+}
+
+fn check_network(args: &Args) -> ExitCode {
+    let listen: Option<SocketAddr> = args.data_listen.as_ref().and_then(|text| text.parse().ok());
+    match address_in(
+        &args.check_network,
+        listen.map_or(Ipv6Addr::UNSPECIFIED.into(), |own| own.ip()),
+    ) {
+        Ok(_) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("cairn-engine: {error}");
+            ExitCode::from(EXIT_USAGE)
+        }
+    }
 }

@@ -1,6 +1,8 @@
 //! Volumes sleep in a backup and wake. `CAIRN_SLEEPS=50` asks for more rounds with kills, on three engines.
 
 use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -169,6 +171,11 @@ fn a_write_or_a_damaged_backup_keeps_a_volume_awake() -> Result<()> {
                     .context("no hold")?,
             );
             if is_written {
+                refused(
+                    cairn(trial.cluster, "backup delete s3/v --force --asleep"),
+                    6,
+                    &["only copy"],
+                )?;
                 trial.change(2)?;
             } else {
                 files(&trial.server.file("bucket/packs"))
@@ -236,4 +243,46 @@ fn an_unused_volume_sleeps_by_its_policy_survives_the_bin_and_wakes_for_a_client
         "it is no longer encrypted"
     );
     Ok(())
+}
+
+#[test]
+fn a_sleeping_volume_wakes_only_for_use_and_also_without_its_node() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        add_vault(cluster)?;
+        typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+        write(cluster, 0, "v", 0, &[7; 4096])?;
+        let sleep =
+            |cluster: &Cluster| wait::until("it sleeps", PATIENCE, || typed(cluster, "volume sleep v --to vault"));
+        sleep(cluster)?;
+        let listed: Output = Command::new("nbdinfo")
+            .args(["--list", "--no-content", &cluster.engines[0].uri("")])
+            .output()?;
+        ensure!(
+            listed.status.success() && cluster.volume("v")?["asleep"] == true,
+            "{listed:?}"
+        );
+        refused(cairn(cluster, "copy create vault/c v"), 4, &["asleep"])?;
+        typed(cluster, "backup restore vault/v v --replicas 1")?;
+        ensure!(cluster.volume("v")?["asleep"] == false, "it sleeps after a restore");
+        sleep(cluster)?;
+        let lost: usize = cluster.leader("v")?;
+        cluster.engines[lost].kill()?;
+        wait::until("it wakes", PATIENCE, || typed(cluster, "volume wake v"))?;
+        let mut client: Client = Client::connect(&cluster.engines[(lost + 1) % 3].nbd_unix(), "v")?;
+        ensure!(client.read(0, 4096)? == [7; 4096], "it has other content");
+        Ok(())
+    })
+}
+
+#[test]
+fn nothing_is_collected_while_the_only_copy_is_missing() -> Result<()> {
+    with_trial(&alone(), |trial| {
+        trial.insist(SLEEP)?;
+        let (own, hidden): (PathBuf, PathBuf) =
+            (trial.server.file("bucket/backups"), trial.cluster.dir().join("hidden"));
+        fs::rename(&own, &hidden)?;
+        refused(cairn(trial.cluster, "backup collect s3"), 4, &["only copy"])?;
+        fs::rename(hidden, own)?;
+        trial.check()
+    })
 }

@@ -20,9 +20,13 @@ fn it_compresses_grows_and_mounts_beside_its_clones() -> Result<()> {
             allocated.as_u64().is_some_and(|bytes| bytes < 16 << 20),
             "32 MiB of text take {allocated}"
         );
-        cairn_tests::wait::until("a snapshot is frozen", std::time::Duration::from_secs(240), || {
-            cluster.json(&["snapshot", "create", "data", "--name", "frozen", "--freeze", "required"])
-        })?;
+        // A freeze is skipped while flushes are slow.
+        let is_frozen = |number: u32| {
+            cluster
+                .json(&["snapshot", "create", "data", "--name", &format!("s{number}")])
+                .is_ok_and(|taken| taken.to_string().contains(r#""frozen":true"#))
+        };
+        ensure!((0..30).any(is_frozen), "no snapshot is frozen");
         cluster.json(&["volume", "resize", "data", "--size", "320MiB"])?;
         pod.expand()?;
         ensure!(pod.usage()?.0 == 320 << 20, "it has {:?}", pod.usage());

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Child;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -31,7 +32,9 @@ if step == "start":
     key = iam.create_access_key(UserName="cairn")["AccessKey"]
     open("credentials", "w").write("[default]\naws_access_key_id = %(AccessKeyId)s\naws_secret_access_key = %(SecretAccessKey)s" % key)
 for name in ("alias/main", "alias/team"):
-    (kms.create_alias if step == "start" else kms.update_alias)(AliasName=name, TargetKeyId=kms.create_key()["KeyMetadata"]["KeyId"])
+    if step != "start":
+        kms.delete_alias(AliasName=name)
+    kms.create_alias(AliasName=name, TargetKeyId=kms.create_key()["KeyMetadata"]["KeyId"])
 check_after("0")
 "#;
 
@@ -39,7 +42,10 @@ struct Service(Child, u16);
 
 impl Service {
     fn start(line: &str) -> Result<Self> {
-        let port: u16 = ports::free()?;
+        // Vault also takes the next port, so no other service may have chosen that meanwhile.
+        static TURN: Mutex<()> = Mutex::new(());
+        let _turn = TURN.lock();
+        let (port, _next): (u16, u16) = (ports::free()?, ports::free()?);
         let service: Self = Self(
             Tool::new("sh")
                 .args(["-c", &format!("exec {line}{port} >/dev/null 2>&1")])

@@ -75,7 +75,6 @@ impl Trial {
         Ok(())
     }
 
-    /// A write, while both followers stand still for less than an election takes.
     fn quota(&mut self) -> Result<()> {
         self.cluster.json(&["volume", "set", "v", "--tenant", "shop"])?;
         self.has_never_fired(&["QuotaNearlyUsed"])?;
@@ -84,6 +83,7 @@ impl Trial {
         })
     }
 
+    /// A write, while both followers stand still for less than an election takes.
     fn slow_writes(&mut self) -> Result<()> {
         self.fires(&["WritesSlow", "LatencyBudgetBurn"], |cluster| {
             let leader: usize = cluster.leader("v")?;

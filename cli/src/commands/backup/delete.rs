@@ -19,7 +19,7 @@ pub(super) fn delete(
     takes_asleep: bool,
 ) -> Result<(), CliError> {
     let repository: Repository = job.open(&path.target)?;
-    let meant: Vec<BackupId> = path
+    let mut meant: Vec<BackupId> = path
         .named_volume()
         .and_then(|volume| repository.to_delete(volume, &path.narrow(filter), is_forced))
         .map_err(told)?;
@@ -32,15 +32,15 @@ pub(super) fn delete(
     }
     let mut view = CollectedView::default();
     let mut delete = repository.deleter();
-    let needed: Vec<String> = if takes_asleep {
-        job.cluster()?.plan_sleep(None).map_err(told)?.needed
+    let free: Vec<BackupId> = if takes_asleep {
+        job.cluster()?.unneeded(meant.clone(), true).map_err(told)?
     } else {
         Vec::new()
     };
+    // What will be refused comes last.
+    meant.sort_by_key(|id| id.is_of_sleep() && !free.contains(id));
     for id in &meant {
-        let is_free: bool =
-            takes_asleep && id.is_of_sleep() && !needed.iter().any(|path| path.ends_with(&format!("/{id}")));
-        let deleted: cairn_backup::Result<()> = if is_free {
+        let deleted: cairn_backup::Result<()> = if free.contains(id) {
             repository.delete_after_sleep(id)
         } else {
             delete(id)
@@ -71,7 +71,10 @@ pub(super) fn collect(job: &Job<'_>, target: &str, idle_max: Duration, forgets_m
     let waiting = Waiting::start();
     waiting.say("looking for unreferenced data");
     let repository: Repository = job.open(target)?;
-    if let Ok(Err(error)) = job.cluster().map(|cluster| cluster.maintain(&repository)) {
+    if let Ok(Err(error)) = job.cluster().map(|cluster| cluster.maintain(target, &repository)) {
+        if matches!(error, cairn_backup::Error::Conflict(_)) {
+            return Err(told(error));
+        }
         remark(&format!("warning: {error}"));
     }
     let collected = cairn_backup::collect(&repository, idle_max, forgets_missing).map_err(told)?;

@@ -88,8 +88,13 @@ pub(super) fn refuse_if_needed(job: &Job<'_>, target: &str) -> Result<(), CliErr
         .cluster()
         .ok()
         .and_then(|cluster| cluster.plan_sleep(None).ok())
-        .unwrap_or_default()
-        .needed;
+        .map_or_else(
+            || {
+                remark("warning: the cluster does not say whether volumes sleep in this target");
+                Vec::new()
+            },
+            |plan| plan.needed,
+        );
     match needed
         .iter()
         .find_map(|path| path.strip_prefix(target)?.strip_prefix('/')?.split('@').next())
@@ -140,8 +145,8 @@ pub(super) fn serve(job: &Job<'_>) -> Result<(), CliError> {
             once_in(MAINTENANCE_PAUSE, format!("maintenance of {target}"), &|| {
                 let repository: Repository = job.open(&target)?;
                 cluster
-                    .maintain(&repository)
-                    .and(cairn_backup::collect(&repository, IDLE_MAX, false))
+                    .maintain(&target, &repository)
+                    .and_then(|()| cairn_backup::collect(&repository, IDLE_MAX, false))
                     .map(drop)
                     .map_err(told)
             });

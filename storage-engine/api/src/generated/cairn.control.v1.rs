@@ -2466,6 +2466,9 @@ pub struct SleepPlan {
     /// TARGET/VOLUME@NAME of those that volumes need
     #[prost(string, repeated, tag = "3")]
     pub needed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// of `backups`, those of another cluster or from before a salvage that no volume here needs
+    #[prost(string, repeated, tag = "4")]
+    pub foreign: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -112,6 +112,9 @@ impl Cluster {
                 "backup {id} differs from the volume, which stays awake"
             )));
         }
+        repository.note_verified(&id, &manifest, crate::now_unix_s())?;
+        // Another cluster may have deleted it during the verification.
+        repository.hold(&hold, &manifest)?;
         let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
             order: Some(order.clone()),
             source_backup: hold.to_string(),
@@ -136,36 +139,56 @@ impl Cluster {
         })
     }
 
-    /// Deletes the backups of sleeps that are over or have failed: of one volume, or of all.
-    pub fn delete_after_sleep(&self, repository: &Repository, volume: Option<&str>) -> Result<()> {
-        let all: Vec<BackupId> = repository
-            .backups(volume)?
-            .into_iter()
-            .filter(BackupId::is_of_sleep)
-            .collect();
-        for ids in all.chunks(NAMES_MAX) {
+    /// Those of these backups whose sleep is over or has failed. `with_foreign` adds those that this cluster cannot judge.
+    pub fn unneeded(&self, mut ids: Vec<BackupId>, with_foreign: bool) -> Result<Vec<BackupId>> {
+        ids.retain(BackupId::is_of_sleep);
+        let mut names: BTreeSet<String> = BTreeSet::new();
+        for some in ids.chunks(NAMES_MAX) {
             let request: api::PlanSleepRequest = api::PlanSleepRequest {
                 volume: String::new(),
-                backups: ids.iter().map(|id| id.name.clone()).collect(),
+                backups: some.iter().map(|id| id.name.clone()).collect(),
             };
-            let obsolete: BTreeSet<String> = self
-                .call("cannot ask which volumes sleep", async |client| {
-                    if_known(client.plan_sleep(request.clone()).await)
-                })?
-                .obsolete
-                .into_iter()
-                .collect();
-            for id in ids.iter().filter(|id| obsolete.contains(&id.name)) {
-                self.forget(repository, &id.volume, &id.name)?;
-                repository.delete_after_sleep(id)?;
-            }
+            let plan: api::SleepPlan = self.call("cannot ask which volumes sleep", async |client| {
+                if_known(client.plan_sleep(request.clone()).await)
+            })?;
+            names.extend(plan.foreign.into_iter().filter(|_| with_foreign).chain(plan.obsolete));
         }
-        Ok(())
+        ids.retain(|id| names.contains(&id.name));
+        Ok(ids)
     }
 
-    /// The cluster's part in a repository's maintenance, before its garbage is collected.
-    pub fn maintain(&self, repository: &Repository) -> Result<()> {
+    /// Deletes the backups of sleeps that are over or have failed: of one volume, or of all.
+    pub fn delete_after_sleep(&self, repository: &Repository, volume: Option<&str>) -> Result<()> {
+        self.unneeded(Vec::from_iter(repository.backups(volume)?), false)?
+            .iter()
+            .try_for_each(|id| {
+                self.forget(repository, &id.volume, &id.name)?;
+                repository.delete_after_sleep(id)
+            })
+    }
+
+    fn check_sleepers(&self, target: &str, repository: &Repository) -> Result<()> {
+        let mut missing: BTreeSet<String> = self
+            .plan_sleep(None)?
+            .needed
+            .into_iter()
+            .filter(|path| path.split('/').next() == Some(target))
+            .collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        for id in repository.backups(None)? {
+            missing.remove(&format!("{target}/{id}"));
+        }
+        // A volume may have been restored meanwhile.
+        self.plan_sleep(None)?.needed.into_iter().find(|path| missing.contains(path)).map_or(Ok(()), |path| Err(Error::Conflict(format!("backup {path} is missing, and is the only copy of a sleeping volume: put it back, or delete the volume"))))
+    }
+
+    /// The cluster's part in a repository's maintenance. After [`Error::Conflict`], its garbage must not be collected.
+    pub fn maintain(&self, target: &str, repository: &Repository) -> Result<()> {
+        self.check_sleepers(target, repository)?;
         self.delete_after_sleep(repository, None)
             .and(self.measure_space(repository, None))
+            .map_err(|error| Error::Failed(error.to_string()))
     }
 }

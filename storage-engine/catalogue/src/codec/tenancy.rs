@@ -91,6 +91,7 @@ pub(super) fn command_to_wire(command: TenancyCommand) -> wire::Tenancy {
                 backup: (backup_name, backup),
                 restore_bytes,
                 encryption,
+                places,
             },
         ) => (
             group,
@@ -100,6 +101,7 @@ pub(super) fn command_to_wire(command: TenancyCommand) -> wire::Tenancy {
                 backup,
                 restore_bytes,
                 encryption: encryption.map(planned_to_wire),
+                places: places.into_iter().map(super::place_to_wire).collect(),
             }),
         ),
         TenancyCommand::Wake(group) => (group, Kind::Wake(true)),
@@ -132,6 +134,11 @@ pub(super) fn command_from_wire(message: wire::Tenancy) -> Result<TenancyCommand
                 backup: (sleep.backup_name, sleep.backup),
                 restore_bytes: sleep.restore_bytes,
                 encryption: sleep.encryption.map(planned_from_wire).transpose()?,
+                places: sleep
+                    .places
+                    .iter()
+                    .map(super::place_from_wire)
+                    .collect::<Result<_, _>>()?,
             },
         ),
         Kind::Wake(_) => TenancyCommand::Wake(group),

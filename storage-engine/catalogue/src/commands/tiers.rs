@@ -26,7 +26,7 @@ fn change(catalogue: &Catalogue, group: GroupId, edit: impl FnOnce(&mut VolumePo
 pub(crate) fn set_cold(catalogue: &Catalogue, group: GroupId, is_cold: bool) -> Decision {
     change(catalogue, group, |policy| match &policy.tier.warm_pool {
         Some(warm) if !is_cold => policy.pool = Some(warm.clone()),
-        _ if is_cold && policy.pool.is_none() && !policy.terms.cold_pool.is_empty() => {
+        _ if is_cold && policy.may_cool() && !policy.terms.cold_pool.is_empty() => {
             policy.tier.warm_pool = policy.tier.warm_pool.take().or_else(|| policy.settled_pool.clone());
             policy.pool = Some(policy.terms.cold_pool.clone());
         }
@@ -54,9 +54,18 @@ pub(crate) fn begin_sleep(catalogue: &Catalogue, group: GroupId, attempt: u64) -
 
 /// Deletes the volume and creates an empty one in its place, whose origin is the backup.
 pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Decision {
-    let old: &VolumeRecord = sleepy(catalogue, group, |tier| {
-        tier.is_falling_asleep && tier.attempts == sleep.attempt
-    })?;
+    let old: &VolumeRecord = living(catalogue, group)?;
+    let places: Vec<(NodeId, DiskId)> = if old.policy.tier.is_asleep && !sleep.places.is_empty() {
+        sleep.places.clone()
+    } else {
+        sleepy(catalogue, group, |tier| {
+            tier.is_falling_asleep && tier.attempts == sleep.attempt
+        })?;
+        old.replicas
+            .iter()
+            .map(|replica| (replica.node, replica.disk))
+            .collect()
+    };
     let (_, mut changes) = deletion::delete(catalogue, group, true, false)?;
     // Until its replicas are dropped it would be listed twice under one name.
     for change in &mut changes {
@@ -74,11 +83,7 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
         size_bytes: old.size_bytes,
         limits: old.limits,
     };
-    let places: Vec<(NodeId, DiskId)> = old
-        .replicas
-        .iter()
-        .map(|replica| (replica.node, replica.disk))
-        .collect();
+
     let source: Source = Source {
         backup: Some(sleep.backup.clone()),
         ..Source::default()

@@ -118,7 +118,24 @@ pub fn pool_move(catalogue: &Catalogue, seen: &Observation, id: GroupId, pool: &
         pool: Some(pool.to_owned()),
         ..PolicyChange::default()
     };
-    let sent: Catalogue = forecast::after(catalogue, &MaintenanceCommand::SetPolicy { group: id, change }.into())?;
+    can_arrive(
+        catalogue,
+        seen,
+        id,
+        pool,
+        &MaintenanceCommand::SetPolicy { group: id, change }.into(),
+    )
+}
+
+/// The same for any command that sends a volume to this pool.
+pub fn can_arrive(
+    catalogue: &Catalogue,
+    seen: &Observation,
+    id: GroupId,
+    pool: &str,
+    command: &Command,
+) -> Result<(), String> {
+    let sent: Catalogue = forecast::after(catalogue, command)?;
     let group: Group<'_> = sent.group(id).ok_or("it is being deleted")?;
     let mut targets: Targets<'_> = forecast::promised(&sent, seen, |other| other.id == id);
     let mut fates = forecast::play(&mut targets, &group, |_| true).into_iter();
@@ -355,6 +372,19 @@ pub fn requested_move(
 pub fn zone_change(catalogue: &Catalogue, seen: &Observation, id: GroupId, command: &Command) -> Result<(), String> {
     let changed: Catalogue = forecast::after(catalogue, command)?;
     let group: Group<'_> = changed.group(id).ok_or("it is being deleted")?;
+    if let Some(warm) = changed
+        .volumes
+        .get(&id)
+        .and_then(|volume| volume.policy.tier.warm_pool.as_ref())
+    {
+        can_arrive(
+            &changed,
+            seen,
+            id,
+            warm,
+            &crate::TenancyCommand::SetCold(id, false).into(),
+        )?;
+    }
     let mut targets: Targets<'_> = forecast::promised(&changed, seen, |other| other.id == id);
     forecast::play(&mut targets, &group, |_| true)
         .into_iter()

@@ -31,7 +31,7 @@ pub use file::{
     Allowed, FileAudit, FileConfig, FileControl, FileCredentials, FileData, FileDisk, FileEncryption, FileIscsi,
     FileKeys, FileLog, FileMetrics, FileNbd, FileTls, FileVault,
 };
-pub use network::Listener;
+pub use network::{Listener, address_in};
 
 /// A commented configuration with every key and its default: what `--print-config` prints.
 pub const COMMENTED_DEFAULT: &str = include_str!("default.toml");

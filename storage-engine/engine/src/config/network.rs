@@ -1,8 +1,8 @@
 //! The listeners on TCP, and which of them other machines may reach.
 
+use std::net::{IpAddr, SocketAddr};
+
 use ipnet::IpNet;
-use std::net::IpAddr;
-use std::net::SocketAddr;
 
 use super::file::Allowed;
 use super::value::invalid;
@@ -146,30 +146,34 @@ pub(super) fn prefixes(texts: Vec<String>) -> Result<Vec<IpNet>, ConfigError> {
 impl Config {
     /// This machine's address in the replication network, if one is set.
     pub(crate) fn replication_address(&self) -> Result<Option<IpAddr>, ConfigError> {
-        if self.data.network.is_empty() {
-            return Ok(None);
-        }
-        let addresses = nix::ifaddrs::getifaddrs()
-            .into_iter()
-            .flatten()
-            .filter_map(|interface| interface.address);
-        let own: Vec<IpAddr> = addresses
-            .filter_map(|own| {
-                own.as_sockaddr_in()
-                    .map(|own| own.ip().into())
-                    .or_else(|| Some(own.as_sockaddr_in6()?.ip().into()))
-            })
-            .collect();
-        let listen: IpAddr = self.data.listen.ip();
-        let is_heard =
-            |own: &&IpAddr| **own == listen || (listen.is_unspecified() && (listen.is_ipv6() || own.is_ipv4()));
-        let found: Option<&IpAddr> = self
-            .data
-            .network
-            .iter()
-            .find_map(|prefix| own.iter().filter(is_heard).find(|own| prefix.contains(*own)));
-        found.map(|found| Some(*found)).ok_or_else(|| {
-            invalid("data.network", format!("{:?}", self.data.network), format!("this machine has the addresses {own:?} and listens on {listen}: give it an address in that network, or correct the prefix"))
-        })
+        (!self.data.network.is_empty())
+            .then(|| address_in(&self.data.network, self.data.listen.ip()))
+            .transpose()
     }
+}
+
+/// This machine's first address in these networks that reaches a listener on `listen`.
+///
+/// # Errors
+/// If it has none.
+pub fn address_in(networks: &[IpNet], listen: IpAddr) -> Result<IpAddr, ConfigError> {
+    let addresses = nix::ifaddrs::getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter_map(|interface| interface.address);
+    let own: Vec<IpAddr> = addresses
+        .filter_map(|own| {
+            own.as_sockaddr_in()
+                .map(|own| own.ip().into())
+                .or_else(|| Some(own.as_sockaddr_in6()?.ip().into()))
+        })
+        .collect();
+
+    let is_heard = |own: &&IpAddr| **own == listen || (listen.is_unspecified() && (listen.is_ipv6() || own.is_ipv4()));
+    let found: Option<&IpAddr> = networks
+        .iter()
+        .find_map(|prefix| own.iter().filter(is_heard).find(|own| prefix.contains(*own)));
+    found.copied().ok_or_else(|| {
+            invalid("data.network", format!("{networks:?}"), format!("this machine has the addresses {own:?} and listens on {listen}: give it an address in that network, or correct the prefix"))
+        })
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use cairn_api::client::ClientId;
 use cairn_api::control as api;
-use cairn_api::ids::{Epoch, GroupId};
-use cairn_catalogue::planner::admission::room_on_own_disks;
+use cairn_api::ids::{DiskId, Epoch, GroupId, NodeId};
+use cairn_catalogue::placement::PlacementRequest;
+use cairn_catalogue::planner::admission::{room_on_own_disks, with_room_for};
 use cairn_catalogue::{Catalogue, Sleep, TenancyCommand, VolumeRecord, tiering};
 use cairn_core::event::Handing;
 use tonic::{Request, Response, Status};
@@ -17,7 +18,7 @@ use super::{create, settings};
 use crate::peers::handing::hand;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
-use crate::peers::{lookup, on_leader, route, rules};
+use crate::peers::{lookup, on_leader, pools, route, rules};
 use crate::reconcile::tiers::end_attempts;
 use crate::state::Engine;
 
@@ -129,8 +130,12 @@ pub(super) async fn plan(engine: &Arc<Engine>, request: api::PlanSleepRequest) -
             ]
         }
     };
+    let needed: BTreeSet<&str> = tiering::needed(&catalogue).map(|(_, name)| name).collect();
+    let is_foreign =
+        |name: &&String| tiering::parse_backup_name(&catalogue, name).is_none() && !needed.contains(name.as_str());
     Ok(api::SleepPlan {
         due,
+        foreign: request.backups.iter().filter(is_foreign).cloned().collect(),
         obsolete: obsolete(engine, &catalogue, request.backups).await?,
         needed: tiering::needed(&catalogue).map(|(path, _)| path.to_owned()).collect(),
     })
@@ -178,22 +183,17 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
             return Ok(volume.group);
         }
         tracing::info!(volume = volume.name, attempt, "a volume is fenced for its sleep");
-        let key: Option<DataKey> = volume
-            .encryption
-            .as_ref()
-            .map(|key| DataKey::Fresh(Some(key.key_name.clone())));
-        create::commit(engine, &volume.name, key.as_ref(), |encryption| {
-            TenancyCommand::Sleep(
-                volume.group,
-                Sleep {
-                    attempt,
-                    backup: (path.clone(), request.source_backup.clone()),
-                    restore_bytes: request.restore_bytes,
-                    encryption,
-                },
-            )
-            .into()
-        })
+        replace(
+            engine,
+            volume,
+            Sleep {
+                attempt,
+                backup: (path.clone(), request.source_backup.clone()),
+                restore_bytes: request.restore_bytes,
+                encryption: None,
+                places: Vec::new(),
+            },
+        )
         .await
     };
     let replaced: Result<GroupId, Status> = replaced.await;
@@ -206,6 +206,71 @@ pub(super) async fn complete(engine: &Arc<Engine>, request: api::SleepVolumeRequ
     create::until_it_serves(engine, replaced?).await
 }
 
+async fn replace(engine: &Arc<Engine>, volume: &VolumeRecord, sleep: Sleep) -> Result<GroupId, Status> {
+    let key: Option<DataKey> = volume
+        .encryption
+        .as_ref()
+        .map(|key| DataKey::Fresh(Some(key.key_name.clone())));
+    create::commit(engine, &volume.name, key.as_ref(), |encryption| {
+        TenancyCommand::Sleep(
+            volume.group,
+            Sleep {
+                encryption,
+                ..sleep.clone()
+            },
+        )
+        .into()
+    })
+    .await
+}
+
+/// A sleeping volume has no data of its own, so one without a quorum is created again on disks that respond.
+async fn relocate(engine: &Arc<Engine>, turn: &Turn<'_>, volume: &VolumeRecord) -> Result<GroupId, Status> {
+    let stuck = |why: &str| {
+        Status::unavailable(format!(
+            "volume '{}' cannot wake up: it has no quorum, and {why}. Do not delete it before its backup is restored under another name",
+            volume.name
+        ))
+    };
+    let (policy, origin) = (
+        &volume.policy,
+        volume.origin.as_ref().ok_or_else(|| stuck("no backup"))?,
+    );
+    // A salvaged catalogue may have lost the record of its waking.
+    origin
+        .name
+        .split_once('@')
+        .and_then(|(_, name)| tiering::parse_backup_name(&turn.catalogue, name))
+        .ok_or_else(|| stuck("it fell asleep before a salvage of the meta group"))?;
+    let wish: PlacementRequest<'_> = PlacementRequest {
+        zones: &policy.terms.zones,
+        is_strict: policy.is_strict,
+        ..PlacementRequest::new(
+            policy.replicas.map_or(volume.replicas.len(), |count| count as usize),
+            policy.wanted_pool().unwrap_or_default(),
+        )
+    };
+    let places: Vec<(NodeId, DiskId)> = pools::place_new(
+        &turn.catalogue,
+        with_room_for(&turn.catalogue, &turn.seen, policy.restore_bytes),
+        wish,
+        false,
+    )
+    .map_err(|status| stuck(status.message()))?;
+    replace(
+        engine,
+        volume,
+        Sleep {
+            attempt: 0,
+            backup: (origin.name.clone(), origin.backup.clone()),
+            restore_bytes: policy.restore_bytes,
+            encryption: None,
+            places,
+        },
+    )
+    .await
+}
+
 async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Result<api::Volume, Status> {
     // An attempt that is under way takes a moment.
     drop(engine.planning.sleeping.lock().await);
@@ -213,12 +278,20 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
     let volume: &VolumeRecord = lookup::volume(&catalogue, &request.name)?;
     if volume.policy.tier.is_asleep {
         let turn: Turn<'_> = admission::turn(engine).await?;
-        if turn
-            .catalogue
-            .volumes
-            .get(&volume.group)
-            .is_some_and(|now| now.policy.tier.is_asleep)
+        let volume: &VolumeRecord = lookup::volume(&turn.catalogue, &request.name)?;
+        if volume.policy.tier.is_asleep
+            && turn
+                .catalogue
+                .group(volume.group)
+                .is_some_and(|group| !turn.seen.has_quorum(&group))
         {
+            let group: GroupId = relocate(engine, &turn, volume).await?;
+            engine.meta.execute(&TenancyCommand::Wake(group).into()).await?;
+            drop(turn);
+            engine.wake.notify_one();
+            return create::until_it_serves(engine, group).await;
+        }
+        if volume.policy.tier.is_asleep {
             room_on_own_disks(&turn.catalogue, &turn.seen, volume, volume.policy.restore_bytes).map_err(|why| {
                 Status::failed_precondition(format!(
                     "volume '{}' cannot wake up, since {why}, or move it with `cairn volume move`",
@@ -230,7 +303,8 @@ async fn wake_here(engine: &Arc<Engine>, request: api::GetVolumeRequest) -> Resu
     } else if volume.policy.tier.attempts > 0 {
         end_attempts(engine, volume).await?;
     }
-    settings::present(engine, volume.group).await
+    let group: GroupId = lookup::volume(&engine.meta.view(), &request.name)?.group;
+    settings::present(engine, group).await
 }
 
 pub(super) async fn wake(

@@ -90,6 +90,8 @@ pub(super) struct Lookups<'a> {
     engine: &'a Arc<Engine>,
     /// Who the client is, if its certificate says that in the cluster's terms.
     pub(super) identity: Option<Identity>,
+    /// A client that only asks about a volume does not wake it.
+    pub(super) is_entering: bool,
     /// What was looked up last: the export that is entered, if one is.
     last: Option<LookedUp>,
 }
@@ -99,6 +101,7 @@ impl<'a> Lookups<'a> {
         Self {
             engine,
             identity: None,
+            is_entering: true,
             last: None,
         }
     }
@@ -203,16 +206,18 @@ impl<'a> Lookups<'a> {
         let has = |known: &Catalogue| find(known, name, None).is_ok_and(|(volume, _)| is_admitted(volume));
         let catalogue = route::catalogue_with(self.engine, has).await?;
         let (volume, snapshot) = find(&catalogue, name, self.identity.as_ref())?;
+        if !is_admitted(volume) {
+            return Err(Refusal::Refused(format!("'{export}' was detached, or attached again")).into());
+        }
         if snapshot.is_none()
+            && self.is_entering
             && sleep::wake_for_use(self.engine, name, &catalogue)
                 .await?
                 .is_some_and(|group| group != volume.group)
         {
             return Err(Miss::NoLeader("the volume is waking up".to_owned()));
         }
-        if !is_admitted(volume) {
-            return Err(Refusal::Refused(format!("'{export}' was detached, or attached again")).into());
-        }
+
         if self.engine.disk_for(volume).is_none() {
             return Err(Refusal::Refused("no disk of this engine serves now".to_owned()).into());
         }

@@ -230,6 +230,7 @@ async fn negotiate<S: AsyncRead + AsyncWrite + Unpin>(
                 session.answer_list(&Vec::from_iter(listed));
             }
             Some(Question::Lookup(name)) => {
+                lookups.is_entering = session.is_entering();
                 let found = while_there(stream, &mut ahead, lookups.lookup(&name)).await?;
                 session.answer_lookup(found.map_err(in_nbd_terms));
             }

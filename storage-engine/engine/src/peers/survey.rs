@@ -26,8 +26,8 @@ pub struct Survey {
     pub replicas: BTreeMap<ReplicaId, api::ReplicaStatus>,
     /// The engines that answered.
     pub answered: BTreeSet<NodeId>,
-    /// Volumes whose clients get no answers, through any of those engines.
-    stalled: BTreeSet<u64>,
+    /// Volumes whose clients get no answers, and through which of those engines.
+    stalled: BTreeSet<(u64, NodeId)>,
     /// The names of clients, by their ids, as far as those engines know them.
     holders: BTreeMap<String, String>,
 }
@@ -287,7 +287,9 @@ async fn ask_engines(
         match answer.await {
             Ok(Ok(reply)) => {
                 survey.answered.insert(node);
-                survey.stalled.extend(reply.stalled_volume_ids);
+                survey
+                    .stalled
+                    .extend(reply.stalled_volume_ids.into_iter().map(|volume| (volume, node)));
                 for replica in reply.replicas {
                     if let Some(status) = replica.status {
                         survey.add(ReplicaId(replica.replica_id), status);
@@ -336,6 +338,16 @@ pub fn leader_of<'a>(volume: &VolumeRecord, survey: &'a Survey) -> Option<(Membe
         .max_by_key(|(_, status)| status.term)
 }
 
+/// A node that is cut off keeps waiting after the volume has failed over to another. That does not count.
+fn is_stalled(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey, holder: &str) -> bool {
+    let user = || Some(catalogue.node_of_holder(holder.parse().ok()?)?.id).filter(|_| !volume.sharing.is_active());
+    let id: u64 = volume.group.get();
+    survey
+        .answered
+        .iter()
+        .any(|node| survey.stalled.contains(&(id, *node)) && user().is_none_or(|user| user == *node))
+}
+
 /// A volume with what the survey found of it.
 pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -> api::Volume {
     let mut message = convert::volume(catalogue, volume);
@@ -381,7 +393,10 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
                 is_alive(status) && keeps_up(status, leader_committed) && !stays_behind()
             })
             .count();
-        message.health = match (leader.is_some() && !survey.stalled.contains(&volume.group.get()), alive) {
+        let serves: bool = leader
+            .as_ref()
+            .is_some_and(|(_, status)| !is_stalled(catalogue, volume, survey, &status.holder));
+        message.health = match (serves, alive) {
             (true, alive) if alive == all && all >= volume.policy.replicas.unwrap_or(0) as usize => "healthy",
             (true, alive) if alive * 2 > all => "degraded",
             _ => "unavailable",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::planner::admission;
-use cairn_catalogue::{Catalogue, TenancyCommand, VolumePolicy, VolumeRecord};
+use cairn_catalogue::{Catalogue, Command, TenancyCommand, VolumePolicy, VolumeRecord};
 use cairn_core::event::Handing;
 use tonic::Status;
 
@@ -44,7 +44,7 @@ fn direction(policy: &VolumePolicy, idle_s: u64) -> Option<bool> {
     match &policy.tier.warm_pool {
         _ if policy.tier.is_asleep => None,
         Some(warm) if !is_cold => (policy.pool.as_ref() != Some(warm)).then_some(false),
-        _ => (is_cold && policy.pool.is_none() && policy.wanted_pool() != Some(cold)).then_some(true),
+        _ => (is_cold && policy.may_cool() && policy.wanted_pool() != Some(cold)).then_some(true),
     }
 }
 
@@ -89,13 +89,15 @@ async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRe
     let seen: Observation = observe::everything(engine, view).await;
     let _turn = engine.planning.admission.lock().await;
     for volume in volumes.into_iter().take(COOLING_MAX - moving) {
-        match admission::pool_move(&engine.meta.view(), &seen, volume.group, &volume.policy.terms.cold_pool) {
-            Ok(()) => {
-                _ = engine
-                    .meta
-                    .execute(&TenancyCommand::SetCold(volume.group, true).into())
-                    .await?;
-            }
+        let command: Command = TenancyCommand::SetCold(volume.group, true).into();
+        match admission::can_arrive(
+            &engine.meta.view(),
+            &seen,
+            volume.group,
+            &volume.policy.terms.cold_pool,
+            &command,
+        ) {
+            Ok(()) => _ = engine.meta.execute(&command).await?,
             Err(why) => tracing::debug!(volume = volume.name, why, "an idle volume stays in its pool"),
         }
     }

@@ -183,6 +183,10 @@ impl Protocol {
         }
     }
 
+    pub(crate) fn is_entering(&self) -> bool {
+        matches!(&self.phase, Phase::Negotiation(negotiation) if negotiation.is_entering())
+    }
+
     pub(crate) fn answer_list(&mut self, exports: &[ListedExport]) {
         if let Phase::Negotiation(negotiation) = &mut self.phase {
             let step = negotiation.answer_list(exports, &mut self.output);

@@ -71,6 +71,11 @@ impl Session {
         self.protocol.question()
     }
 
+    /// Whether the client enters the export that it asks about.
+    pub fn is_entering(&self) -> bool {
+        self.protocol.is_entering()
+    }
+
     /// Answers [`Question::List`].
     pub fn answer_list(&mut self, exports: &[ListedExport]) {
         self.protocol.answer_list(exports);

@@ -95,6 +95,13 @@ fn change_over(cluster: &Cluster) -> Result<()> {
             expected,
         )
     };
+    wish(cluster, CLUSTER, r#"{"replicationNetwork": ["10.39.0.0/24"]}"#)?;
+    shows(
+        cluster,
+        &format!("kubectl get {CLUSTER} -o json | grep -om1 'keeps the old one.*10.39.0.0'"),
+        "keeps the old one",
+        1,
+    )?;
     wish(
         cluster,
         CLUSTER,
@@ -152,7 +159,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
     holds(cluster, "db-0", "kept")?;
     shows(
         cluster,
-        "kubectl describe pvc data-db-0 | grep -om1 VolumesDegraded",
+        "kubectl describe pvc data-db-0 | grep -om1 'Warning *VolumesDegraded'",
         "VolumesDegraded",
         1,
     )?;

@@ -10,7 +10,7 @@ until [ -e nbd/disk ]; do kill -0 $! && sleep 0.1 || exit; done
 options=loop
 case $3 in
     check) ;;
-    btrfs) mkfs.btrfs -q -K -m single nbd/disk >&2 && options=loop,compress=zstd:1 ;;
+    btrfs) mkfs.btrfs -q -K nbd/disk >&2 && options=loop,compress=zstd:1 ;;
     *) mkfs.ext4 -q nbd/disk ;;
 esac
 mount -o $options nbd/disk data

@@ -212,10 +212,22 @@ impl Site for ClusterSite {
                 "volume '{name}' is part of another copy: remove it from that, or run `cairn copy release {name}`"
             )));
         }
+        if let Some(api::Volume { name, .. }) = new.iter().find(|volume| volume.asleep) {
+            return Err(Error::Conflict(format!(
+                "volume '{name}' is asleep: run `cairn volume wake {name}`"
+            )));
+        }
         new.into_iter().try_for_each(|volume| {
             let mut update: Labels = marks::clearing(&volume.labels.into_iter().collect());
             update.extend([LEFT, COPY_LEASE].map(|key| (key.to_owned(), String::new())));
-            self.admit(&volume.name, update)
+            self.admit(&volume.name, update)?;
+            // Only from now on does its label keep it awake.
+            self.cluster
+                .volume(&volume.name)?
+                .asleep
+                .then(|| self.cluster.wake(&volume.name))
+                .transpose()
+                .map(drop)
         })
     }
 

@@ -62,6 +62,9 @@ impl Cluster {
         progress: Progress<'_>,
         on_damage: OnDamage,
     ) -> Result<()> {
+        if volume.asleep {
+            return self.fill_with(repository, &self.wake(&volume.name)?, progress, on_damage);
+        }
         let hold: Hold = origin_of(volume)
             .ok_or_else(|| Error::Conflict(format!("volume '{}' was not restored from a backup", volume.name)))?;
         let job = Job {

@@ -1283,7 +1283,7 @@ pub struct QuotaChange {
     #[prost(message, optional, tag = "2")]
     pub quota: ::core::option::Option<Quota>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Sleep {
     #[prost(uint64, tag = "1")]
     pub attempt: u64,
@@ -1295,6 +1295,8 @@ pub struct Sleep {
     pub restore_bytes: u64,
     #[prost(message, optional, tag = "5")]
     pub encryption: ::core::option::Option<PlannedEncryption>,
+    #[prost(message, repeated, tag = "6")]
+    pub places: ::prost::alloc::vec::Vec<Place>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Tenancy {

@@ -36,6 +36,16 @@ pub(super) fn transmission_flags(export: &DeviceInfo, dialect: Dialect, allocati
 }
 
 impl Negotiation {
+    pub(crate) const fn is_entering(&self) -> bool {
+        matches!(
+            self.stage,
+            Stage::Asking {
+                purpose: Purpose::ExportName | Purpose::Go { .. },
+                ..
+            }
+        )
+    }
+
     /// The driver's answer to [`Question::Lookup`].
     pub(crate) fn answer_lookup(&mut self, answer: Result<DeviceInfo, LookupRefusal>, output: &mut Output) -> Step {
         let wrong = Step::Close(CloseReason::Driver { what: "an export" });
