@@ -98,10 +98,10 @@ groups:
         labels: {"severity":"warning"}
         annotations: {"description":"{{ or $labels.pod $labels.job \"All controllers or all node plugins\" }}. `cairn runbook CsiDriverDown` says what to do.","summary":"A pod of the CSI driver does not answer."}
       - alert: "CairnCsiCreationSlow"
-        expr: "1 - sum(rate(cairn_csi_call_duration_seconds_bucket{method=\"CreateVolume\", code!~\"InvalidArgument|OutOfRange|ResourceExhausted\", le=~\"10(.0)?\"}[15m])) / sum(rate(cairn_csi_call_duration_seconds_count{method=\"CreateVolume\", code!~\"InvalidArgument|OutOfRange|ResourceExhausted\"}[15m])) > 0.1"
+        expr: "1 - (sum(rate(cairn_csi_call_duration_seconds_bucket{method=\"CreateVolume\", code=\"Ok\", le=~\"10(.0)?\"}[15m])) or vector(0)) / sum(rate(cairn_csi_call_duration_seconds_count{method=\"CreateVolume\", code!~\"InvalidArgument|OutOfRange|ResourceExhausted\"}[15m])) > 0.1"
         for: "10m"
         labels: {"severity":"warning"}
-        annotations: {"description":"The CSI controller. `cairn runbook CsiCreationSlow` says what to do.","summary":"More than a tenth of volume creations take over 10 seconds."}
+        annotations: {"description":"The CSI controller. `cairn runbook CsiCreationSlow` says what to do.","summary":"More than a tenth of volume creations fail or take over 10 seconds."}
       - alert: "CairnCsiAttachFailing"
         expr: "sum by (instance, pod) (rate(cairn_csi_call_duration_seconds_count{method=~\"ControllerPublishVolume|NodeGetInfo|NodeStageVolume|NodePublishVolume\", code!=\"Ok\"}[5m])) > 0"
         for: "15m"
