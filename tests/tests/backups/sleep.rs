@@ -286,3 +286,24 @@ fn nothing_is_collected_while_the_only_copy_is_missing() -> Result<()> {
         trial.check()
     })
 }
+
+/// A repository that grows adds steps, so each step gets a new one.
+#[test]
+#[ignore = "takes minutes: run it with --include-ignored"]
+fn each_step_of_falling_asleep_survives_a_kill() -> Result<()> {
+    let mut step: usize = 0;
+    loop {
+        with_trial(&alone(), |trial| {
+            trial.change(0)?;
+            trial.interrupt(SLEEP, &mut step)?;
+            ["backup collect s3", SLEEP, "backup collect s3"]
+                .into_iter()
+                .try_for_each(|words| trial.insist(words))?;
+            trial.check()
+        })
+        .with_context(|| format!("step {step}"))?;
+        if step == 0 {
+            return Ok(());
+        }
+    }
+}

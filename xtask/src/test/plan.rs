@@ -163,12 +163,13 @@ const OTHER_SEEDS: &[&str] = &["--start", "41", "--seeds", "280", "--also", SEED
 const SEEDS_KEPT: &str = "456,853,50215,3004089,7000054,8000967,9000463,11000427,47100196,47100390";
 
 /// Tests that are marked `#[ignore]` because a landing cannot run them. Each says there what does.
-pub(super) const IGNORED: [&str; 9] = [
+pub(super) const IGNORED: [&str; 10] = [
     "arm64::an_encrypted_volume_survives_its_engines_and_uses_the_processor_s_instructions",
     "relay::a_ublk_device_is_served_under_memory_pressure",
     "relay::an_nbd_device_is_served_under_memory_pressure",
     "services::kms",
     "services::vault",
+    "sleep::each_step_of_falling_asleep_survives_a_kill",
     "stores::azurite",
     "stores::minio",
     "stores::seaweedfs",
