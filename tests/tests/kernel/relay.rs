@@ -114,12 +114,12 @@ END"#
     }
 
     fn check_io_flushers(&self) -> Result<()> {
-        let keeper: &str = "$(grep -la 'kee[p]' /proc/[0-9]*/cmdline | cut -d/ -f3)";
+        let keeper: &str = "$(grep -las 'kee[p]' /proc/[0-9]*/cmdline | cut -d/ -f3)";
         for pid in ["$(cat /tmp/engine.pid)", "$(cat /tmp/relay.pid)", keeper] {
             let threads: String = self.guest.run(&format!("cat /proc/{pid}/task/*/stat"))?;
             for thread in threads.lines() {
                 let flags: Option<&str> = thread.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(6));
-                let flags: u64 = flags.context("a thread has no flags")?.parse()?;
+                let flags: u64 = flags.with_context(|| format!("no flags in {thread:?}"))?.parse()?;
                 ensure!(flags & IO_FLUSHER == IO_FLUSHER, "no I/O flusher: {thread}");
             }
         }
