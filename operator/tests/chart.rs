@@ -167,7 +167,10 @@ fn alerts_fire_when_they_should_and_not_before() {
             .unwrap();
         let rules: &str = rest.split_once("\nspec:\n").unwrap().1.split("\n---").next().unwrap();
         for word in rules.split(|letter: char| !letter.is_alphanumeric() && letter != '_') {
-            let metric: String = format!("`{}`", word.trim_end_matches("_bucket"));
+            let metric: String = format!(
+                "`{}`",
+                word.trim_end_matches("_bucket").replace("_seconds_count", "_seconds")
+            );
             assert!(
                 !word.starts_with("cairn_") || metrics.contains(&metric),
                 "there is no metric {word}"
