@@ -22,6 +22,15 @@ fn what_is_checked_in_is_what_the_types_say() {
     }
 }
 
+#[test]
+fn the_manual_removes_every_definition() {
+    let page: &str = include_str!("../../../docs/operations/uninstall.md");
+    for (_, definition) in all() {
+        let name: String = definition.metadata.name.unwrap();
+        assert!(page.split_whitespace().any(|word| word == name), "{name} is left");
+    }
+}
+
 fn cluster(name: &str, change: impl FnOnce(&mut StorageClusterSpec)) -> Result<(), String> {
     let mut spec = StorageClusterSpec::default();
     change(&mut spec);
