@@ -41,6 +41,8 @@ pub struct Timing {
     pub request_timeout: Duration,
     /// A holder that was not heard from for so long no longer keeps others from attaching.
     pub holder_timeout: Duration,
+    /// Ticks without a request after which a group hibernates.
+    pub idle_ticks: u32,
 }
 
 impl Default for Timing {
@@ -53,6 +55,7 @@ impl Default for Timing {
             election_ticks: 20,
             request_timeout: Duration::from_secs(2),
             holder_timeout: Duration::from_secs(5),
+            idle_ticks: 200,
         }
     }
 }

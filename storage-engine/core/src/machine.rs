@@ -4,6 +4,7 @@ mod commands;
 mod dirty;
 mod lost;
 mod stalls;
+mod ticks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use cairn_format::peer::{GatewayReply, GatewayRequest, GatewayResult, PeerMessag
 
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
+use crate::disk::beats::DISKS;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
@@ -60,6 +62,7 @@ struct Running {
     collector: Collector,
     space: Teller,
     stalls: stalls::Stalls,
+    reviews: ticks::Reviews,
     gateways: BTreeMap<GroupId, Gateway>,
     /// The volume that each open device is of.
     devices: BTreeMap<crate::event::DeviceId, GroupId>,
@@ -217,6 +220,11 @@ impl Core {
         }
     }
 
+    /// Whether a local group hibernates: for checks.
+    pub fn is_hibernating(&self, group: GroupId) -> bool {
+        matches!(&self.phase, Phase::Running(running) if running.groups.get(&group).is_some_and(Group::is_hibernating))
+    }
+
     /// Why a replica has stopped that is not dropped yet, if one has: for checks.
     pub fn lost_replica(&self) -> Option<&str> {
         match &self.phase {
@@ -349,6 +357,7 @@ impl Running {
             collector: Collector::new(now),
             space: Teller::default(),
             stalls: stalls::Stalls::default(),
+            reviews: ticks::Reviews::default(),
             gateways: BTreeMap::new(),
             devices: BTreeMap::new(),
             dirty: dirty::Dirty::default(),
@@ -363,6 +372,7 @@ impl Running {
             anchors: ready.anchors,
             opening: Some((ready.summary, ready.early)),
         };
+        running.shared.beats.awake.extend(running.groups.keys());
         for (status, what) in ready.lost {
             running.note_lost(status, &what);
         }
@@ -468,7 +478,11 @@ impl Running {
         match message {
             PeerMessage::Raft(wire) => {
                 let Some(group) = self.groups.get_mut(&wire.group) else {
-                    return self.call_to_lost(&wire);
+                    return if wire.group == DISKS {
+                        self.take_beat(from, &wire);
+                    } else {
+                        self.call_to_lost(&wire);
+                    };
                 };
                 self.dirty.insert(wire.group);
                 group.step(&mut self.shared, from, wire);
@@ -485,7 +499,10 @@ impl Running {
             PeerMessage::RepairReply(reply) => self.shared.repair_reply(from, reply),
             PeerMessage::CatchUpOffer(offer) => {
                 let number = offer.group;
-                self.for_peer(number, |group, shared| group.offered(shared, from, offer));
+                self.for_peer(number, |group, shared| {
+                    group.wake(shared);
+                    group.offered(shared, from, offer);
+                });
                 if let Some(offer) = self.groups.get_mut(&number).and_then(Group::take_renewal) {
                     self.renew(from, offer);
                 }
@@ -573,12 +590,7 @@ impl Running {
             self.next_tick = self.shared.now.after(self.shared.config.timing.tick);
             self.shared.latency.tick(self.shared.now);
             self.stalls.tick(&mut self.shared, &self.gateways);
-            for (number, group) in &mut self.groups {
-                group.tick(&mut self.shared);
-                if !group.is_quiet() {
-                    self.dirty.insert(*number);
-                }
-            }
+            self.tick_groups();
             self.continue_hand_over();
             self.tick_lost();
             self.shared.tick_repairs();
@@ -614,6 +626,7 @@ impl Running {
 
     fn peer_up(&mut self, disk: DiskId) {
         self.shared.links.connected(disk);
+        self.shared.beats.begin_session(disk, self.shared.config.seed);
         for gateway in self.gateways.values_mut() {
             gateway.link_up(&mut self.shared);
         }

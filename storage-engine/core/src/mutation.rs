@@ -98,6 +98,18 @@ mutations! {
     AcksBeforeMajority, "acks-before-majority":
         "A leader acknowledges a write once its own frame is durable, before any follower has it.";
         caught by "counting the media that hold an acknowledged write: fewer than a majority; or by a lost write after the leader's death".
+    LeaseKeptInHibernation, "lease-kept-in-hibernation":
+        "A hibernating leader keeps its lease.";
+        caught by "the lease of a paused leader, which overlaps its successor's term".
+    BeatOfOtherSession, "beat-of-other-session":
+        "Beats vouch for a hibernating group although a link broke or a disk restarted since.";
+        caught by "a replica that stopped meanwhile, and still counts as live or as the leader".
+    HibernatingLooksLive, "hibernating-looks-live":
+        "A hibernating leader reports all its followers as live.";
+        caught by "a drain approval for a node whose volumes have a dead member".
+    WakesUnannounced, "wakes-unannounced":
+        "A hibernating replica wakes or stops without telling the others.";
+        caught by "a dropped replica that still counts as live or as the leader".
     AcksBeforeDurable, "acks-before-durable":
         "A follower confirms entries before its own frame with them is durable.";
         caught by "counting the media that hold an acknowledged write at the moment of the reply, or a lost write after power cuts".

@@ -62,6 +62,8 @@ pub(crate) struct Links {
     links: BTreeMap<DiskId, Link>,
     /// Links with messages to send and none being sent.
     dirty: BTreeSet<DiskId>,
+    /// Includes all links that are not up: only those have deadlines.
+    pending: BTreeSet<DiskId>,
 }
 
 struct Link {
@@ -112,6 +114,7 @@ impl Links {
             identity,
             links: BTreeMap::new(),
             dirty: BTreeSet::new(),
+            pending: BTreeSet::new(),
         }
     }
 
@@ -127,6 +130,7 @@ impl Links {
             tracing::warn!(%peer, "a disk's core does not dial itself");
             return;
         }
+        self.pending.insert(peer);
         if let Some(link) = self.links.get_mut(&peer) {
             link.tls = tls;
             if link.address == address {
@@ -175,6 +179,7 @@ impl Links {
             .store(link.queued_bytes as u64, Ordering::Relaxed);
         if link.queued_bytes > QUEUE_BYTES_MAX {
             link.fail(context, "it does not take what it is sent");
+            self.pending.insert(to);
         }
     }
 
@@ -183,13 +188,17 @@ impl Links {
         for peer in std::mem::take(&mut self.dirty) {
             if let Some(link) = self.links.get_mut(&peer) {
                 link.send_next(context);
+                self.pending.extend((!link.is_up()).then_some(peer));
             }
         }
     }
 
     /// Dials links whose pause is over and gives up on those that take too long.
     pub(crate) fn on_time(&mut self, context: &mut Context) {
-        for link in self.links.values_mut() {
+        self.pending.retain(|peer| {
+            let Some(link) = self.links.get_mut(peer) else {
+                return false;
+            };
             match link.state {
                 State::Waiting { until } if until <= context.now => link.dial(context),
                 State::Connecting { deadline, .. } | State::Greeting { deadline, .. } if deadline <= context.now => {
@@ -197,7 +206,8 @@ impl Links {
                 }
                 _ => {}
             }
-        }
+            !link.is_up()
+        });
     }
 
     /// When [`Self::on_time`] has something to do.
@@ -207,7 +217,11 @@ impl Links {
             State::Connecting { deadline, .. } | State::Greeting { deadline, .. } => Some(deadline),
             State::Up { .. } => None,
         };
-        self.links.values().filter_map(deadline).min()
+        self.pending
+            .iter()
+            .filter_map(|peer| self.links.get(peer))
+            .filter_map(deadline)
+            .min()
     }
 
     /// An operation on a link has ended.
@@ -230,6 +244,7 @@ impl Links {
             (Operation::Receive(receiving), Ok(bytes)) => link.received(context, receiving, bytes),
             (Operation::Write(_) | Operation::Read(_) | Operation::Wake(_), Ok(_)) => {}
         }
+        self.pending.extend((!link.is_up()).then_some(peer));
     }
 
     /// Whether everything that was queued has been sent.
@@ -247,6 +262,10 @@ impl Links {
 }
 
 impl Link {
+    const fn is_up(&self) -> bool {
+        matches!(self.state, State::Up { .. })
+    }
+
     fn serial(&self) -> Option<Serial> {
         match &self.state {
             State::Waiting { .. } => None,

@@ -2,7 +2,9 @@
 
 pub(crate) mod background;
 pub(crate) mod base;
+pub(crate) mod beats;
 pub(crate) mod disorder;
+pub(crate) mod fitness;
 pub(crate) mod latency;
 pub(crate) mod pager;
 pub(crate) mod postponed;
@@ -271,6 +273,7 @@ pub(crate) struct Shared {
     /// What is worth being put in order.
     pub(crate) disorder: Disorder,
     pub(crate) links: Links,
+    pub(crate) beats: beats::Beats,
     /// Bytes that are being read for each peer's gateways: they are queued to it next.
     reading_for: BTreeMap<DiskId, usize>,
     pub(crate) reads: Ring<ReadPurpose>,
@@ -335,6 +338,7 @@ impl Shared {
             cold_segment: None,
             disorder: Disorder::default(),
             links: Links::default(),
+            beats: beats::Beats::default(),
             reading_for: BTreeMap::new(),
             reads: Ring::new(),
             holding: BTreeSet::new(),

@@ -253,6 +253,12 @@ pub enum Command {
     SetMapMemory(u64),
     /// The state of every local group.
     Inspect,
+    /// The state of those of these groups that are here.
+    InspectOnly(Vec<GroupId>),
+    /// How many groups are here.
+    CountGroups,
+    /// The groups whose state may have changed since the last such command: all but those that hibernated undisturbed.
+    TakeActive,
     /// Read all that the disk holds for damage.
     Scrub(ScrubRequest),
     /// How far the scrubbing of the disk is.
@@ -299,6 +305,10 @@ pub enum CommandReply {
     Attached(Epoch),
     /// The local groups.
     Groups(Vec<GroupStatus>),
+    /// For [`Command::CountGroups`].
+    Count(usize),
+    /// For [`Command::TakeActive`].
+    Active(Vec<GroupId>),
     /// A volume's digest.
     Digest(u32),
     /// What changed.

@@ -272,6 +272,11 @@ impl Gateway {
         self.detach_if_unused(shared);
     }
 
+    /// It changes with every request.
+    pub(crate) const fn request_last(&self) -> u64 {
+        self.request_last
+    }
+
     /// Whether nothing needs the gateway any more.
     pub(crate) fn is_idle(&self) -> bool {
         self.devices.is_empty() && self.operations.is_empty() && self.attachment.is_detached()

@@ -24,13 +24,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_api::ids::{LogIndex, ReplicaId, Term};
+use cairn_api::ids::ReplicaId;
 use cairn_format::peer::{RaftKind, RaftMessage};
 use raft::INVALID_ID;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::Shared;
+use crate::disk::fitness::Fitness;
 use crate::disk::latency::STALLED_AFTER;
 use crate::time::Timestamp;
 
@@ -44,15 +45,6 @@ const SERVICE_TIME_RATIO: u32 = 10;
 const SERVICE_TIME_MIN: Duration = Duration::from_millis(2);
 /// A stalled replica lets so many election time-outs pass before it campaigns.
 const CAMPAIGNS_SKIPPED: u32 = 2;
-
-/// What a follower says of its disk. One of an earlier release says only whether it avoids leading.
-#[derive(Clone, Copy, Default)]
-struct Fitness {
-    avoids: bool,
-    is_stalled: bool,
-    recent_wait: Duration,
-    service_time: Duration,
-}
 
 /// What a leader knows of who would take over, since it leads.
 #[derive(Default)]
@@ -68,13 +60,7 @@ impl Succession {
     /// A follower has answered.
     pub(super) fn heard(&mut self, answer: &RaftMessage) {
         if answer.kind == RaftKind::HeartbeatResponse {
-            let fitness = Fitness {
-                avoids: answer.reject,
-                is_stalled: answer.log_term.get() != 0,
-                recent_wait: Duration::from_micros(answer.index.get()),
-                service_time: Duration::from_micros(answer.reject_hint.get()),
-            };
-            self.fitness.insert(answer.from, fitness);
+            self.note(answer.from, Fitness::read(answer));
         }
     }
 
@@ -87,18 +73,9 @@ impl Succession {
     pub(super) fn is_willing(&self, replica: ReplicaId) -> bool {
         self.fitness.get(&replica).is_some_and(|fitness| !fitness.avoids)
     }
-}
 
-/// Describes a follower's disk in its answer.
-pub(super) fn tell(shared: &Shared, answer: &mut RaftMessage) {
-    if answer.kind == RaftKind::HeartbeatResponse {
-        let micros = |time: Duration| LogIndex(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
-        let is_stalled: bool = shared.latency.is_stalled(shared.now);
-        answer.reject = shared.avoids_leading || shared.draining || is_stalled;
-        answer.log_term = Term(is_stalled.into());
-        answer.index = micros(shared.latency.recent_wait(shared.now));
-        // Rounded up, since 0 stands for not measured.
-        answer.reject_hint = micros(shared.latency.worst_service_time() + Duration::from_nanos(999));
+    pub(super) fn note(&mut self, replica: ReplicaId, fitness: Fitness) {
+        self.fitness.insert(replica, fitness);
     }
 }
 

@@ -302,6 +302,9 @@ impl Group {
 
     /// Whether a member answers, and its disk does too.
     pub(super) fn is_live(&self, shared: &Shared, replica: ReplicaId) -> bool {
+        if self.is_hibernating() {
+            return self.beats_for(shared, replica);
+        }
         self.answers_in_time(shared, replica) && !self.succession.is_stalled(replica)
     }
 
@@ -312,6 +315,7 @@ impl Group {
             || self
                 .lease
                 .last_answer(self.term(), replica)
+                .max(self.answered_before_waking(replica))
                 .is_some_and(|stamp| shared.now.since(stamp) < timeout)
     }
 

@@ -15,6 +15,7 @@ mod external;
 mod flatten;
 mod follower_read;
 mod free_space;
+mod hibernation;
 mod history;
 mod hold;
 mod leader_transfer;
@@ -64,6 +65,7 @@ use crate::time::Timestamp;
 pub(crate) use apply::{ApplyOutcome, apply_header, evicted_for};
 pub(crate) use catch_up::{REPLY_ROOM_BLOCKS, membership_of};
 pub(crate) use moving::{Moving, Named};
+pub(crate) use points::headroom_blocks;
 pub(crate) use request::{PROBE, STATUS_BLOCKS_MAX};
 pub use snapshot::SNAPSHOTS_MAX;
 pub use storage::BASE;
@@ -125,6 +127,8 @@ struct ElectionTimeout {
     state: StateRole,
     /// 0 if none was drawn yet.
     ticks: usize,
+    /// All ticks that the replica has had, which time a fresh group's campaigns.
+    age: u32,
 }
 
 /// Who leads, as was last reported.
@@ -153,6 +157,7 @@ pub(crate) struct Group {
     swap: Option<swap::Swap>,
     succession: leader_transfer::Succession,
     reach: reach::Reach,
+    hibernation: hibernation::Hibernation,
     /// The command whose salvage is on its way to the disk.
     salvaging: Option<CommandId>,
     /// The one that waits for the rollback of a transfer.
@@ -227,7 +232,6 @@ pub(crate) struct Group {
     is_new: bool,
     /// Of such a group: nobody has led it yet.
     fresh: bool,
-    ticks: u32,
     election: ElectionTimeout,
     known: KnownLeader,
     leader_changed: bool,
@@ -335,6 +339,7 @@ impl Group {
             swap: None,
             succession: leader_transfer::Succession::default(),
             reach: reach::Reach::default(),
+            hibernation: hibernation::Hibernation::default(),
             salvaging: None,
             salvage_waiting: None,
             durable_term: 0,
@@ -384,7 +389,6 @@ impl Group {
             started: shared.now,
             counted_to,
             created_sequence: if is_new { u64::MAX } else { found.created_sequence },
-            ticks: 0,
             election: ElectionTimeout::default(),
             known: KnownLeader::default(),
             leader_changed: false,
@@ -434,7 +438,7 @@ impl Group {
 
     /// Time passes for the group.
     pub(crate) fn tick(&mut self, shared: &mut Shared) {
-        self.ticks = self.ticks.wrapping_add(1);
+        self.election.age = self.election.age.wrapping_add(1);
         self.expire_reads(shared);
         self.tick_receiver(shared);
         self.tick_leading(shared);
@@ -460,7 +464,8 @@ impl Group {
             .first()
             .is_some_and(|member| member.replica == self.replica);
         let nobody_leads = self.node.raft.leader_id == 0;
-        let is_due: bool = self.ticks.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !shared.latency.is_stalled(shared.now);
+        let is_due: bool =
+            self.election.age.is_multiple_of(FRESH_CAMPAIGN_TICKS) && !shared.latency.is_stalled(shared.now);
         if self.fresh && is_first && nobody_leads && is_due {
             self.campaign();
         }
@@ -501,7 +506,12 @@ impl Group {
                 // It does not campaign, and must be free to vote before it would.
                 Some(_) => base + base / 2,
             } as usize;
-            self.election = ElectionTimeout { term, state, ticks };
+            self.election = ElectionTimeout {
+                term,
+                state,
+                ticks,
+                ..self.election
+            };
         }
         self.node.raft.set_randomized_election_timeout(self.election.ticks);
     }
@@ -512,6 +522,7 @@ impl Group {
             tracing::debug!(group = %self.spec.group, from = %wire.from, to = %wire.to, "message for another replica");
             return;
         }
+        self.wake_for_message(shared, &wire);
         if !self.accepts(shared, &wire) || self.take_reach_message(shared, &wire) {
             return;
         }
@@ -858,6 +869,7 @@ impl Group {
 
     /// The replica is about to be dropped: nobody waits for it any longer.
     pub(crate) fn abandon(&mut self, shared: &mut Shared) {
+        self.wake(shared);
         if let Some(id) = self.salvaging.take() {
             shared.end_command(id, Err(CommandError::Uncertain));
         }
@@ -894,7 +906,9 @@ impl Group {
             RaftKind::AppendResponse | RaftKind::HeartbeatResponse => {
                 let room: Room = self.space_credit(shared);
                 (wire.free_blocks, wire.room_blocks) = (room.free_blocks, room.room_blocks);
-                leader_transfer::tell(shared, &mut wire);
+                if wire.kind == RaftKind::HeartbeatResponse {
+                    shared.write_fitness(&mut wire);
+                }
                 if self.heard.term == wire.term.get() {
                     wire.stamp_ns = self.heard.stamp_ns;
                 }

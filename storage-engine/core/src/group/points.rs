@@ -42,6 +42,11 @@ fn expired(points: &[Point], now: u64, rollout: Option<Point>) -> Vec<Point> {
         .collect()
 }
 
+/// Points give way on a disk with less capacity left.
+pub(crate) fn headroom_blocks(shared: &Shared) -> u64 {
+    (capacity_blocks(&shared.config.geometry) / HEADROOM_PART).clamp(ENTRY_BLOCKS_MAX.into(), HEADROOM_BLOCKS_MAX)
+}
+
 impl Group {
     pub(super) fn take_point(&mut self, shared: &mut Shared, id: CommandId, point: Point, rollout: Option<Point>) {
         let points: Vec<Point> = self.map.points().collect();
@@ -58,6 +63,9 @@ impl Group {
         self.drop_points(shared, dropped);
         let is_incomplete: bool =
             cairn_api::history::is_rewriting(self.holder) || self.map.base().is_some_and(|base| base.is_backup());
+        if !is_incomplete && !is_redundant {
+            self.wake(shared);
+        }
         if is_incomplete || is_redundant || !self.has_headroom(shared) {
             return shared.end_command(id, Ok(CommandReply::Done));
         }
@@ -70,7 +78,7 @@ impl Group {
     }
 
     fn has_headroom(&self, shared: &Shared) -> bool {
-        let headroom: u64 = (capacity_blocks(&shared.config.geometry) / HEADROOM_PART).min(HEADROOM_BLOCKS_MAX);
+        let headroom: u64 = headroom_blocks(shared);
         self.all_have(shared, |room| room.room_blocks >= headroom)
     }
 
@@ -97,6 +105,7 @@ impl Group {
 
     pub(super) fn drop_points(&mut self, shared: &mut Shared, points: Vec<Point>) {
         for point in points {
+            self.wake(shared);
             self.append(
                 shared,
                 &EntryHeader::SnapshotDelete { snapshot: point.id() },

@@ -82,6 +82,11 @@ impl Reach {
         self.next_transfer = now.after(TRANSFER_PAUSE * (1 << self.transfers));
         self.transfers = (self.transfers + 1).min(DOUBLINGS_MAX);
     }
+
+    /// Time in hibernation is no lateness.
+    pub(super) const fn forget_lateness(&mut self) {
+        self.late_since = None;
+    }
 }
 
 impl Group {

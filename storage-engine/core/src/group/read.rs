@@ -114,6 +114,12 @@ pub(super) struct Reads {
     pub(super) completeness: Completeness,
 }
 
+impl Reads {
+    pub(super) const fn is_confirming(&self) -> bool {
+        !self.confirming.is_empty()
+    }
+}
+
 impl Group {
     /// A leader's answer to a read, now or when Raft has confirmed that it leads.
     pub(super) fn query(&mut self, shared: &mut Shared, origin: Origin, query: Query) {
@@ -181,6 +187,9 @@ impl Group {
         let mut lease = shared.config.timing.lease();
         if mutated!(shared.seeded, LeaseTooLong) {
             lease *= 4;
+        }
+        if mutated!(shared.seeded, LeaseKeptInHibernation) && self.is_hibernating() {
+            lease *= 1000;
         }
         self.is_leader().then(|| since.after(lease))
     }

@@ -39,6 +39,7 @@ impl Group {
 
     /// Serves a gateway's request.
     pub(crate) fn request(&mut self, shared: &mut Shared, origin: Origin, op: GatewayOp) {
+        self.wake_for_request(shared, &op);
         if let Err(error) = self.check_range(&op) {
             // Only a leader's word counts: the volume may have grown in a part of the log that is not applied here. Even a
             // leader may not have heard of that; its gateway asks again if it knows of a larger size.

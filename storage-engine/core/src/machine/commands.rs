@@ -10,6 +10,7 @@ use super::Running;
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::{Origin, ReadPurpose, Shared};
+use crate::event::HistoryStep;
 use crate::event::{ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Handing, Report};
 use crate::gateway::Gateway;
 use crate::group::{BASE, Group, Recovered};
@@ -51,12 +52,14 @@ impl Running {
         gateway.hand(&mut self.shared, id, handing);
     }
 
-    fn inspect(&mut self, id: CommandId) {
-        let running = self.groups.values().map(|group| group.status(&self.shared));
-        let groups = running
-            .chain(self.lost.values().map(|lost| lost.status.clone()))
-            .collect();
-        self.shared.end_command(id, Ok(CommandReply::Groups(groups)));
+    fn inspect<'a>(&self, numbers: impl Iterator<Item = &'a GroupId>) -> CommandReply {
+        let status = |number: &GroupId| {
+            self.groups
+                .get(number)
+                .map(|group| group.status(&self.shared))
+                .or_else(|| Some(self.lost.get(number)?.status.clone()))
+        };
+        CommandReply::Groups(numbers.filter_map(status).collect())
     }
 
     pub(super) fn command(&mut self, id: CommandId, command: Command) {
@@ -87,7 +90,7 @@ impl Running {
             }
             Command::Hold(ask) => self.for_group(id, ask.group, |group, shared| group.hold(shared, id, ask)),
             Command::Restore(group, step) => self.for_group(id, group, |group, shared| group.restore(shared, id, step)),
-            Command::History(group, step) => self.for_group(id, group, |group, shared| group.history(shared, id, step)),
+            Command::History(group, step) => self.history(id, group, step),
             Command::Changes(ask) | Command::ChangesBack(ask) => self.changes(id, ask, command),
             Command::Snapshots(group) => self.snapshots(id, group),
             Command::Propose { group, data } => {
@@ -107,15 +110,9 @@ impl Running {
             Command::Detach { spec, force } => self.hand(id, spec, Handing::detach(force)),
             Command::Attach { spec, handing } => self.hand(id, spec, handing),
             Command::HandOver => self.begin_hand_over(id),
-            Command::Inspect => self.inspect(id),
-            Command::Open
-            | Command::AvoidLeading(_)
-            | Command::Checkpoint
-            | Command::Space
-            | Command::Scrub(_)
-            | Command::ScrubStatus => self.disk_command(id, &command),
             Command::SetMapMemory(bytes) => self.set_map_memory(id, bytes),
             Command::Digest(group) => self.digest(id, group),
+            _ => self.disk_command(id, &command),
         }
     }
 
@@ -136,6 +133,17 @@ impl Running {
         });
     }
 
+    /// Points are asked for every minute, and wake a group only if one is taken or dropped.
+    fn history(&mut self, id: CommandId, number: GroupId, step: HistoryStep) {
+        let is_routine: bool = matches!(step, HistoryStep::TakePoint { .. } | HistoryStep::DropPoints);
+        let act = |group: &mut Group, shared: &mut Shared| group.history(shared, id, step);
+        if is_routine && self.groups.contains_key(&number) {
+            self.for_peer(number, act);
+        } else {
+            self.for_group(id, number, act);
+        }
+    }
+
     fn start_apply(&mut self, id: CommandId, group: GroupId, applied: LogIndex) {
         self.for_group(id, group, |group, shared| {
             group.start_apply(shared, applied);
@@ -144,9 +152,12 @@ impl Running {
     }
 
     fn snapshots(&mut self, id: CommandId, group: GroupId) {
-        self.for_group(id, group, |group, shared| {
-            shared.end_command(id, Ok(CommandReply::Snapshots(group.map().snapshots().collect())));
-        });
+        let found: Option<CommandReply> = self
+            .groups
+            .get(&group)
+            .map(|group| CommandReply::Snapshots(group.map().snapshots().collect()));
+        self.shared
+            .end_command(id, found.ok_or(CommandError::UnknownGroup(group)));
     }
 
     fn changes(&mut self, id: CommandId, ask: ChangesRequest, command: Command) {
@@ -185,6 +196,10 @@ impl Running {
     fn disk_command(&mut self, id: CommandId, command: &Command) {
         let reply = match command {
             Command::Open => CommandReply::Done,
+            Command::Inspect => self.inspect(self.groups.keys().chain(self.lost.keys())),
+            Command::InspectOnly(numbers) => self.inspect(numbers.iter()),
+            Command::CountGroups => CommandReply::Count(self.groups.len() + self.lost.len()),
+            Command::TakeActive => CommandReply::Active(std::mem::take(&mut self.reviews.active).into_iter().collect()),
             Command::AvoidLeading(avoids) => {
                 self.shared.avoids_leading = *avoids;
                 CommandReply::Done
@@ -195,9 +210,14 @@ impl Running {
                 self.scrub.ask(&mut self.shared, &self.groups, *request);
                 CommandReply::Done
             }
-            _ => {
+            Command::Checkpoint => {
                 self.checkpoints.ask();
                 CommandReply::Done
+            }
+            other => {
+                return self
+                    .shared
+                    .end_command(id, Err(CommandError::Refused(format!("{other:?} is not for a disk"))));
             }
         };
         self.shared.end_command(id, Ok(reply));
@@ -207,6 +227,7 @@ impl Running {
         match self.groups.get_mut(&number) {
             Some(group) => {
                 self.dirty.insert(number);
+                group.wake(&mut self.shared);
                 act(group, &mut self.shared);
             }
             None => self.shared.end_command(id, Err(CommandError::UnknownGroup(number))),
@@ -242,6 +263,7 @@ impl Running {
                     group.campaign();
                 }
                 self.groups.insert(number, group);
+                self.shared.beats.awake.insert(number);
                 self.dirty.insert(number);
             }
             Err(error) => self.shared.end_command(id, Err(error)),
@@ -344,6 +366,7 @@ impl Running {
                 self.shared.wants_checkpoint = true;
                 group.offered(&mut self.shared, from, offer);
                 self.groups.insert(number, group);
+                self.shared.beats.awake.insert(number);
                 self.dirty.insert(number);
             }
             // Its log says nothing of this: the next start finds it as it was.
@@ -392,6 +415,7 @@ impl Running {
             // A group of one has nobody to hand over to.
             if group.is_leader() && group.membership().voters.len() > 1 {
                 leads = true;
+                group.wake(&mut self.shared);
                 if let Some(successor) = group.successor(&self.shared) {
                     group.transfer(&mut self.shared, successor);
                     self.dirty.insert(*number);

@@ -8,7 +8,7 @@
 //! All but 2 MiB of the replica can still be exported, and it may be the last copy. So it is dropped durably only when
 //!
 //! - the control plane drops it, because it was replaced or its volume was deleted, or
-//! - one of the voters that it knew still contacts it as leader after [`SILENCE_TIMEOUTS`] election timeouts. A leader
+//! - one of the voters that it knew keeps contacting it as leader for [`SILENCE_TIMEOUTS`] election timeouts. A leader
 //!   without a quorum steps down sooner, so a quorum has the volume without this replica.
 //!
 //! Until then the disk begins no checkpoint. The last one to begin has the replica, and it and its log stay intact. After
@@ -20,6 +20,7 @@
 
 use std::time::Duration;
 
+use cairn_api::ids::Term;
 use cairn_api::ids::{GroupId, LogIndex};
 use cairn_format::peer::{RaftKind, RaftMessage};
 
@@ -39,6 +40,8 @@ pub(super) struct LostReplica {
     /// What is wrong with the disk, as a sentence.
     pub(super) reason: String,
     since: Timestamp,
+    /// A leader's term, and the first and last of its unbroken calls. A hibernating leader may make the first one late.
+    calls: Option<(Term, Timestamp, Timestamp)>,
     /// The voters that it knew. Any other leader may be from before a salvage, and have none of its data.
     voters: Vec<Member>,
 }
@@ -77,6 +80,7 @@ impl Running {
                 status,
                 reason,
                 since: self.shared.now,
+                calls: None,
                 voters,
             },
         );
@@ -84,14 +88,21 @@ impl Running {
 
     /// A message has come for a group that has no replica here that runs.
     pub(super) fn call_to_lost(&mut self, wire: &RaftMessage) {
-        let silence: Duration = self.shared.config.timing.election_timeout() * SILENCE_TIMEOUTS;
-        let is_led = |lost: &LostReplica| {
+        let (now, timeout): (Timestamp, Duration) = (self.shared.now, self.shared.config.timing.election_timeout());
+        let is_led = |lost: &&mut LostReplica| {
             matches!(wire.kind, RaftKind::Append | RaftKind::Heartbeat)
                 && lost.voters.iter().any(|voter| voter.replica == wire.from)
                 && wire.term >= lost.status.term
-                && self.shared.now.since(lost.since) >= silence
         };
-        if self.lost.get(&wire.group).is_some_and(is_led) {
+        let Some(lost) = self.lost.get_mut(&wire.group).filter(is_led) else {
+            return;
+        };
+        let first: Timestamp = lost
+            .calls
+            .filter(|(term, _, last)| *term == wire.term && now.since(*last) < timeout)
+            .map_or(now, |(_, first, _)| first);
+        lost.calls = Some((wire.term, first, now));
+        if now.since(first) >= timeout * SILENCE_TIMEOUTS {
             self.drop_lost(wire.group);
         }
     }

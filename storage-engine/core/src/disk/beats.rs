@@ -1,0 +1,284 @@
+//! Coalesced heartbeats: one beat between two disks stands for all groups that hibernate on both (RFC 0015).
+//!
+//! A beat vouches for those groups only if no message between the disks was lost, since each replica announces when it wakes or
+//! stops. Links deliver in order until they break. So a sender starts a new *session* with each link, and a new session in either
+//! direction starts a new *epoch*, which ends the hibernation of all groups that the two disks share.
+//!
+//! On the wire these are Raft messages of the group 0, which does not exist, so earlier releases ignore them. They never beat, and
+//! no group hibernates with them. `commit_term` is the sender's session.
+//!
+//! | message | kind | other fields |
+//! |---|---|---|
+//! | beat | `HeartbeatResponse` | fitness, space and `stamp_ns` as usual; `to` and `commit` echo session and stamp; `term` 1 asks for beats |
+//! | hibernate | `Heartbeat` | `commit` is the group, `index` its last entry; `from`, `to` and `term` as usual |
+//! | wake | `Unreachable` | the same |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, Term};
+use cairn_format::peer::{PeerMessage, RaftKind, RaftMessage};
+
+use super::fitness::Fitness;
+use super::{Room, Shared};
+use crate::time::Timestamp;
+
+/// The group that these messages name.
+pub(crate) const DISKS: GroupId = GroupId(0);
+
+/// What one replica tells another about hibernation.
+#[derive(Clone, Copy)]
+pub(crate) struct Notice {
+    pub(crate) group: GroupId,
+    pub(crate) from: ReplicaId,
+    pub(crate) to: ReplicaId,
+    pub(crate) term: Term,
+    /// The leader hibernates with this as the last entry. `None` if the sender does not hibernate.
+    pub(crate) last: Option<LogIndex>,
+}
+
+/// What a peer's latest beat in this epoch said.
+#[derive(Clone, Copy)]
+pub(crate) struct Beat {
+    /// When the beat was sent that it echoes, by this disk's clock.
+    pub(crate) answers: Timestamp,
+    pub(crate) fitness: Fitness,
+    pub(crate) room: Room,
+}
+
+/// All that hibernating groups rely on. When it changes, they are reviewed.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+struct Condition {
+    epoch: u64,
+    is_heard: bool,
+    /// If it answers in time: whether it is stalled, and whether it is short of space.
+    troubles: Option<[bool; 2]>,
+}
+
+#[derive(Default)]
+struct Peer {
+    epoch: u64,
+    own_session: u64,
+    session: u64,
+    stamp_ns: u64,
+    beat: Option<Beat>,
+    /// The tick of its latest beat, and of the last one before this epoch.
+    heard: u64,
+    heard_before: u64,
+    /// Until which tick this disk wants beats, and the peer does.
+    wanted_until: u64,
+    asked_until: u64,
+    groups: BTreeSet<GroupId>,
+    reviewed: Condition,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Beats {
+    /// Ticks since the start. Unlike the clock, they do not advance while the process is paused.
+    pub(crate) ticks: u64,
+    /// The groups that get ticks.
+    pub(crate) awake: BTreeSet<GroupId>,
+    peers: BTreeMap<DiskId, Peer>,
+    epoch_last: u64,
+}
+
+impl Beats {
+    fn begin_epoch(&mut self, disk: DiskId) -> &mut Peer {
+        self.epoch_last += 1;
+        let peer: &mut Peer = self.peers.entry(disk).or_default();
+        (peer.epoch, peer.beat, peer.heard_before) = (self.epoch_last, None, peer.heard);
+        peer
+    }
+
+    /// A link was established. The seed differs with each start.
+    pub(crate) fn begin_session(&mut self, disk: DiskId, seed: u64) {
+        if self.peers.contains_key(&disk) {
+            let peer: &mut Peer = self.begin_epoch(disk);
+            peer.own_session = seed.rotate_left(32).wrapping_add(peer.epoch);
+        }
+    }
+
+    pub(crate) fn epoch(&self, disk: DiskId) -> u64 {
+        self.peers.get(&disk).map_or(0, |peer| peer.epoch)
+    }
+
+    /// Ticks since the last beat of an epoch.
+    pub(crate) fn silence(&self, disk: DiskId, epoch: u64) -> u64 {
+        self.ticks
+            - self.peers.get(&disk).map_or(0, |peer| {
+                if peer.epoch == epoch {
+                    peer.heard
+                } else {
+                    peer.heard_before
+                }
+            })
+    }
+
+    /// The group no longer relies on the disk's beats.
+    pub(crate) fn leave(&mut self, disk: DiskId, group: GroupId) {
+        if let Some(peer) = self.peers.get_mut(&disk) {
+            peer.groups.remove(&group);
+        }
+    }
+}
+
+const fn blank(kind: RaftKind, session: u64) -> RaftMessage {
+    RaftMessage {
+        group: DISKS,
+        kind,
+        from: ReplicaId(0),
+        to: ReplicaId(0),
+        term: Term(0),
+        log_term: Term(0),
+        index: LogIndex(0),
+        commit: LogIndex(0),
+        commit_term: Term(session),
+        reject: false,
+        reject_hint: LogIndex(0),
+        context: Bytes::new(),
+        stamp_ns: 0,
+        free_blocks: 0,
+        room_blocks: 0,
+        entries: Vec::new(),
+    }
+}
+
+impl Shared {
+    fn peer(&mut self, disk: DiskId) -> &mut Peer {
+        if self.beats.peers.entry(disk).or_default().epoch == 0 {
+            self.beats.begin_session(disk, self.config.seed);
+        }
+        self.beats.peers.entry(disk).or_default()
+    }
+
+    fn tick_after_timeout(&self) -> u64 {
+        self.beats.ticks + u64::from(self.config.timing.election_ticks)
+    }
+
+    /// Starts to exchange beats with a disk, for a group that is about to hibernate.
+    pub(crate) fn want_beats(&mut self, disk: DiskId) {
+        self.peer(disk).wanted_until = self.tick_after_timeout();
+    }
+
+    /// The group relies on the disk's beats of the epoch that is returned.
+    pub(crate) fn rely_on(&mut self, disk: DiskId, group: GroupId) -> u64 {
+        let peer: &mut Peer = self.peer(disk);
+        peer.groups.insert(group);
+        peer.epoch
+    }
+
+    /// The disk's latest beat, if it proves a round trip within an election timeout.
+    pub(crate) fn timely_beat(&self, disk: DiskId) -> Option<Beat> {
+        self.beats
+            .peers
+            .get(&disk)?
+            .beat
+            .filter(|beat| self.now.since(beat.answers) < self.config.timing.election_timeout())
+    }
+
+    /// False from one tick before the earliest election timeout.
+    pub(crate) fn hears_beats(&self, disk: DiskId) -> bool {
+        self.beats.silence(disk, self.beats.epoch(disk)) + 1 < self.config.timing.election_ticks.into()
+    }
+
+    pub(crate) fn send_notice(&mut self, disk: DiskId, notice: Notice) {
+        let kind: RaftKind = if notice.last.is_some() {
+            RaftKind::Heartbeat
+        } else {
+            RaftKind::Unreachable
+        };
+        let wire: RaftMessage = RaftMessage {
+            from: notice.from,
+            to: notice.to,
+            term: notice.term,
+            index: notice.last.unwrap_or_default(),
+            commit: LogIndex(notice.group.get()),
+            ..blank(kind, self.peer(disk).own_session)
+        };
+        self.send(disk, PeerMessage::Raft(wire));
+    }
+
+    /// Takes a message of [`DISKS`], and returns it if it is for a replica.
+    pub(crate) fn take_beat(&mut self, disk: DiskId, wire: &RaftMessage) -> Option<Notice> {
+        if std::mem::replace(&mut self.peer(disk).session, wire.commit_term.get()) != wire.commit_term.get() {
+            self.beats.begin_epoch(disk).stamp_ns = 0;
+        }
+        if wire.kind != RaftKind::HeartbeatResponse {
+            let last: Option<LogIndex> = (wire.kind == RaftKind::Heartbeat).then_some(wire.index);
+            return Some(Notice {
+                group: GroupId(wire.commit.get()),
+                from: wire.from,
+                to: wire.to,
+                term: wire.term,
+                last,
+            });
+        }
+        let (ticks, until): (u64, u64) = (self.beats.ticks, self.tick_after_timeout());
+        let peer: &mut Peer = self.peer(disk);
+        (peer.heard, peer.stamp_ns) = (ticks, wire.stamp_ns);
+        if wire.term.get() != 0 {
+            peer.asked_until = until;
+        }
+        peer.beat = (wire.to.get() == peer.own_session && wire.commit.get() != 0).then(|| Beat {
+            answers: Timestamp::from_nanos(wire.commit.get()),
+            fitness: Fitness::read(wire),
+            room: Room {
+                free_blocks: wire.free_blocks,
+                room_blocks: wire.room_blocks,
+            },
+        });
+        None
+    }
+
+    /// Sends the beats that are due with this tick. A hung disk is silent, as its replicas are.
+    pub(crate) fn send_beats(&mut self) {
+        let ticks: u64 = self.beats.ticks;
+        if !ticks.is_multiple_of(self.config.timing.heartbeat_ticks.into()) || self.latency.are_writes_hung(self.now) {
+            return;
+        }
+        let wants = |peer: &Peer| !peer.groups.is_empty() || ticks < peer.wanted_until;
+        let mut peers: BTreeMap<DiskId, Peer> = std::mem::take(&mut self.beats.peers);
+        peers.retain(|_, peer| wants(peer) || ticks < peer.asked_until);
+        for (disk, peer) in &peers {
+            let Room {
+                free_blocks,
+                room_blocks,
+            } = self.credit(DISKS);
+            let mut wire: RaftMessage = RaftMessage {
+                to: ReplicaId(peer.session),
+                commit: LogIndex(peer.stamp_ns),
+                term: Term(wants(peer).into()),
+                stamp_ns: self.now.as_nanos(),
+                free_blocks,
+                room_blocks,
+                ..blank(RaftKind::HeartbeatResponse, peer.own_session)
+            };
+            self.write_fitness(&mut wire);
+            self.send(*disk, PeerMessage::Raft(wire));
+        }
+        self.beats.peers = peers;
+    }
+
+    /// The groups that rely on a disk whose condition has changed. With fewer than `headroom` blocks it is short of space.
+    pub(crate) fn take_groups_to_review(&mut self, headroom: u64) -> Vec<GroupId> {
+        let news = |(disk, peer): (&DiskId, &Peer)| {
+            let troubles: Option<[bool; 2]> = self
+                .timely_beat(*disk)
+                .map(|beat| [beat.fitness.is_stalled, beat.room.room_blocks < headroom]);
+            let condition: Condition = Condition {
+                epoch: peer.epoch,
+                is_heard: self.hears_beats(*disk),
+                troubles,
+            };
+            (condition != peer.reviewed).then_some((*disk, condition))
+        };
+        let mut groups: Vec<GroupId> = Vec::new();
+        for (disk, condition) in Vec::from_iter(self.beats.peers.iter().filter_map(news)) {
+            let peer: &mut Peer = self.peer(disk);
+            peer.reviewed = condition;
+            groups.extend(&peer.groups);
+        }
+        groups
+    }
+}

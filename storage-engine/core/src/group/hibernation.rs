@@ -1,0 +1,312 @@
+//! Hibernation: an idle group gets no ticks and sends no heartbeats. Beats between its disks stand in for them (`disk::beats`).
+//!
+//! A leader hibernates once all is applied, and tells its followers. Each does the same, or answers that it is awake. A replica that
+//! wakes or stops says so too, which wakes the others. A follower also wakes when the leader's disk falls silent, and a leader when
+//! it lacks a quorum of disks. A voter to which there is no link is left out, and a new link wakes the group.
+//!
+//! # Safety does not depend on beats
+//! To Raft, hibernation is a clock that stands still. Beats never extend a lease, so the first read asks a quorum. A follower that
+//! wakes advances its election timer by the ticks since the last beat, but by no more than it has missed. So the timer is never
+//! ahead of where it would be without hibernation, which is what the lease relies on.
+
+use cairn_api::ids::{DiskId, LogIndex, ReplicaId, Term};
+use cairn_format::peer::{GatewayOp, RaftKind, RaftMessage};
+
+use super::points::headroom_blocks;
+use super::{Group, PROBE};
+use crate::disk::Shared;
+use crate::disk::beats::{Beat, Notice};
+use crate::event::Member;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// Election timeouts for which a vote request keeps a replica awake: until the next one, so that `reach` can mend a partial partition.
+const VOTE_TIMEOUTS: u32 = 3;
+
+/// A leader's follower, or a follower's leader.
+struct Partner {
+    replica: ReplicaId,
+    disk: DiskId,
+    epoch: u64,
+    is_included: bool,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Hibernation {
+    /// The last tick that the replica got, while it hibernates.
+    since: Option<u64>,
+    /// For so many ticks it stays awake in any case.
+    awake_ticks: u32,
+    /// Each follower has to answer after this for the group to hibernate again: its disk also beats if the replica has stopped.
+    woke_at: Timestamp,
+    partners: Vec<Partner>,
+    /// What the followers' disks had last answered when the leader woke. It counts for liveness until they answer themselves.
+    answered: Vec<(ReplicaId, Timestamp)>,
+    /// The number of the local gateway's last request.
+    local_request: u64,
+}
+
+impl Partner {
+    fn is_current(&self, shared: &Shared) -> bool {
+        shared.beats.epoch(self.disk) == self.epoch || mutated!(shared.seeded, BeatOfOtherSession)
+    }
+
+    fn beat(&self, shared: &Shared) -> Option<Beat> {
+        shared
+            .timely_beat(self.disk)
+            .filter(|_| self.is_included && self.is_current(shared))
+    }
+}
+
+impl Group {
+    pub(crate) const fn is_hibernating(&self) -> bool {
+        self.hibernation.since.is_some()
+    }
+
+    pub(crate) fn is_attached(&self) -> bool {
+        !self.holder.is_nil()
+    }
+
+    fn stay_awake(&mut self, shared: &Shared, ticks: u32) {
+        self.hibernation.awake_ticks = self
+            .hibernation
+            .awake_ticks
+            .max(ticks.min(shared.config.timing.idle_ticks));
+    }
+
+    /// Whether a hibernating leader's follower is live.
+    pub(super) fn beats_for(&self, shared: &Shared, replica: ReplicaId) -> bool {
+        let beat: Option<Beat> = self
+            .hibernation
+            .partners
+            .iter()
+            .find(|own| own.replica == replica)
+            .and_then(|own| own.beat(shared));
+        replica == self.replica
+            || beat.is_some_and(|beat| !beat.fitness.is_stalled)
+            || mutated!(shared.seeded, HibernatingLooksLive)
+    }
+
+    pub(super) fn answered_before_waking(&self, replica: ReplicaId) -> Option<Timestamp> {
+        self.hibernation
+            .answered
+            .iter()
+            .find(|(own, _)| *own == replica)
+            .map(|(_, at)| *at)
+    }
+
+    /// Whether all is applied, and nothing waits for a tick.
+    fn is_settled(&self) -> bool {
+        self.applied == self.node.raft.raft_log.last_index()
+            && self.persists.is_empty()
+            && self.pending_revision.is_none()
+            && self.salvaging.or(self.salvage_waiting).is_none()
+            && self.lack.is_none()
+            && !(self.is_merging()
+                || self.is_external()
+                || self.is_staging()
+                || self.is_installing()
+                || self.is_renewed()
+                || self.reads.is_confirming())
+    }
+
+    fn has_nothing_to_lead(&self) -> bool {
+        self.leads_with_all_applied()
+            && self.membership.learners.is_empty()
+            && self.map.base().is_none_or(|base| base.is_backup())
+            && self.revert().is_none()
+            && self.swap.is_none()
+            && self.mark.is_none()
+            && !(self.is_transferring() || self.node.has_ready())
+    }
+
+    /// Whether a leader can do without ticks, given the timely beats of its followers' disks.
+    fn may_lead_idly(&self, shared: &Shared, beats: &[Beat]) -> bool {
+        let mut rooms = beats
+            .iter()
+            .map(|beat| beat.room)
+            .chain([shared.credit(self.spec.group)]);
+        beats.len() >= self.membership.voters.len() / 2
+            && (self.membership.voters.len() == 1 || !shared.sheds_leadership())
+            && (self.map.points().next().is_none() || rooms.all(|room| room.room_blocks >= headroom_blocks(shared)))
+    }
+
+    /// Called before each tick, which a leader that hibernates now does not get. `local_request` reveals reads that bypass the group.
+    pub(crate) fn hibernate_if_idle(&mut self, shared: &mut Shared, local_request: Option<u64>) {
+        if self.is_leader()
+            && local_request.is_some_and(|last| std::mem::replace(&mut self.hibernation.local_request, last) != last)
+        {
+            self.stay_awake(shared, u32::MAX);
+        }
+        self.hibernation.awake_ticks = self.hibernation.awake_ticks.saturating_sub(1);
+        if self.hibernation.awake_ticks > 0 || !self.has_nothing_to_lead() || !self.is_settled() {
+            return;
+        }
+        let others: Vec<Member> = self
+            .membership
+            .voters
+            .iter()
+            .filter(|voter| voter.replica != self.replica)
+            .copied()
+            .collect();
+        others.iter().for_each(|voter| shared.want_beats(voter.disk));
+        let beat = |voter: &Member| {
+            shared
+                .timely_beat(voter.disk)
+                .filter(|_| self.lease.last_answer(self.term(), voter.replica) >= Some(self.hibernation.woke_at))
+                .filter(|_| self.matched(voter.replica) == self.applied && self.is_live(shared, voter.replica))
+        };
+        let beats: Option<Vec<Beat>> = others
+            .iter()
+            .filter(|voter| shared.links.is_up(voter.disk))
+            .map(beat)
+            .collect();
+        if beats.is_some_and(|beats| self.may_lead_idly(shared, &beats)) {
+            self.hibernate(shared, &others);
+            self.tell_partners(shared, Some(LogIndex(self.applied)));
+        }
+    }
+
+    fn hibernate(&mut self, shared: &mut Shared, partners: &[Member]) {
+        let partner = |&Member { replica, disk, .. }: &Member| Partner {
+            replica,
+            disk,
+            epoch: shared.rely_on(disk, self.spec.group),
+            is_included: shared.links.is_up(disk),
+        };
+        self.hibernation.partners = partners.iter().map(partner).collect();
+        self.hibernation.since = Some(shared.beats.ticks);
+        self.fresh = false;
+        shared.beats.awake.remove(&self.spec.group);
+    }
+
+    fn tell_partners(&self, shared: &mut Shared, last: Option<LogIndex>) {
+        for partner in &self.hibernation.partners {
+            shared.send_notice(
+                partner.disk,
+                Notice {
+                    group: self.spec.group,
+                    from: self.replica,
+                    to: partner.replica,
+                    term: Term(self.term()),
+                    last,
+                },
+            );
+        }
+    }
+
+    /// Takes another replica's notice, and returns whether this one hibernates with it.
+    pub(crate) fn take_notice(&mut self, shared: &mut Shared, disk: DiskId, notice: Notice) -> bool {
+        let Some(sender) = self
+            .member(notice.from)
+            .copied()
+            .filter(|sender| sender.disk == disk && notice.to == self.replica)
+        else {
+            return false;
+        };
+        self.wake(shared);
+        let follows: bool =
+            self.leader() == Some(notice.from) && self.term() == notice.term.get() && shared.hears_beats(disk);
+        if follows
+            && notice.last == Some(LogIndex(self.applied))
+            && self.hibernation.awake_ticks == 0
+            && self.is_settled()
+        {
+            self.hibernate(shared, &[sender]);
+        }
+        self.is_hibernating()
+    }
+
+    /// Whether it hibernates, although what it relies on no longer holds.
+    pub(crate) fn must_wake(&self, shared: &Shared) -> bool {
+        let partners: &[Partner] = &self.hibernation.partners;
+        let may_stay = || match self.is_leader() {
+            true => self.may_lead_idly(
+                shared,
+                &Vec::from_iter(partners.iter().filter_map(|own| own.beat(shared))),
+            ),
+            false => partners.iter().all(|leader| shared.hears_beats(leader.disk)),
+        };
+        self.is_hibernating() && !(partners.iter().all(|own| own.is_current(shared)) && may_stay())
+    }
+
+    /// Answers to the last heartbeats may arrive after the leader has begun to hibernate.
+    pub(super) fn wake_for_message(&mut self, shared: &mut Shared, wire: &RaftMessage) {
+        if matches!(wire.kind, RaftKind::RequestPreVote | RaftKind::RequestVote) {
+            self.stay_awake(shared, shared.config.timing.election_ticks * VOTE_TIMEOUTS);
+        }
+        if self.is_hibernating() && (wire.kind != RaftKind::HeartbeatResponse || wire.term.get() != self.term()) {
+            self.wake(shared);
+        }
+    }
+
+    /// The keep-alives and probes of an attached volume wake nobody.
+    pub(super) fn wake_for_request(&mut self, shared: &mut Shared, op: &GatewayOp) {
+        if self.is_leader()
+            && !matches!(
+                op,
+                GatewayOp::KeepAlive { .. } | GatewayOp::TransferLeader { to: PROBE }
+            )
+        {
+            self.hibernation.awake_ticks = shared.config.timing.idle_ticks;
+            self.wake(shared);
+        } else if self.must_wake(shared) {
+            self.wake(shared);
+        }
+    }
+
+    /// Ends hibernation, if any. The group has to be driven afterwards.
+    #[inline]
+    pub(crate) fn wake(&mut self, shared: &mut Shared) {
+        if let Some(since) = self.hibernation.since {
+            self.resume(shared, since);
+        }
+    }
+
+    #[cold]
+    fn resume(&mut self, shared: &mut Shared, since: u64) {
+        if !mutated!(shared.seeded, WakesUnannounced) {
+            self.tell_partners(shared, None);
+        }
+        self.hibernation.since = None;
+        self.hibernation.woke_at = shared.now;
+        self.reach.forget_lateness();
+        self.hibernation.answered.clear();
+        shared.beats.awake.insert(self.spec.group);
+        let timeout: u32 = shared.config.timing.election_ticks;
+        for partner in std::mem::take(&mut self.hibernation.partners) {
+            if self.is_leader() {
+                self.adopt_beat(partner.replica, partner.beat(shared));
+            } else {
+                // No further than the shortest timeout, so that followers that wake together do not campaign together.
+                let missed: u64 = shared
+                    .beats
+                    .silence(partner.disk, partner.epoch)
+                    .min(shared.beats.ticks - since)
+                    .min(timeout.into());
+                self.node.raft.election_elapsed = usize::try_from(missed).unwrap_or(0);
+            }
+            shared.beats.leave(partner.disk, self.spec.group);
+        }
+        if self.is_leader() {
+            self.stay_awake(shared, timeout);
+            // The followers get a whole timeout to answer.
+            self.node.raft.election_elapsed = 0;
+            self.node.ping();
+        }
+    }
+
+    /// Takes a beat for what a heartbeat response would have said, except for the lease. So the first write need not wait for one.
+    fn adopt_beat(&mut self, replica: ReplicaId, beat: Option<Beat>) {
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(replica.get()) {
+            progress.recent_active = beat.is_some();
+        }
+        if let Some(beat) = beat {
+            self.hibernation.answered.push((replica, beat.answers));
+            self.succession.note(replica, beat.fitness);
+            self.rooms
+                .heard(replica, beat.room, self.applied, self.applied, beat.answers);
+        }
+    }
+}

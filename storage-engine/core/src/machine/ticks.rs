@@ -1,0 +1,107 @@
+//! Ticks the groups that are awake, and wakes hibernating ones when a disk's condition changes (`group::hibernation`).
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::{DiskId, GroupId};
+use cairn_format::peer::RaftMessage;
+
+use super::Running;
+use crate::disk::beats::{DISKS, Notice};
+use crate::gateway::Gateway;
+use crate::group::{Group, headroom_blocks};
+
+/// Unattached volumes that are woken per tick, so that their elections do not delay those of volumes in use. A request never waits
+/// for this.
+const WAKES_PER_TICK: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Reviews {
+    /// Whether this disk sheds leadership, and whether it is short of space.
+    own: [bool; 2],
+    /// Groups that wait for their turn to wake.
+    due: BTreeSet<GroupId>,
+    /// Groups whose status may have changed since `Command::TakeActive`.
+    pub(super) active: BTreeSet<GroupId>,
+}
+
+impl Running {
+    pub(super) fn tick_groups(&mut self) {
+        self.shared.beats.ticks += 1;
+        for number in Vec::from_iter(self.shared.beats.awake.iter().copied()) {
+            self.reviews.active.insert(number);
+            let Some(group) = self.groups.get_mut(&number) else {
+                self.shared.beats.awake.remove(&number);
+                continue;
+            };
+            group.hibernate_if_idle(&mut self.shared, self.gateways.get(&number).map(Gateway::request_last));
+            if !group.is_hibernating() {
+                group.tick(&mut self.shared);
+            }
+            if !group.is_quiet() {
+                self.dirty.insert(number);
+            }
+        }
+        self.shared.send_beats();
+        self.review();
+    }
+
+    fn review(&mut self) {
+        let headroom: u64 = headroom_blocks(&self.shared);
+        let mut numbers: Vec<GroupId> = self.shared.take_groups_to_review(headroom);
+        let own: [bool; 2] = [
+            self.shared.sheds_leadership(),
+            self.shared.credit(DISKS).room_blocks < headroom,
+        ];
+        if std::mem::replace(&mut self.reviews.own, own) != own {
+            numbers = self.groups.keys().copied().collect();
+        }
+        for number in numbers {
+            self.reviews.active.insert(number);
+            match self
+                .groups
+                .get(&number)
+                .filter(|group| group.must_wake(&self.shared))
+                .map(Group::is_attached)
+            {
+                Some(true) => self.for_peer(number, Group::wake),
+                Some(false) => _ = self.reviews.due.insert(number),
+                None => _ = self.reviews.due.remove(&number),
+            }
+        }
+        let mut left: usize = WAKES_PER_TICK;
+        while left > 0
+            && let Some(number) = self.reviews.due.pop_first()
+        {
+            if self
+                .groups
+                .get(&number)
+                .is_some_and(|group| group.must_wake(&self.shared))
+            {
+                self.for_peer(number, Group::wake);
+                left -= 1;
+            }
+        }
+    }
+
+    pub(super) fn take_beat(&mut self, from: DiskId, wire: &RaftMessage) {
+        let Some(notice) = self.shared.take_beat(from, wire) else {
+            return;
+        };
+        self.dirty.insert(notice.group);
+        let agrees: bool = self
+            .groups
+            .get_mut(&notice.group)
+            .is_some_and(|group| group.take_notice(&mut self.shared, from, notice));
+        if notice.last.is_some() && !agrees {
+            self.shared.send_notice(
+                from,
+                Notice {
+                    from: notice.to,
+                    to: notice.from,
+                    last: None,
+                    ..notice
+                },
+            );
+        }
+    }
+}
