@@ -1,7 +1,9 @@
-//! The Nodes, and the pods of engines and relays, kept current by one watch each and shared by all controllers.
+//! Nodes, StorageNodes, and the operator's pods and PDBs, kept current by one watch each and shared by all controllers.
 //!
 //! A watch lags by milliseconds, and by minutes if its connection dies silently. The cache is therefore good for finding engines and for
 //! reporting. Whoever stops an engine or fences a node first confirms the facts with the API server.
+
+use crate::crds::StorageNode;
 
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures::StreamExt as _;
 use futures::channel::mpsc::{self, Receiver, Sender};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::Api;
 use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::{WatchStreamExt as _, watcher};
@@ -17,12 +20,19 @@ use serde::de::DeserializeOwned;
 
 const POD_LABELS: &str = "app.kubernetes.io/name=cairn,app.kubernetes.io/component in (engine,relay)";
 
+/// The pods that matter by being there, and their PDBs.
+pub(crate) const IDLE_LABELS: &str =
+    "app.kubernetes.io/name=cairn,app.kubernetes.io/component in (guard,drain-detector,placeholder)";
+
 type Subscribers = Arc<Mutex<Vec<Sender<()>>>>;
 
 /// See the module.
 pub(crate) struct Cache {
     pods: Store<Pod>,
     nodes: Store<Node>,
+    storage_nodes: Store<StorageNode>,
+    idle_pods: Store<Pod>,
+    budgets: Store<PodDisruptionBudget>,
     subscribers: Subscribers,
 }
 
@@ -43,9 +53,18 @@ impl Cache {
             follow(pods, watcher::Config::default().labels(POD_LABELS), |_| (), notify),
             follow(Api::all(watching.clone()), watcher::Config::default(), trim, || ()),
         );
+        let idle = || watcher::Config::default().labels(IDLE_LABELS);
+        let (storage_nodes, idle_pods, budgets) = tokio::join!(
+            follow(Api::all(watching.clone()), watcher::Config::default(), |_| (), || ()),
+            follow(Api::namespaced(watching.clone(), namespace), idle(), |_| (), || ()),
+            follow(Api::namespaced(watching.clone(), namespace), idle(), |_| (), || ())
+        );
         Self {
             pods,
             nodes,
+            storage_nodes,
+            idle_pods,
+            budgets,
             subscribers,
         }
     }
@@ -64,6 +83,18 @@ impl Cache {
 
     pub(crate) fn node(&self, name: &str) -> Option<Arc<Node>> {
         self.nodes.get(&ObjectRef::new(name))
+    }
+
+    pub(crate) fn storage_nodes(&self) -> Vec<Arc<StorageNode>> {
+        self.storage_nodes.state()
+    }
+
+    pub(crate) fn idle_pods(&self) -> Vec<Arc<Pod>> {
+        self.idle_pods.state()
+    }
+
+    pub(crate) fn budgets(&self) -> Vec<Arc<PodDisruptionBudget>> {
+        self.budgets.state()
     }
 
     /// Yields after [`Self::pods`] has changed. Changes in quick succession yield once.
@@ -86,7 +117,12 @@ where
 {
     let (store, writer) = reflector::store::<K>();
     let changes = watcher(api, which).default_backoff().modify(move |object: &mut K| {
-        object.meta_mut().managed_fields = None;
+        object
+            .meta_mut()
+            .managed_fields
+            .iter_mut()
+            .flatten()
+            .for_each(|entry| entry.fields_v1 = None);
         trim(object);
     });
     tokio::spawn(changes.reflect(writer).for_each(move |change| {

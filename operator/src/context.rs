@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
+use cairn_client::watch::VolumeWatch;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Client, Resource, ResourceExt};
@@ -17,6 +18,7 @@ use crate::args::OperatorArgs;
 use crate::backoff::Backoff;
 use crate::cache::Cache;
 use crate::conditions::{Finding, State};
+use crate::crds::StorageNode;
 pub(crate) use crate::error::Error;
 use crate::hooks::Hooks;
 use crate::metrics::Metrics;
@@ -38,6 +40,7 @@ pub(crate) struct Context {
     /// The way to engines, and who else gets one.
     pub(crate) certificates: Certificates,
     pub(crate) cache: Cache,
+    pub(crate) volumes: Mutex<VolumeWatch>,
     pub(crate) backoff: Backoff,
     pub(crate) hooks: Hooks,
     pub(crate) metrics: Metrics,
@@ -73,6 +76,7 @@ impl Context {
             stopping: Mutex::new(()),
             asked_first: std::sync::Mutex::default(),
             leaving: Mutex::default(),
+            volumes: Mutex::default(),
             protection: Mutex::default(),
             client,
             watching,
@@ -91,6 +95,26 @@ impl Context {
         Ok(api
             .patch(name, &PatchParams::apply(manager).force(), &Patch::Apply(object))
             .await?)
+    }
+
+    /// By name: from the cache, or from the API server before a step that cannot be undone.
+    pub(crate) async fn storage_nodes(&self, is_cached: bool) -> Result<Vec<StorageNode>, Error> {
+        let mut nodes: Vec<StorageNode> = match is_cached {
+            true => self
+                .cache
+                .storage_nodes()
+                .into_iter()
+                .map(std::sync::Arc::unwrap_or_clone)
+                .collect(),
+            false => {
+                Api::all(self.client.clone())
+                    .list(&kube::api::ListParams::default())
+                    .await?
+                    .items
+            }
+        };
+        nodes.sort_by_cached_key(ResourceExt::name_any);
+        Ok(nodes)
     }
 
     /// The pause before the next look at an object: the longest while all is well, and otherwise by how long its findings have lasted.

@@ -243,12 +243,7 @@ fn problem(container: &ContainerStatus, pod: &str, age: Duration) -> Option<Stri
 /// The engines' pods from the cache, sorted by node, those that leave last.
 pub(crate) fn pods(context: &Context) -> Vec<EnginePod> {
     let cached: Vec<Arc<Pod>> = context.cache.pods();
-    let is_engine = |pod: &&Pod| {
-        pod.labels()
-            .get("app.kubernetes.io/component")
-            .is_some_and(|own| own == "engine")
-    };
-    let pods: Vec<EnginePod> = sorted(cached.iter().map(Arc::as_ref).filter(is_engine));
+    let pods: Vec<EnginePod> = sorted(cached.iter().map(Arc::as_ref).filter(|pod| is_engine(pod)));
     context
         .certificates
         .note_plain(pods.iter().any(|pod| !pod.is_certified));
@@ -257,23 +252,31 @@ pub(crate) fn pods(context: &Context) -> Vec<EnginePod> {
 
 /// The same from the API server, for decisions that must not rest on a stale watch.
 pub(crate) async fn fresh_pods(context: &Context) -> Result<Vec<EnginePod>, kube::Error> {
-    list(context, &ListParams::default()).await
-}
-
-/// The pod of a node's engine, asked for without all others.
-pub(crate) async fn pod_of(context: &Context, node: &str) -> Result<Option<EnginePod>, kube::Error> {
-    let there = list(context, &ListParams::default().fields(&format!("spec.nodeName={node}"))).await?;
-    if let Some(pod) = there.into_iter().next() {
-        return Ok(Some(pod));
-    }
-    // One that its node does not take is not there yet.
-    Ok(pods(context).into_iter().find(|pod| pod.node == node))
-}
-
-async fn list(context: &Context, which: &ListParams) -> Result<Vec<EnginePod>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let list = api.list(&which.clone().labels(ENGINE_LABELS)).await?;
-    Ok(sorted(list.iter()))
+    Ok(sorted(
+        api.list(&ListParams::default().labels(ENGINE_LABELS)).await?.iter(),
+    ))
+}
+
+/// The engine's pod of a node, from the cache. One that stays comes before one that leaves.
+pub(crate) fn pod_of(context: &Context, node: &str) -> Option<EnginePod> {
+    let cached: Vec<Arc<Pod>> = context.cache.pods();
+    let is_there = |pod: &&Pod| pod.spec.as_ref().and_then(node_of).is_some_and(|own| own == node);
+    sorted(
+        cached
+            .iter()
+            .map(Arc::as_ref)
+            .filter(is_there)
+            .filter(|pod| is_engine(pod)),
+    )
+    .into_iter()
+    .next()
+}
+
+fn is_engine(pod: &Pod) -> bool {
+    pod.labels()
+        .get("app.kubernetes.io/component")
+        .is_some_and(|own| own == "engine")
 }
 
 fn sorted<'a>(pods: impl Iterator<Item = &'a Pod>) -> Vec<EnginePod> {

@@ -195,4 +195,24 @@ impl Heard {
             }
         }
     }
+
+    /// All volumes as of about a second ago, at the cost of those that have changed. They are listed if the engines cannot tell.
+    pub(crate) async fn watched_volumes(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {
+        let mut watch = context.volumes.lock().await;
+        let mut next: Option<api::WatchVolumesRequest> = Some(watch.begin());
+        while let Some(request) = next {
+            let engines: Engines = context.certificates.engines(self.engines.clone(), QUESTION_TIME_MAX);
+            let Ok(page) = engines
+                .call("volumes cannot be watched", async move |client| {
+                    client.watch_volumes(request).await
+                })
+                .await
+            else {
+                drop(watch);
+                return self.volumes(context).await;
+            };
+            next = watch.take(page.into_inner());
+        }
+        Ok(watch.volumes())
+    }
 }

@@ -497,11 +497,7 @@ fn is_kept(dir: &Path) -> bool {
 }
 
 fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Config> {
-    let letter = u8::try_from(index)
-        .ok()
-        .and_then(|index| b'a'.checked_add(index))
-        .context("too many engines")?;
-    let name = char::from(letter).to_string();
+    let name: String = ('a'..='z').nth(index).map_or_else(|| format!("n{index}"), String::from);
     let fabric = options.fabric.as_ref();
     Ok(Config {
         address: fabric.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |fabric| fabric.address(index)),

@@ -47,6 +47,8 @@ enum Command {
     Bench(Forwarded),
     /// Count the instructions of the core's operations, and hold them against their budget.
     Cost(Forwarded),
+    /// Measure what many engines and many idle volumes cost.
+    Herd(Forwarded),
     /// Put clusters of real processes through faults for a while, under a load that is checked.
     Faults(faults::Options),
     /// Run whole clusters in simulation, from seeds, with every fault there is.
@@ -82,7 +84,7 @@ fn main() -> ExitCode {
         Command::Demo(options) => demo::run(&options),
         Command::Faults(options) => faults::run(&options),
         Command::Sim(options) => sim::run(&options),
-        Command::Bench(_) | Command::Cost(_) => tools::forward(tools::BENCH),
+        Command::Bench(_) | Command::Cost(_) | Command::Herd(_) => tools::forward(tools::BENCH),
         Command::Kube(_) => tools::forward(tools::KUBE),
         Command::Image(_) | Command::Package(_) | Command::Release(_) => tools::forward(tools::RELEASE),
         Command::References => test::references(),

@@ -696,6 +696,16 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    type WatchCatalogueStream = tokio_stream::Empty<Result<CataloguePiece, Status>>;
+
+    async fn watch_catalogue(&self, _: Request<WatchCatalogueRequest>) -> Answer<Self::WatchCatalogueStream> {
+        Err(Status::unimplemented("for engines"))
+    }
+
+    async fn watch_volumes(&self, _: Request<WatchVolumesRequest>) -> Answer<WatchVolumesReply> {
+        Err(Status::unimplemented("for controllers"))
+    }
+
     type ForwardIscsiStream = Self::OpenNbdStream;
     type OpenNbdStream = tokio_stream::Empty<Result<NbdBytes, Status>>;
 

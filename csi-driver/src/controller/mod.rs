@@ -27,6 +27,7 @@ use std::path::PathBuf;
 
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
+use cairn_client::watch::VolumeWatch;
 use tonic::{Code, Request, Response, Status};
 
 use crate::attach;
@@ -48,6 +49,10 @@ use parameters::Parameters;
 use readers::Readers;
 use size::{Range, signed};
 
+/// Without a meta leader there is no watch, but a list.
+const WATCH_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
+/// Attachments to one node that the watch may not show yet.
+const UNSEEN_ATTACHMENTS_MAX: usize = 32;
 /// Volumes in one answer of an engine. Each takes about 600 bytes, and an answer has at most 4 MiB.
 const ANSWER_VOLUMES_MAX: i32 = 2000;
 
@@ -58,6 +63,7 @@ pub(crate) struct ControllerService {
     /// How many volumes a node may have at a time; 0 for any number.
     volumes_max: u32,
     readers: Readers,
+    watch: std::sync::Arc<tokio::sync::Mutex<VolumeWatch>>,
     backups: Backups,
     has_shared_filesystems: bool,
 }
@@ -67,6 +73,7 @@ impl ControllerService {
     pub(crate) fn new(engines: Engines, volumes_max: u32, backup_targets: PathBuf) -> Self {
         Self {
             backups: Backups::new(&engines, backup_targets),
+            watch: std::sync::Arc::default(),
             engines,
             volumes_max,
             readers: Readers::default(),
@@ -216,6 +223,29 @@ impl ControllerService {
         }
     }
 
+    /// All volumes as of about a second ago, at the cost of those that have changed. They are listed if the engines cannot tell.
+    async fn watched(&self) -> Result<Vec<api::Volume>, Status> {
+        let update = async {
+            let mut watch = tokio::time::timeout(WATCH_PATIENCE, self.watch.lock()).await.ok()?;
+            let mut next: Option<api::WatchVolumesRequest> = Some(watch.begin());
+            while let Some(request) = next {
+                let ask =
+                    |mut client: crate::engine::Client, request| async move { client.watch_volumes(request).await };
+                next = watch.take(
+                    tokio::time::timeout(WATCH_PATIENCE, self.engines.call(request, ask))
+                        .await
+                        .ok()?
+                        .ok()?,
+                );
+            }
+            Some(watch.volumes())
+        };
+        match update.await {
+            Some(volumes) => Ok(volumes),
+            None => self.volumes().await,
+        }
+    }
+
     /// A page of volumes, and the token of the next one.
     async fn page(&self, token: &str, entries_max: i32) -> Result<(Vec<api::Volume>, String), Status> {
         let request = api::ListVolumesRequest {
@@ -263,7 +293,10 @@ impl ControllerService {
         let is_shared: bool = wanted.is_shared_filesystem(&request.volume_context);
         let is_reader = request.readonly | wanted.is_read_only;
         let there = self.engines.volume(id).await?;
-        let request = api::GetClusterRequest { nodes_only: true };
+        let request = api::GetClusterRequest {
+            nodes_only: true,
+            without_volumes: true,
+        };
         let ask = |mut client: crate::engine::Client, request| async move { client.get_cluster(request).await };
         let cluster = self.engines.call(request, ask).await?;
         let is_named = |status: &api::NodeStatus| status.spec.as_ref().is_some_and(|spec| spec.name == node);
@@ -303,9 +336,13 @@ impl ControllerService {
 
     /// Refuses one more volume on a node that has as many as it may.
     async fn check_room(&self, node: &str) -> Result<(), Status> {
-        let there = self.volumes().await?;
-        let count = there.iter().filter(|volume| volume.is_attached_to(node)).count();
-        if count < usize::try_from(self.volumes_max).unwrap_or(usize::MAX) {
+        let limit: usize = usize::try_from(self.volumes_max).unwrap_or(usize::MAX);
+        let attached = |volumes: Vec<api::Volume>| volumes.iter().filter(|volume| volume.is_attached_to(node)).count();
+        if limit > UNSEEN_ATTACHMENTS_MAX && attached(self.watched().await?) < limit - UNSEEN_ATTACHMENTS_MAX {
+            return Ok(());
+        }
+        let count: usize = attached(self.volumes().await?);
+        if count < limit {
             return Ok(());
         }
         Err(topology::full(node, count))
@@ -547,7 +584,7 @@ impl Controller for ControllerService {
         request: Request<csi::ControllerListVolumeHealthRequest>,
     ) -> Result<Response<csi::ControllerListVolumeHealthResponse>, Status> {
         let request = request.get_ref();
-        let volumes = self.volumes().await?;
+        let volumes = self.watched().await?;
         let mut conditions: Vec<csi::VolumeHealth> = volumes.iter().map(condition::of).collect();
         conditions.retain(|condition| !condition.health_statuses.is_empty());
         let (entries, next_token) = page(

@@ -16,7 +16,7 @@ use super::build::ENGINE;
 use super::validate::validate;
 use super::{memory, placement};
 use crate::context::{Context, Error};
-use crate::crds::{StorageCluster, StorageNode};
+use crate::crds::StorageCluster;
 use crate::engines::{self, EnginePod};
 use crate::health::{self, Heard};
 use crate::owners;
@@ -76,18 +76,9 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         .filter(|(_, node)| !node.cluster_id.is_empty())
         .map(|(address, _)| address.clone())
         .collect();
-    let cluster = if members.is_empty() {
-        None
-    } else {
-        let engines = context.certificates.engines(members, CLUSTER_TIME_MAX);
-        joining::cluster(&engines).await.ok()
-    };
-    let heard: Option<Heard> = match cluster {
-        Some(_) => health::ask(context, &pods).await.ok(),
-        None => None,
-    };
-    let shown: Api<StorageNode> = Api::all(context.client.clone());
-    let shown = shown.list_metadata(&ListParams::default()).await?;
+    let (cluster, heard): (Option<ClusterStatus>, Option<Heard>) = status(context, &pods, members)
+        .await
+        .map_or((None, None), |(cluster, heard)| (Some(cluster), heard));
     let pods_refused = if pods.len() < nodes.len() {
         refusal(context).await?
     } else {
@@ -103,8 +94,33 @@ pub(super) async fn dereference(context: &Context, object: &StorageCluster) -> R
         cluster,
         heard,
         known_id: object.status.as_ref().and_then(|status| status.cluster_id.clone()),
-        shown: shown.iter().map(ResourceExt::name_any).collect(),
+        shown: context
+            .cache
+            .storage_nodes()
+            .iter()
+            .map(|node| node.name_any())
+            .collect(),
     })
+}
+
+/// The cluster's status, with its volumes from the watch if there is a meta leader.
+async fn status(context: &Context, pods: &[EnginePod], members: Vec<String>) -> Option<(ClusterStatus, Option<Heard>)> {
+    if members.is_empty() {
+        return None;
+    }
+    let heard: Option<Heard> = health::ask(context, pods).await.ok();
+    let watching: Option<&Heard> = heard.as_ref().filter(|heard| heard.health.is_some());
+    let request = cairn_api::control::GetClusterRequest {
+        nodes_only: false,
+        without_volumes: watching.is_some(),
+    };
+    let mut cluster: ClusterStatus = joining::status(&context.certificates.engines(members, CLUSTER_TIME_MAX), request)
+        .await
+        .ok()?;
+    if let Some(heard) = watching.filter(|_| cluster.volumes.is_empty()) {
+        cluster.volumes = heard.watched_volumes(context).await.ok()?;
+    }
+    Some((cluster, heard))
 }
 
 async fn default_memory(context: &Context, object: &StorageCluster, nodes: &[Node]) -> Result<Option<String>, Error> {

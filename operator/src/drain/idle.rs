@@ -116,8 +116,10 @@ pub(super) fn name(component: &str, node: &str) -> String {
 /// The pods of all kinds.
 pub(super) async fn all(context: &Context) -> Result<Vec<Pod>, Error> {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let ours: String = format!("app.kubernetes.io/name=cairn,{COMPONENT} in ({GUARD},{DETECTOR},{PLACEHOLDER})");
-    Ok(pods.list(&ListParams::default().labels(&ours)).await?.items)
+    Ok(pods
+        .list(&ListParams::default().labels(crate::cache::IDLE_LABELS))
+        .await?
+        .items)
 }
 
 /// Deletes an object of the operator's namespace, if it is there.

@@ -74,7 +74,7 @@ pub(crate) async fn run(context: Arc<Context>, absences: &Mutex<Absences>) {
     let page = move || page.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let _telling = context.metrics.tell("drains", page);
     loop {
-        if let Err(error) = look(&context, &mut absences, &mut memory).await {
+        if let Err(error) = Box::pin(look(&context, &mut absences, &mut memory)).await {
             tracing::warn!(%error, "cannot reconcile node drains; retrying");
         }
         let waits: bool = context

@@ -1,11 +1,13 @@
 //! Reads the Nodes from Kubernetes and the cluster's state from the engines.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use cairn_api::control::{ClusterStatus, NodeHealth};
 use cairn_client::joining;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
@@ -38,7 +40,49 @@ pub(super) struct ObservedNodes {
 }
 
 /// Looks. `None` while there is no cluster that answers.
+///
+/// The watches suffice while every node stays. Once one leaves or is missing, decisions rest on what the API server says.
 pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, Error> {
+    match read(context, true).await? {
+        Some(seen) if !is_calm(&seen) => read(context, false).await,
+        seen => Ok(seen),
+    }
+}
+
+fn is_calm(seen: &ObservedNodes) -> bool {
+    let has_no_request = |node: &NodeHealth| node.gone || node.holders.is_empty();
+    seen.heard
+        .health
+        .as_ref()
+        .is_some_and(|health| health.nodes.iter().all(has_no_request))
+        && seen.left_over.is_empty()
+        && seen.members.iter().all(|member| member.has_node)
+        && seen
+            .nodes
+            .iter()
+            .all(|node| node.leaves.is_none() || !node.is_served && node.budget.is_none())
+}
+
+/// The Nodes, the idle pods and the PDBs.
+async fn objects(context: &Context, is_cached: bool) -> Result<(Vec<Node>, Vec<Pod>, Vec<PodDisruptionBudget>), Error> {
+    fn owned<K: Clone>(objects: Vec<Arc<K>>) -> Vec<K> {
+        objects.into_iter().map(Arc::unwrap_or_clone).collect()
+    }
+    if is_cached {
+        return Ok((
+            owned(context.cache.nodes()),
+            owned(context.cache.idle_pods()),
+            owned(context.cache.budgets()),
+        ));
+    }
+    let nodes: Vec<Node> = Api::all(context.client.clone())
+        .list(&ListParams::default().match_any())
+        .await?
+        .items;
+    Ok((nodes, idle::all(context).await?, budgets::all(context).await?))
+}
+
+async fn read(context: &Context, is_cached: bool) -> Result<Option<ObservedNodes>, Error> {
     let pods = engines::pods(context);
     let Ok(heard) = health::ask(context, &pods).await else {
         return Ok(None);
@@ -47,19 +91,10 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         Some(_) => None,
         None => Some(joining::cluster(&heard.engines(context)).await?),
     };
-    // From the API server's memory: a moment's age is no harm.
-    let cached = ListParams::default().match_any();
-    let nodes: Api<Node> = Api::all(context.client.clone());
-    let nodes: BTreeMap<String, Node> = nodes
-        .list(&cached)
-        .await?
-        .into_iter()
-        .map(|node| (node.name_any(), node))
-        .collect();
+    let (nodes, idle, budgets) = objects(context, is_cached).await?;
+    let nodes: BTreeMap<String, Node> = nodes.into_iter().map(|node| (node.name_any(), node)).collect();
     let members = members(context, known(&heard, earlier.as_ref()), &nodes, &pods).await;
-    let idle: Vec<Pod> = idle::all(context).await?;
     let [guards, detectors] = [GUARD, DETECTOR].map(|component| by_node(&idle, component));
-    let budgets = budgets::all(context).await?;
     let budgets: BTreeMap<String, bool> = budgets
         .iter()
         .filter_map(|budget| Some((budgets::node_of(budget)?, budgets::is_open(budget))))
@@ -74,7 +109,7 @@ pub(super) async fn observe(context: &Context) -> Result<Option<ObservedNodes>, 
         .filter(|pod| pod.running && !pod.leaving)
         .map(|pod| pod.node.as_str())
         .collect();
-    let signs = Signs::read(context, &nodes, heard.health.as_ref()).await?;
+    let signs = Signs::read(context, &nodes, heard.health.as_ref(), is_cached).await?;
     let views = nodes.iter().map(|(name, node)| {
         let (leaves, cause) = signs.leaves(node).unzip();
         NodeView {

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::cluster;
 use crate::context::{Context, Error};
-use crate::crds::{StorageCluster, StorageClusterSpec, StorageNode, StorageNodeSpec};
+use crate::crds::{StorageCluster, StorageClusterSpec, StorageNodeSpec};
 use crate::health::Holder;
 
 /// Taints of machines that are about to be deleted, by whoever does it.
@@ -75,9 +75,8 @@ impl Signs {
         context: &Context,
         nodes: &BTreeMap<String, Node>,
         health: Option<&Health>,
+        is_cached: bool,
     ) -> Result<Self, Error> {
-        let shown: Api<StorageNode> = Api::all(context.client.clone());
-        let shown = shown.list(&ListParams::default()).await?;
         let clusters: Api<StorageCluster> = Api::all(context.client.clone());
         let cluster: Option<StorageCluster> = clusters.get_opt(cluster::NAME).await?;
         let mut machines: Vec<DynamicObject> = Vec::new();
@@ -91,7 +90,12 @@ impl Signs {
             machines.extend(list(context, "cluster.x-k8s.io", &["v1beta2", "v1beta1"], "Machine").await?);
         }
         Ok(Self {
-            wishes: shown.into_iter().map(|node| (node.name_any(), node.spec)).collect(),
+            wishes: context
+                .storage_nodes(is_cached)
+                .await?
+                .into_iter()
+                .map(|node| (node.name_any(), node.spec))
+                .collect(),
             spec: cluster.map(|cluster| cluster.spec).unwrap_or_default(),
             expiring: machines.iter().filter_map(expires).collect(),
             ending: ending(&machines, nodes, health),

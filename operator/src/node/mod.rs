@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_api::control::{Device, NodeInfo};
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::Api;
 use kube::runtime::controller::{Action, Controller};
@@ -68,29 +68,30 @@ pub(crate) async fn run(context: Arc<Context>) {
                 .map(|node| ObjectRef::<StorageNode>::new(&node.name_any()))
                 .collect::<Vec<_>>()
         })
+        // The cache hears of a pod from another watch, a moment earlier or later.
+        .with_config(kube::runtime::controller::Config::default().debounce(Duration::from_millis(100)))
         .run(reconcile, on_error, shared)
         .for_each(async |_| ());
     tokio::join!(controller, keep_volumes);
 }
 
 async fn reconcile(node: Arc<StorageNode>, shared: Arc<Shared>) -> Result<Action, Error> {
-    let seen = dereference(&shared, &node.name_any()).await?;
+    let seen = dereference(&shared, &node.name_any()).await;
     Ok(Action::requeue(report(&shared.context, &node, &seen).await?))
 }
 
-async fn dereference(shared: &Shared, name: &str) -> Result<ObservedNode, Error> {
+async fn dereference(shared: &Shared, name: &str) -> ObservedNode {
     let context = &shared.context;
-    let nodes: Api<Node> = Api::all(context.client.clone());
-    let is_fenced = nodes.get_opt(name).await?.is_some_and(|node| is_fenced(&node));
-    let pod = engines::pod_of(context, name).await?;
+    let is_fenced: bool = context.cache.node(name).is_some_and(|node| is_fenced(&node));
+    let pod: Option<EnginePod> = engines::pod_of(context, name);
     let Some(address) = pod.as_ref().and_then(|pod| pod.address.clone()) else {
-        return Ok(ObservedNode {
+        return ObservedNode {
             pod,
             engine: Err("it has no address yet".to_owned()),
             devices: Err(String::new()),
             doubts: Vec::new(),
             is_fenced,
-        });
+        };
     };
     let engine = engines::ask(context, &address).await.map_err(|failure| failure.what);
     let devices = match &engine {
@@ -100,13 +101,13 @@ async fn dereference(shared: &Shared, name: &str) -> Result<ObservedNode, Error>
         Err(_) => Err(String::new()),
     };
     let doubts = devices.as_ref().map(|devices| shared.volumes.doubts(name, devices));
-    Ok(ObservedNode {
+    ObservedNode {
         pod,
         engine,
         doubts: doubts.unwrap_or_default(),
         devices,
         is_fenced,
-    })
+    }
 }
 
 /// Returns the pause before the next look.

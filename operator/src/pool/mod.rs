@@ -14,7 +14,7 @@ use cairn_api::control::{self, Pool};
 use futures::StreamExt;
 use futures::future::join_all;
 use kube::ResourceExt;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
@@ -81,20 +81,26 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 async fn reconcile(pool: Arc<StoragePool>, context: Arc<Context>) -> Result<Action, Error> {
     let name = pool.name_any();
-    let seen = dereference(&context).await?;
+    // The cache hears of a node from another watch, a moment earlier or later.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let mut seen = dereference(&context).await?;
     let selector = selector::Selector::new(&pool.spec.selector);
-    let plan = plan::plan(&name, pool.spec.claim, &selector, &seen.nodes);
+    let mut plan = plan::plan(&name, pool.spec.claim, &selector, &seen.nodes);
+    if !plan.claims.is_empty() {
+        seen.nodes = context.storage_nodes(false).await?;
+        plan = plan::plan(&name, pool.spec.claim, &selector, &seen.nodes);
+    }
     let applied = apply(&context, (&name, pool.spec.regions), &seen, &plan).await;
     let pause: Duration = report::report(&context, &pool, &seen, &plan, &applied).await?;
     Ok(Action::requeue(pause))
 }
 
 async fn dereference(context: &Context) -> Result<ObservedPool, Error> {
-    let nodes: Api<StorageNode> = Api::all(context.client.clone());
     let clusters: Api<StorageCluster> = Api::all(context.client.clone());
     let cluster = clusters.get_opt(crate::cluster::NAME).await?;
+    let nodes: Vec<StorageNode> = context.storage_nodes(true).await?;
     Ok(ObservedPool {
-        nodes: nodes.list(&ListParams::default()).await?.items,
+        nodes,
         members: cluster.map_or(3, |cluster| i64::from(cluster.spec.members)),
     })
 }

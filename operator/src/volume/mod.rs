@@ -1,6 +1,6 @@
 //! Reconciles the engines' volumes with `Volume` resources, PersistentVolumes and PVCs.
 //!
-//! One listing from the engines and three watches cover all volumes, and only changes are written, so idle volumes cause no requests to the
+//! One watch of the engines and three of the API server cover all volumes, and only changes are written, so idle volumes cause no requests to the
 //! API server.
 //!
 //! | module | what it does |
@@ -97,7 +97,7 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
     let Ok(heard) = health::ask(context, &engines::pods(context)).await else {
         return Ok(());
     };
-    let mut volumes: Vec<api::Volume> = heard.volumes(context).await?;
+    let mut volumes: Vec<api::Volume> = heard.watched_volumes(context).await?;
     // After the volumes: a claim is there before its volume is.
     let claims: Claims = claims();
     // Growth cannot wait for thousands of mirrors.

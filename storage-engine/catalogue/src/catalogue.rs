@@ -1,4 +1,4 @@
-//! The catalogue's state and the queries on it. It uses plain ordered maps, so that equal logs produce equal catalogues.
+//! The catalogue's state and the queries on it. It uses ordered maps, so that equal logs produce equal catalogues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,12 @@ use crate::accounts::Accounts;
 use crate::former::{Fate, FormerNode};
 use crate::generation;
 use crate::group::Group;
+use crate::indices::{SnapshotKey, VolumeKey};
 use crate::member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 use crate::mutation::mutated;
 use crate::names::DEFAULT_POOL;
 use crate::records::{Cluster, DiskRecord, NodeRecord, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
+use crate::table::Table;
 use crate::undo::{Binned, Item};
 
 /// The state of the meta group's state machine.
@@ -25,13 +27,13 @@ pub struct Catalogue {
     /// The cluster; none before it is founded.
     pub cluster: Option<Cluster>,
     /// The nodes.
-    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    pub nodes: Table<NodeRecord>,
     /// The volumes.
-    pub volumes: BTreeMap<GroupId, VolumeRecord>,
+    pub volumes: Table<VolumeRecord>,
     /// Every disk that is or was replaced, by its id.
     pub replacements: BTreeMap<DiskId, Replacement>,
     /// The snapshots of each volume, by number.
-    pub snapshots: BTreeMap<(GroupId, SnapshotId), SnapshotRecord>,
+    pub snapshots: Table<SnapshotRecord>,
     /// Quotas and usage.
     pub accounts: Accounts,
 }
@@ -41,8 +43,8 @@ impl Catalogue {
     pub fn volume_by_name(&self, name: &str) -> Option<&VolumeRecord> {
         let mut named = self
             .volumes
-            .values()
-            .filter(|volume| volume.name == name && !volume.hidden);
+            .with(VolumeKey::Named(name.into()))
+            .filter(|volume| !volume.hidden);
         let first = named.next()?;
         Some(if first.deleting {
             named.find(|volume| !volume.deleting).unwrap_or(first)
@@ -54,10 +56,10 @@ impl Catalogue {
     /// The volume of that name, or one that was deleted while its snapshots stay.
     pub fn volume_or_kept(&self, name: &str) -> Option<&VolumeRecord> {
         let is_kept = |volume: &&VolumeRecord| {
-            let is_hidden = volume.hidden && !volume.deleting && volume.name == name;
+            let is_hidden = volume.hidden && !volume.deleting;
             is_hidden && self.has_visible_snapshots(volume.group)
         };
-        let kept = || self.volumes.values().find(is_kept);
+        let kept = || self.volumes.with(VolumeKey::Named(name.into())).find(is_kept);
         self.volume_by_name(name).or_else(kept)
     }
 
@@ -167,8 +169,7 @@ impl Catalogue {
 
     /// The disk's node.
     pub fn node_of(&self, disk: DiskId) -> Option<&NodeRecord> {
-        let mut nodes = self.nodes.values();
-        nodes.find(|node| node.disks.iter().any(|own| own.id == disk))
+        self.nodes.with(disk).next()
     }
 
     /// How the group's members change: a volume's, or the meta group's.
@@ -201,6 +202,30 @@ impl Catalogue {
         ids.filter_map(|id| self.group(*id))
     }
 
+    /// The meta group, and those of a set of volumes.
+    pub fn groups_with(&self, key: VolumeKey) -> impl Iterator<Item = Group<'_>> {
+        std::iter::once(GroupId::META)
+            .chain(self.volumes.with(key).map(|volume| volume.group))
+            .filter_map(|id| self.group(id))
+    }
+
+    /// The volumes with a replica on a node, or one that comes or goes. One may be named twice.
+    pub fn volumes_on<'a>(&'a self, node: &'a NodeRecord) -> impl Iterator<Item = &'a VolumeRecord> {
+        node.disks
+            .iter()
+            .flat_map(|disk| self.volumes.with(VolumeKey::OnDisk(disk.id)))
+    }
+
+    /// The volumes whose record or snapshots differ from those in another catalogue.
+    pub fn volumes_changed(&self, other: &Self) -> BTreeSet<GroupId> {
+        let snapshots = self
+            .snapshots
+            .difference(&other.snapshots)
+            .into_iter()
+            .map(|(group, _)| group);
+        snapshots.chain(self.volumes.difference(&other.volumes)).collect()
+    }
+
     /// The nodes that are not gone.
     pub fn present_nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values().filter(|node| !self.is_gone(node))
@@ -212,21 +237,21 @@ impl Catalogue {
     }
 
     /// Every group's member_changes.
-    fn all_member_changes(&self) -> impl Iterator<Item = (GroupId, &MemberChanges)> {
+    fn member_changes_with(&self, key: VolumeKey) -> impl Iterator<Item = (GroupId, &MemberChanges)> {
         let meta = self
             .cluster
             .iter()
             .map(|cluster| (GroupId::META, &cluster.member_changes));
         meta.chain(
             self.volumes
-                .iter()
-                .map(|(group, volume)| (*group, &volume.member_changes)),
+                .with(key)
+                .map(|volume| (volume.group, &volume.member_changes)),
         )
     }
 
     /// Every replica that is taking another's place, with its group.
     pub fn moves(&self) -> impl Iterator<Item = (GroupId, &ReplicaMove)> {
-        let all = self.all_member_changes();
+        let all = self.member_changes_with(VolumeKey::Unsettled);
         all.flat_map(|(group, member_changes)| {
             member_changes
                 .moves
@@ -237,14 +262,26 @@ impl Catalogue {
 
     /// Every member that is to go although nobody takes its place, with its group.
     pub fn departing(&self) -> impl Iterator<Item = (GroupId, &Member)> {
-        let all = self.all_member_changes();
+        let all = self.member_changes_with(VolumeKey::Unsettled);
         all.flat_map(|(group, member_changes)| member_changes.departing.iter().map(move |member| (group, member)))
     }
 
     /// Every replica that is no member any more and is not known to be dropped, with its group.
     pub fn removed(&self) -> impl Iterator<Item = (GroupId, &Member)> {
-        let all = self.all_member_changes();
+        let all = self.member_changes_with(VolumeKey::WithRemoved);
         all.flat_map(|(group, member_changes)| member_changes.removed.iter().map(move |member| (group, member)))
+    }
+
+    /// Those on one disk.
+    pub fn removed_from(&self, disk: DiskId) -> impl Iterator<Item = (GroupId, &Member)> {
+        self.member_changes_with(VolumeKey::RemovedFrom(disk))
+            .flat_map(move |(group, changes)| {
+                changes
+                    .removed
+                    .iter()
+                    .filter(move |member| member.disk == disk)
+                    .map(move |member| (group, member))
+            })
     }
 
     /// What a group is called in a message.
@@ -258,8 +295,7 @@ impl Catalogue {
 
     /// A disk's record.
     pub fn disk(&self, disk: DiskId) -> Option<&DiskRecord> {
-        let mut disks = self.nodes.values().flat_map(|node| &node.disks);
-        disks.find(|own| own.id == disk)
+        self.node_of(disk)?.disks.iter().find(|own| own.id == disk)
     }
 
     /// The pools with a disk that takes replicas.
@@ -288,7 +324,7 @@ impl Catalogue {
 
     /// The replicas that belong on `disk`, with their volumes.
     pub fn replicas_on(&self, disk: DiskId) -> impl Iterator<Item = (&VolumeRecord, &ReplicaRecord)> {
-        self.volumes.values().flat_map(move |volume| {
+        self.volumes.with(VolumeKey::OnDisk(disk)).flat_map(move |volume| {
             volume
                 .replicas
                 .iter()
@@ -300,7 +336,7 @@ impl Catalogue {
     /// The groups that have something on the disk: a member, or one that is to be.
     pub fn groups_on(&self, disk: DiskId) -> impl Iterator<Item = GroupId> + '_ {
         let there = self
-            .groups()
+            .groups_with(VolumeKey::OnDisk(disk))
             .filter(move |group| group.changes.has_on(&group.members, disk));
         there.map(|group| group.id)
     }
@@ -384,8 +420,10 @@ impl Catalogue {
 
     /// The snapshots of a volume, oldest first.
     pub fn snapshots_of(&self, group: GroupId) -> impl Iterator<Item = &SnapshotRecord> {
-        let numbers = (group, SnapshotId(0))..=(group, SnapshotId(u64::MAX));
-        self.snapshots.range(numbers).map(|(_, snapshot)| snapshot)
+        self.snapshots
+            .starting_at(&(group, SnapshotId(0)))
+            .take_while(move |((own, _), _)| *own == group)
+            .map(|(_, snapshot)| snapshot)
     }
 
     /// How many snapshots a volume has that nobody is shown.
@@ -417,7 +455,11 @@ impl Catalogue {
 
     /// All of the bin, the oldest first.
     pub fn bin(&self) -> Vec<(Binned, Item)> {
-        let mut all: Vec<(Binned, Item)> = self.volumes.keys().flat_map(|group| self.bin_of(*group)).collect();
+        let volumes = self.volumes.with(VolumeKey::Binned).map(|volume| volume.group);
+        let groups: BTreeSet<GroupId> = volumes
+            .chain(self.snapshots.with(SnapshotKey::Binned).map(|own| own.group))
+            .collect();
+        let mut all: Vec<(Binned, Item)> = groups.iter().flat_map(|group| self.bin_of(*group)).collect();
         all.sort_unstable();
         all
     }
@@ -429,12 +471,15 @@ impl Catalogue {
 
     /// Whether the volume's replicas exist only for the bin.
     pub fn is_only_binned(&self, group: GroupId) -> bool {
-        let mut origins = self.volumes.values().filter_map(|clone| clone.origin.as_ref());
+        let origins = || {
+            self.volumes
+                .with(VolumeKey::CloneOf(group))
+                .filter_map(|clone| clone.origin.as_ref())
+        };
         self.volumes.get(&group).is_some_and(|volume| volume.hidden)
             && self.has_in_bin(group)
             && !self.has_visible_snapshots(group)
-            && (self.snapshots_of(group).next().is_none()
-                || !origins.any(|origin| origin.group == group && !origin.is_released))
+            && (self.snapshots_of(group).next().is_none() || origins().all(|origin| origin.is_released))
     }
 
     /// The snapshot of a volume of that name.

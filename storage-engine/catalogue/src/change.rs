@@ -99,7 +99,9 @@ pub fn carry_out(catalogue: &mut Catalogue, index: LogIndex, changes: &[Change])
             }
             Change::Forget(group) => {
                 catalogue.volumes.remove(group);
-                catalogue.snapshots.retain(|(of, _), _| of != group);
+                for id in Vec::from_iter(catalogue.snapshots_of(*group).map(|own| own.id)) {
+                    catalogue.snapshots.remove(&(*group, id));
+                }
             }
             Change::Replacement(replacement) => {
                 catalogue.replacements.insert(replacement.old, *replacement);
@@ -121,4 +123,20 @@ pub fn carry_out(catalogue: &mut Catalogue, index: LogIndex, changes: &[Change])
         }
     }
     catalogue.applied = index;
+}
+
+/// The changes that build a catalogue from nothing.
+pub fn all_records(catalogue: &Catalogue) -> Vec<Change> {
+    let cluster = catalogue.cluster.iter().cloned().map(Change::Cluster);
+    let nodes = catalogue.nodes.values().cloned().map(Change::Node);
+    let volumes = catalogue.volumes.values().cloned().map(Change::Volume);
+    let snapshots = catalogue.snapshots.values().cloned().map(Change::Snapshot);
+    let replacements = catalogue.replacements.values().copied().map(Change::Replacement);
+    cluster
+        .chain(nodes)
+        .chain(volumes)
+        .chain(snapshots)
+        .chain(replacements)
+        .chain(catalogue.accounts.records().map(Change::Account))
+        .collect()
 }

@@ -11,7 +11,9 @@ use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_core::event::GroupSpec;
 
 use crate::catalogue::Catalogue;
+use crate::indices::VolumeKey;
 use crate::member_changes::MoveStep;
+use crate::records::VolumeRecord;
 
 /// What is to be done about a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,11 +34,20 @@ pub fn of_disk(
     disk: DiskId,
     present: &BTreeSet<(GroupId, ReplicaId)>,
 ) -> Vec<(Duty, GroupId, ReplicaId)> {
+    among(view, disk, present, view.volumes.with(VolumeKey::OnDisk(disk)))
+}
+
+/// The same if only some groups were inspected: the meta group and `volumes`. These include all that are unsettled or removed from
+/// the disk.
+pub fn among<'a>(
+    view: &Catalogue,
+    disk: DiskId,
+    present: &BTreeSet<(GroupId, ReplicaId)>,
+    volumes: impl Iterator<Item = &'a VolumeRecord>,
+) -> Vec<(Duty, GroupId, ReplicaId)> {
     // Until a salvage is complete, any of them may be needed in the survivor's place.
     let is_withheld = |group: GroupId| view.group(group).is_some_and(|group| group.changes.is_salvaging());
-    let removed = view
-        .removed()
-        .filter(|(group, member)| member.disk == disk && !is_withheld(*group));
+    let removed = view.removed_from(disk).filter(|(group, _)| !is_withheld(*group));
     let removed = removed.map(|(group, member)| (Duty::Drop, group, member.replica));
     // Deleted while this disk was given up: nobody waited for it.
     let forgotten = present.iter().filter(|(group, _)| view.is_forgotten(*group));
@@ -45,16 +56,19 @@ pub fn of_disk(
         .moves()
         .filter(|(_, own)| own.joining.disk == disk && own.step == MoveStep::Make);
     let coming = coming.map(|(group, own)| (Duty::Join, group, own.joining.replica));
-    let members = view.replicas_on(disk).filter_map(|(volume, replica)| {
-        let is_present = present.contains(&(volume.group, replica.id));
-        let duty: Duty = match (volume.deleting, replica.created) {
-            (true, _) if is_present || !replica.dropped => Duty::Drop,
-            (false, false) => Duty::Make,
-            (false, true) if !is_present => Duty::Missing,
-            _ => return None,
-        };
-        Some((duty, volume.group, replica.id))
-    });
+    let members = volumes.flat_map(|volume| volume.replicas.iter().map(move |replica| (volume, replica)));
+    let members = members
+        .filter(|(_, replica)| replica.disk == disk)
+        .filter_map(|(volume, replica)| {
+            let is_present = present.contains(&(volume.group, replica.id));
+            let duty: Duty = match (volume.deleting, replica.created) {
+                (true, _) if is_present || !replica.dropped => Duty::Drop,
+                (false, false) => Duty::Make,
+                (false, true) if !is_present => Duty::Missing,
+                _ => return None,
+            };
+            Some((duty, volume.group, replica.id))
+        });
     removed.chain(forgotten).chain(coming).chain(members).collect()
 }
 

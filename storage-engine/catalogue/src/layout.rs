@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_api::ids::{DiskId, NodeId};
 
 use crate::catalogue::Catalogue;
+use crate::indices::DiskLoad;
 use crate::observation::Observation;
 use crate::records::{DiskRecord, NodeRecord};
 
@@ -84,37 +85,31 @@ impl<'a> Layout<'a> {
             .collect();
         let mut disks: BTreeMap<DiskId, Candidate<'a>> = BTreeMap::new();
         let mut zones: BTreeSet<&str> = BTreeSet::new();
+        let empty: DiskLoad = DiskLoad::default();
         for node in catalogue.nodes.values() {
             for disk in &node.disks {
                 let is_usable: bool = catalogue.is_usable(disk);
                 let free_bytes: u64 = free.get(&disk.id).copied().filter(|_| is_usable).unwrap_or(0);
                 zones.extend(Some(node.zone()).filter(|zone| disk.takes_replicas() && !zone.is_empty()));
                 let capacity_bytes: Option<u64> = seen.capacities.get(&disk.id).copied().filter(|bytes| *bytes > 0);
+                let load: &DiskLoad = catalogue.volumes.totals().get(&disk.id).unwrap_or(&empty);
                 let candidate = Candidate {
                     node,
                     disk,
                     free_bytes,
-                    firsts: 0,
-                    partners: BTreeSet::new(),
+                    firsts: load.firsts,
+                    partners: load.partners.keys().copied().collect(),
                     capacity_bytes: capacity_bytes.unwrap_or(disk.size_bytes),
-                    promised_bytes: 0,
-                    replicas: 0,
+                    promised_bytes: load.promised_bytes,
+                    replicas: load.planned,
                 };
                 disks.insert(disk.id, candidate);
             }
         }
-        let mut layout = Self {
+        Self {
             disks,
             has_zones: zones.len() > 1,
-        };
-        for group in catalogue.groups() {
-            let Some(volume) = group.volume else { continue };
-            let places: Vec<DiskId> = group.planned().map(|member| member.disk).collect();
-            for (count, disk) in places.iter().enumerate() {
-                layout.add(*disk, &places[..count], volume.size_bytes);
-            }
         }
-        layout
     }
 
     /// Counts a replica of a volume of this size on a disk, beside others of the same volume.

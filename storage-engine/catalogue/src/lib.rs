@@ -12,6 +12,7 @@
 //! | `command`, `change` | commands and their results |
 //! | [`names`], [`limits`] | valid names, and limits on counts and sizes |
 //! | [`codec`] | the encoding of records and commands |
+//! | `pages`, `table`, `indices`, [`journal`] | copies that share their pages; lookups without walks; which records changed when |
 //! | [`cut`] | log compaction: the whole catalogue stored as entries of its own log |
 //! | [`commands`], `decide` | the implementation of each command, and the dispatch to it |
 //! | [`vote`], [`observation`] | failure detection; what engines report about their disks and replicas |
@@ -39,12 +40,15 @@ pub mod duties;
 mod former;
 pub mod generation;
 mod group;
+mod indices;
+pub mod journal;
 mod layout;
 pub mod limits;
 mod member_changes;
 pub mod mutation;
 pub mod names;
 pub mod observation;
+mod pages;
 pub mod placement;
 pub mod planner;
 mod policy;
@@ -57,6 +61,7 @@ pub mod salvage;
 pub mod samples;
 mod sharing;
 pub mod steps;
+mod table;
 pub mod tiering;
 mod undo;
 pub mod vote;
@@ -64,7 +69,7 @@ mod wire;
 
 pub use accounts::{Account, Accounts};
 pub use catalogue::Catalogue;
-pub use change::{Change, Decision, Outcome, Refusal, carry_out};
+pub use change::{Change, Decision, Outcome, Refusal, all_records, carry_out};
 pub use command::{
     Command, LimitChange, Made, MaintenanceCommand, PlacementCommand, PlannedEncryption, SalvageCommand, Sleep,
     SnapshotCommand, Source, TenancyCommand,
@@ -72,7 +77,9 @@ pub use command::{
 pub use decide::decide;
 pub use former::{Fate, FormerNode};
 pub use group::Group;
+pub use indices::{DiskLoad, SnapshotKey, VolumeKey};
 pub use member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
+pub use pages::Pages;
 pub use policy::{Domain, Drain, DrainRequest, PolicyChange, VolumePolicy};
 pub use records::{
     CloneOrigin, Cluster, DiskRecord, NodeRecord, ReplicaRecord, ServiceKind, SnapshotPhase, SnapshotRecord, Together,
@@ -80,6 +87,7 @@ pub use records::{
 };
 pub use remains::Remains;
 pub use sharing::{Sharer, Sharing, SharingChange};
+pub use table::{Record, Table};
 pub use undo::{Binned, Item, Protection, SnapshotKind, UndoCommand};
 pub use wire::{
     BackupReport, BackupSpace, Backups, Counter, Meter, Meters, Month, Quota, Reading, Sample, Terms, Tier, UsageRow,

@@ -14,6 +14,7 @@ use cairn_api::reserved::is_for_backup;
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Refusal};
 use crate::command::{Command, TenancyCommand};
+use crate::indices::VolumeKey;
 use crate::policy::VolumePolicy;
 use crate::records::{SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::wire::Quota;
@@ -53,7 +54,11 @@ fn add<'a>(sum: &mut Use, volume: &VolumeRecord, snapshots: impl Iterator<Item =
 /// What tenants use of the exact resources: one, or all.
 pub fn used<'a>(catalogue: &'a Catalogue, only: Option<&str>) -> BTreeMap<&'a str, Use> {
     let mut all: BTreeMap<&str, Use> = BTreeMap::new();
-    for volume in catalogue.volumes.values() {
+    let volumes: Vec<&VolumeRecord> = match only {
+        None | Some("") => catalogue.volumes.values().collect(),
+        Some(tenant) => catalogue.volumes.with(VolumeKey::OfTenant(tenant.into())).collect(),
+    };
+    for volume in volumes {
         let tenant: &str = &volume.policy.terms.tenant;
         if only.map_or(!tenant.is_empty(), |only| only == tenant) {
             add(

@@ -132,7 +132,7 @@ pub struct ReplicaRecord {
 }
 
 /// A volume.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VolumeRecord {
     /// The id of the Raft group, unique in the cluster.
     pub group: GroupId,

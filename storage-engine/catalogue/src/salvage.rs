@@ -239,7 +239,10 @@ fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
         best.applied,
         &cancellation::of_replacements(best, replaced.map(|known| known.old)),
     );
-    for volume in next.volumes.values_mut().filter(|volume| !volume.deleting) {
+    next.volumes.update_all(|volume| {
+        if volume.deleting {
+            return;
+        }
         let members: Vec<Member> = volume.members();
         let changes: &mut MemberChanges = &mut volume.member_changes;
         let moving = changes
@@ -250,19 +253,20 @@ fn without_plans(best: &Catalogue) -> (Catalogue, Vec<String>) {
             .departing
             .extend(moving.filter(|member| !members.contains(member)));
         volume.replicas = members.into_iter().map(ReplicaRecord::made).collect();
-    }
+    });
     (next, told.collect())
 }
 
 /// Takes what a replica knows better than the catalogue.
 fn learn(catalogue: &mut Catalogue, old: &Cluster, remains: &Remains, told: &mut Vec<String>) {
     let group: GroupId = remains.spec.group;
-    let volume: &VolumeRecord = catalogue.volumes.entry(group).or_insert_with(|| {
+    if !catalogue.volumes.contains_key(&group) {
         told.push(format!(
             "Volume {group} is on the disks but not in the catalogue. It is named 'salvaged-{group}'. If it was encrypted, its key is lost."
         ));
-        found_volume(remains)
-    });
+        catalogue.volumes.insert(group, found_volume(remains));
+    }
+    let volume: &VolumeRecord = &catalogue.volumes[&group];
     if volume.deleting {
         return;
     }

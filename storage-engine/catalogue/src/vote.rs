@@ -29,7 +29,10 @@ pub type Silences = BTreeMap<NodeId, Duration>;
 
 /// The nodes that `own` watches. Those that are gone watch nobody, so they take no place of the five.
 pub fn watched(catalogue: &Catalogue, own: NodeId) -> Vec<NodeId> {
-    let ring = catalogue.nodes.range(own..).chain(catalogue.nodes.range(..own));
+    let ring = catalogue
+        .nodes
+        .starting_at(&own)
+        .chain(catalogue.nodes.iter().take_while(|(id, _)| **id < own));
     let mut present: usize = 0;
     let next = ring.filter(|(id, _)| **id != own).take_while(|(_, node)| {
         present += usize::from(!catalogue.is_gone(node));

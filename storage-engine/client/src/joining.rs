@@ -12,7 +12,7 @@ use crate::waiting::Pauses;
 /// # Errors
 /// If none answers.
 pub async fn cluster(engines: &Engines) -> Result<control::ClusterStatus, Failure> {
-    status(engines, false).await
+    status(engines, control::GetClusterRequest::default()).await
 }
 
 /// The same without volumes, which is told sooner: which nodes an engine hears.
@@ -20,13 +20,20 @@ pub async fn cluster(engines: &Engines) -> Result<control::ClusterStatus, Failur
 /// # Errors
 /// If none answers.
 pub async fn nodes(engines: &Engines) -> Result<control::ClusterStatus, Failure> {
-    status(engines, true).await
+    status(
+        engines,
+        control::GetClusterRequest {
+            nodes_only: true,
+            without_volumes: true,
+        },
+    )
+    .await
 }
 
-async fn status(engines: &Engines, nodes_only: bool) -> Result<control::ClusterStatus, Failure> {
+/// As much of the cluster's status as the request asks for.
+pub async fn status(engines: &Engines, request: control::GetClusterRequest) -> Result<control::ClusterStatus, Failure> {
     engines
         .call("cannot ask for the cluster's status", async move |client| {
-            let request = control::GetClusterRequest { nodes_only };
             client.get_cluster(request).await.map(Response::into_inner)
         })
         .await

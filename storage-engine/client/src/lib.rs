@@ -13,6 +13,7 @@ pub mod regions;
 pub mod revert;
 pub mod tunnel;
 mod waiting;
+pub mod watch;
 
 pub use attach::attach_from;
 pub use engines::NO_QUORUM;

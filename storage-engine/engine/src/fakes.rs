@@ -197,8 +197,9 @@ impl State {
                 *size = size_blocks.max(*size);
                 Ok(CommandReply::Done)
             }
-            Command::Inspect if self.disk(id).is_mute => Err(CommandError::Refused("busy".to_owned())),
-            Command::Inspect => Ok(CommandReply::Groups(self.inspect(id))),
+            Command::Inspect | Command::InspectOnly(_) | Command::CountGroups | Command::TakeActive => {
+                self.tell(id, &command)
+            }
             Command::Attach { .. } => Ok(CommandReply::Attached(Epoch(1))),
             Command::Detach { .. } | Command::HandOver | Command::Scrub(_) => Ok(CommandReply::Done),
             Command::ScrubStatus => Ok(CommandReply::Scrub(ScrubStatus {
@@ -210,6 +211,21 @@ impl State {
             })),
             other => Err(CommandError::Refused(format!("the fake does not know {other:?}"))),
         }
+    }
+
+    fn tell(&mut self, id: DiskId, command: &Command) -> CommandResult {
+        if self.disk(id).is_mute {
+            return Err(CommandError::Refused("busy".to_owned()));
+        }
+        let groups = self.inspect(id).into_iter();
+        Ok(match command {
+            Command::InspectOnly(only) => {
+                CommandReply::Groups(groups.filter(|own| only.contains(&own.spec.group)).collect())
+            }
+            Command::CountGroups => CommandReply::Count(groups.len()),
+            Command::TakeActive => CommandReply::Active(groups.map(|own| own.spec.group).collect()),
+            _ => CommandReply::Groups(groups.collect()),
+        })
     }
 
     fn require_leader(&self, id: DiskId) -> Result<(), CommandError> {

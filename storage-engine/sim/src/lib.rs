@@ -18,6 +18,7 @@ pub mod check;
 pub mod cluster;
 pub mod control_plane;
 pub mod disk;
+pub mod idle;
 pub mod mutant;
 pub mod network;
 pub mod node;

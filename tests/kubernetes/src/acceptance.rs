@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::scenarios::node_pool::{MACHINES, NodePool, SIZE};
 use crate::scenarios::recorders::Recorders;
 use crate::scenarios::report::Report;
+use crate::scenarios::scale;
 use crate::scenarios::typing::patiently;
 use crate::scenarios::{
     NODES, alerts, backups, begin_with, claims, drains, end, faults, getting_started, image_for_nodes, installation,
@@ -73,6 +74,12 @@ pub(crate) struct Options {
     /// Only quotas, usage, zones, locality, sleep, btrfs, the replication network and the CSI driver's alerts. No other run has them.
     #[arg(long, conflicts_with_all = ["short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only", "shared_only", "undo_only"])]
     teams_only: bool,
+    /// Only count the requests to the API server, with 10 and with 1,000 nodes.
+    #[arg(long, conflicts_with_all = [
+        "short", "upkeep_only", "backups_only", "salvage_only", "pools_only", "velero_only", "manual_only", "timings_only",
+        "shared_only", "undo_only", "teams_only",
+    ])]
+    scale_only: bool,
     /// Leaves the last cluster up.
     #[arg(long)]
     keep: bool,
@@ -93,6 +100,8 @@ fn parts(options: &Options) -> Vec<(u8, Part)> {
         vec![(3, |cluster, _, _| shared::prove(cluster))]
     } else if options.teams_only {
         vec![(teams::NODES, |cluster, _, _| teams::prove(cluster))]
+    } else if options.scale_only {
+        vec![(scale::NODES, |cluster, _, _| scale::prove(cluster))]
     } else if options.undo_only {
         vec![(3, |cluster, _, _| undo::prove(cluster))]
     } else if options.manual_only {

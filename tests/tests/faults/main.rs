@@ -8,6 +8,7 @@ mod count;
 mod durable;
 mod hung;
 mod kill;
+mod large;
 mod leaderless;
 mod life;
 mod lost;

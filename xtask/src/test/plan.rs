@@ -181,7 +181,7 @@ pub(super) const IGNORED: [&str; 10] = [
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)),
     check(First, Part::Tidy, "tidy", Command(commands::tidy)),
-    suite(First, Part::Faults, "kill, stop, restart", "faults", 51),
+    suite(First, Part::Faults, "kill, stop, restart", "faults", 52),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),
     check(First, Part::Unit, "unit and property tests", Unit(986)).needs(&[Need::Clients]),
@@ -197,7 +197,8 @@ pub(super) const CHECKS: &[Check] = &[
     simulated(Rest, Part::Sim, "simulation, the other seeds", Simulator(OTHER_SEEDS)),
     simulated(Rest, Part::Sim, "simulation of aged, nearly full disks", Simulator(&["--aged", "--seeds", "40"])),
     simulated(Rest, Part::Sim, "simulation of reverts", Simulator(&["--reverts", "--seeds", "30"])),
-    simulated(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 184)),
+    simulated(Rest, Part::Sim, "simulation of idle volumes", Simulator(&["--idle", "--seeds", "100"])),
+    simulated(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 191)),
     simulated(Rest, Part::Unit, "seeds that found bugs", Suite("seeds", 4)),
     simulated(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),
     simulated(Rest, Part::Mutants, "seeded faults are caught", Simulator(&["--mutants", "--known"])),

@@ -32,7 +32,7 @@ const CORE_ROWS: Rows = &[
 
 const CATALOGUE: &str = "storage-engine/catalogue/src";
 const CATALOGUE_ROWS: Rows = &[
-    &["undo", "wire"],
+    &["pages", "undo", "wire"],
     &[
         "accounts",
         "former",
@@ -44,10 +44,11 @@ const CATALOGUE_ROWS: Rows = &[
         "remains",
         "sharing",
     ],
-    &["records"],
-    &["divergence", "group"],
+    &["records", "table"],
+    &["divergence", "group", "indices"],
     &["catalogue"],
     &["bin", "change", "command", "duties", "steps", "tiering", "vote"],
+    &["journal"],
     &["codec", "limits", "observation", "quota"],
     &["layout", "quorum"],
     &["commands", "cut", "placement"],
@@ -75,7 +76,6 @@ const OPERATOR_ROWS: Rows = &[
     &[
         "args",
         "backoff",
-        "cache",
         "claims",
         "conditions",
         "crds",
@@ -85,7 +85,7 @@ const OPERATOR_ROWS: Rows = &[
         "pods",
         "quorums",
     ],
-    &["metrics", "owners", "pki"],
+    &["cache", "metrics", "owners", "pki"],
     &["context"],
     &[
         "budgets",
@@ -176,7 +176,7 @@ const KUBERNETES_TESTS_ROWS: Rows = &[
 ];
 
 const SYSTEM_BENCHES: &str = "benches/system/src";
-const SYSTEM_BENCHES_ROWS: Rows = &[&["callgrind"], &["bench", "cost"], &["main"]];
+const SYSTEM_BENCHES_ROWS: Rows = &[&["callgrind"], &["bench", "cost", "herd"], &["main"]];
 
 const XTASK: &str = "xtask/src";
 const XTASK_ROWS: Rows = &[

@@ -195,7 +195,7 @@ rules:
   # They keep a node from being drained while volumes need it.
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [list, create, patch, delete]
+    verbs: [list, watch, create, patch, delete]
   # A LimitRange could refuse the engines' default memory request.
   - apiGroups: [""]
     resources: [limitranges]

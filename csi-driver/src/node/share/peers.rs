@@ -96,7 +96,16 @@ impl Peers {
     /// The cluster's nodes.
     pub(super) async fn all(&self) -> Result<Vec<Peer>, Status> {
         let ask = |mut client: Client, request| async move { client.get_cluster(request).await };
-        let cluster: ClusterStatus = self.engines.call(GetClusterRequest { nodes_only: true }, ask).await?;
+        let cluster: ClusterStatus = self
+            .engines
+            .call(
+                GetClusterRequest {
+                    nodes_only: true,
+                    without_volumes: true,
+                },
+                ask,
+            )
+            .await?;
         let members = cluster.nodes.into_iter().filter_map(|node| {
             let host: String = node.spec.as_ref()?.control_address.rsplit_once(':')?.0.to_owned();
             Some(Peer {

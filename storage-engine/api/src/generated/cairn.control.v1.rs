@@ -345,6 +345,9 @@ pub struct GetClusterRequest {
     /// without volumes, of which there may be many
     #[prost(bool, tag = "1")]
     pub nodes_only: bool,
+    /// the same, but from the meta leader's catalogue. Earlier releases ignore it
+    #[prost(bool, tag = "2")]
+    pub without_volumes: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -410,6 +413,59 @@ pub struct FormerNode {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetCatalogueRequest {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchCatalogueRequest {
+    /// that the caller has; 0 for none
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// if set, the answer waits up to a second for a change that concerns this node
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub cluster_id: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CataloguePiece {
+    #[prost(bytes = "vec", tag = "1")]
+    pub bytes: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bool, tag = "2")]
+    pub is_delta: bool,
+    #[prost(bool, tag = "3")]
+    pub is_last: bool,
+    /// the address to ask next time, unless the meta leader itself answers
+    #[prost(string, tag = "4")]
+    pub leader: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchVolumesRequest {
+    /// with serial, from the first page of the last complete answer; 0 for all volumes
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "2")]
+    pub serial: u64,
+    /// for further pages
+    #[prost(uint64, tag = "3")]
+    pub first_volume_id: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchVolumesReply {
+    /// if it is not that of the request, the pages have all volumes. If it changes between pages, start again
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "2")]
+    pub serial: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub volumes: ::prost::alloc::vec::Vec<Volume>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub removed_volume_ids: ::prost::alloc::vec::Vec<u64>,
+    /// 0 on the last page
+    #[prost(uint64, tag = "5")]
+    pub next_volume_id: u64,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Catalogue {
@@ -1191,7 +1247,7 @@ pub struct ReplacementItem {
     pub entries_last: u64,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLocalReplicasRequest {
     /// 0: all volumes; 1: the meta group
     #[prost(uint64, tag = "1")]
@@ -1199,6 +1255,9 @@ pub struct ListLocalReplicasRequest {
     /// and what each of their snapshots takes
     #[prost(bool, tag = "40")]
     pub with_snapshots: bool,
+    /// instead of all volumes. Earlier releases ignore it
+    #[prost(uint64, repeated, tag = "41")]
+    pub volume_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1771,6 +1830,18 @@ pub struct ReportSilenceRequest {
     /// the same for nodes that answer, but whose data port is unreachable
     #[prost(map = "string, uint64", tag = "3")]
     pub isolated_ms: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// absent if a disk's thread is blocked, and from earlier releases
+    #[prost(message, optional, tag = "4")]
+    pub info: ::core::option::Option<NodeInfo>,
+    /// counts this process's reports, so that a gap shows
+    #[prost(uint64, tag = "5")]
+    pub serial: u64,
+    /// whose replicas there may have changed since the last report
+    #[prost(uint64, repeated, tag = "6")]
+    pub active_volume_ids: ::prost::alloc::vec::Vec<u64>,
+    /// some of its clients get no answers
+    #[prost(bool, tag = "7")]
+    pub has_stalled: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2977,6 +3048,31 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "GetCatalogue"));
             self.inner.unary(req, path, codec).await
         }
+        /// For engines: what has changed in the meta leader's catalogue since a revision, or all of it, in pieces.
+        pub async fn watch_catalogue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchCatalogueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CataloguePiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/WatchCatalogue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "WatchCatalogue"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         pub async fn create_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateVolumeRequest>,
@@ -3020,6 +3116,31 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "ListVolumes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The volumes that may have changed since an earlier call. A change of replicas shows after about a second. Needs a meta leader.
+        pub async fn watch_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WatchVolumesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/WatchVolumes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "WatchVolumes"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_volume(
@@ -4867,6 +4988,20 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::GetCatalogueRequest>,
         ) -> std::result::Result<tonic::Response<super::Catalogue>, tonic::Status>;
+        /// Server streaming response type for the WatchCatalogue method.
+        type WatchCatalogueStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CataloguePiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// For engines: what has changed in the meta leader's catalogue since a revision, or all of it, in pieces.
+        async fn watch_catalogue(
+            &self,
+            request: tonic::Request<super::WatchCatalogueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchCatalogueStream>,
+            tonic::Status,
+        >;
         async fn create_volume(
             &self,
             request: tonic::Request<super::CreateVolumeRequest>,
@@ -4876,6 +5011,14 @@ pub mod control_server {
             request: tonic::Request<super::ListVolumesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListVolumesReply>,
+            tonic::Status,
+        >;
+        /// The volumes that may have changed since an earlier call. A change of replicas shows after about a second. Needs a meta leader.
+        async fn watch_volumes(
+            &self,
+            request: tonic::Request<super::WatchVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WatchVolumesReply>,
             tonic::Status,
         >;
         async fn get_volume(
@@ -5664,6 +5807,52 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/cairn.control.v1.Control/WatchCatalogue" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchCatalogueSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::ServerStreamingService<super::WatchCatalogueRequest>
+                    for WatchCatalogueSvc<T> {
+                        type Response = super::CataloguePiece;
+                        type ResponseStream = T::WatchCatalogueStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchCatalogueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::watch_catalogue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchCatalogueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/cairn.control.v1.Control/CreateVolume" => {
                     #[allow(non_camel_case_types)]
                     struct CreateVolumeSvc<T: Control>(pub Arc<T>);
@@ -5739,6 +5928,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListVolumesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/WatchVolumes" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchVolumesSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::WatchVolumesRequest>
+                    for WatchVolumesSvc<T> {
+                        type Response = super::WatchVolumesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchVolumesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::watch_volumes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchVolumesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -4,6 +4,7 @@
 //! by [`crate::decide()`].
 
 mod commands;
+mod delta;
 mod maintenance;
 mod placement;
 mod records;
@@ -23,6 +24,7 @@ use crate::records::{ServiceKind, WrappedKey};
 use crate::wire;
 
 pub use commands::{decode_command, encode_command};
+pub use delta::{apply_delta, encode_delta};
 pub use records::{
     decode_catalogue, decode_cluster, decode_node, decode_replacement, decode_volume, encode_catalogue, encode_cluster,
     encode_node, encode_replacement, encode_volume,

@@ -19,6 +19,7 @@ use cairn_api::ids::{DiskId, GroupId, ReplicaId, SnapshotId};
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, carry_out};
 use crate::commands::encryption;
+use crate::indices::{SnapshotKey, VolumeKey};
 use crate::member_changes::{Replacement, ReplicaMove};
 use crate::records::{CloneOrigin, SnapshotPhase, SnapshotRecord, VolumeRecord};
 
@@ -195,9 +196,11 @@ pub(crate) fn count_off(catalogue: &Catalogue, moves: &[ReplicaMove]) -> Vec<Cha
 
 /// The clones of a volume that are not being dropped.
 pub(crate) fn clones_of(catalogue: &Catalogue, group: GroupId) -> impl Iterator<Item = (&VolumeRecord, &CloneOrigin)> {
-    let volumes = catalogue.volumes.values().filter(|volume| !volume.deleting);
-    let clones = volumes.filter_map(|volume| Some((volume, volume.origin.as_ref()?)));
-    clones.filter(move |(_, origin)| origin.group == group)
+    let volumes = catalogue
+        .volumes
+        .with(VolumeKey::CloneOf(group))
+        .filter(|volume| !volume.deleting);
+    volumes.filter_map(|volume| Some((volume, volume.origin.as_ref()?)))
 }
 
 /// Whether a snapshot must stay for a clone.
@@ -225,8 +228,12 @@ pub(crate) fn release_if_whole(volume: &mut VolumeRecord) {
 
 /// The changes, and what becomes of what is hidden and not needed any more after them.
 pub(crate) fn with_released(catalogue: &Catalogue, changes: Vec<Change>) -> Vec<Change> {
-    let is_plain = |volume: &VolumeRecord| volume.origin.is_none() && (!volume.hidden || volume.binned.is_some());
-    if catalogue.volumes.values().all(is_plain) {
+    if catalogue.volumes.with(VolumeKey::Derived).next().is_none()
+        && catalogue
+            .volumes
+            .with(VolumeKey::Hidden)
+            .all(|volume| volume.binned.is_some())
+    {
         return changes;
     }
     release(catalogue, changes)
@@ -250,8 +257,8 @@ pub(super) fn release(catalogue: &Catalogue, mut changes: Vec<Change>) -> Vec<Ch
 fn released(catalogue: &Catalogue) -> Vec<Change> {
     let volumes = catalogue
         .volumes
-        .values()
-        .filter(|volume| volume.hidden && !volume.deleting);
+        .with(VolumeKey::Hidden)
+        .filter(|volume| !volume.deleting);
     let is_kept = |group| {
         catalogue.has_in_bin(group) || is_volume_needed(catalogue, group) || catalogue.has_visible_snapshots(group)
     };
@@ -261,8 +268,8 @@ fn released(catalogue: &Catalogue) -> Vec<Change> {
         .flat_map(|(_, changes)| changes)
         .collect();
     let is_standing = |group| catalogue.volumes.get(&group).is_some_and(|volume| !volume.deleting);
-    let snapshots = catalogue.snapshots.values().filter(|snapshot| {
-        let is_hidden = snapshot.hidden && snapshot.binned.is_none() && snapshot.phase != SnapshotPhase::Deleting;
+    let snapshots = catalogue.snapshots.with(SnapshotKey::Hidden).filter(|snapshot| {
+        let is_hidden = snapshot.binned.is_none() && snapshot.phase != SnapshotPhase::Deleting;
         is_hidden && is_standing(snapshot.group) && !is_needed(catalogue, snapshot.group, snapshot.id)
     });
     changes.extend(snapshots.map(|snapshot| {

@@ -151,11 +151,15 @@ pub fn can_arrive(
 /// The catalogue as it would be with one more request to drain a node.
 pub(super) fn with_drain(catalogue: &Catalogue, node: NodeId, retires: bool) -> Result<Catalogue, String> {
     let mut drained: Catalogue = catalogue.clone();
-    let record = drained.nodes.get_mut(&node).ok_or("the cluster has no such node")?;
-    record
-        .drain
-        .requests
-        .insert(String::new(), DrainRequest { retires, valid_s: 1 });
+    drained
+        .nodes
+        .update(node, |record| {
+            _ = record
+                .drain
+                .requests
+                .insert(String::new(), DrainRequest { retires, valid_s: 1 });
+        })
+        .ok_or("the cluster has no such node")?;
     Ok(drained)
 }
 
@@ -215,10 +219,11 @@ pub fn disk_removal(catalogue: &Catalogue, seen: &Observation, regions: &[DiskId
 /// Admits another pool for a disk if every replica on it finds another place in its own pool.
 pub fn pool_change(catalogue: &Catalogue, seen: &Observation, disk: DiskId, pool: &str) -> Result<(), String> {
     let mut changed: Catalogue = catalogue.clone();
-    let disks = changed.nodes.values_mut().flat_map(|node| &mut node.disks);
-    for own in disks.filter(|own| own.id.whole() == disk.whole()) {
-        pool.clone_into(&mut own.pool);
-    }
+    changed.nodes.update_all(|node| {
+        for own in node.disks.iter_mut().filter(|own| own.id.whole() == disk.whole()) {
+            pool.clone_into(&mut own.pool);
+        }
+    });
     can_leave(&changed, seen, disk)
 }
 

@@ -111,7 +111,7 @@ pub struct Planner {
     /// When the next plan is due if nothing has to move.
     next_plan: Duration,
     /// The nodes at the last plan. Another zone, pool or disk may break a promise, or allow one to be kept.
-    nodes: BTreeMap<NodeId, NodeRecord>,
+    nodes: crate::table::Table<NodeRecord>,
     /// Volumes that follow their users.
     followers: follow::Followers,
 }

@@ -20,6 +20,7 @@ use super::{Planner, Proposal, counts, meta};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
 use crate::former::Fate;
+use crate::indices::VolumeKey;
 use crate::undo::UndoCommand;
 
 use crate::group::Group;
@@ -102,19 +103,34 @@ pub(super) fn evicts(catalogue: &Catalogue, group: &Group<'_>, member: &Member) 
 
 /// Whether the catalogue alone shows that something moves, or may have to.
 pub(super) fn is_any(catalogue: &Catalogue) -> bool {
+    let is_staying = |disk: DiskId| {
+        !catalogue.is_given_up(disk)
+            && !catalogue.is_leaving(disk)
+            && catalogue.node_of(disk).is_some_and(|node| !node.drain.is_requested())
+    };
+    let doubtful = catalogue
+        .volumes
+        .totals()
+        .keys()
+        .copied()
+        .filter(|disk| !is_staying(*disk))
+        .map(VolumeKey::OnDisk);
     meta::unmet(catalogue).is_some()
-        || catalogue.groups().any(|group| {
-            let is_sent = group
-                .volume
-                .is_some_and(|volume| volume.policy.pool.is_some() || volume.policy.home.is_some());
-            is_sent
-                || counts::unmet(&group).is_some()
-                || group.changes.is_under_way()
-                || group
-                    .members
-                    .iter()
-                    .any(|member| evicts(catalogue, &group, member).is_some())
-        })
+        || doubtful
+            .chain([VolumeKey::Unsettled])
+            .flat_map(|key| catalogue.groups_with(key))
+            .any(|group| {
+                let is_sent = group
+                    .volume
+                    .is_some_and(|volume| volume.policy.pool.is_some() || volume.policy.home.is_some());
+                is_sent
+                    || counts::unmet(&group).is_some()
+                    || group.changes.is_under_way()
+                    || group
+                        .members
+                        .iter()
+                        .any(|member| evicts(catalogue, &group, member).is_some())
+            })
 }
 
 /// The group's replicas that have to move and could now, the most urgent first.

@@ -4,6 +4,7 @@ mod bin;
 mod clones;
 mod encryption;
 mod group_snapshots;
+mod indices;
 pub(crate) mod replacement;
 mod salvage;
 mod sharing;

@@ -231,7 +231,7 @@ fn replicas_share_a_node_only_if_no_other_node_has_a_disk() {
     add_volume(&mut small, "one", 4096, &[1, 4, 5]);
     let given_up = small.nodes.keys().copied().filter(|id| [node(2), node(3)].contains(id));
     for id in given_up.collect::<Vec<_>>() {
-        small.nodes.get_mut(&id).unwrap().disks.clear();
+        small.nodes.update(id, |node| node.disks.clear()).unwrap();
     }
     assert!(decide(&small, &replace(5, 14)).is_ok());
 }

@@ -74,8 +74,7 @@ fn nothing_is_dropped_until_a_survivor_has_gone_on_and_only_the_last_attempt_cou
     run(&mut catalogue, &Command::Snapshot(create)).unwrap();
     catalogue
         .snapshots
-        .values_mut()
-        .for_each(|snapshot| snapshot.phase = SnapshotPhase::Ready);
+        .update_all(|snapshot| snapshot.phase = SnapshotPhase::Ready);
     let (spec, members) = (catalogue.volumes[&group].spec(), catalogue.volumes[&group].members());
     let complete = |generation: u8| SalvageCommand::Complete {
         group,

@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 84] = [
+pub(crate) const CALLS: [(&str, Nature); 86] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -106,6 +106,8 @@ pub(crate) const CALLS: [(&str, Nature); 84] = [
     ("Undelete", Changes(&[])),
     ("UpdateVolume", Changes(&[Operator, CsiController])),
     ("WakeVolume", Changes(&[Operator, CsiController])),
+    ("WatchCatalogue", Internal),
+    ("WatchVolumes", Reads),
     ("WhatIf", Reads),
 ];
 

@@ -15,16 +15,16 @@ use crate::state::Engine;
 const NAME_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The catalogue, and what each engine says of itself now.
-pub(super) async fn status(engine: &Arc<Engine>, nodes_only: bool) -> Result<api::ClusterStatus, Status> {
+pub(super) async fn status(engine: &Arc<Engine>, asked: api::GetClusterRequest) -> Result<api::ClusterStatus, Status> {
     route::require_cluster(engine)?;
     let own = engine.meta.view();
     // Who is reachable from here is asked when somebody is silent: then nobody may wait for him who is.
-    let catalogue = match nodes_only && own.cluster.is_some() {
+    let catalogue = match asked.nodes_only && own.cluster.is_some() {
         true => own,
         false => route::catalogue_soon(engine).await?,
     };
     let nodes = ask_everyone(engine, &catalogue).await;
-    let volumes = if nodes_only {
+    let volumes = if asked.nodes_only || asked.without_volumes {
         Vec::new()
     } else {
         let survey = survey::survey(engine, &catalogue, None).await;

@@ -1,6 +1,7 @@
 //! Volume creation, in order: validate the request, look for an identical existing volume, choose the disks, wrap the data key, commit the
 //! record, and wait until the volume serves.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,7 +148,7 @@ async fn plan(
     let (seen, told): (Observation, Vec<observe::Answer>) = match turn {
         Some(turn) => (with_room_for(&catalogue, &turn.seen, data_bytes), Vec::new()),
         None => {
-            let told: Vec<observe::Answer> = observe::ask_everyone(engine, &catalogue).await;
+            let told: Vec<observe::Answer> = confirmed(engine, &catalogue, wish, request.near_only).await;
             (observe::disks(engine, &catalogue, &told), told)
         }
     };
@@ -169,6 +170,38 @@ async fn plan(
         },
         source,
     })))
+}
+
+/// What the engines say of their disks. In a large cluster their reports choose the nodes, and only those are asked.
+async fn confirmed(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    wish: PlacementRequest<'_>,
+    must_be_near: bool,
+) -> Vec<observe::Answer> {
+    if observe::is_large(catalogue) {
+        let place = |told: &[observe::Answer]| {
+            pools::place_new(catalogue, observe::disks(engine, catalogue, told), wish, must_be_near)
+        };
+        let mut known: BTreeMap<NodeId, Result<api::NodeInfo, String>> = observe::only_reported(engine, catalogue);
+        let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
+        known.extend(
+            observe::ask_some(engine, catalogue, |node| {
+                !known.contains_key(&node) && !unreachable.contains(&node)
+            })
+            .await,
+        );
+        let told: Vec<observe::Answer> = known.into_iter().collect();
+        if let Ok(places) = place(&told) {
+            let answers: Vec<observe::Answer> =
+                observe::ask_some(engine, catalogue, |node| places.iter().any(|(own, _)| *own == node)).await;
+            let seen: Observation = observe::disks(engine, catalogue, &answers);
+            if places.iter().all(|(_, disk)| seen.serves(*disk)) {
+                return told;
+            }
+        }
+    }
+    observe::ask_everyone(engine, catalogue).await
 }
 
 /// A refusal for want of disks, with what else bears on it: a backup's data, and disks that hang.

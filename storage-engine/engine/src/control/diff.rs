@@ -154,10 +154,8 @@ async fn ask_for(engine: &Engine, disk: DiskId, wanted: ChangesRequest) -> Resul
 
 /// The disk here with a replica that has the snapshots, and the first part that it tells.
 async fn replica_here(engine: &Arc<Engine>, wanted: ChangesRequest) -> Option<(DiskId, ChangesPart)> {
-    for (disk, status) in survey::local_groups(engine).await {
-        if status.spec.group == wanted.group
-            && let Ok(first) = ask_for(engine, disk, wanted).await
-        {
+    for (disk, _) in survey::local_groups(engine, Some(&[wanted.group].into())).await {
+        if let Ok(first) = ask_for(engine, disk, wanted).await {
             return Some((disk, first));
         }
     }

@@ -73,7 +73,7 @@ pub(super) async fn drain(engine: &Arc<Engine>, asked: api::DrainNodeRequest) ->
     loop {
         let catalogue = engine.meta.view();
         let node = lookup::node(&catalogue, &id.to_string())?;
-        let seen = observe::everything(engine, &catalogue).await;
+        let seen = observe::around(engine, &catalogue, id).await;
         let permit: Permit =
             engine
                 .planning

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, NodeId};
+use cairn_catalogue::VolumeKey;
 use cairn_catalogue::planner::{self, Explanation, WhatIf};
 use cairn_catalogue::{Catalogue, NodeRecord};
 use tonic::Status;
@@ -60,7 +61,12 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
         engine.planning.isolations(),
     );
     let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
-    for group in catalogue.groups() {
+    for (disk, load) in catalogue.volumes.totals().iter() {
+        if let Some(node) = catalogue.node_of(*disk) {
+            *replicas.entry(node.id).or_default() += count(load.planned + load.leaving);
+        }
+    }
+    if let Some(group) = catalogue.group(GroupId::META) {
         group
             .all()
             .for_each(|member| *replicas.entry(member.node).or_default() += 1);
@@ -91,7 +97,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
         former_nodes: convert::former_nodes(catalogue),
         no_leader: String::new(),
         salvaging: catalogue
-            .groups()
+            .groups_with(VolumeKey::Unsettled)
             .filter(|group| group.changes.is_salvaging())
             .filter_map(|group| Some(group.volume?.name.clone()))
             .collect(),

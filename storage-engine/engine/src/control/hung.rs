@@ -40,7 +40,12 @@ pub(super) async fn of_volume(
     catalogue: &Catalogue,
     volume: &VolumeRecord,
 ) -> Result<Vec<DiskId>, Status> {
-    let mut hung: BTreeMap<DiskId, String> = among(&observe::ask_everyone(engine, catalogue).await);
+    let mut hung: BTreeMap<DiskId, String> = among(
+        &observe::ask_some(engine, catalogue, |node| {
+            volume.replicas.iter().any(|replica| replica.node == node)
+        })
+        .await,
+    );
     hung.retain(|disk, _| volume.replicas.iter().any(|replica| replica.disk == *disk));
     if hung.len() * 2 < volume.replicas.len() {
         return Ok(hung.into_keys().collect());

@@ -49,6 +49,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access;
+use crate::peers::{catalogue_watch, changed};
 use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey, traffic};
 use crate::reconcile::{hold, init, join, openings};
 use crate::state::Engine;
@@ -95,12 +96,24 @@ impl Control for ControlService {
     }
 
     async fn get_cluster(&self, request: Request<api::GetClusterRequest>) -> Reply<api::ClusterStatus> {
-        let status = cluster::status(&self.engine, request.get_ref().nodes_only).await;
+        let status = cluster::status(&self.engine, *request.get_ref()).await;
         status.map(Response::new)
     }
 
     async fn get_catalogue(&self, request: Request<api::GetCatalogueRequest>) -> Reply<api::Catalogue> {
         route::serve_catalogue(&self.engine, &request).await.map(Response::new)
+    }
+
+    type WatchCatalogueStream = catalogue_watch::Pieces;
+
+    async fn watch_catalogue(&self, request: Request<api::WatchCatalogueRequest>) -> Reply<catalogue_watch::Pieces> {
+        catalogue_watch::serve(&self.engine, &request).await.map(Response::new)
+    }
+
+    async fn watch_volumes(&self, request: Request<api::WatchVolumesRequest>) -> Reply<api::WatchVolumesReply> {
+        on_leader!(&self.engine, request, watch_volumes, |engine, request| changed::watch(
+            &engine, request
+        ))
     }
 
     async fn create_volume(&self, request: Request<api::CreateVolumeRequest>) -> Reply<api::Volume> {
@@ -511,7 +524,7 @@ impl Control for ControlService {
         request: Request<api::ListLocalReplicasRequest>,
     ) -> Reply<api::ListLocalReplicasReply> {
         let request = request.get_ref();
-        let reply = survey::local_reply(&self.engine, request.volume_id, request.with_snapshots).await;
+        let reply = survey::local_reply(&self.engine, request).await;
         Ok(Response::new(reply))
     }
 

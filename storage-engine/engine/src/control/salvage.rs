@@ -135,7 +135,10 @@ pub(super) async fn replica(
     ask(&thread, CoreCommand::ChangeMembers { group, change }, PATIENCE)
         .await
         .map_err(|error| unfinished(&error))?;
-    let groups = survey::groups_by_disk(engine).await.remove(&disk).unwrap_or_default();
+    let groups = survey::groups_by_disk(engine, None)
+        .await
+        .remove(&disk)
+        .unwrap_or_default();
     let status = groups.iter().find(|status| status.spec.group == group);
     let salvaged: Remains = remains::describe(
         engine,

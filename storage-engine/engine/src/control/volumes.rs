@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Binned, Catalogue, Command, Item, UndoCommand, VolumeRecord};
 use cairn_core::event::Handing;
 use tokio::time::Instant;
@@ -25,14 +26,11 @@ pub(super) async fn list(
 ) -> Result<api::ListVolumesReply, Status> {
     route::require_cluster(engine)?;
     let catalogue = route::catalogue_soon(engine).await?;
-    let is_meant = |volume: &&VolumeRecord| {
-        !request.restoring || (volume.is_restoring() && !volume.deleting && !volume.policy.tier.is_asleep)
-    };
-    let (page, more) = page(catalogue.visible_volumes().filter(is_meant).collect(), request);
+    let (page, more) = page(&catalogue, request);
     if page.is_empty() {
         return Ok(api::ListVolumesReply::default());
     }
-    let survey = survey::survey(engine, &catalogue, None).await;
+    let survey = survey::survey_volumes(engine, &catalogue, &page, |_, _| true).await;
     let volumes = page
         .into_iter()
         .map(|volume| survey::describe(&catalogue, volume, &survey));
@@ -43,19 +41,27 @@ pub(super) async fn list(
 }
 
 /// Those that are asked for, and whether there are more.
-fn page<'a>(mut volumes: Vec<&'a VolumeRecord>, request: &api::ListVolumesRequest) -> (Vec<&'a VolumeRecord>, bool) {
+fn page<'a>(catalogue: &'a Catalogue, request: &api::ListVolumesRequest) -> (Vec<&'a VolumeRecord>, bool) {
+    let is_meant = |volume: &&VolumeRecord| match request.restoring {
+        true => volume.is_restoring() && !volume.deleting && !volume.hidden && !volume.policy.tier.is_asleep,
+        false => !volume.hidden || volume.deleting,
+    };
     if request.after.is_empty() && request.entries_max == 0 {
-        return (volumes, false);
+        return (catalogue.volumes.values().filter(is_meant).collect(), false);
     }
-    volumes.retain(|volume| volume.name > request.after);
-    volumes.sort_by(|a, b| a.name.cmp(&b.name));
-    let length = match request.entries_max {
+    let named = catalogue
+        .volumes
+        .starting_with(VolumeKey::Named(request.after.as_str().into()))
+        .take_while(|(key, _)| matches!(key, VolumeKey::Named(_)));
+    let mut rest = named
+        .map(|(_, volume)| volume)
+        .filter(|volume| volume.name > request.after)
+        .filter(is_meant);
+    let length: usize = match request.entries_max {
         0 => usize::MAX,
         length => usize::try_from(length).unwrap_or(usize::MAX),
     };
-    let more = volumes.len() > length;
-    volumes.truncate(length);
-    (volumes, more)
+    (rest.by_ref().take(length).collect(), rest.next().is_some())
 }
 
 /// One volume with its live state.
@@ -166,7 +172,7 @@ mod tests {
                 after: after.to_owned(),
                 entries_max,
             };
-            let (volumes, more) = page(catalogue.visible_volumes().collect(), &request);
+            let (volumes, more) = page(&catalogue, &request);
             let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
             (names.concat(), more)
         };

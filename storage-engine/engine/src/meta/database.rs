@@ -18,9 +18,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairn_catalogue::{Catalogue, Change, codec};
+use cairn_catalogue::{Catalogue, codec};
 
-use super::store::{KEY_APPLIED, KEY_CLUSTER, KEY_FORMER, StoreError, write};
+use super::copy::CopyWriter;
+use super::store::{KEY_APPLIED, KEY_FORMER, StoreError, write};
 
 /// The state machine's tree.
 const TREE_STATE: &str = "meta";
@@ -40,6 +41,7 @@ pub(super) struct Files {
     database: sled::Db,
     pub(super) state: sled::Tree,
     pub(super) copy: sled::Tree,
+    copy_writer: CopyWriter,
 }
 
 impl Files {
@@ -55,6 +57,7 @@ impl Files {
             path: path.to_owned(),
             state: database.open_tree(TREE_STATE).map_err(fail)?,
             copy: database.open_tree(TREE_COPY).map_err(fail)?,
+            copy_writer: CopyWriter::default(),
             database,
         })
     }
@@ -101,25 +104,35 @@ impl Files {
         })
     }
 
-    fn put_copy(&self, key: &[u8], copy: &Catalogue) -> Result<(), StoreError> {
-        let put = self.copy.insert(key, codec::encode_catalogue(copy));
+    fn put_copy(&mut self, copy: &Arc<Catalogue>) -> Result<(), StoreError> {
+        self.copy_writer
+            .write(&self.copy, copy)
+            .map_err(|source| StoreError::database(&self.path, source))?;
+        self.flush()
+    }
+
+    fn put_former(&self, former: &Catalogue) -> Result<(), StoreError> {
+        let put = self.copy.insert(
+            [KEY_FORMER, &former.applied.get().to_be_bytes()].concat(),
+            codec::encode_catalogue(former),
+        );
         put.map_err(|source| StoreError::database(&self.path, source))?;
         self.flush()
     }
 
-    fn put_whole(&self, whole: &Whole) -> Result<(), StoreError> {
+    fn put_whole(&mut self, whole: &Whole) -> Result<(), StoreError> {
         let mut batch = sled::Batch::default();
         for key in self.state.iter().keys() {
             batch.remove(key.map_err(|source| StoreError::database(&self.path, source))?);
         }
         let catalogue = &whole.state;
-        all(catalogue)
+        cairn_catalogue::all_records(catalogue)
             .iter()
             .for_each(|change| write(&mut batch, catalogue, change));
         batch.insert(KEY_APPLIED, &catalogue.applied.get().to_be_bytes());
         self.put_batch(&batch)?;
         match &whole.copy {
-            Some(copy) => self.put_copy(KEY_CLUSTER, copy),
+            Some(copy) => self.put_copy(copy),
             None => self.flush(),
         }
     }
@@ -130,22 +143,6 @@ impl Files {
             .map(|_| ())
             .map_err(|source| StoreError::database(&self.path, source))
     }
-}
-
-/// The changes that make this catalogue of an empty one.
-fn all(catalogue: &Catalogue) -> Vec<Change> {
-    let cluster = catalogue.cluster.iter().cloned().map(Change::Cluster);
-    let nodes = catalogue.nodes.values().cloned().map(Change::Node);
-    let volumes = catalogue.volumes.values().cloned().map(Change::Volume);
-    let snapshots = catalogue.snapshots.values().cloned().map(Change::Snapshot);
-    let replacements = catalogue.replacements.values().copied().map(Change::Replacement);
-    cluster
-        .chain(nodes)
-        .chain(volumes)
-        .chain(snapshots)
-        .chain(replacements)
-        .chain(catalogue.accounts.records().map(Change::Account))
-        .collect()
 }
 
 /// Everything that is to be in the database.
@@ -348,12 +345,18 @@ impl Writer {
             return Ok(());
         }
         // Without files, something in front of this was not written.
-        let Some(files) = &self.files else { return Ok(()) };
+        let Some(files) = &mut self.files else { return Ok(()) };
         match job {
             Job::Batch(batch) => files.put_batch(&batch),
-            Job::Copy(copy) => files.put_copy(KEY_CLUSTER, &copy),
-            Job::Former(former) => files.put_copy(&[KEY_FORMER, &former.applied.get().to_be_bytes()].concat(), &former),
-            Job::Flush | Job::Whole(_) => files.flush(),
+            Job::Copy(copy) => files.put_copy(&copy),
+            Job::Former(former) => files.put_former(&former),
+            Job::Flush | Job::Whole(_) => {
+                files
+                    .copy_writer
+                    .compact(&files.copy)
+                    .map_err(|source| StoreError::database(&self.path, source))?;
+                files.flush()
+            }
         }
     }
 

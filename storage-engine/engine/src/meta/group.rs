@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId};
 use cairn_catalogue::cut::Cut;
+use cairn_catalogue::journal::{Journal, RecordId};
 use cairn_catalogue::{Catalogue, Command, Outcome, Refusal, codec, decide, generation};
 use cairn_core::event::{Command as CoreCommand, CommandError, Member};
 use tokio::sync::{oneshot, watch};
@@ -137,6 +138,9 @@ pub struct Meta {
     local: Mutex<Local>,
     answered: AtomicBool,
     guide: Mutex<String>,
+    journal: Arc<Mutex<Journal>>,
+    /// The latest catalogue that `WatchCatalogue` has brought.
+    watched: Mutex<Option<Arc<Catalogue>>>,
     applied: Arc<AtomicU64>,
     /// Whether some of the catalogue is in memory only.
     is_behind: Arc<AtomicBool>,
@@ -191,6 +195,7 @@ impl Meta {
         let (publish, view) = watch::channel(initial_view(&store));
         let applied = Arc::new(AtomicU64::new(store.catalogue().applied.get()));
         let is_behind = store.is_behind();
+        let journal: Arc<Mutex<Journal>> = Arc::clone(&store.journal);
         let (publish_cut, cut) = watch::channel(None);
         let applier = Applier {
             publish_cut,
@@ -221,6 +226,8 @@ impl Meta {
             local: Mutex::default(),
             answered: AtomicBool::new(false),
             guide: Mutex::default(),
+            journal,
+            watched: Mutex::default(),
             applied,
             is_behind,
             cut,
@@ -236,6 +243,23 @@ impl Meta {
     /// The catalogue as applied, or the copy of an engine outside the meta group.
     pub fn view(&self) -> Arc<Catalogue> {
         Arc::clone(&self.view.borrow())
+    }
+
+    /// The records that changed between two revisions, if this member still knows.
+    pub(crate) fn changes_between(&self, known: LogIndex, upto: LogIndex) -> Option<BTreeSet<RecordId>> {
+        lock(&self.journal).between(known, upto)
+    }
+
+    /// The latest catalogue that a delta can be applied to. A stored copy is none: an earlier release may have dropped fields from it.
+    pub(crate) fn delta_base(&self) -> Option<Arc<Catalogue>> {
+        let own: Option<Arc<Catalogue>> = Some(self.view()).filter(|view| view.applied <= self.applied());
+        own.into_iter()
+            .chain(lock(&self.watched).clone())
+            .max_by_key(|catalogue| catalogue.applied)
+    }
+
+    pub(crate) fn note_watched(&self, catalogue: &Arc<Catalogue>) {
+        *lock(&self.watched) = Some(Arc::clone(catalogue));
     }
 
     /// Hears of every new view.

@@ -45,7 +45,7 @@ impl Meta {
         }
         let mut entries: u64 = 0;
         if let Some(thread) = self.thread()
-            && let CommandReply::Groups(groups) = ask(&thread, Command::Inspect, PATIENCE).await?
+            && let CommandReply::Groups(groups) = ask(&thread, Command::InspectOnly(vec![META]), PATIENCE).await?
             && let Some(status) = groups.iter().find(|status| status.spec.group == META)
         {
             entries = status.last.get() + 1 - status.first.get();

@@ -3,6 +3,7 @@
 //! [`store`] is the local state machine, [`database`] persists it in sled, [`group`] takes a command from its proposal to its result, and
 //! [`log`] compacts the log.
 
+mod copy;
 mod database;
 pub mod group;
 pub mod log;

@@ -9,12 +9,14 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex, SnapshotId};
 use cairn_catalogue::codec::{self, CodecError};
 use cairn_catalogue::cut::{Cut, Reader, Step};
+use cairn_catalogue::journal::Journal;
 use cairn_catalogue::{Catalogue, Change, Outcome, Refusal, carry_out, decide};
 
 use super::database::{Database, Files, Whole};
@@ -113,6 +115,7 @@ pub struct Store {
     database: Database,
     catalogue: Catalogue,
     reader: Reader,
+    pub(super) journal: Arc<Mutex<Journal>>,
     copy: Option<Arc<Catalogue>>,
     /// When the whole catalogue was sent to the database last.
     renewed: Option<Instant>,
@@ -145,6 +148,7 @@ impl Store {
         Ok(Self {
             database: database.map_err(|error| StoreError::database(path, sled::Error::Io(error)))?,
             reader: Reader::new(catalogue.applied),
+            journal: Arc::default(),
             catalogue,
             copy,
             renewed: None,
@@ -205,6 +209,10 @@ impl Store {
             .for_each(|change| write(&mut batch, &self.catalogue, change));
         batch.insert(KEY_APPLIED, &index.get().to_be_bytes());
         self.database.put(batch);
+        self.journal
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .note(self.catalogue.applied, index, changes);
         carry_out(&mut self.catalogue, index, changes);
     }
 
@@ -278,10 +286,7 @@ fn read(path: &Path, files: &Files) -> Result<Found, StoreError> {
         let (key, value) = item.map_err(|source| StoreError::database(path, source))?;
         read_record(&mut catalogue, &key, &value).map_err(refuse)?;
     }
-    let bytes = files.copy.get(KEY_CLUSTER).ok().flatten();
-    // A copy that cannot be read is as good as none.
-    let copy = bytes.and_then(|bytes| codec::decode_catalogue(&bytes).ok());
-    Ok((catalogue, copy.map(Arc::new)))
+    Ok((catalogue, super::copy::read(&files.copy).map(Arc::new)))
 }
 
 fn read_record(catalogue: &mut Catalogue, key: &[u8], value: &[u8]) -> Result<(), CodecError> {

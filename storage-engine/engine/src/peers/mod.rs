@@ -17,6 +17,8 @@ macro_rules! on_leader {
 }
 pub(crate) use on_leader;
 
+pub(crate) mod catalogue_watch;
+pub(crate) mod changed;
 pub mod convert;
 pub(crate) mod fates;
 pub(crate) mod gather;

@@ -1,8 +1,10 @@
 //! The status that this engine reports: identity, addresses, disks and role in the meta group.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use cairn_api::control as api;
+use cairn_api::ids::DiskId;
 use cairn_tls::PlainFrom;
 
 use super::survey;
@@ -15,14 +17,14 @@ const NAMED_MAX: usize = 3;
 
 /// This engine's identity, addresses, disks and place in the meta group.
 pub(crate) async fn info(engine: &Engine) -> api::NodeInfo {
-    let groups = survey::local_groups(engine).await;
+    let counts: BTreeMap<DiskId, usize> = survey::local_counts(engine).await;
     let identity = engine.identity();
     let disks = engine
         .disks
         .views()
         .iter()
         .map(|view| {
-            let replicas = groups.iter().filter(|(disk, _)| view.id() == Some(*disk)).count();
+            let replicas: usize = view.id().and_then(|disk| counts.get(&disk).copied()).unwrap_or(0);
             disk(engine, view, u32::try_from(replicas).unwrap_or(u32::MAX))
         })
         .collect();

@@ -1,5 +1,6 @@
 //! Polls all engines for the state of their disks and replicas, as input for placement and the planner.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -11,6 +12,9 @@ use cairn_catalogue::{Catalogue, NodeRecord};
 use super::{convert, node, route, rules, survey};
 use crate::state::Engine;
 
+/// Up to so many nodes, every engine is simply asked.
+const ASKED_MAX: usize = 7;
+
 /// What is wrong with a node whose engine cannot be asked.
 pub(super) const SILENT: &str = "does not answer";
 
@@ -19,6 +23,48 @@ pub(crate) type Answer = (NodeId, Result<api::NodeInfo, String>);
 
 /// Asks all nodes at once; the answers are in the catalogue's order.
 pub(crate) async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<Answer> {
+    ask_some(engine, catalogue, |_| true).await
+}
+
+/// Whether asking every engine is too expensive for routine work.
+pub(crate) fn is_large(catalogue: &Catalogue) -> bool {
+    catalogue.nodes.len() > ASKED_MAX
+}
+
+/// What the ready engines of a large cluster have reported in the last seconds.
+pub(crate) fn only_reported(engine: &Engine, catalogue: &Catalogue) -> BTreeMap<NodeId, Result<api::NodeInfo, String>> {
+    // A node may be able to send, and yet be reached by nobody.
+    let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
+    let (reports, now) = (engine.planning.reports(), engine.planning.now());
+    let reported = |node: &NodeId| {
+        Some((
+            *node,
+            Ok(reports
+                .info(*node, now)
+                .filter(|info| info.state() == api::NodeState::Ready)?
+                .clone()),
+        ))
+    };
+    catalogue
+        .nodes
+        .keys()
+        .filter(|node| is_large(catalogue) && !unreachable.contains(node))
+        .filter_map(reported)
+        .collect()
+}
+
+/// Those reports, and the answers of all other engines.
+pub(crate) async fn reported(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<Answer> {
+    let mut told: BTreeMap<NodeId, Result<api::NodeInfo, String>> = only_reported(engine, catalogue);
+    told.extend(ask_some(engine, catalogue, |node| !told.contains_key(&node)).await);
+    told.into_iter().collect()
+}
+
+pub(crate) async fn ask_some(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    is_asked: impl Fn(NodeId) -> bool,
+) -> Vec<Answer> {
     let ask = |node: &NodeRecord| {
         let (engine, id, address) = (Arc::clone(engine), node.id, node.control_address.clone());
         let answer = tokio::spawn(async move {
@@ -30,7 +76,12 @@ pub(crate) async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) ->
         });
         (id, answer)
     };
-    let asked: Vec<_> = catalogue.nodes.values().map(ask).collect();
+    let asked: Vec<_> = catalogue
+        .nodes
+        .values()
+        .filter(|node| is_asked(node.id))
+        .map(ask)
+        .collect();
     let mut told: Vec<Answer> = Vec::with_capacity(asked.len());
     for (node, answer) in asked {
         let info = match answer.await {
@@ -104,6 +155,26 @@ pub(crate) async fn add_replicas(engine: &Arc<Engine>, catalogue: &Catalogue, se
 /// Nodes, disks and replicas.
 pub(crate) async fn everything(engine: &Arc<Engine>, catalogue: &Catalogue) -> Observation {
     let mut seen: Observation = disks(engine, catalogue, &ask_everyone(engine, catalogue).await);
+    add_replicas(engine, catalogue, &mut seen).await;
+    seen
+}
+
+/// The same for the nodes that share a group with one. No report stands in, because a drain approval must not rest on an old one.
+pub(crate) async fn around(engine: &Arc<Engine>, catalogue: &Catalogue, node: NodeId) -> Observation {
+    let mut nodes: BTreeSet<NodeId> = BTreeSet::from([node]);
+    for group in catalogue.groups().filter(|group| group.is_on(node)) {
+        nodes.extend(
+            group
+                .all()
+                .chain(group.changes.moves.iter().flat_map(|own| &own.leaving))
+                .map(|member| member.node),
+        );
+    }
+    let mut seen: Observation = disks(
+        engine,
+        catalogue,
+        &ask_some(engine, catalogue, |node| nodes.contains(&node)).await,
+    );
     add_replicas(engine, catalogue, &mut seen).await;
     seen
 }

@@ -11,7 +11,7 @@ use cairn_catalogue::placement::{self, NoPlace, PlacementRequest};
 use cairn_catalogue::{Catalogue, DiskRecord};
 use tonic::Status;
 
-use super::observe::{self, SILENT, ask_everyone, healthy_disks};
+use super::observe::{self, SILENT, healthy_disks};
 use super::{convert, route};
 use crate::state::Engine;
 
@@ -118,7 +118,7 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
     let catalogue = route::catalogue_soon(engine).await?;
     let near = Some(&request.near).filter(|near| !near.is_empty());
     let near = convert::nodes_named(&catalogue, near)?;
-    let told = ask_everyone(engine, &catalogue).await;
+    let told = observe::reported(engine, &catalogue).await;
     let seen: Observation = observe::disks(engine, &catalogue, &told);
     let live: BTreeMap<DiskId, &api::Disk> = told
         .iter()

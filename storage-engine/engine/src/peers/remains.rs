@@ -75,7 +75,7 @@ pub(crate) async fn serve(engine: &Engine, request: &api::GetRemainsRequest) -> 
         reply.is_starting |= matches!(view.state, DiskState::Claimed | DiskState::Recovering);
         reply.has_disk |= view.state == DiskState::Ok;
     }
-    let told = survey::groups_by_disk(engine).await;
+    let told = survey::groups_by_disk(engine, None).await;
     let mut serving = engine.disks.serving().into_iter();
     reply.is_starting |= serving.any(|(disk, thread)| !told.contains_key(&disk) && !thread.is_unresponsive());
     for (disk, groups) in told {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::ids::NodeId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_catalogue::vote::Silences;
 use cairn_catalogue::{
@@ -191,11 +192,11 @@ pub(crate) async fn report_silence(
     request: Request<api::ReportSilenceRequest>,
 ) -> Reply<api::ReportSilenceReply> {
     on_leader!(engine, request, report_silence, |engine, request| async move {
-        take_silences(&engine, &request)
+        take_silences(&engine, request)
     })
 }
 
-fn take_silences(engine: &Engine, request: &api::ReportSilenceRequest) -> Result<api::ReportSilenceReply, Status> {
+fn take_silences(engine: &Engine, request: api::ReportSilenceRequest) -> Result<api::ReportSilenceReply, Status> {
     let [silent, isolated]: [Result<Silences, Status>; 2] = [&request.silent_ms, &request.isolated_ms].map(|all| {
         all.iter()
             .map(|(node, ms)| {
@@ -206,8 +207,12 @@ fn take_silences(engine: &Engine, request: &api::ReportSilenceRequest) -> Result
             })
             .collect()
     });
+    let node: NodeId = convert::parse_id("node_id", &request.node_id)?;
+    engine.planning.take_report(node, silent?, isolated?);
+    request.info.iter().for_each(|info| engine.rules.note(info));
     engine
         .planning
-        .take_report(convert::parse_id("node_id", &request.node_id)?, silent?, isolated?);
+        .reports()
+        .take(node, request, &engine.meta.view(), engine.planning.now());
     Ok(api::ReportSilenceReply {})
 }

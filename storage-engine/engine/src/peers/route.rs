@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_catalogue::Accounts;
-use cairn_catalogue::{Catalogue, Refusal, generation};
+use cairn_catalogue::{Catalogue, Refusal};
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use super::quorum;
+use super::{catalogue_watch, quorum};
 use crate::config::address;
 use crate::meta::group::MetaError;
 use crate::state::Engine;
@@ -73,7 +72,7 @@ fn no_leader(text: impl Into<String>) -> Status {
     Status::with_metadata(Code::Unavailable, text, metadata)
 }
 
-fn hops(metadata: &MetadataMap) -> u32 {
+pub(super) fn hops(metadata: &MetadataMap) -> u32 {
     metadata
         .get(HOPS)
         .and_then(|value| value.to_str().ok())
@@ -81,7 +80,7 @@ fn hops(metadata: &MetadataMap) -> u32 {
         .unwrap_or(0)
 }
 
-fn with_hops<T>(message: T, hops: u32) -> Request<T> {
+pub(super) fn with_hops<T>(message: T, hops: u32) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(HOPS, hops.into());
     request
@@ -242,7 +241,7 @@ async fn nobody_leads(engine: &Arc<Engine>, hops: u32) -> Status {
     let probes: Vec<_> = view
         .nodes
         .values()
-        .filter(|node| node.id != engine.node())
+        .filter(|node| node.id != engine.node() && (view.is_meta_member(node.id) || !super::observe::is_large(&view)))
         .map(|node| {
             (
                 node.name.clone(),
@@ -298,7 +297,7 @@ pub async fn current_catalogue(engine: &Arc<Engine>) -> Result<Arc<Catalogue>, S
     current_catalogue_after(engine, 0).await
 }
 
-async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> Result<Arc<Catalogue>, Status> {
+pub(super) async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> Result<Arc<Catalogue>, Status> {
     require_cluster(engine)?;
     if engine.meta.is_leader() {
         return Ok(engine.meta.barrier().await?);
@@ -308,7 +307,6 @@ async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> Result<Arc<
             let fetched = tokio::time::timeout(CATALOGUE_TIMEOUT, fetch(engine, &address, hops + 1)).await;
             match fetched.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
                 Ok(catalogue) => {
-                    engine.meta.follow(&address);
                     return Ok(catalogue);
                 }
                 Err(status) => tracing::debug!(%address, %status, "no catalogue from there"),
@@ -320,24 +318,62 @@ async fn current_catalogue_after(engine: &Arc<Engine>, hops: u32) -> Result<Arc<
 
 /// The catalogue from the engine at `address`, which asks the leader if it may be asked `hops` times further.
 pub async fn fetch(engine: &Arc<Engine>, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
-    let mut client = engine.channels.client(address)?;
+    match watch(engine, address, hops, false).await {
+        Err(status) if status.code() == Code::Unimplemented => fetch_whole(engine, address, hops)
+            .await
+            .inspect(|_| engine.meta.follow(address)),
+        result => result,
+    }
+}
+
+async fn watch(engine: &Engine, address: &str, hops: u32, waits: bool) -> Result<Arc<Catalogue>, Status> {
+    let (theirs, leader): (Arc<Catalogue>, String) = catalogue_watch::ask(engine, address, hops, waits).await?;
+    check_lineage(engine, &theirs)?;
+    if theirs.cluster.as_ref().map(|cluster| cluster.id) == engine.cluster() {
+        engine.meta.note_watched(&theirs);
+    }
+    engine.meta.follow(if leader.is_empty() { address } else { &leader });
+    Ok(theirs)
+}
+
+/// For an engine outside the meta group: the leader's catalogue once there is news, or within about a second.
+pub(crate) async fn next_catalogue(engine: &Engine) -> Option<Arc<Catalogue>> {
+    let address: String = leader_candidates(engine).into_iter().next()?;
+    tokio::time::timeout(catalogue_watch::WAIT_MAX * 2, watch(engine, &address, 1, true))
+        .await
+        .ok()?
+        .ok()
+}
+
+/// From an engine of an earlier release.
+async fn fetch_whole(engine: &Engine, address: &str, hops: u32) -> Result<Arc<Catalogue>, Status> {
     let mut request = with_hops(api::GetCatalogueRequest {}, hops);
     let view = engine.meta.view();
     if view.cluster.is_some() {
         request.metadata_mut().insert(KNOWN_REVISION, view.applied.get().into());
     }
-    let reply = client.get_catalogue(request).await?.into_inner();
+    let reply = engine
+        .channels
+        .client(address)?
+        .get_catalogue(request)
+        .await?
+        .into_inner();
     if reply.record.is_empty() && reply.revision == view.applied.get() {
         return Ok(view);
     }
-    if generation::of(reply.revision) < generation::of(view.applied.get()) {
+    let theirs: Catalogue = super::convert::catalogue_from(&reply)?;
+    check_lineage(engine, &theirs)?;
+    Ok(Arc::new(theirs))
+}
+
+fn check_lineage(engine: &Engine, theirs: &Catalogue) -> Result<(), Status> {
+    if theirs.generation() < engine.meta.view().generation() {
         return Err(no_leader("that engine follows a meta group from before its salvage"));
     }
-    let theirs: Catalogue = super::convert::catalogue_from(&reply)?;
-    if super::remains::is_rival(engine, &theirs) {
+    if super::remains::is_rival(engine, theirs) {
         return Err(no_leader("that engine follows another salvage of the cluster"));
     }
-    Ok(Arc::new(theirs))
+    Ok(())
 }
 
 /// Answers another engine's, or a person's, request for the catalogue.
@@ -360,15 +396,7 @@ pub(crate) async fn serve_catalogue(
     }
     // Only engines count hops.
     Ok(if hops > 0 {
-        // Usage is large, and only the meta leader is asked for it.
-        let accounts: Accounts = Accounts {
-            quotas: catalogue.accounts.quotas.clone(),
-            ..Accounts::default()
-        };
-        super::convert::catalogue_record(&Catalogue {
-            accounts,
-            ..Catalogue::clone(&catalogue)
-        })
+        super::convert::catalogue_record(&catalogue_watch::without_usage(&catalogue))
     } else {
         super::convert::catalogue(&catalogue)
     })

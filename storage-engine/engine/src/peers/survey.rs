@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_api::client::{STANDBY, is_standby};
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
+use cairn_catalogue::VolumeKey;
 use cairn_catalogue::observation::BEHIND_MAX;
 use cairn_catalogue::{Catalogue, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
@@ -60,21 +61,34 @@ impl Survey {
 
 /// The groups on each disk of this engine whose core tells of them. Of a disk that is not there nothing is known:
 /// its core is busy or stops, and its groups are not gone.
-pub async fn groups_by_disk(engine: &Engine) -> BTreeMap<DiskId, Vec<GroupStatus>> {
-    let inspect = |(disk, thread)| {
-        (
-            disk,
-            tokio::spawn(async move { ask(&thread, Command::Inspect, PATIENCE).await }),
-        )
+pub async fn groups_by_disk(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -> BTreeMap<DiskId, Vec<GroupStatus>> {
+    let command: Command = only.map_or(Command::Inspect, |only| {
+        Command::InspectOnly(only.iter().copied().collect())
+    });
+    let groups = |(disk, reply): (DiskId, CommandReply)| {
+        if let CommandReply::Groups(found) = reply {
+            Some((disk, found))
+        } else {
+            None
+        }
     };
-    let asked: Vec<_> = engine.disks.serving().into_iter().map(inspect).collect();
-    let mut told = BTreeMap::new();
-    for (disk, answer) in asked {
+    ask_disks(engine, &command)
+        .await
+        .into_iter()
+        .filter_map(groups)
+        .collect()
+}
+
+/// The replies of those serving disks that answer in time.
+pub(crate) async fn ask_disks(engine: &Engine, command: &Command) -> BTreeMap<DiskId, CommandReply> {
+    let inspect = |(disk, thread)| {
+        let command: Command = command.clone();
+        (disk, tokio::spawn(async move { ask(&thread, command, PATIENCE).await }))
+    };
+    let mut told: BTreeMap<DiskId, CommandReply> = BTreeMap::new();
+    for (disk, answer) in Vec::from_iter(engine.disks.serving().into_iter().map(inspect)) {
         match answer.await.unwrap_or(Err(AskError::Gone)) {
-            Ok(CommandReply::Groups(found)) => {
-                told.insert(disk, found);
-            }
-            Ok(other) => tracing::error!(%disk, ?other, "the disk's core answered an inspection with something else"),
+            Ok(reply) => _ = told.insert(disk, reply),
             Err(error) => tracing::warn!(%disk, %error, "the disk's core does not report its groups"),
         }
     }
@@ -83,44 +97,81 @@ pub async fn groups_by_disk(engine: &Engine) -> BTreeMap<DiskId, Vec<GroupStatus
 
 /// The groups on this engine's disks, as those cores see them that tell. Replicas that a salvage has fenced are left out: whatever they
 /// lead is another history.
-pub async fn local_groups(engine: &Engine) -> Vec<(DiskId, GroupStatus)> {
-    let told = groups_by_disk(engine).await.into_iter();
+pub async fn local_groups(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -> Vec<(DiskId, GroupStatus)> {
+    let told = groups_by_disk(engine, only).await.into_iter();
     let view: Arc<Catalogue> = engine.meta.view();
-    let is_fenced = |status: &GroupStatus| {
-        let Some(volume) = view.volumes.get(&status.spec.group) else {
-            let is_meta: bool = status.spec.group == GroupId::META;
-            return is_meta && generation::of_meta_group(&status.spec) < generation::of(view.applied.get());
-        };
-        let is_earlier: bool = status.membership.generation() < volume.member_changes.generation();
-        is_earlier
-            && volume
-                .members_and_coming()
-                .all(|member| member.replica != status.replica)
-    };
     told.flat_map(|(disk, groups)| groups.into_iter().map(move |status| (disk, status)))
-        .filter(|(_, status)| !is_fenced(status))
+        .filter(|(_, status)| !is_fenced(&view, status))
         .collect()
 }
 
+/// How many of those each disk has.
+pub(super) async fn local_counts(engine: &Engine) -> BTreeMap<DiskId, usize> {
+    let view: Arc<Catalogue> = engine.meta.view();
+    let salvaged: BTreeSet<GroupId> = view
+        .volumes
+        .with(VolumeKey::Salvaged)
+        .map(|volume| volume.group)
+        .chain([GroupId::META])
+        .collect();
+    let (counts, doubtful) = tokio::join!(
+        ask_disks(engine, &Command::CountGroups),
+        groups_by_disk(engine, Some(&salvaged))
+    );
+    let count = |(disk, reply): (DiskId, CommandReply)| {
+        let CommandReply::Count(all) = reply else { return None };
+        Some((
+            disk,
+            all.saturating_sub(
+                doubtful
+                    .get(&disk)?
+                    .iter()
+                    .filter(|status| is_fenced(&view, status))
+                    .count(),
+            ),
+        ))
+    };
+    counts.into_iter().filter_map(count).collect()
+}
+
+fn is_fenced(view: &Catalogue, status: &GroupStatus) -> bool {
+    let Some(volume) = view.volumes.get(&status.spec.group) else {
+        let is_meta: bool = status.spec.group == GroupId::META;
+        return is_meta && generation::of_meta_group(&status.spec) < generation::of(view.applied.get());
+    };
+    let is_earlier: bool = status.membership.generation() < volume.member_changes.generation();
+    is_earlier
+        && volume
+            .members_and_coming()
+            .all(|member| member.replica != status.replica)
+}
+
 /// What this engine knows of volumes, for the control API; `volume_id` 0 asks for all.
-pub async fn local_reply(engine: &Engine, volume_id: u64, with_snapshots: bool) -> api::ListLocalReplicasReply {
+pub async fn local_reply(engine: &Engine, asked: &api::ListLocalReplicasRequest) -> api::ListLocalReplicasReply {
     api::ListLocalReplicasReply {
-        replicas: local_replicas(engine, volume_id, with_snapshots).await,
+        replicas: local_replicas(engine, asked).await,
         stalled_volume_ids: engine.metrics.stalled().keys().map(|group| group.get()).collect(),
     }
 }
 
 /// This engine's replicas.
-pub async fn local_replicas(engine: &Engine, volume_id: u64, with_snapshots: bool) -> Vec<api::LocalReplica> {
-    let wanted = |group: GroupId| match volume_id {
-        0 => group != GroupId::META,
-        volume_id => group.get() == volume_id,
-    };
+pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasRequest) -> Vec<api::LocalReplica> {
+    let named: BTreeSet<GroupId> = asked
+        .volume_ids
+        .iter()
+        .copied()
+        .chain([asked.volume_id])
+        .filter(|id| *id != 0)
+        .map(GroupId)
+        .collect();
+    let only: Option<&BTreeSet<GroupId>> = (!named.is_empty()).then_some(&named);
     // What is in the catalogue only later may have been made after its disk told.
     let view = engine.meta.view();
-    let told = groups_by_disk(engine).await;
+    let told = groups_by_disk(engine, only).await;
     let of_disk = |(disk, groups): (&DiskId, &Vec<GroupStatus>)| -> Vec<api::LocalReplica> {
-        let groups = groups.iter().filter(|status| wanted(status.spec.group));
+        let groups = groups
+            .iter()
+            .filter(|status| only.is_some() || status.spec.group != GroupId::META);
         let disk_unresponsive: bool = engine.disks.is_unresponsive(*disk);
         let replica = |status: &GroupStatus| api::LocalReplica {
             volume_id: status.spec.group.get(),
@@ -135,7 +186,7 @@ pub async fn local_replicas(engine: &Engine, volume_id: u64, with_snapshots: boo
         groups.map(replica).collect()
     };
     let mut replicas: Vec<_> = told.iter().flat_map(of_disk).collect();
-    if with_snapshots {
+    if asked.with_snapshots {
         for replica in &mut replicas {
             let spaces = snapshot_space(engine, replica).await;
             if let Some(status) = &mut replica.status {
@@ -143,7 +194,7 @@ pub async fn local_replicas(engine: &Engine, volume_id: u64, with_snapshots: boo
             }
         }
     }
-    replicas.extend(damaged(&view, &told, wanted));
+    replicas.extend(damaged(&view, &told, only));
     replicas
 }
 
@@ -168,7 +219,7 @@ async fn snapshot_space(engine: &Engine, replica: &api::LocalReplica) -> Vec<api
 fn damaged(
     view: &Catalogue,
     told: &BTreeMap<DiskId, Vec<GroupStatus>>,
-    wanted: impl Fn(GroupId) -> bool,
+    only: Option<&BTreeSet<GroupId>>,
 ) -> Vec<api::LocalReplica> {
     let there: BTreeSet<(DiskId, ReplicaId)> = told
         .iter()
@@ -176,9 +227,17 @@ fn damaged(
         .collect();
     let is_missing =
         |replica: &ReplicaRecord| told.contains_key(&replica.disk) && !there.contains(&(replica.disk, replica.id));
-    view.volumes
-        .values()
-        .filter(|volume| wanted(volume.group) && volume.phase() != VolumePhase::Deleting)
+    let on_disks = || {
+        told.keys()
+            .flat_map(|disk| view.replicas_on(*disk))
+            .map(|(volume, _)| volume.group)
+            .collect()
+    };
+    only.cloned()
+        .unwrap_or_else(on_disks)
+        .iter()
+        .filter_map(|group| view.volumes.get(group))
+        .filter(|volume| volume.phase() != VolumePhase::Deleting)
         .flat_map(|volume| volume.replicas.iter().map(move |replica| (volume, replica)))
         .filter(|(_, replica)| replica.created && is_missing(replica))
         .map(|(volume, replica)| api::LocalReplica {
@@ -258,12 +317,34 @@ pub async fn survey_nodes(engine: &Arc<Engine>, catalogue: &Catalogue, nodes: &B
     all
 }
 
-/// What engines are asked.
+/// The state of some volumes' replicas. Each engine is asked only for those that it should have. `is_asked` is told whether it has
+/// any: one without may still have clients that get no answers.
+pub(crate) async fn survey_volumes(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volumes: &[&VolumeRecord],
+    is_asked: impl Fn(NodeId, bool) -> bool,
+) -> Survey {
+    let mut ids: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+    for volume in volumes {
+        for member in volume.salvageable() {
+            ids.entry(member.node).or_default().push(volume.group.get());
+        }
+    }
+    let question = |node: NodeId| {
+        let volume_ids: Vec<u64> = ids.get(&node).cloned().unwrap_or_else(|| vec![GroupId::META.get()]);
+        is_asked(node, ids.contains_key(&node)).then(|| api::ListLocalReplicasRequest {
+            volume_ids,
+            ..Default::default()
+        })
+    };
+    ask_each(engine, catalogue, question).await
+}
+
+/// What the engines are asked.
 #[derive(Clone, Copy)]
 struct ReplicaQuestion {
-    /// Replicas of this group; 0 for those of all volumes.
     volume_id: u64,
-    /// Whether to say what each snapshot takes.
     with_snapshots: bool,
 }
 
@@ -273,8 +354,28 @@ async fn ask_engines(
     question: ReplicaQuestion,
     holds: impl Fn(NodeId) -> bool,
 ) -> Survey {
+    let ReplicaQuestion {
+        volume_id,
+        with_snapshots,
+    } = question;
+    ask_each(engine, catalogue, |node| {
+        holds(node).then_some(api::ListLocalReplicasRequest {
+            volume_id,
+            with_snapshots,
+            volume_ids: Vec::new(),
+        })
+    })
+    .await
+}
+
+async fn ask_each(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    question: impl Fn(NodeId) -> Option<api::ListLocalReplicasRequest>,
+) -> Survey {
     let mut asked = Vec::new();
-    for node in catalogue.nodes.values().filter(|node| holds(node.id)) {
+    for node in catalogue.nodes.values() {
+        let Some(question) = question(node.id) else { continue };
         let engine = Arc::clone(engine);
         let (id, address) = (node.id, node.control_address.clone());
         asked.push((
@@ -307,20 +408,12 @@ async fn ask_engine(
     engine: &Arc<Engine>,
     node: NodeId,
     address: &str,
-    question: ReplicaQuestion,
+    request: api::ListLocalReplicasRequest,
 ) -> Result<api::ListLocalReplicasReply, Status> {
-    let ReplicaQuestion {
-        volume_id,
-        with_snapshots,
-    } = question;
     if node == engine.node() {
-        return Ok(local_reply(engine, volume_id, with_snapshots).await);
+        return Ok(local_reply(engine, &request).await);
     }
     let mut client = engine.channels.client(address)?;
-    let request = api::ListLocalReplicasRequest {
-        volume_id,
-        with_snapshots,
-    };
     match tokio::time::timeout(PATIENCE, client.list_local_replicas(request)).await {
         Ok(reply) => reply.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded("no answer in time")),
@@ -343,9 +436,9 @@ fn is_stalled(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey, hol
     let user = || Some(catalogue.node_of_holder(holder.parse().ok()?)?.id).filter(|_| !volume.sharing.is_active());
     let id: u64 = volume.group.get();
     survey
-        .answered
-        .iter()
-        .any(|node| survey.stalled.contains(&(id, *node)) && user().is_none_or(|user| user == *node))
+        .stalled
+        .range((id, NodeId::NIL)..(id + 1, NodeId::NIL))
+        .any(|(_, node)| user().is_none_or(|user| user == *node))
 }
 
 /// A volume with what the survey found of it.
@@ -439,13 +532,13 @@ mod tests {
     fn health(made: usize, roles: [Option<(&str, u64)>; 3]) -> (String, String) {
         let mut catalogue = sample(3);
         let group = add_volume(&mut catalogue, "v", 8192, &[1, 2, 3]);
-        let volume = catalogue.volumes.get_mut(&group).unwrap();
+        let mut volume: VolumeRecord = catalogue.volumes[&group].clone();
         volume
             .replicas
             .iter_mut()
             .take(made)
             .for_each(|replica| replica.created = true);
-        let volume = volume.clone();
+        catalogue.volumes.insert(group, volume.clone());
         let mut survey = Survey::default();
         for (replica, role) in volume.replicas.iter().zip(roles) {
             if let Some((role, term)) = role {

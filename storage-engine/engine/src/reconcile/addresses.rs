@@ -17,6 +17,9 @@ use crate::access::links_to;
 use crate::peers::route;
 use crate::state::Engine;
 
+/// An engine outside the meta group asks so many others at a time. If all asked all, a large cluster could not elect a leader.
+const ASKED_MAX: usize = 8;
+
 /// An address that a node named when it was asked.
 #[derive(Debug)]
 struct Heard {
@@ -101,6 +104,10 @@ impl PeerBook {
         }
         addresses.sort();
         addresses.dedup();
+        if addresses.len() > ASKED_MAX && !engine.meta.is_member() {
+            addresses.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+            addresses.truncate(ASKED_MAX);
+        }
         let probes: Vec<_> = addresses
             .into_iter()
             .map(|address| tokio::spawn(route::probe(Arc::clone(engine), address)))
@@ -143,9 +150,15 @@ mod tests {
             book.peers(&catalogue)[&disk(1)].address,
             catalogue.nodes[&node(1)].data_address
         );
-        catalogue.nodes.get_mut(&node(2)).unwrap().data_address = "10.0.0.7:7401".to_owned();
+        catalogue
+            .nodes
+            .update(node(2), |node| node.data_address = "10.0.0.7:7401".to_owned())
+            .unwrap();
         assert_eq!(book.peers(&catalogue)[&disk(2)].address, "10.0.0.7:7401");
-        catalogue.nodes.get_mut(&node(2)).unwrap().data_address = old.clone();
+        catalogue
+            .nodes
+            .update(node(2), |node| node.data_address.clone_from(&old))
+            .unwrap();
         assert_eq!(
             book.peers(&catalogue)[&disk(2)].address,
             old,

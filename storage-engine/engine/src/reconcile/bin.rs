@@ -3,6 +3,7 @@
 //! A write waits three seconds for space by default, so an engine looks at its disks more often than the planner could ask it.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,7 +100,19 @@ impl BinDriver {
         {
             return None;
         }
-        let held: Holdings = measure(view, thread).await?;
+        // Unless space is needed, only what the bin holds is of interest.
+        let is_needed: bool = is_short || space.starved > 0;
+        let binned: BTreeSet<GroupId> = self.known.1.iter().map(|(_, item)| item.group).collect();
+        let held: Holdings = measure(
+            view,
+            thread,
+            if is_needed {
+                Command::Inspect
+            } else {
+                Command::InspectOnly(binned.into_iter().collect())
+            },
+        )
+        .await?;
         self.measured_at
             .insert(disk, (Instant::now(), !held.entries.is_empty()));
         thread.set_bin_bytes(held.reclaimable * BLOCK_BYTES, space);
@@ -120,8 +133,8 @@ fn missing(space: &SpaceStatus, data_blocks: u64) -> u64 {
     )
 }
 
-async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>) -> Option<Holdings> {
-    let Ok(CommandReply::Groups(groups)) = ask(thread, Command::Inspect, PATIENCE).await else {
+async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, inspection: Command) -> Option<Holdings> {
+    let Ok(CommandReply::Groups(groups)) = ask(thread, inspection, PATIENCE).await else {
         return None;
     };
     let mut held: Holdings = Holdings::default();

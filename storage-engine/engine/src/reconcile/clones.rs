@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{GroupId, ReplicaId};
 use cairn_catalogue::Catalogue;
+use cairn_catalogue::VolumeKey;
 use cairn_core::event::GroupStatus;
 use tonic::Request;
 
@@ -23,10 +24,12 @@ pub(super) struct CloneDriver;
 
 /// The replicas of clones that are not known to be whole.
 fn pending(view: &Catalogue) -> BTreeSet<(GroupId, ReplicaId)> {
-    let volumes = view.volumes.values().filter(|volume| !volume.deleting);
+    let volumes = view
+        .volumes
+        .with(VolumeKey::Dependent)
+        .filter(|volume| !volume.deleting);
     let clones = volumes.filter_map(|volume| Some((volume, volume.origin.as_ref()?)));
-    let needy = clones.filter(|(_, origin)| !origin.is_released);
-    let replicas = needy.flat_map(|(volume, origin)| {
+    let replicas = clones.flat_map(|(volume, origin)| {
         let ids = volume.replicas.iter().map(|replica| replica.id);
         let silent = ids.filter(|id| !origin.whole.contains(id));
         silent.map(|id| (volume.group, id))
@@ -46,7 +49,8 @@ impl Task for CloneDriver {
         if pending.is_empty() {
             return false;
         }
-        for (_, status) in survey::local_groups(engine).await {
+        let groups: BTreeSet<GroupId> = pending.iter().map(|(group, _)| *group).collect();
+        for (_, status) in survey::local_groups(engine, Some(&groups)).await {
             if pending.contains(&(status.spec.group, status.replica)) && status.base.is_none() {
                 report(engine, &status).await;
             }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use cairn_api::client::{ClientId, is_standby};
 use cairn_api::ids::GroupId;
 use cairn_api::labels::{COPY, COPY_LEASE};
+use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command, Handing};
 
@@ -62,7 +63,7 @@ impl Task for CopyLeases {
         let view: Arc<Catalogue> = engine.meta.view();
         let mut before: BTreeMap<GroupId, Lease> = std::mem::take(&mut self.0);
         let mut fencing: tokio::task::JoinSet<Option<()>> = tokio::task::JoinSet::new();
-        for volume in view.volumes.values() {
+        for volume in view.volumes.with(VolumeKey::Leased) {
             if let Some(lease) =
                 label(volume).and_then(|label| Lease::after(before.remove(&volume.group), label, now_unix_s()))
             {

@@ -8,11 +8,13 @@
 //! checked until its next expansion. Volumes that were never expanded are not checked at all.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::BLOCK_BYTES;
+use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command as CoreCommand, GroupStatus, Role};
 
@@ -48,9 +50,9 @@ impl Task for ExpansionDriver {
             self.problems.clear();
             return false;
         }
-        for (disk, status) in survey::local_groups(engine).await {
-            let volume = pending.iter().find(|volume| volume.group == status.spec.group);
-            if let Some(volume) = volume {
+        let groups: BTreeSet<GroupId> = pending.iter().map(|volume| volume.group).collect();
+        for (disk, status) in survey::local_groups(engine, Some(&groups)).await {
+            if let Some(volume) = view.volumes.get(&status.spec.group) {
                 self.look(engine, disk, volume, &status).await;
             }
         }
@@ -67,10 +69,7 @@ impl ExpansionDriver {
                 .get(&volume.group)
                 .is_some_and(|seen| *seen >= volume.size_bytes)
         };
-        let grown = view
-            .volumes
-            .values()
-            .filter(|volume| volume.size_bytes != volume.created_bytes);
+        let grown = view.volumes.with(VolumeKey::Expanded);
         grown
             .filter(|volume| !volume.deleting && is_here(volume) && !has_size(volume))
             .collect()
@@ -123,7 +122,10 @@ mod tests {
         let mut catalogue = sample(4);
         add_volume(&mut catalogue, "never", 8192, &[1, 2, 3]);
         let grown = add_volume(&mut catalogue, "grown", 8192, &[1, 2, 3]);
-        catalogue.volumes.get_mut(&grown).unwrap().size_bytes = 16384;
+        catalogue
+            .volumes
+            .update(grown, |volume| volume.size_bytes = 16384)
+            .unwrap();
         let mut driver = ExpansionDriver::default();
         let pending = |driver: &ExpansionDriver, number| -> Vec<GroupId> {
             let pending = driver.pending(&catalogue, &[disk(number)]);

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::{Code, Request};
 
+use super::own_report::OwnReport;
 use crate::peers::rules;
 use crate::peers::{remains, report};
 use crate::state::Engine;
@@ -20,6 +21,7 @@ use crate::state::Engine;
 /// Runs until the engine drains.
 pub(super) async fn run(engine: &Arc<Engine>) {
     let (mut watcher, mut isolation): (Watcher, Watcher) = Default::default();
+    let mut own: OwnReport = OwnReport::default();
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !engine.is_draining() {
@@ -39,6 +41,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
                 (node.id, control == Ok(true), data == Ok(true))
             });
         }
+        let own: api::ReportSilenceRequest = own.next(engine).await;
         let mut heard: Vec<(NodeId, bool, bool)> = Vec::new();
         while let Some(answer) = asked.join_next().await {
             heard.extend(answer);
@@ -64,6 +67,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
                 .iter()
                 .map(in_ms)
                 .collect(),
+            ..own
         };
         // Without a leader there is nobody to tell; the next report has all of this one.
         let _ = timeout(ROUND, report::report_silence(engine, Request::new(request))).await;

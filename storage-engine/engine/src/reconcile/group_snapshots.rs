@@ -280,7 +280,7 @@ fn earlier(view: &Catalogue, records: &[SnapshotRecord]) -> Option<(String, Stri
 pub(crate) async fn give_up_strangers(engine: &Arc<Engine>) {
     let view = engine.meta.view();
     let mut strangers: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();
-    for snapshot in view.snapshots.values() {
+    for snapshot in view.snapshots.with(cairn_catalogue::SnapshotKey::Pending) {
         if let (SnapshotPhase::Creating, Some(together)) = (snapshot.phase, snapshot.together) {
             strangers.entry(together.token).or_default().push(snapshot.group);
         }

@@ -335,7 +335,7 @@ async fn attach(
     if let Err(error) = note_made(engine) {
         tracing::error!(%error, "cannot note that the meta group's replica was made: this is tried again");
     }
-    let status = match ask(thread, CoreCommand::Inspect, COMMAND_PATIENCE).await? {
+    let status = match ask(thread, CoreCommand::InspectOnly(vec![GroupId::META]), COMMAND_PATIENCE).await? {
         CommandReply::Groups(groups) => groups.into_iter().find(|status| status.spec.group == GroupId::META),
         _ => None,
     };

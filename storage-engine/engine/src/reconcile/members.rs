@@ -30,12 +30,17 @@ impl Task for MoveDriver {
     /// Takes every group that is led here one step further; whether members change of any that has a replica here, and may be led here next.
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view = engine.meta.view();
-        if view.moves().next().is_none() && view.departing().next().is_none() {
+        let moving: BTreeSet<GroupId> = view
+            .moves()
+            .map(|(group, _)| group)
+            .chain(view.departing().map(|(group, _)| group))
+            .collect();
+        if moving.is_empty() {
             self.problems.clear();
             return false;
         }
         let mut is_busy = false;
-        for (disk, status) in survey::local_groups(engine).await {
+        for (disk, status) in survey::local_groups(engine, Some(&(&moving | &[GroupId::META].into()))).await {
             let id: GroupId = status.spec.group;
             if id == GroupId::META && status.membership.was_removed(status.replica) {
                 engine.meta.note_removed(disk);
@@ -91,7 +96,10 @@ async fn advance(
                     .await
                     .map_err(|error| error.to_string())?;
                 tracing::info!(group = view.group_name(group.id), ?change, "changed members");
-                let mut all = survey::local_groups(engine).await.into_iter().map(|(_, own)| own);
+                let mut all = survey::local_groups(engine, Some(&[group.id].into()))
+                    .await
+                    .into_iter()
+                    .map(|(_, own)| own);
                 match all.find(|own| own.replica == status.replica && own.role == Role::Leader) {
                     Some(own) if own.membership != status.membership => status = own,
                     _ => return Ok(()),

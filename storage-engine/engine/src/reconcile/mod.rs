@@ -21,6 +21,7 @@ mod map_caches;
 mod members;
 mod metering;
 pub mod openings;
+mod own_report;
 mod planner;
 pub(crate) mod points;
 mod refound;

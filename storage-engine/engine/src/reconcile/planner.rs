@@ -12,6 +12,7 @@ use cairn_catalogue::{Catalogue, Command, Domain, Fate, NodeRecord};
 use tonic::Status;
 
 use super::watch::Task;
+use crate::peers::changed::KnownReplicas;
 use crate::peers::observe::{self, Answer};
 use crate::peers::{fates, rules};
 use crate::state::Engine;
@@ -27,6 +28,7 @@ pub(super) struct PlanDriver {
     /// What was logged already.
     waiting: BTreeSet<GroupId>,
     outage: Option<String>,
+    replicas: KnownReplicas,
 }
 
 impl Task for PlanDriver {
@@ -49,7 +51,7 @@ impl Task for PlanDriver {
             .looked
             .is_none_or(|(at, revision)| at.elapsed() >= QUIET_PAUSE || is_due && revision != view.applied)
         {
-            if let Err(status) = look(engine).await {
+            if let Err(status) = look(engine, &mut self.replicas).await {
                 tracing::debug!(%status, "the planner's reconciliation failed");
             }
             self.looked = Some((Instant::now(), view.applied));
@@ -75,10 +77,10 @@ impl PlanDriver {
     }
 }
 
-async fn look(engine: &Arc<Engine>) -> Result<(), Status> {
+async fn look(engine: &Arc<Engine>, replicas: &mut KnownReplicas) -> Result<(), Status> {
     let planning = &engine.planning;
     let view: Arc<Catalogue> = engine.meta.barrier().await?;
-    let told: Vec<Answer> = observe::ask_everyone(engine, &view).await;
+    let told: Vec<Answer> = observe::reported(engine, &view).await;
     let mut seen: Observation = observe::disks(engine, &view, &told);
     propose(engine, completed_records(&engine.meta.view(), &told)).await;
     let proposals: Vec<Proposal> = planning.planner.lock().await.watch(&view, &seen, planning.now());
@@ -87,7 +89,7 @@ async fn look(engine: &Arc<Engine>) -> Result<(), Status> {
     if !planning.planner.lock().await.is_plan_due(&view, planning.now()) {
         return Ok(());
     }
-    observe::add_replicas(engine, &view, &mut seen).await;
+    let view: Arc<Catalogue> = replicas.add_to(engine, &mut seen).await;
     let (mut planner, now) = (Arc::clone(&planning.planner).lock_owned().await, planning.now());
     let planned = tokio::task::spawn_blocking(move || planner.plan(&view, &seen, now)).await;
     propose(engine, planned.map_err(|error| Status::internal(error.to_string()))?).await;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::history::{Point, Rollout};
-use cairn_api::ids::{GroupId, LogIndex};
+use cairn_api::ids::GroupId;
 use cairn_api::labels::ROLLOUT;
+use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
 use cairn_core::event::{Command, HistoryStep};
 
@@ -19,7 +20,7 @@ const PERIOD_S: u64 = 60;
 #[derive(Default)]
 pub(super) struct PointDriver {
     minute: u64,
-    revision: LogIndex,
+    seen: Arc<Catalogue>,
     /// The volumes that were served in this minute, with their setting. A new setting takes effect at once.
     served: BTreeSet<(GroupId, bool)>,
 }
@@ -52,12 +53,18 @@ impl Task for PointDriver {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let (now, view): (u64, Arc<Catalogue>) = (now_unix_s(), engine.meta.view());
-        if std::mem::replace(&mut self.minute, now / PERIOD_S) != now / PERIOD_S {
+        let before: Arc<Catalogue> = std::mem::replace(&mut self.seen, Arc::clone(&view));
+        let volumes: Vec<&VolumeRecord> = if std::mem::replace(&mut self.minute, now / PERIOD_S) == now / PERIOD_S {
+            view.volumes
+                .difference(&before.volumes)
+                .iter()
+                .filter_map(|group| view.volumes.get(group))
+                .collect()
+        } else {
             self.served.clear();
-        } else if std::mem::replace(&mut self.revision, view.applied) == view.applied {
-            return now % PERIOD_S >= PERIOD_S - 2;
-        }
-        for volume in view.volumes.values().filter(|volume| !volume.deleting) {
+            view.volumes.with(VolumeKey::WithPoints).collect()
+        };
+        for volume in volumes.into_iter().filter(|volume| !volume.deleting) {
             let command: Command = match volume
                 .policy
                 .protection

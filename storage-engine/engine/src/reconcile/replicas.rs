@@ -36,13 +36,14 @@ impl LocalReplicas {
         view: &Catalogue,
         disk: DiskId,
         groups: &[GroupStatus],
-    ) -> Vec<Result<(), String>> {
+        only: Option<&BTreeSet<GroupId>>,
+    ) -> Vec<(GroupId, Result<(), String>)> {
         let present: BTreeSet<(GroupId, ReplicaId)> = groups
             .iter()
             .map(|status| (status.spec.group, status.replica))
             .collect();
-        let mut results: Vec<Result<(), String>> = Vec::new();
-        for (duty, group, replica) in duties::of_disk(view, disk, &present) {
+        let mut results: Vec<(GroupId, Result<(), String>)> = Vec::new();
+        for (duty, group, replica) in duties_of(view, disk, &present, only) {
             let (is_present, name) = (present.contains(&(group, replica)), view.group_name(group));
             // A disk shows a creation or a drop before it is durable. Repeating the command waits for that.
             // But a drop names no replica, so it must not hit a successor. Other tasks can create one of the meta group.
@@ -74,7 +75,10 @@ impl LocalReplicas {
                     continue;
                 }
             };
-            results.push(result.map_err(|problem| format!("replica {replica} of {name}: {problem}")));
+            results.push((
+                group,
+                result.map_err(|problem| format!("replica {replica} of {name}: {problem}")),
+            ));
         }
         for status in groups {
             let member = Member {
@@ -87,7 +91,10 @@ impl LocalReplicas {
                     view.group_name(status.spec.group),
                     report::correction(engine, &remains).await,
                 );
-                results.push(result.map_err(|problem| format!("the members of {name}: {problem}")));
+                results.push((
+                    status.spec.group,
+                    result.map_err(|problem| format!("the members of {name}: {problem}")),
+                ));
             }
         }
         results
@@ -106,6 +113,23 @@ impl LocalReplicas {
         }
         let since = *self.waiting.entry(replica).or_insert_with(Instant::now);
         since.elapsed() < OTHERS_PATIENCE
+    }
+}
+
+fn duties_of(
+    view: &Catalogue,
+    disk: DiskId,
+    present: &BTreeSet<(GroupId, ReplicaId)>,
+    only: Option<&BTreeSet<GroupId>>,
+) -> Vec<(Duty, GroupId, ReplicaId)> {
+    match only {
+        Some(only) => duties::among(
+            view,
+            disk,
+            present,
+            only.iter().filter_map(|group| view.volumes.get(group)),
+        ),
+        None => duties::of_disk(view, disk, present),
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::units::BLOCK_BYTES;
+use cairn_catalogue::SnapshotKey;
 use cairn_catalogue::{Catalogue, SnapshotKind, SnapshotPhase, SnapshotRecord};
 use cairn_core::event::{Command, CommandReply, HistoryStep, Role};
 use tonic::Request;
@@ -32,7 +33,7 @@ pub(super) struct SnapshotDriver {
 
 /// The volumes that have something to do, of which a replica is here.
 fn wanted(view: &Catalogue) -> BTreeSet<GroupId> {
-    let pending = view.snapshots.values().filter(|one| one.phase != SnapshotPhase::Ready);
+    let pending = view.snapshots.with(SnapshotKey::Pending);
     let is_there = |group: &GroupId| view.volumes.get(group).is_some_and(|volume| !volume.deleting);
     pending.map(|snapshot| snapshot.group).filter(is_there).collect()
 }
@@ -54,9 +55,9 @@ impl Task for SnapshotDriver {
         if engine.meta.is_leader() {
             group_snapshots::give_up_strangers(engine).await;
         }
-        for (disk, status) in survey::local_groups(engine).await {
+        for (disk, status) in survey::local_groups(engine, Some(&wanted)).await {
             let group = status.spec.group;
-            if status.role != Role::Leader || !wanted.contains(&group) {
+            if status.role != Role::Leader {
                 continue;
             }
             if let Err(problem) = volume(engine, &view, disk, group).await

@@ -5,8 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::ids::GroupId;
 use cairn_api::ids::{DiskId, LogIndex, ReplicaId};
-use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, VolumePhase, salvage};
+use cairn_catalogue::VolumeKey;
+use cairn_catalogue::{Catalogue, DiskRecord, NodeRecord, salvage};
+use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::addresses::PeerBook;
@@ -23,8 +26,8 @@ const FETCH_PATIENCE: Duration = Duration::from_secs(2);
 /// Passes without a meta leader before other engines are asked where they listen.
 const LEADERLESS_PASSES: u32 = 3;
 
-/// Passes after which an engine that is in line looks at all its replicas again.
-const RECONCILED_PASSES: u32 = 15;
+/// How often all replicas are compared with the catalogue. In between, only those of changed and unsettled volumes are.
+const FULL_PAUSE: Duration = Duration::from_secs(15);
 /// Passes between two greetings of the meta leader to every engine.
 const GREETING_PASSES: u32 = 5;
 
@@ -35,8 +38,14 @@ struct Task {
     leaderless: u32,
     last_problem: String,
     local: LocalReplicas,
-    /// The revision at which everything was in line, and the passes since.
-    reconciled: Option<(LogIndex, u32)>,
+    /// The catalogue that the disks were last compared with, and when all their replicas were.
+    reconciled: Option<(Arc<Catalogue>, Instant)>,
+    /// Groups for which something was to be done then.
+    unfinished: BTreeSet<GroupId>,
+    /// The catalogue whose deleted volumes' clients are disconnected.
+    closed: Arc<Catalogue>,
+    /// When the meta leader's catalogue last arrived.
+    watched: Option<Instant>,
     disks: Vec<DiskId>,
     /// The disks here that were replaced, as they were complained of.
     removed: BTreeSet<DiskId>,
@@ -78,12 +87,33 @@ async fn bring_in_line(engine: &Arc<Engine>) {
             task.pass(engine).await;
         }
         tokio::select! {
+            () = engine.wake.notified() => task.watched = None,
             _ = view.changed() => {}
             _ = leader.changed() => {}
-            () = engine.wake.notified() => {}
-            () = tokio::time::sleep(PERIOD) => {}
+            news = news(engine, task.watched.is_some()) => {
+                task.watched = None;
+                if let Some(catalogue) = news {
+                    task.take_catalogue(engine, Ok(catalogue)).await;
+                    view.mark_unchanged();
+                }
+            }
         }
     }
+}
+
+/// Waits for about a period. An engine outside the meta group watches the catalogue meanwhile.
+async fn news(engine: &Engine, is_following: bool) -> Option<Arc<Catalogue>> {
+    let end: Instant = Instant::now() + PERIOD;
+    let watches: bool = is_following && !engine.meta.counts();
+    let news: Option<Arc<Catalogue>> = if watches {
+        route::next_catalogue(engine).await
+    } else {
+        None
+    };
+    if news.as_ref().is_none_or(|news| !news.supersedes(&engine.meta.view())) {
+        tokio::time::sleep_until(end).await;
+    }
+    news
 }
 
 impl Task {
@@ -112,8 +142,10 @@ impl Task {
         init::found(engine).await;
         // Who knows the others' catalogue makes no replica of the meta group any more: his disks may have lost one. So a new member whose disk
         // does not serve yet must not ask for it.
-        if made.is_ok() && !engine.meta.counts() {
-            self.fetch_catalogue(engine).await;
+        self.watched.take_if(|at| made.is_err() || at.elapsed() >= PERIOD);
+        if made.is_ok() && !engine.meta.counts() && self.watched.is_none() {
+            self.take_catalogue(engine, route::current_catalogue(engine).await)
+                .await;
         }
         engine.meta.publish_leader();
         if engine.meta.has_leader() {
@@ -138,16 +170,28 @@ impl Task {
         }
     }
 
-    /// Whether nothing can have changed since everything was in line. Looking at every replica costs time in proportion
-    /// to their number, so an idle engine does it rarely.
-    fn is_reconciled(&mut self, revision: LogIndex) -> bool {
-        match &mut self.reconciled {
-            Some((at, passes)) if *at == revision && *passes < RECONCILED_PASSES => {
-                *passes += 1;
-                true
-            }
-            _ => false,
-        }
+    /// The groups whose replicas have to be compared with the catalogue; `None` for all.
+    fn scope(&mut self, view: &Arc<Catalogue>) -> Option<BTreeSet<GroupId>> {
+        let last = self
+            .reconciled
+            .take()
+            .filter(|(last, at)| at.elapsed() < FULL_PAUSE && last.generation() == view.generation());
+        self.reconciled = Some((Arc::clone(view), last.as_ref().map_or_else(Instant::now, |(_, at)| *at)));
+        let mut groups: BTreeSet<GroupId> = std::mem::take(&mut self.unfinished);
+        groups.extend(view.volumes_changed(&last?.0));
+        groups.extend(
+            view.volumes
+                .with(VolumeKey::Unsettled)
+                .map(|volume| volume.group)
+                .chain([GroupId::META]),
+        );
+        groups.extend(
+            self.disks
+                .iter()
+                .flat_map(|disk| view.removed_from(*disk))
+                .map(|(group, _)| group),
+        );
+        Some(groups)
     }
 
     /// Says what is wrong once, not every second.
@@ -158,8 +202,8 @@ impl Task {
         }
     }
 
-    async fn fetch_catalogue(&mut self, engine: &Arc<Engine>) {
-        match route::current_catalogue(engine).await {
+    async fn take_catalogue(&mut self, engine: &Arc<Engine>, fetched: Result<Arc<Catalogue>, Status>) {
+        match fetched {
             Ok(catalogue) if catalogue.cluster.as_ref().map(|cluster| cluster.id) != engine.cluster() => {
                 self.problem("the catalogue that was fetched is another cluster's");
             }
@@ -169,6 +213,7 @@ impl Task {
                     engine.meta.fence().await;
                 }
                 engine.meta.hear_of_leader(true);
+                self.watched = Some(Instant::now());
             }
             Err(status) => {
                 engine.meta.hear_of_leader(false);
@@ -245,27 +290,26 @@ impl Task {
             self.reconciled = None;
             self.disks.clone_from(&disks);
         }
-        if self.is_reconciled(view.applied) {
-            return;
-        }
-        let mut is_reconciled = !view.volumes.values().any(|volume| volume.phase() != VolumePhase::Ready);
+        let only: Option<BTreeSet<GroupId>> = self.scope(&view);
         self.note_removed(&view, &disks);
-        let told = survey::groups_by_disk(engine).await;
-        is_reconciled &= disks.iter().all(|disk| told.contains_key(disk));
-        self.close_deleted(engine, &view);
-        for (disk, groups) in &told {
-            if engine.disks.is_unresponsive(*disk) {
-                is_reconciled = false;
+        let told = survey::groups_by_disk(engine, only.as_ref()).await;
+        self.close_deleted(engine, &view, only.is_none());
+        for disk in disks {
+            let Some(groups) = told.get(&disk).filter(|_| !engine.disks.is_unresponsive(disk)) else {
+                self.reconciled = None;
                 continue;
-            }
-            for result in self.local.make_and_drop(engine, &view, *disk, groups).await {
-                is_reconciled = false;
+            };
+            for (group, result) in self
+                .local
+                .make_and_drop(engine, &view, disk, groups, only.as_ref())
+                .await
+            {
+                self.unfinished.insert(group);
                 if let Err(problem) = result {
                     self.problem(&problem);
                 }
             }
         }
-        self.reconciled = is_reconciled.then_some((view.applied, 0));
     }
 
     /// A disk that was replaced has nothing to do here.
@@ -286,14 +330,30 @@ impl Task {
     }
 
     /// No frontend keeps a volume that is being deleted, wherever its connection is. Snapshots that outlive it can still be read.
-    fn close_deleted(&self, engine: &Engine, view: &Catalogue) {
-        for volume in view.volumes.values().filter(|volume| volume.deleting || volume.hidden) {
-            let keeps_snapshots: bool = !volume.deleting && view.has_visible_snapshots(volume.group);
+    fn close_deleted(&mut self, engine: &Engine, view: &Arc<Catalogue>, is_full: bool) {
+        let mut groups: BTreeSet<GroupId> = view.volumes_changed(&self.closed);
+        self.closed = Arc::clone(view);
+        groups.extend(
+            view.volumes
+                .with(VolumeKey::Hidden)
+                .take_while(|_| is_full)
+                .chain(view.volumes.with(VolumeKey::Unsettled))
+                .map(|volume| volume.group),
+        );
+        for group in groups {
+            let keeps_snapshots: bool = match view.volumes.get(&group) {
+                Some(volume) if volume.deleting || volume.hidden => {
+                    !volume.deleting && view.has_visible_snapshots(group)
+                }
+                // An engine without a replica may never see it being deleted.
+                None if view.is_forgotten(group) => false,
+                _ => continue,
+            };
             if !keeps_snapshots {
-                engine.forget_gateway(volume.group);
+                engine.forget_gateway(group);
             }
             for (_, thread) in engine.disks.serving() {
-                thread.close_streams_of(volume.group, keeps_snapshots);
+                thread.close_streams_of(group, keeps_snapshots);
             }
         }
     }
@@ -303,7 +363,12 @@ impl Task {
 /// address, learns from being asked whom it can ask.
 fn greet_everyone(engine: &Arc<Engine>) {
     let view = engine.meta.view();
-    for node in view.nodes.values().filter(|node| node.id != engine.node()) {
+    let reports = |node: &NodeRecord| engine.planning.reports().info(node.id, engine.planning.now()).is_some();
+    for node in view
+        .nodes
+        .values()
+        .filter(|node| node.id != engine.node() && !reports(node))
+    {
         tokio::spawn(route::probe(Arc::clone(engine), node.control_address.clone()));
     }
 }

@@ -6,11 +6,13 @@
 //! every reachable engine has seen the change.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::ids::{GroupId, LogIndex};
+use cairn_catalogue::Catalogue;
 use cairn_catalogue::VolumeRecord;
 use cairn_core::event::Command as CoreCommand;
 
@@ -25,6 +27,9 @@ const PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Teller {
     told: BTreeMap<GroupId, VolumeUpdate>,
+    seen: Arc<Catalogue>,
+    /// Volumes that have changed up to that catalogue, and were not looked at yet.
+    pending: BTreeSet<GroupId>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -49,7 +54,13 @@ impl Task for Teller {
 
     async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
         let view = engine.meta.view();
-        for volume in view.volumes.values() {
+        self.pending.extend(view.volumes.difference(&self.seen.volumes));
+        self.seen = Arc::clone(&view);
+        while let Some(group) = self.pending.pop_first() {
+            let Some(volume) = view.volumes.get(&group) else {
+                self.told.remove(&group);
+                continue;
+            };
             let Some(news) = self.news(volume) else { continue };
             match tell(engine, volume, &news).await {
                 Ok(()) => {
@@ -57,11 +68,11 @@ impl Task for Teller {
                 }
                 Err(error) => {
                     tracing::warn!(volume = volume.name, %error, "a volume's change has not reached a disk's thread yet");
+                    self.pending.insert(group);
                     return false;
                 }
             }
         }
-        self.told.retain(|group, _| view.volumes.contains_key(group));
         engine.heard.store(view.applied.get(), Ordering::Relaxed);
         false
     }

@@ -8,6 +8,7 @@ mod observer;
 pub mod openings;
 mod planning;
 mod probation;
+pub(crate) mod reports;
 pub(crate) mod rules;
 pub(crate) mod targets;
 

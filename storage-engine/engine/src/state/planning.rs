@@ -1,16 +1,27 @@
 //! The meta leader's in-memory state: the vote on which nodes are unreachable, and the planner.
 
+use super::reports::Reports;
+
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::MutexGuard;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cairn_api::ids::NodeId;
 use cairn_catalogue::planner::{Planner, Settings};
 use cairn_catalogue::vote::{Silences, Verdict, Vote};
+use tokio::sync::Semaphore;
+
+/// If all engines were served at once after a power failure, all would time out.
+const TRANSFERS_MAX: usize = 4;
 
 /// Vote and planner, with the clock that both go by.
 pub(crate) struct Planning {
     started: Instant,
+    reports: Mutex<Reports>,
+    /// For sending a large catalogue whole.
+    pub(crate) transfers: Arc<Semaphore>,
     vote: Mutex<Vote>,
     /// Never held while another engine is waited for.
     pub(crate) planner: Arc<tokio::sync::Mutex<Planner>>,
@@ -26,6 +37,8 @@ impl Planning {
     pub(crate) fn new(settings: Settings) -> Self {
         Self {
             started: Instant::now(),
+            reports: Mutex::default(),
+            transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             vote: Mutex::default(),
             isolation: Mutex::default(),
             sleeping: tokio::sync::Mutex::default(),
@@ -64,5 +77,18 @@ impl Planning {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .count(self.now())
+    }
+
+    pub(crate) fn reports(&self) -> MutexGuard<'_, Reports> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The nodes that most of their watchers do not reach.
+    pub(crate) fn unreachable(&self) -> BTreeSet<NodeId> {
+        self.verdicts()
+            .into_iter()
+            .filter(|(_, verdict)| !verdict.silent.is_zero())
+            .map(|(node, _)| node)
+            .collect()
     }
 }

@@ -40,6 +40,11 @@ fn main() -> ExitCode {
 
 /// Does what was asked for; false if something was violated.
 fn act(arguments: &Arguments) -> Result<bool> {
+    if arguments.idle {
+        return counted::seeds(arguments, "--idle", |seed, is_printing| {
+            cairn_sim::idle::run(seed, is_printing, Mutant::default())
+        });
+    }
     if arguments.reverts {
         return counted::seeds(arguments, "--reverts", |seed, is_printing| {
             cairn_sim::reverts::run(seed, is_printing, Mutant::default())

@@ -23,6 +23,14 @@ const OF_REVERTS: [Mutation; 3] = [
     Mutation::RevertSkipsAfterFailover,
 ];
 
+/// These need idle volumes.
+const OF_IDLE: [Mutation; 4] = [
+    Mutation::LeaseKeptInHibernation,
+    Mutation::BeatOfOtherSession,
+    Mutation::HibernatingLooksLive,
+    Mutation::WakesUnannounced,
+];
+
 /// How a seeded fault fared.
 struct Fate {
     mutation: Mutation,
@@ -97,11 +105,14 @@ fn fate_of(mutation: Mutation, arguments: &Arguments, seeds_max: u64) -> Fate {
     let drawn = known.into_iter().chain(arguments.start..).map(Scenario::draw);
     let mut scenarios = written_scenarios(mutation).chain(drawn);
     while fate.caught.is_none() && fate.seeds < seeds_max {
-        fate.caught = if OF_REVERTS.contains(&mutation) {
+        fate.caught = if OF_REVERTS.contains(&mutation) || OF_IDLE.contains(&mutation) {
+            let run = if OF_IDLE.contains(&mutation) {
+                cairn_sim::idle::run
+            } else {
+                cairn_sim::reverts::run
+            };
             let seed: u64 = arguments.start + fate.seeds;
-            cairn_sim::reverts::run(seed, false, watch.mutant)
-                .err()
-                .map(|violation| (seed, violation))
+            run(seed, false, watch.mutant).err().map(|violation| (seed, violation))
         } else {
             let Some(scenario) = scenarios.next() else { break };
             run(&scenario, watch)

@@ -172,6 +172,7 @@ fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
         after_reads: u32::from(scenario.puts_in_order),
         read_blocks_min: 2,
     };
+    setup.timing.idle_ticks = scenario.idle_ticks.unwrap_or(setup.timing.idle_ticks);
     setup.limits.map_bytes_max = scenario.map_bytes_max;
     setup.limits.move_leadership = scenario.move_leadership;
     setup.limits.scrub = ScrubSettings {

@@ -52,6 +52,9 @@ pub struct Scenario {
     /// Whatever clients read in pieces is put in order on the disks.
     #[serde(default)]
     pub puts_in_order: bool,
+    /// Ticks after which idle groups hibernate, if not the default.
+    #[serde(default)]
+    pub idle_ticks: Option<u32>,
     pub volumes: Vec<VolumePlan>,
     /// In order of time.
     pub faults: Vec<Planned>,

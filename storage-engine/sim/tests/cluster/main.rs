@@ -28,6 +28,7 @@ mod fencing;
 mod full_disk;
 mod grow;
 mod guards;
+mod hibernation;
 mod hung;
 mod incremental;
 mod io;

@@ -52,7 +52,8 @@ pub(crate) fn prepare(plan: &Plan) -> Result<()> {
     fs::write(pki.join("tokens.csv"), tokens)?;
     let operator: &str = "system:serviceaccount:cairn-system:cairn-operator";
     let audit = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"], "rules": [
-        {"level": "Metadata", "users": [operator], "verbs": ["list"]},
+        {"level": "Metadata", "users": [operator, "system:serviceaccount:cairn-system:cairn-csi-controller"],
+         "verbs": ["list", "get", "create", "update", "patch", "delete"]},
     ]});
     fs::write(plan.dir.join("audit.json"), audit.to_string())?;
     let zone = format!(
@@ -138,6 +139,7 @@ fn services(plan: &Plan) -> Vec<Service> {
             .args("--enable-aggregator-routing=true --service-account-issuer https://kubernetes.default.svc")
             .path("--audit-policy-file", plan.dir.join("audit.json"))
             .path("--audit-log-path", plan.dir.join(AUDIT_LOG))
+            .args("--audit-log-maxsize 4000")
             .path("--cert-dir", &pki)
             .path("--token-auth-file", pki.join("tokens.csv"))
             .path("--service-account-key-file", &key)

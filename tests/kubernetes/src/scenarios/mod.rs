@@ -29,6 +29,7 @@ pub(crate) mod report;
 pub(crate) mod requests;
 mod restores;
 pub(crate) mod salvage;
+pub(crate) mod scale;
 pub(crate) mod shared;
 pub(crate) mod shared_filesystem;
 pub(crate) mod shutdown;

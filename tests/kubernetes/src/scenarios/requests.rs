@@ -11,15 +11,31 @@ use crate::cluster::Cluster;
 
 /// Each replica that starts, and each watch that breaks, lists once.
 const RELISTS_MAX: u64 = 8;
-/// Drains are looked after from a list of Nodes, at most so often.
+/// While a node leaves, Nodes are listed, at most so often.
 const DRAINS_PAUSE_S: u64 = 2;
+
+/// The requests of the operator and the CSI controller's pod so far, except watches.
+pub(super) fn all(cluster: &Cluster) -> Result<Vec<Value>> {
+    // The last line may be unfinished.
+    Ok(fs::read_to_string(cluster.audit_log())?
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect())
+}
+
+pub(super) fn is_of_operator(event: &Value) -> bool {
+    event["user"]["username"]
+        .as_str()
+        .is_some_and(|name| name.ends_with("cairn-operator"))
+}
 
 /// How often the engines' pods, the Nodes and the kubelets' leases were listed so far.
 fn lists(cluster: &Cluster) -> Result<[u64; 3]> {
     let mut counts: [u64; 3] = [0; 3];
-    let log: String = fs::read_to_string(cluster.audit_log())?;
-    // The last line may be unfinished.
-    for event in log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
+    for event in all(cluster)?
+        .iter()
+        .filter(|event| event["verb"] == "list" && is_of_operator(event))
+    {
         let uri: &str = event["requestURI"].as_str().unwrap_or_default();
         match event["objectRef"]["resource"].as_str() {
             Some("pods") if uri.contains("engine") && !uri.contains("fieldSelector") => counts[0] += 1,

@@ -1329,3 +1329,24 @@ pub mod tenancy {
         Wake(bool),
     }
 }
+/// What turns the catalogue of one revision into that of a later one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Delta {
+    #[prost(uint64, tag = "1")]
+    pub base: u64,
+    /// a Snapshot with only the records that are new or changed
+    #[prost(bytes = "vec", tag = "2")]
+    pub changed: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub removed_nodes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub removed_replacements: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// with their snapshots
+    #[prost(uint64, repeated, tag = "5")]
+    pub removed_volumes: ::prost::alloc::vec::Vec<u64>,
+    /// pairs of volume and snapshot
+    #[prost(uint64, repeated, tag = "6")]
+    pub removed_snapshots: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "7")]
+    pub removed_quotas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}

@@ -187,8 +187,8 @@ proptest! {
     ) {
         let mut scene = Scene::new(8, &[]);
         scene.zones(&zones);
-        for (record, size) in scene.catalogue.nodes.values_mut().zip(disks) {
-            record.disks[0].size_bytes = size * GIB;
+        for (id, size) in scene.catalogue.nodes.clone().keys().zip(disks) {
+            scene.catalogue.nodes.update(*id, |record| record.disks[0].size_bytes = size * GIB);
         }
         for (number, (size, places)) in volumes.iter().enumerate() {
             add_volume(&mut scene.catalogue, &format!("v{number}"), size * GIB, places);

@@ -69,7 +69,7 @@ impl Scene {
 
     /// Reports every replica as made.
     fn made(&mut self) {
-        for volume in self.catalogue.volumes.clone().into_values() {
+        for volume in self.catalogue.volumes.clone().values().cloned() {
             for replica in volume.replicas {
                 self.run(Command::ReportReplica {
                     group: volume.group,

@@ -55,7 +55,7 @@ async fn metrics(State(shared): State<Shared>) -> Response {
 
 /// Has the disks say what the volumes take that are led here: so each volume is told by one engine only.
 async fn ask_volumes(engine: &Engine) {
-    let groups = local_groups(engine).await.into_iter();
+    let groups = local_groups(engine, None).await.into_iter();
     let led = groups.filter(|(_, status)| status.role == Role::Leader && status.spec.group != GroupId::META);
     let space = |(_, status): (DiskId, GroupStatus)| {
         let space = VolumeSpace {

@@ -1,0 +1,143 @@
+//! `cargo xtask herd`: what many real engines and many idle volumes cost.
+//!
+//! Each cluster grows through the volume counts, and is measured at each ([`stages`]). CPU time, memory and traffic come from the
+//! kernel, and the calls are those of earlier releases, so `CAIRN_BIN_DIR` can name one of those.
+
+mod sockets;
+mod stages;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use cairn_support::apt::{self, IPROUTE};
+use cairn_support::{product, progress, table};
+use cairn_tests::Binaries;
+use clap::{Args, value_parser};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use stages::{Herd, Idle};
+
+/// Creations are measured in batches of so many.
+const BATCH: u32 = 1000;
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// The sizes of the clusters. With 3, each engine has a replica of every volume.
+    #[arg(long, value_delimiter = ',', default_value = "3,10,30,100", value_parser = value_parser!(u8).range(3..=100))]
+    engines: Vec<u8>,
+    /// The numbers of volumes, in ascending order.
+    #[arg(long, value_delimiter = ',', default_value = "1000,10000", value_parser = value_parser!(u32).range(100..=20_000))]
+    volumes: Vec<u32>,
+    /// For so long idle engines are measured. Their rarest task runs once a minute.
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(5..=3600))]
+    idle_s: u64,
+    /// Write all rows there, and the worst figures at the largest number of volumes.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    engines: u8,
+    volumes: u32,
+    idle: Idle,
+    /// CPU time of all engines for each creation of the last batch, and its ratio to the first batch's.
+    create_cpu_ms: f64,
+    create_ratio: f64,
+    /// These two need an engine outside the meta group.
+    change_bytes: Option<f64>,
+    rebuild: Option<stages::Rebuild>,
+}
+
+pub(crate) fn run(options: &Options) -> Result<()> {
+    ensure!(
+        options.volumes.is_sorted_by(|one, next| one < next),
+        "--volumes is {:?}: name them in ascending order",
+        options.volumes
+    );
+    apt::ensure(&[IPROUTE])?;
+    let binaries: Binaries = product::build_release()?;
+    let mut rows: Vec<Row> = Vec::new();
+    let result: Result<()> = options
+        .engines
+        .iter()
+        .try_for_each(|engines| measure(&binaries, *engines, options, &mut rows));
+    print(&rows);
+    result?;
+    let largest = rows.iter().filter(|row| Some(&row.volumes) == options.volumes.last());
+    let worst = |of: fn(&Row) -> Option<f64>| largest.clone().filter_map(of).reduce(f64::max);
+    let mut summary: Value = json!({
+        "idle_core_percent": worst(|row| (row.engines == 3).then_some(row.idle.core_percent_max)),
+        "idle_memory_mib": worst(|row| (row.engines == 3).then_some(row.idle.memory_mib_max)),
+        "change_bytes": worst(|row| row.change_bytes),
+        "create_ratio": worst(|row| Some(row.create_ratio)),
+    });
+    println!("{summary:#}");
+    summary["rows"] = json!(rows);
+    options.json.iter().try_for_each(|path| {
+        std::fs::write(path, format!("{summary:#}\n")).with_context(|| format!("cannot write {}", path.display()))
+    })
+}
+
+fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<Row>) -> Result<()> {
+    let mut herd: Herd = progress::during(&format!("{engines} engines"), |_| Herd::start(binaries, engines))?;
+    let (mut made, mut batches): (u32, Vec<f64>) = (0, Vec::new());
+    for &volumes in &options.volumes {
+        while made < volumes {
+            let end: u32 = volumes.min(made + BATCH);
+            batches.push(progress::during(&format!("{end} volumes"), |_| herd.create(made..end))?);
+            println!("    {:.1} ms of CPU time each", batches[batches.len() - 1]);
+            made = end;
+        }
+        let create_cpu_ms: f64 = batches[batches.len() - 1];
+        let idle: Idle = progress::during("idle", |_| herd.idle(options.idle_s))?;
+        let outsider: Option<usize> = herd.outsider()?;
+        let change_bytes: Option<f64> = outsider
+            .map(|engine| progress::during("changes", |_| herd.change_bytes(engine)))
+            .transpose()?;
+        let rebuild: Option<stages::Rebuild> = outsider
+            .map(|engine| progress::during("rebuild", |_| herd.rebuild(engine)))
+            .transpose()?;
+        rows.push(Row {
+            engines,
+            volumes,
+            idle,
+            create_cpu_ms,
+            create_ratio: create_cpu_ms / batches[0],
+            change_bytes,
+            rebuild,
+        });
+    }
+    Ok(())
+}
+
+fn print(rows: &[Row]) {
+    let cells = |row: &Row| {
+        vec![
+            row.engines.to_string(),
+            row.volumes.to_string(),
+            format!("{:.2}, {:.2}", row.idle.core_percent, row.idle.core_percent_max),
+            format!("{:.0}", row.idle.packets_per_s),
+            format!("{:.0}", row.idle.memory_mib_max),
+            row.change_bytes
+                .map_or_else(|| "-".to_owned(), |bytes| format!("{bytes:.0}")),
+            format!("{:.1}", row.create_cpu_ms),
+            row.rebuild.as_ref().map_or_else(
+                || "-".to_owned(),
+                |own| format!("{} in {:.0} s", own.replicas, own.seconds),
+            ),
+        ]
+    };
+    let head: [&str; 8] = [
+        "engines",
+        "volumes",
+        "idle CPU %: median, max",
+        "packets/s",
+        "MiB",
+        "bytes a change",
+        "CPU ms a creation",
+        "replicas rebuilt",
+    ];
+    table::print(&head, &Vec::from_iter(rows.iter().map(cells)));
+}

@@ -1,0 +1,122 @@
+//! Records by id, with a secondary index and totals that every change keeps up to date. Both are derived, and never stored.
+
+use std::fmt::Debug;
+use std::ops::Deref;
+
+use crate::pages::Pages;
+
+/// What a [`Table`] holds.
+pub trait Record: Clone {
+    /// Its primary key.
+    type Id: Ord + Copy + Debug;
+    /// What it can be found by.
+    type Key: Ord + Clone + Debug;
+    /// What is summed over all records.
+    type Totals: Default + Clone + Eq + Debug;
+
+    /// All that finds this record.
+    fn keys(&self) -> Vec<Self::Key>;
+
+    /// Adds the record to the totals once, or with -1 subtracts it.
+    fn count(&self, _totals: &mut Self::Totals, _times: i8) {}
+}
+
+/// See the module. It is read like a map.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Table<R: Record> {
+    records: Pages<R::Id, R>,
+    /// Each entry has an id: `None` only serves to find a key's first.
+    index: Pages<(R::Key, Option<R::Id>), ()>,
+    totals: R::Totals,
+}
+
+impl<R: Record> Default for Table<R> {
+    fn default() -> Self {
+        Self {
+            records: Pages::default(),
+            index: Pages::default(),
+            totals: R::Totals::default(),
+        }
+    }
+}
+
+impl<R: Record> Deref for Table<R> {
+    type Target = Pages<R::Id, R>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.records
+    }
+}
+
+impl<R: Record> FromIterator<(R::Id, R)> for Table<R> {
+    fn from_iter<I: IntoIterator<Item = (R::Id, R)>>(records: I) -> Self {
+        let mut table: Self = Self::default();
+        records.into_iter().for_each(|(id, record)| table.insert(id, record));
+        table
+    }
+}
+
+impl<R: Record> Table<R> {
+    /// Adds or replaces a record.
+    pub fn insert(&mut self, id: R::Id, record: R) {
+        record.count(&mut self.totals, 1);
+        self.replace_keys(id, record.keys());
+        self.records.insert(id, record);
+    }
+
+    /// Removes a record, if it is there.
+    pub fn remove(&mut self, id: &R::Id) {
+        self.replace_keys(*id, Vec::new());
+        self.records.remove(id);
+    }
+
+    /// Changes a record; `None` if it is missing.
+    pub fn update(&mut self, id: R::Id, change: impl FnOnce(&mut R)) -> Option<()> {
+        let mut record: R = self.get(&id)?.clone();
+        change(&mut record);
+        self.insert(id, record);
+        Some(())
+    }
+
+    /// Changes every record.
+    pub fn update_all(&mut self, mut change: impl FnMut(&mut R)) {
+        for id in self.records.clone().keys() {
+            self.update(*id, &mut change);
+        }
+    }
+
+    /// Takes the present record out of the totals, too.
+    fn replace_keys(&mut self, id: R::Id, keys: Vec<R::Key>) {
+        let before: Vec<R::Key> = self
+            .records
+            .get(&id)
+            .inspect(|old| old.count(&mut self.totals, -1))
+            .map(R::keys)
+            .unwrap_or_default();
+        for key in before.iter().filter(|key| !keys.contains(key)) {
+            self.index.remove(&(key.clone(), Some(id)));
+        }
+        for key in keys.into_iter().filter(|key| !before.contains(key)) {
+            self.index.insert((key, Some(id)), ());
+        }
+    }
+
+    /// The records with a key, in the order of their ids.
+    pub fn with(&self, key: R::Key) -> impl Iterator<Item = &R> + Clone {
+        self.starting_with(key.clone())
+            .take_while(move |(own, _)| **own == key)
+            .map(|(_, record)| record)
+    }
+
+    /// The index from a key on.
+    pub fn starting_with(&self, first: R::Key) -> impl Iterator<Item = (&R::Key, &R)> + Clone {
+        self.index
+            .starting_at(&(first, None))
+            .filter_map(|((key, id), ())| Some((key, self.records.get(id.as_ref()?)?)))
+    }
+
+    /// The sums over all records.
+    pub const fn totals(&self) -> &R::Totals {
+        &self.totals
+    }
+}

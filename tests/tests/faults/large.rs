@@ -1,0 +1,72 @@
+//! A cluster so large that its meta leader relies on reports: idle volumes, load, failovers and a rebuild.
+//!
+//! If `CAIRN_PREVIOUS_BIN_DIR` names the programs of an earlier release, every other engine is of that release.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use cairn_tests::cluster::ClusterOptions;
+use cairn_tests::engine::Engine;
+use cairn_tests::load::Load;
+use cairn_tests::{Binaries, Cluster, wait};
+use serde_json::Value;
+
+use crate::scene::{self, GATEWAY, PATIENCE};
+
+const IDLE_VOLUMES: usize = 12;
+
+/// Waits until there are so many volumes: degraded if they have a replica on the dead node, and otherwise healthy.
+fn await_health(cluster: &Cluster, count: usize, dead: &str) -> Result<()> {
+    wait::until("each volume has the health that it should", PATIENCE * 3, || {
+        let listed: Value = cluster.json(&["volume", "list"])?;
+        let volumes: &Vec<Value> = listed["volumes"].as_array().context("no volumes")?;
+        ensure!(volumes.len() == count, "{listed}");
+        for volume in volumes {
+            let was_there: bool = volume["replicas"]
+                .as_array()
+                .context("no replicas")?
+                .iter()
+                .any(|replica| replica["node"] == dead);
+            ensure!(
+                volume["health"] == if was_there { "degraded" } else { "healthy" },
+                "{volume}"
+            );
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 9,
+        disk_bytes: 256 << 20,
+        ..scene::options()
+    };
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    let previous: Option<Binaries> = std::env::var_os("CAIRN_PREVIOUS_BIN_DIR")
+        .map(|dir| Binaries::in_dir(Path::new(&dir)))
+        .transpose()?;
+    for (index, binaries) in (1..options.engines).step_by(2).zip(previous.iter().cycle()) {
+        cluster.engines[index] = Engine::new(binaries, cluster.dir(), cluster.engines[index].config.clone());
+    }
+    cluster.found(options.disk_bytes)?;
+
+    (0..IDLE_VOLUMES).try_for_each(|number| cluster.create_volume(&format!("idle-{number}"), 16 << 20))?;
+    let load: Load = scene::load_through_gateway(&cluster)?;
+    cluster.cairn().args(["volume", "delete", "idle-0"]).ok()?;
+    for victim in [0, scene::other_leader(&cluster, &load)?.max(1)] {
+        let name: String = cluster.engines[victim].config.name.clone();
+        // Volumes that had no request hibernate three seconds after their election.
+        scene::run_for(5);
+        cluster.engines[victim].kill()?;
+        await_health(&cluster, IDLE_VOLUMES, &name)?;
+        scene::progresses(&load)?;
+        wait::until("it is removed", PATIENCE, || {
+            cluster.cairn().args(["cluster", "remove", &name]).ok()
+        })?;
+        await_health(&cluster, IDLE_VOLUMES, "")?;
+        scene::settled(&cluster, &[])?;
+    }
+    scene::read_back(&cluster, GATEWAY, &mut scene::stop_clean(load)?.ledger)
+}
