@@ -16,6 +16,7 @@ use cairn_format::peer::{GatewayReply, GatewayRequest, GatewayResult, PeerMessag
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
 use crate::disk::beats::DISKS;
+use crate::disk::lookups::Lookup;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::Consumer;
 use crate::disk::repair::ask::Loss;
@@ -714,9 +715,12 @@ impl Running {
         let Some(group) = self.groups.get_mut(&number) else {
             return;
         };
-        if let ReadPurpose::Lookup { page, request } = purpose
+        if let ReadPurpose::Lookup { lookup, request } = purpose
             && let Some(gateway) = self.gateways.get_mut(&number)
-            && let opened = result.as_ref().ok().and_then(|bytes| page.open(bytes))
+            && let opened = result
+                .as_ref()
+                .ok()
+                .and_then(|bytes| shared.pager.parts.open(lookup, bytes))
             && gateway.continue_direct_read(shared, group, request, opened.as_ref())
         {
             shared.pager.pages_read += 1;
@@ -727,9 +731,17 @@ impl Running {
             ReadPurpose::Direct { .. }
             | ReadPurpose::Scrub { .. }
             | ReadPurpose::Collect(_)
-            | ReadPurpose::DiscardedPages { .. } => {}
+            | ReadPurpose::DiscardedPages { .. }
+            | ReadPurpose::Lookup {
+                lookup: Lookup { part: Some(_), .. },
+                ..
+            } => {}
             // After a failed lookup, the normal path needs the leaf.
-            ReadPurpose::Page(page) | ReadPurpose::Lookup { page, .. } => {
+            ReadPurpose::Page(page)
+            | ReadPurpose::Lookup {
+                lookup: Lookup { page, .. },
+                ..
+            } => {
                 if let Err(what) = group.page_read(shared, page, result) {
                     self.lose(number, &what);
                 }

@@ -3,6 +3,8 @@
 //! A page is a list of runs in the order of their slots. It has a checksum of its own, so that it can be read without the
 //! chunk around it.
 
+mod parts;
+
 use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
@@ -11,6 +13,7 @@ use cairn_api::ids::GroupId;
 use crate::checksum::crc32c;
 use crate::error::FormatError;
 use crate::wire::Reader;
+pub use parts::{PagePart, PageParts};
 
 const STRUCTURE: &str = "leaf page";
 /// Slots of a leaf: 2 MiB of a volume.
@@ -223,7 +226,7 @@ impl LeafPage {
         let mut page: Self = Self::new(encoded.key);
         page.heads.reserve(encoded.run_count);
         page.crcs
-            .reserve((encoded.runs.len() - encoded.run_count * RUN_HEAD_BYTES) / 4);
+            .reserve((encoded.runs.0.len() - encoded.run_count * RUN_HEAD_BYTES) / 4);
         encoded.visit(|run| page.push(run))?;
         Ok(page)
     }
@@ -265,7 +268,50 @@ pub struct EncodedPage<'a> {
     pub key: LeafKey,
     /// How many runs it has.
     pub run_count: usize,
-    runs: &'a [u8],
+    /// All of them.
+    pub runs: EncodedRuns<'a>,
+}
+
+/// Consecutive runs of a page with the right checksum. The last one may be cut off.
+#[derive(Clone, Copy, Debug)]
+pub struct EncodedRuns<'a>(&'a [u8]);
+
+/// A run whose fields are not checked.
+struct Skimmed<'a> {
+    slots: Range<usize>,
+    block: u64,
+    /// Empty unless it is data.
+    crcs: &'a [[u8; 4]],
+    /// Its encoded length.
+    bytes: usize,
+}
+
+impl<'a> EncodedRuns<'a> {
+    #[inline]
+    fn skim(self) -> impl Iterator<Item = Skimmed<'a>> {
+        let mut rest: &'a [u8] = self.0;
+        std::iter::from_fn(move || {
+            let (head, behind): (&[u8; RUN_HEAD_BYTES], &'a [u8]) = rest.split_first_chunk()?;
+            let (word, block, _): (u32, u64, u64) = fields_of(*head);
+            let (first, count, kind): (u16, u16, u32) = parts_of(word);
+            let crcs: &'a [u8];
+            (crcs, rest) = behind.split_at_checked(4 * usize::from(count) * usize::from(kind == KIND_DATA.into()))?;
+            Some(Skimmed {
+                slots: first.into()..usize::from(first + count),
+                block,
+                crcs: crcs.as_chunks().0,
+                bytes: RUN_HEAD_BYTES + crcs.len(),
+            })
+        })
+    }
+
+    /// The first block and the checksums of these slots, if one run of data has them all. The runs before it are skipped unchecked.
+    pub fn data_at(self, slots: &Range<usize>) -> Option<(u64, impl Iterator<Item = u32> + use<'a>)> {
+        let run: Skimmed<'a> = self.skim().find(|run| run.slots.end > slots.start)?;
+        let skipped: usize = slots.start.checked_sub(run.slots.start)?;
+        let crcs: &'a [[u8; 4]] = run.crcs.get(skipped..skipped + slots.len())?;
+        Some((run.block + skipped as u64, crcs.iter().copied().map(u32::from_le_bytes)))
+    }
 }
 
 impl<'a> EncodedPage<'a> {
@@ -291,31 +337,14 @@ impl<'a> EncodedPage<'a> {
         Ok(Self {
             key,
             run_count,
-            runs: &bytes[reader.position()..],
+            runs: EncodedRuns(&bytes[reader.position()..]),
         })
-    }
-
-    /// The first block and the checksums of these slots, if one run of data has them all. The runs before it are skipped unchecked.
-    pub fn data_at(&self, slots: &Range<usize>) -> Option<(u64, impl Iterator<Item = u32> + use<'a>)> {
-        let mut rest: &'a [u8] = self.runs;
-        loop {
-            let (head, behind): (&[u8; RUN_HEAD_BYTES], &'a [u8]) = rest.split_first_chunk()?;
-            let (word, block, _): (u32, u64, u64) = fields_of(*head);
-            let (first, count, kind): (u16, u16, u32) = parts_of(word);
-            let crcs: &'a [u8];
-            (crcs, rest) = behind.split_at_checked(4 * usize::from(count) * usize::from(kind == KIND_DATA.into()))?;
-            if usize::from(first + count) > slots.start {
-                let skipped: usize = slots.start.checked_sub(first.into())?;
-                let crcs: &'a [[u8; 4]] = crcs.as_chunks().0.get(skipped..skipped + slots.len())?;
-                return Some((block + skipped as u64, crcs.iter().copied().map(u32::from_le_bytes)));
-            }
-        }
     }
 
     /// Checks the runs, and hands them over in order. After an error, those before it must be discarded.
     #[inline]
     pub fn visit(&self, mut visit: impl FnMut(PageRun<'_>)) -> Result<(), FormatError> {
-        let (mut rest, mut next): (&[u8], u16) = (self.runs, 0);
+        let (mut rest, mut next): (&[u8], u16) = (self.runs.0, 0);
         let mut crcs: [u32; LEAF_SLOTS as usize] = [0; LEAF_SLOTS as usize];
         for _ in 0..self.run_count {
             // Nearly every run of a page that was written at random is one block of data that follows the run before.

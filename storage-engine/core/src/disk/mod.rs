@@ -6,6 +6,7 @@ pub(crate) mod beats;
 pub(crate) mod disorder;
 pub(crate) mod fitness;
 pub(crate) mod latency;
+pub(crate) mod lookups;
 pub(crate) mod pager;
 pub(crate) mod postponed;
 pub(crate) mod reading;
@@ -28,6 +29,7 @@ use crate::disk::background::BackgroundReads;
 use crate::disk::base::MapRead;
 use crate::disk::disorder::Disorder;
 use crate::disk::latency::Latency;
+use crate::disk::lookups::Lookup;
 use crate::disk::pager::{PageRead, Pager};
 use crate::disk::postponed::PostponedQueue;
 use crate::disk::reading::Reading;
@@ -89,7 +91,7 @@ pub(crate) enum ReadPurpose {
     /// A gateway's read that goes the short way.
     Direct { group: GroupId, request: u64 },
     /// The page in which such a read looks up its blocks.
-    Lookup { page: PageRead, request: u64 },
+    Lookup { lookup: Lookup, request: u64 },
     /// Headers of old entries, for raft-rs.
     Fetch {
         group: GroupId,
@@ -196,7 +198,8 @@ impl ReadPurpose {
     pub(crate) fn group(&self) -> Option<GroupId> {
         Some(match self {
             Self::Collect(_) | Self::DiscardedPages { .. } => return None,
-            Self::Page(page) | Self::Lookup { page, .. } => page.group(),
+            Self::Page(page) => page.group(),
+            Self::Lookup { lookup, .. } => lookup.page.group(),
             Self::BlockRead { group, .. }
             | Self::Direct { group, .. }
             | Self::Fetch { group, .. }

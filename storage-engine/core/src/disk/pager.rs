@@ -14,7 +14,8 @@
 //!
 //! # Admission
 //! Once the cache is full, a small read loads its leaf only if that was missed lately too. Otherwise it looks up its blocks in the page
-//! as it was read (`map::locate`). So random reads over a large map neither decode pages nor evict the leaves in use.
+//! as it was read (`map::locate`). So random reads over a large map neither decode pages nor evict the leaves in use. What
+//! lookups remember of pages (`lookups`) takes a third of the leaves' memory at most, and is dropped if that shrinks by a third.
 //!
 //! # Dirty leaves
 //! A dirty leaf cannot be evicted until a checkpoint has written it. A checkpoint is requested when
@@ -32,6 +33,7 @@
 //! lost, and its replica stops (`machine::lost`). Recovery decides the same way (`recovery::checkpoint`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_api::ids::GroupId;
@@ -39,10 +41,10 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
 use cairn_format::page::{EncodedPage, LeafKey, LeafPage};
 use cairn_format::table::PagePlace;
 
+use crate::disk::lookups::{KnownParts, Lookup};
 use crate::disk::recent_misses::RecentMisses;
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::{DiskFault, ReadRange};
-use crate::map::locate::PageAt;
 use crate::map::{
     BlockMap, DIRECTORY_BYTES, Eviction, IndexSize, Leaf, LeafId, Missing, Weight, WeightChange, patch_slots_max,
 };
@@ -80,8 +82,8 @@ pub(crate) enum Unseen<E> {
 /// The page of a leaf that is being read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PageRead {
-    key: LeafKey,
-    place: PagePlace,
+    pub(super) key: LeafKey,
+    pub(super) place: PagePlace,
     tried: u32,
 }
 
@@ -105,18 +107,15 @@ impl PageRead {
     }
 
     /// The page in what was read, if it is whole and the one that was meant.
-    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Option<PageAt<'a>> {
+    pub(super) fn open<'a>(&self, bytes: &'a [u8]) -> Option<EncodedPage<'a>> {
         let start = usize::from(self.place.at);
         let bytes = bytes.get(start..start + usize::from(self.place.bytes))?;
         LeafPage::checksum_in(bytes).filter(|crc| *crc == self.place.crc)?;
-        Some((
-            self.place,
-            EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)?,
-        ))
+        EncodedPage::open(bytes).ok().filter(|page| page.key == self.key)
     }
 
     fn decode(&self, bytes: &Bytes) -> Option<Leaf> {
-        Leaf::of_encoded(&self.open(bytes)?.1)
+        Leaf::of_encoded(&self.open(bytes)?)
     }
 }
 
@@ -141,6 +140,7 @@ pub(crate) struct Pager {
     queue: VecDeque<LeafKey>,
     reading: BTreeSet<LeafKey>,
     misses: RecentMisses,
+    pub(crate) parts: KnownParts,
     /// Groups that wait for leaves, or until more may change.
     waiting: BTreeSet<GroupId>,
     /// Pages that were read to load a leaf, or for a lookup.
@@ -158,6 +158,7 @@ impl Pager {
             queue: VecDeque::new(),
             reading: BTreeSet::new(),
             misses: RecentMisses::default(),
+            parts: KnownParts::default(),
             waiting: BTreeSet::new(),
             pages_read: 0,
         }
@@ -183,8 +184,12 @@ impl Pager {
         self.weight.bytes >= self.leaves_bytes_max()
     }
 
-    /// What the directory and the bitmap leave of the limit.
     fn leaves_bytes_max(&self) -> usize {
+        self.cache_bytes_max().saturating_sub(self.parts.bytes())
+    }
+
+    /// What the directory and the bitmap leave of the limit.
+    fn cache_bytes_max(&self) -> usize {
         let IndexSize {
             leaves, patch_slots, ..
         } = self.weight.index;
@@ -305,11 +310,14 @@ impl Pager {
     }
 
     /// A small read has missed this leaf. Returns what to read for a lookup, unless the leaf should be loaded.
-    pub(crate) fn bypass(&mut self, key: LeafKey, place: PagePlace) -> Option<PageRead> {
+    pub(crate) fn bypass(&mut self, key: LeafKey, place: PagePlace, slots: &Range<usize>) -> Option<Lookup> {
         let is_admitted: bool = self.weight.bytes + CHANGED_BYTES_MIN <= self.leaves_bytes_max()
             || self.reading.contains(&key)
             || self.misses.repeats(key, self.bytes_max);
-        (!is_admitted).then_some(PageRead::new(key, place))
+        (!is_admitted).then(|| {
+            self.parts.grow(self.weight.index.leaves, self.cache_bytes_max() / 3);
+            self.parts.lookup(PageRead::new(key, place), slots)
+        })
     }
 
     /// What to read now for what is missing; the rest is asked for again.
@@ -382,6 +390,9 @@ impl Pager {
     ) {
         if self.bytes_max == usize::MAX {
             return self.queue.clear();
+        }
+        if self.parts.bytes() > 0 && self.parts.bytes() > self.cache_bytes_max() / 2 {
+            self.parts = KnownParts::default();
         }
         if self.queue.len() >= 2 * (self.weight.index.leaves - self.weight.evicted) + QUEUE_MIN {
             self.tidy(groups, &map_of);

@@ -9,7 +9,7 @@ const CACHE_BYTES_PER_ENTRY: usize = 16 << 10;
 const ENTRIES_MIN: usize = 16;
 const ENTRIES_MAX: usize = 1 << 20;
 /// 2^64 divided by the golden ratio.
-const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+pub(super) const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 #[derive(Debug, Default)]
 pub(super) struct RecentMisses {

@@ -15,7 +15,7 @@ use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 
 use super::Gateway;
 use super::limit::Held;
-use crate::disk::pager::PageRead;
+use crate::disk::lookups::Lookup;
 use crate::disk::{ReadPurpose, Shared, blocks_match};
 use crate::event::{DeviceId, Effect, ReadRange};
 use crate::group::Group;
@@ -59,10 +59,10 @@ impl Gateway {
                 read_blocks(shared, self.spec.group, request, block, length);
                 crcs
             }
-            Located::InPage(leaf, place) => {
-                let page: PageRead = shared.pager.bypass(leaf.page_key(self.spec.group), place)?;
-                let ReadRange { offset, length } = page.range();
-                shared.read_for_client(offset, length, ReadPurpose::Lookup { page, request });
+            Located::InPage(leaf, place, slots) => {
+                let lookup: Lookup = shared.pager.bypass(leaf.page_key(self.spec.group), place, &slots)?;
+                let ReadRange { offset, length } = lookup.range();
+                shared.read_for_client(offset, length, ReadPurpose::Lookup { lookup, request });
                 Crcs::new()
             }
         };

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use cairn_api::units::Lba;
 use cairn_format::listing::StoredLeaf;
-use cairn_format::page::EncodedPage;
+use cairn_format::page::EncodedRuns;
 use cairn_format::patch::Patched;
 use cairn_format::table::PagePlace;
 use smallvec::{SmallVec, smallvec};
@@ -18,14 +18,14 @@ use crate::mutation::mutated;
 /// The checksums of a small read.
 pub(crate) type Crcs = SmallVec<[u32; 4]>;
 
-/// A verified page, and the place that it was read from.
-pub(crate) type PageAt<'a> = (PagePlace, EncodedPage<'a>);
+/// The verified runs of a page or of a part of it, and the page's place.
+pub(crate) type PageAt<'a> = (PagePlace, EncodedRuns<'a>);
 
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Located {
     Data(DiskBlock, Crcs),
-    /// Only this page knows.
-    InPage(LeafId, PagePlace),
+    /// Only this page knows about these slots.
+    InPage(LeafId, PagePlace, Range<usize>),
 }
 
 impl BlockMap {
@@ -47,7 +47,7 @@ impl BlockMap {
                 Some((_, page)) => page
                     .data_at(&slots)
                     .map(|(block, crcs)| Located::Data(DiskBlock(block), crcs.collect())),
-                None => Some(Located::InPage(LeafId::head(number), stored.page)),
+                None => Some(Located::InPage(LeafId::head(number), stored.page, slots)),
             },
         }
     }

@@ -100,6 +100,7 @@ pub struct SimDisk {
     pub bytes_written: u64,
     /// Reads that it was asked for.
     pub reads: u64,
+    pub bytes_read: u64,
     /// The first page and the pages of every write that has ended well, in order.
     written: Vec<(u64, u64)>,
     submitted: u64,
@@ -140,6 +141,7 @@ impl SimDisk {
             rotten: BTreeSet::new(),
             bytes_written: 0,
             reads: 0,
+            bytes_read: 0,
             written: Vec::new(),
             submitted: 0,
             lied: None,
@@ -346,6 +348,7 @@ impl SimDisk {
     /// [`Self::read`], which may meet a read error.
     pub fn try_read(&mut self, offset: u64, length: u32, rng: &mut Rng) -> Result<Bytes, DiskFault> {
         self.reads += 1;
+        self.bytes_read += u64::from(length);
         if self.read_errors_percent > 0 && rng.chance(self.read_errors_percent) {
             (self.has_failed_a_read, self.was_harmed) = (true, true);
             return Err(DiskFault::Os("simulated read error".to_owned()));

@@ -175,6 +175,25 @@ fn a_scan_takes_one_page_for_each_read_and_evicts_no_leaf_that_is_in_use() {
     disk.read(scan().chain(scan()));
 }
 
+#[test]
+fn a_lookup_reads_one_block_of_a_known_page_until_the_page_is_replaced() {
+    const LEAVES: u64 = 128;
+    let mut disk: Disk = Disk::new(12, LEAVES, 2 * LITTLE);
+    let blocks_read = |disk: &mut Disk, slot: u64| {
+        let before: u64 = disk.cluster.nodes[0].disk.bytes_read;
+        disk.read((0..LEAVES).map(|leaf| leaf * LEAF + slot));
+        (disk.cluster.nodes[0].disk.bytes_read - before) / BLOCK_BYTES
+    };
+    for writes in [LEAVES * 128, LEAVES * 32] {
+        disk.overwrite(writes);
+        disk.checkpoint();
+        let [first, second]: [u64; 2] = [9, 400].map(|slot| blocks_read(&mut disk, slot));
+        assert!(first > LEAVES * 3 && second < LEAVES * 9 / 4, "{first}, then {second}");
+    }
+    disk.cluster.nodes[0].disk.misreads_percent = 10;
+    (0..LEAF).step_by(37).for_each(|slot| _ = blocks_read(&mut disk, slot));
+}
+
 /// Without the bitmap, each block that it looks at would cost a page, and each that it moves another.
 #[test]
 fn collection_reads_a_page_for_few_of_the_blocks_that_it_looks_at() {

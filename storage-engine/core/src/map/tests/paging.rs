@@ -79,17 +79,18 @@ impl Pair {
     /// A point lookup finds what the model has, whichever page of the leaf it is given. It finds every single block of data.
     pub(super) fn check_lookup(&self, lba: Lba, blocks: usize) {
         let mut found: Option<Located> = self.map.locate(lba, blocks, None);
-        if let Some(Located::InPage(leaf, present)) = found {
+        if let Some(Located::InPage(leaf, present, slots)) = &found {
+            let (leaf, present, slots): (LeafId, PagePlace, std::ops::Range<usize>) = (*leaf, *present, slots.clone());
             let pages = self.pages.written.iter();
             for (&block, page) in pages.filter(|(_, page)| page.key == leaf.page_key(GROUP)) {
                 let mut bytes: BytesMut = BytesMut::new();
                 page.encode_into(&mut bytes);
-                let page: PageAt<'_> = (PagePlace { block, ..present }, EncodedPage::open(&bytes).unwrap());
+                let page: PageAt<'_> = (PagePlace { block, ..present }, EncodedPage::open(&bytes).unwrap().runs);
                 let answer: Option<Located> = self.map.locate(lba, blocks, Some(&page));
                 if block == present.block {
                     found = answer;
                 } else {
-                    assert_eq!(answer, Some(Located::InPage(leaf, present)));
+                    assert_eq!(answer, Some(Located::InPage(leaf, present, slots.clone())));
                 }
             }
         }

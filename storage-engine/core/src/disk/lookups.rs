@@ -1,0 +1,83 @@
+//! What a small read fetches to look up its blocks in an evicted leaf: the whole page the first time, and one block of it afterwards.
+//!
+//! A page of a volume that was written at random spans three or four blocks, which cost a disk about twice as much as one. So the
+//! pager remembers the [parts](PageParts) of the pages that lookups have read, in a direct-mapped table. At 36 bytes a leaf, that
+//! covers 200 times as much of a volume as leaves in the same memory. An entry names its page by checksum, so nothing has to remove it
+//! when the page is replaced.
+
+use std::ops::Range;
+
+use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE};
+use cairn_format::page::{LEAF_SLOTS, LeafKey, PagePart, PageParts, page_bytes};
+
+use super::pager::PageRead;
+use super::recent_misses::MULTIPLIER;
+use crate::event::ReadRange;
+use crate::map::locate::PageAt;
+
+/// A read for a lookup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Lookup {
+    pub(crate) page: PageRead,
+    /// `None` if the whole page is read.
+    pub(crate) part: Option<PagePart>,
+}
+
+impl Lookup {
+    pub(crate) fn range(&self) -> ReadRange {
+        let block = |part: PagePart| ReadRange {
+            offset: part.block(self.page.place) * BLOCK_BYTES,
+            length: BLOCK_SIZE,
+        };
+        self.part.map_or_else(|| self.page.range(), block)
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct KnownParts {
+    entries: Vec<PageParts>,
+}
+
+impl KnownParts {
+    pub(super) const fn bytes(&self) -> usize {
+        self.entries.len() * size_of::<PageParts>()
+    }
+
+    /// The leaves of one volume take entries in a row, so they displace each other only if they are more than the entries.
+    fn index(&self, key: LeafKey) -> Option<usize> {
+        let position: u64 = (key.group.0.wrapping_mul(MULTIPLIER) >> 32) + key.leaf;
+        usize::try_from(position.checked_rem(self.entries.len() as u64)?).ok()
+    }
+
+    /// Makes entries for so many leaves, within `bytes_max`. That forgets all, so it is done only to grow by a quarter or more.
+    pub(super) fn grow(&mut self, leaves: usize, bytes_max: usize) {
+        let wanted: usize = (leaves + leaves / 4).min(bytes_max / size_of::<PageParts>());
+        if wanted > self.entries.len() + self.entries.len() / 4 {
+            // Zeroed memory is not touched, so this takes no time in proportion to the table.
+            self.entries = vec![PageParts::default(); wanted];
+        }
+    }
+
+    /// What to read for these slots of a page.
+    pub(super) fn lookup(&self, page: PageRead, slots: &Range<usize>) -> Lookup {
+        // If the page's runs are shorter than the read, the leaf will probably have to be loaded, and that needs all of the page.
+        let leaf: usize = LEAF_SLOTS.into();
+        let is_likely_one_run: bool = usize::from(page.place.bytes) <= page_bytes(leaf / slots.len(), leaf);
+        let index: Option<usize> = self.index(page.key).filter(|_| is_likely_one_run);
+        let part: Option<PagePart> = index.and_then(|index| PagePart::find(&self.entries[index], page.place, slots));
+        Lookup { page, part }
+    }
+
+    /// The runs in what was read, if they are intact and those that were meant.
+    pub(crate) fn open<'a>(&mut self, Lookup { page, part }: Lookup, bytes: &'a [u8]) -> Option<PageAt<'a>> {
+        if let Some(part) = part {
+            return Some((page.place, part.open(page.place, bytes)?));
+        }
+        let whole = page.open(bytes)?;
+        if let Some(index) = self.index(page.key) {
+            self.entries[index] = whole.parts(page.place);
+        }
+        Some((page.place, whole.runs))
+    }
+}
