@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::ClusterOptions;
 use cairn_tests::engine::Engine;
 use cairn_tests::load::Load;
+use cairn_tests::metrics::Page;
 use cairn_tests::{Binaries, Cluster, wait};
 use serde_json::Value;
 
@@ -36,6 +37,19 @@ fn await_health(cluster: &Cluster, count: usize, dead: &str) -> Result<()> {
     })
 }
 
+/// Waits until only the meta group and the volume under load are awake.
+fn await_hibernation(cluster: &Cluster) -> Result<()> {
+    wait::until("the idle volumes hibernate", PATIENCE, || {
+        let mut awake: f64 = 0.0;
+        for engine in cluster.engines.iter().filter(|engine| engine.pid().is_ok()) {
+            let page: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
+            awake += page.sum("cairn_disk_awake_replicas").context("no such metric")?;
+        }
+        ensure!((3.0..=5.0 + 3.0).contains(&awake), "{awake} replicas are awake");
+        Ok(())
+    })
+}
+
 #[test]
 fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
     let options: ClusterOptions = ClusterOptions {
@@ -57,8 +71,10 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
     cluster.cairn().args(["volume", "delete", "idle-0"]).ok()?;
     for victim in [0, scene::other_leader(&cluster, &load)?.max(1)] {
         let name: String = cluster.engines[victim].config.name.clone();
-        // Volumes that had no request hibernate three seconds after their election.
-        scene::run_for(5);
+        // A group does not hibernate with a replica of an earlier release.
+        previous
+            .as_ref()
+            .map_or_else(|| await_hibernation(&cluster), |_| Ok(()))?;
         cluster.engines[victim].kill()?;
         await_health(&cluster, IDLE_VOLUMES, &name)?;
         scene::progresses(&load)?;

@@ -79,6 +79,8 @@ pub(crate) struct Beats {
     pub(crate) ticks: u64,
     /// The groups that get ticks.
     pub(crate) awake: BTreeSet<GroupId>,
+    /// Other groups whose status may have changed since [`Self::take_active`].
+    pub(crate) changed: BTreeSet<GroupId>,
     peers: BTreeMap<DiskId, Peer>,
     epoch_last: u64,
 }
@@ -113,6 +115,17 @@ impl Beats {
                     peer.heard_before
                 }
             })
+    }
+
+    /// The group has begun to hibernate, or has stopped.
+    pub(crate) fn stop_ticks(&mut self, group: GroupId) {
+        self.awake.remove(&group);
+        self.changed.insert(group);
+    }
+
+    /// The groups whose status may have changed since the last call.
+    pub(crate) fn take_active(&mut self) -> Vec<GroupId> {
+        std::mem::take(&mut self.changed).union(&self.awake).copied().collect()
     }
 
     /// The group no longer relies on the disk's beats.

@@ -39,6 +39,8 @@ pub struct SpaceStatus {
     pub map_bytes: u64,
     /// Leaves that were read back since the start.
     pub map_pages_read: u64,
+    /// Replicas that do not hibernate.
+    pub awake: u64,
 }
 
 impl SpaceStatus {

@@ -337,7 +337,9 @@ impl Group {
             let since = self.rooms.behind_since(*replica, now);
             since.is_some_and(|since| now.since(since) >= TOLD_AFTER)
         };
-        self.other_voters().filter(is_late).collect()
+        self.other_voters()
+            .filter(|replica| self.is_leader() && is_late(replica))
+            .collect()
     }
 
     /// Whether the disks of all members that count have room in this sense.

@@ -22,6 +22,8 @@ use crate::time::Timestamp;
 
 /// Election timeouts for which a vote request keeps a replica awake: until the next one, so that `reach` can mend a partial partition.
 const VOTE_TIMEOUTS: u32 = 3;
+/// How often a leader asks the local gateway for reads, which costs a search. It always asks before it hibernates.
+const LOCAL_READ_TICKS: u32 = 8;
 
 /// A leader's follower, or a follower's leader.
 struct Partner {
@@ -133,16 +135,27 @@ impl Group {
     }
 
     /// Called before each tick, which a leader that hibernates now does not get. `local_request` reveals reads that bypass the group.
-    pub(crate) fn hibernate_if_idle(&mut self, shared: &mut Shared, local_request: Option<u64>) {
-        if self.is_leader()
-            && local_request.is_some_and(|last| std::mem::replace(&mut self.hibernation.local_request, last) != last)
+    #[inline]
+    pub(crate) fn hibernate_if_idle(&mut self, shared: &mut Shared, local_request: impl FnOnce() -> Option<u64>) {
+        if self
+            .hibernation
+            .awake_ticks
+            .saturating_sub(1)
+            .is_multiple_of(LOCAL_READ_TICKS)
+            && self.is_leader()
+            && local_request().is_some_and(|last| std::mem::replace(&mut self.hibernation.local_request, last) != last)
         {
             self.stay_awake(shared, u32::MAX);
         }
         self.hibernation.awake_ticks = self.hibernation.awake_ticks.saturating_sub(1);
-        if self.hibernation.awake_ticks > 0 || !self.has_nothing_to_lead() || !self.is_settled() {
-            return;
+        if self.hibernation.awake_ticks == 0 && self.has_nothing_to_lead() && self.is_settled() {
+            self.hibernate_with_followers(shared);
         }
+    }
+
+    /// Hibernates if the beats of the followers' disks allow it, and asks for beats otherwise.
+    #[cold]
+    fn hibernate_with_followers(&mut self, shared: &mut Shared) {
         let others: Vec<Member> = self
             .membership
             .voters
@@ -178,7 +191,7 @@ impl Group {
         self.hibernation.partners = partners.iter().map(partner).collect();
         self.hibernation.since = Some(shared.beats.ticks);
         self.fresh = false;
-        shared.beats.awake.remove(&self.spec.group);
+        shared.beats.stop_ticks(self.spec.group);
     }
 
     fn tell_partners(&self, shared: &mut Shared, last: Option<LogIndex>) {

@@ -199,7 +199,7 @@ impl Running {
             Command::Inspect => self.inspect(self.groups.keys().chain(self.lost.keys())),
             Command::InspectOnly(numbers) => self.inspect(numbers.iter()),
             Command::CountGroups => CommandReply::Count(self.groups.len() + self.lost.len()),
-            Command::TakeActive => CommandReply::Active(std::mem::take(&mut self.reviews.active).into_iter().collect()),
+            Command::TakeActive => CommandReply::Active(self.shared.beats.take_active()),
             Command::AvoidLeading(avoids) => {
                 self.shared.avoids_leading = *avoids;
                 CommandReply::Done
@@ -387,6 +387,7 @@ impl Running {
     fn stop(&mut self, number: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&number)?;
         group.abandon(&mut self.shared);
+        self.shared.beats.stop_ticks(number);
         // What it was reading must not be taken for something that a successor under another number has asked for.
         self.shared
             .reads

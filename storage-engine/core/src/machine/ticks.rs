@@ -1,6 +1,7 @@
 //! Ticks the groups that are awake, and wakes hibernating ones when a disk's condition changes (`group::hibernation`).
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use cairn_api::ids::{DiskId, GroupId};
 use cairn_format::peer::RaftMessage;
@@ -20,25 +21,27 @@ pub(super) struct Reviews {
     own: [bool; 2],
     /// Groups that wait for their turn to wake.
     due: BTreeSet<GroupId>,
-    /// Groups whose status may have changed since `Command::TakeActive`.
-    pub(super) active: BTreeSet<GroupId>,
 }
 
 impl Running {
     pub(super) fn tick_groups(&mut self) {
         self.shared.beats.ticks += 1;
-        for number in Vec::from_iter(self.shared.beats.awake.iter().copied()) {
-            self.reviews.active.insert(number);
-            let Some(group) = self.groups.get_mut(&number) else {
-                self.shared.beats.awake.remove(&number);
-                continue;
-            };
-            group.hibernate_if_idle(&mut self.shared, self.gateways.get(&number).map(Gateway::request_last));
-            if !group.is_hibernating() {
-                group.tick(&mut self.shared);
-            }
-            if !group.is_quiet() {
-                self.dirty.insert(number);
+        let mut done: Bound<GroupId> = Bound::Unbounded;
+        // Awake groups that follow each other in the map take one search together.
+        while let Some(&first) = self.shared.beats.awake.range((done, Bound::Unbounded)).next() {
+            done = Bound::Excluded(first);
+            let awake = self.groups.range_mut(first..);
+            for (&number, group) in awake.take_while(|(_, group)| !group.is_hibernating()) {
+                done = Bound::Excluded(number);
+                group.hibernate_if_idle(&mut self.shared, || {
+                    self.gateways.get(&number).map(Gateway::request_last)
+                });
+                if !group.is_hibernating() {
+                    group.tick(&mut self.shared);
+                }
+                if !group.is_quiet() {
+                    self.dirty.insert(number);
+                }
             }
         }
         self.shared.send_beats();
@@ -56,7 +59,7 @@ impl Running {
             numbers = self.groups.keys().copied().collect();
         }
         for number in numbers {
-            self.reviews.active.insert(number);
+            self.shared.beats.changed.insert(number);
             match self
                 .groups
                 .get(&number)

@@ -109,6 +109,8 @@ pub struct DiskStats {
     pub map_bytes_max: u64,
     /// Leaves that were read back since the start.
     pub map_pages_read: u64,
+    /// Replicas that do not hibernate.
+    pub awake: u64,
     /// How full the disk is.
     pub fullness: Fullness,
     /// Frontends' connections.

@@ -273,6 +273,7 @@ impl DiskThread for ReactorThread {
             map_bytes: space.map_bytes,
             map_bytes_max: read(&self.map_bytes_max),
             map_pages_read: space.map_pages_read,
+            awake: space.awake,
             fullness,
             streams: read(&counters.streams_open),
         }

@@ -238,10 +238,11 @@ async fn nobody_leads(engine: &Arc<Engine>, hops: u32) -> Status {
         ));
     }
     let view = engine.meta.view();
+    let is_large: bool = super::observe::is_large(&view);
     let probes: Vec<_> = view
         .nodes
         .values()
-        .filter(|node| node.id != engine.node() && (view.is_meta_member(node.id) || !super::observe::is_large(&view)))
+        .filter(|node| node.id != engine.node() && (view.is_meta_member(node.id) || !is_large))
         .map(|node| {
             (
                 node.name.clone(),
@@ -256,8 +257,13 @@ async fn nobody_leads(engine: &Arc<Engine>, hops: u32) -> Status {
         }
     }
     Status::unavailable(format!(
-        "the meta group has no leader (reachable engines: {})",
-        reachable.join(", ")
+        "the meta group has no leader (reachable engines: {}{})",
+        reachable.join(", "),
+        if is_large {
+            "; only members of the meta group were tried"
+        } else {
+            ""
+        }
     ))
 }
 

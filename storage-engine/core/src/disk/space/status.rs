@@ -48,6 +48,7 @@ impl Shared {
             starved: u32::try_from(self.starved.len()).unwrap_or(u32::MAX),
             map_bytes: self.pager.bytes() as u64,
             map_pages_read: self.pager.pages_read,
+            awake: self.beats.awake.len() as u64,
             free: u32::try_from(self.log.free_segments_count()).unwrap_or(u32::MAX),
             log: u32::try_from(self.log.window_len()).unwrap_or(u32::MAX),
             data,

@@ -188,7 +188,12 @@ const DISK_COUNTERS: [(&str, &str, Read); 8] = [
 ];
 
 /// Gauges of each disk.
-const DISK_GAUGES: [(&str, &str, Read); 13] = [
+const DISK_GAUGES: [(&str, &str, Read); 14] = [
+    (
+        "cairn_disk_awake_replicas",
+        "Replicas on the disk that do not hibernate, including that of the meta group",
+        |stats| stats.awake,
+    ),
     (
         "cairn_disk_bin_bytes",
         "Bytes on the disk that are in the bin, and count as free",
