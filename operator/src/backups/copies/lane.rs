@@ -3,9 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use cairn_backup::copy::{CopyWorker, Phase, Replicator, Settings, Status, VolumeState};
 use cairn_backup::{Error, Result};
+
+const RETIRE_PAUSE: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Default)]
 pub(super) struct Shared {
@@ -77,12 +80,13 @@ impl Lane {
                 }
                 _ => Ok(()),
             };
-            // Twice, since a step that has just begun may undo it.
+            // Until it has succeeded twice, since a step that has just begun may undo it.
             for _ in 0..2 {
-                if let Err(error) = end_leases() {
-                    tracing::warn!(%error, copy = copy.journal.name, "fenceAfter may still be set");
+                while let Err(error) = end_leases() {
+                    tracing::warn!(%error, copy = copy.journal.name, "fenceAfter may still be set; retrying");
+                    std::thread::sleep(RETIRE_PAUSE);
                 }
-                std::thread::sleep(std::time::Duration::from_secs(15));
+                std::thread::sleep(RETIRE_PAUSE);
             }
         });
     }

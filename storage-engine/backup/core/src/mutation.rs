@@ -19,6 +19,9 @@ pub(crate) enum Mutation {
     LastRoundUnfenced,
     DivergenceDropped,
     DismissedLast,
+    LeaseNotAwaited,
+    LeaseCountedLate,
+    FencedLeaseEnded,
 }
 
 #[cfg(test)]

@@ -181,7 +181,7 @@ impl Cluster {
             missing.remove(&format!("{target}/{id}"));
         }
         // A volume may have been restored meanwhile.
-        self.plan_sleep(None)?.needed.into_iter().find(|path| missing.contains(path)).map_or(Ok(()), |path| Err(Error::Conflict(format!("backup {path} is missing, and is the only copy of a sleeping volume: put it back, or delete the volume"))))
+        self.plan_sleep(None)?.needed.into_iter().find(|path| missing.contains(path)).map_or(Ok(()), |path| Err(Error::Conflict(format!("backup {path} is missing, and a sleeping or waking volume needs it: put it back, or run `cairn volume wake` and wait until the volume is complete"))))
     }
 
     /// The cluster's part in a repository's maintenance. After [`Error::Conflict`], its garbage must not be collected.

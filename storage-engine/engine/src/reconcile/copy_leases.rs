@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_api::client::{ClientId, is_standby};
-use cairn_api::ids::GroupId;
+use cairn_api::ids::{DiskId, GroupId};
 use cairn_api::labels::{COPY, COPY_LEASE};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::{Catalogue, VolumeRecord};
-use cairn_core::event::{Command, Handing};
+use cairn_core::event::{Command, GroupStatus, Handing, Role};
 
 use super::watch::Task;
 use crate::clock::now_unix_s;
@@ -81,6 +81,11 @@ impl Task for CopyLeases {
 }
 
 async fn fence(engine: Arc<Engine>, volume: VolumeRecord) -> Option<()> {
+    // A former primary keeps its expired lease, and that should cost the other engines nothing.
+    let local: Vec<(DiskId, GroupStatus)> = survey::local_groups(&engine, Some(&[volume.group].into())).await;
+    local
+        .iter()
+        .find(|(_, own)| own.role == Role::Leader && !is_standby(own.holder))?;
     let seen: Survey = survey::survey(&engine, &engine.meta.view(), Some(&volume)).await;
     let (leader, _) =
         survey::leader_of(&volume, &seen).filter(|(_, status)| !status.holder.parse().is_ok_and(is_standby))?;

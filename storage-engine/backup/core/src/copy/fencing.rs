@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replicator;
-use super::records::{Phase, Role};
+use super::records::{Phase, Role, Settings};
 use super::site::{Holding, Mark, VolumeState};
 use crate::error::{Error, Result};
+use crate::mutation::Mutation;
 
 pub(super) type Tokens = BTreeMap<String, u64>;
 
@@ -33,14 +34,20 @@ impl Replicator<'_> {
         if role.phase_of(self.site.id()) != Some(Phase::Primary) || role.settings.fence_after_s == 0 {
             return Ok(());
         }
-        self.site
-            .each(&role.settings.volumes, &|volume| self.lease(&role, volume, asked_s))
+        self.site.each(&role.settings.volumes, &|volume| {
+            self.lease(&role.settings, volume, asked_s)
+        })
     }
 
     /// It counts from before the role was read.
-    fn lease(self, role: &Role, volume: &str, asked_s: u64) -> Result<()> {
-        let left_s: u64 = role.settings.fence_after_s.saturating_sub(self.site.now_s() - asked_s);
-        if left_s * 3 < role.settings.fence_after_s {
+    pub(super) fn lease(self, settings: &Settings, volume: &str, asked_s: u64) -> Result<()> {
+        let spent_s: u64 = if Mutation::LeaseCountedLate.is_on() {
+            0
+        } else {
+            self.site.now_s() - asked_s
+        };
+        let left_s: u64 = settings.fence_after_s.saturating_sub(spent_s);
+        if left_s * 3 < settings.fence_after_s {
             return Err(Error::Unavailable(format!(
                 "the lease of volume '{volume}' was not renewed: the store or the cluster is too slow"
             )));
@@ -55,7 +62,7 @@ impl Replicator<'_> {
                 Ok(())
             }
             (Some(Phase::Primary), state) => {
-                self.lease(role, volume, asked_s)?;
+                self.lease(&role.settings, volume, asked_s)?;
                 self.site.add_mark(
                     volume,
                     &Mark {
@@ -69,7 +76,9 @@ impl Replicator<'_> {
                 Ok(())
             }
             (_, VolumeState::Open) => self.fence(role, &only, true).map(drop),
-            (_, VolumeState::Fenced) => self.site.lease(volume, 0),
+            (_, VolumeState::Fenced) if Mutation::FencedLeaseEnded.is_on() => self.site.lease(volume, 0),
+            // Its expired lease stays. A worker that is paused here would otherwise end the lease of a later promotion.
+            (_, VolumeState::Fenced) => Ok(()),
         }
     }
 

@@ -10,7 +10,7 @@ use super::difference::Difference;
 use super::fencing::Tokens;
 use super::records::{DIVERGED_PREFIX, Member, PARTIAL, Phase, Position, Record, Role, Round, Tenure, Work};
 use super::rewrite::{Rewriter, is_unchanged};
-use super::site::{Holding, Mark};
+use super::site::{Holding, Mark, VolumeState};
 use crate::error::{Error, Result, twice};
 use crate::format::Manifest;
 use crate::mutation::Mutation;
@@ -39,9 +39,29 @@ impl Replicator<'_> {
             {
                 (round, BTreeMap::new())
             }
-            _ => return Ok(()),
+            _ => return self.catch_marks_up(role, &own),
         };
         self.download(role, &own, round, positions)
+    }
+
+    /// A worker may have ended between saving a round and marking it. A former primary's volume keeps its mark until its writes are
+    /// preserved.
+    fn catch_marks_up(self, role: &Role, own: &Record) -> Result<()> {
+        for volume in own.round().map(|round| role.members_of(round)).unwrap_or_default() {
+            if self.site.state(&volume)? == VolumeState::Fenced && self.site.mark(&volume)?.holding != Holding::Own {
+                self.mark(role, own, std::iter::once(&volume))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells a release what the saved record says.
+    fn mark<'v>(self, role: &Role, own: &Record, mut volumes: impl Iterator<Item = &'v String>) -> Result<()> {
+        let mark: Mark = Mark {
+            version: (role.epoch, own.sequence),
+            holding: Holding::Standby(own.complete.as_ref().map(|(_, name)| name.clone())),
+        };
+        volumes.try_for_each(|volume| self.site.add_mark(volume, &mark))
     }
 
     pub(super) fn download(
@@ -116,15 +136,9 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Tells a release what the saved record says. This comes before the first write, and before older snapshots are deleted.
+    /// This comes before the first write, and before older snapshots are deleted.
     fn mark(&self) -> Result<()> {
-        let mark: Mark = Mark {
-            version: (self.role.epoch, self.record.sequence),
-            holding: Holding::Standby(self.record.complete.as_ref().map(|(_, name)| name.clone())),
-        };
-        self.tokens
-            .keys()
-            .try_for_each(|volume| self.copy.site.add_mark(volume, &mark))
+        self.copy.mark(self.role, &self.record, self.tokens.keys())
     }
 
     fn finish(&mut self) -> Result<()> {

@@ -63,7 +63,9 @@ impl Replicator<'_> {
                 {
                     return self.promote_newer(role, error).and_then(|()| self.step(is_due));
                 }
-                self.site.wait(role.wait_s);
+                if !Mutation::LeaseNotAwaited.is_on() {
+                    self.site.wait(role.wait_s);
+                }
                 self.journal.advance(Role {
                     phase: Phase::Primary,
                     wait_s: 0,

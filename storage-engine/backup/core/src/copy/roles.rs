@@ -79,7 +79,7 @@ impl Replicator<'_> {
     /// Changes the settings, on the primary. Volumes that are left out stay in both clusters.
     pub fn configure(self, settings: &Settings) -> Result<()> {
         settings.check()?;
-        let role: Role = self.journal.role()?;
+        let (asked_s, role): (u64, Role) = (self.site.now_s(), self.journal.role()?);
         if role.phase_of(self.site.id()) != Some(Phase::Primary) {
             return Err(self.not_primary(&role));
         }
@@ -88,6 +88,7 @@ impl Replicator<'_> {
             return Ok(());
         }
         self.guard()?;
+        self.shorten_leases(settings, &role.settings, asked_s)?;
         role.settings
             .volumes
             .difference(&settings.volumes)
@@ -96,6 +97,16 @@ impl Replicator<'_> {
             settings: settings.clone(),
             ..role
         })
+    }
+
+    /// A promotion waits for as long as the role says. So a lease is set or shortened before the role says so, and extended afterwards.
+    fn shorten_leases(self, settings: &Settings, before: &Settings, asked_s: u64) -> Result<()> {
+        if settings.fence_after_s == 0 || (1..=settings.fence_after_s).contains(&before.fence_after_s) {
+            return Ok(());
+        }
+        let staying: BTreeSet<String> = &settings.volumes & &before.volumes;
+        self.site
+            .each(&staying, &|volume| self.lease(settings, volume, asked_s))
     }
 
     /// A fenced volume outside the group may hold half a round, or another history.

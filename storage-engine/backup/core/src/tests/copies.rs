@@ -1,13 +1,15 @@
 //! Two clusters with up to two workers each fail over and back, planned and forced, while clients write and workers are killed.
-//! `CAIRN_BACKUP_SEEDS` asks for more seeds.
+//! Even seeds have leases. `CAIRN_BACKUP_SEEDS` asks for more seeds.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use super::sites::{Clusters, Content, Disk, Model, content, roles};
 use super::world::World;
-use crate::copy::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings, release};
+use crate::copy::{DIVERGED_PREFIX, Journal, Phase, Replicator, Role, Settings, Site as _, release};
 use crate::mutation::{Mutation, SEEDED};
 use crate::{Error, Result};
 
@@ -18,6 +20,14 @@ const VOLUMES: [&str; 2] = ["data", "wal"];
 
 pub(super) fn volumes() -> BTreeSet<String> {
     VOLUMES.map(str::to_owned).into()
+}
+
+fn settings(fence_after_s: u64) -> Settings {
+    Settings {
+        volumes: volumes(),
+        interval_s: 60,
+        fence_after_s,
+    }
 }
 
 pub(super) fn promote(copy: Replicator<'_>, force: bool) -> Result<()> {
@@ -33,6 +43,10 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(seed: u64) -> Self {
+        Self::leased(seed, 0)
+    }
+
+    fn leased(seed: u64, fence_after_s: u64) -> Self {
         let run: Self = Self {
             world: World::new(seed),
             clusters: Mutex::default(),
@@ -51,14 +65,7 @@ impl Run {
                 )
             }));
         (0..12).for_each(|_| run.write("east", 30));
-        run.at("east", 0, |copy| {
-            copy.create(&Settings {
-                volumes: volumes(),
-                interval_s: 60,
-                fence_after_s: 0,
-            })
-        })
-        .unwrap();
+        run.at("east", 0, |copy| copy.create(&settings(fence_after_s))).unwrap();
         run
     }
 
@@ -119,7 +126,7 @@ impl Run {
             };
             (0..self.pick(if client < 2 { 50 } else { 400 })).for_each(|_| drop(model.turn()));
             self.world.state().lives.insert(client, life);
-            let result: Result<()> = self.at(model.site, client, |copy| match self.pick(12) {
+            let result: Result<()> = self.at(model.site, client, |copy| match self.pick(13) {
                 0 => copy.demote(self.pick(2) == 0),
                 1 | 2 => promote(copy, false),
                 3 => promote(copy, true),
@@ -128,8 +135,10 @@ impl Run {
                     .repository
                     .collect(self.world.collection(u64::MAX, false))
                     .map(drop),
+                5 => copy.renew(),
                 _ => copy.step(true),
             });
+            model.wait(self.pick(8) as u64);
             model.check(
                 !matches!(result, Err(Error::Failed(_) | Error::Invalid(_))),
                 &format!("{result:?}"),
@@ -211,7 +220,7 @@ impl Run {
 
 /// The first violation, and the number of promotions.
 fn simulate(seed: u64, mutation: Option<Mutation>) -> (Option<String>, usize) {
-    let run: &Run = &Run::new(seed);
+    let run: &Run = &Run::leased(seed, if seed.is_multiple_of(2) { 30 } else { 0 });
     let workers: usize = 2 + run.pick(3);
     run.world.state().running = (0..workers).collect();
     std::thread::scope(|scope| {
@@ -249,13 +258,16 @@ fn whatever_is_killed_no_history_is_mixed_or_dropped() {
 
 #[test]
 fn seeded_mistakes_are_caught() {
-    use Mutation::{CommonRoundDeleted, DivergenceDropped, LastRoundUnfenced, OldEpochFollowed, PromotedMidRound};
+    use Mutation::{
+        CommonRoundDeleted, DivergenceDropped, LastRoundUnfenced, LeaseNotAwaited, OldEpochFollowed, PromotedMidRound,
+    };
     for mutation in [
         OldEpochFollowed,
         CommonRoundDeleted,
         PromotedMidRound,
         LastRoundUnfenced,
         DivergenceDropped,
+        LeaseNotAwaited,
     ] {
         let caught: Option<(u64, String)> = (1..=200).find_map(|seed| Some((seed, simulate(seed, Some(mutation)).0?)));
         eprintln!("{mutation:?}: {caught:?}");
@@ -297,6 +309,128 @@ fn a_release_gives_a_whole_round_wherever_the_download_was_killed() {
             break;
         }
     }
+}
+
+#[test]
+fn a_release_gives_the_round_that_the_status_shows_once_a_killed_worker_is_back() {
+    for life in 1.. {
+        let run: Run = Run::new(2);
+        run.sync();
+        run.write("east", 100);
+        run.at("east", 0, |copy| copy.step(true)).unwrap();
+        run.world.state().lives.insert(0, life);
+        let followed: Result<()> = run.at("west", 0, |copy| copy.step(true));
+        run.world.state().lives.clear();
+        run.at("west", 0, |copy| copy.step(true)).unwrap();
+        release(&run.model("west", 0), &volumes()).unwrap();
+        assert!(run.contents("west") == run.contents("east"), "killed at request {life}");
+        if followed.is_ok() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_release_keeps_the_unsent_writes_of_a_former_primary_that_has_no_newer_round_to_follow() {
+    let run: Run = Run::new(7);
+    run.sync();
+    run.write("east", 9);
+    let [unsent, _] = run.contents("east");
+    run.at("west", 0, |copy| promote(copy, true)).unwrap();
+    run.at("east", 0, |copy| copy.step(true)).unwrap();
+    release(&run.model("east", 0), &volumes()).unwrap();
+    assert!(run.contents("east")[0] == unsent);
+}
+
+#[test]
+fn a_promotion_outlasts_the_lease_wherever_a_change_of_it_was_killed() {
+    for (before, after) in [(0, 30), (3600, 30), (30, 3600), (30, 0)] {
+        for life in 1.. {
+            let run: Run = Run::leased(8, before);
+            run.sync();
+            run.world.state().lives.insert(0, life);
+            let changed: Result<()> = run.at("east", 0, |copy| copy.configure(&settings(after)));
+            run.world.state().lives.clear();
+            while run.world.state().land_late_request() {}
+            run.at("west", 0, |copy| promote(copy, true)).unwrap();
+            let violation: Option<String> = run.world.state().violations.first().cloned();
+            assert_eq!(violation, None, "{before} to {after}, killed at request {life}");
+            if changed.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+/// Pauses a worker of the east before each call to its cluster in turn, and has the west promoted by force afterwards.
+fn first_violation_with_a_pause(before: fn(&Run), during: fn(&Run), after: fn(&Run)) -> Option<String> {
+    (0..12).find_map(|pause_at: u32| {
+        let (run, calls): (Run, AtomicU32) = (Run::leased(9, 30), AtomicU32::new(0));
+        run.sync();
+        before(&run);
+        let has_paused = || calls.load(Relaxed) > pause_at;
+        let site: Model<'_> = Model {
+            before_call: &|| {
+                if calls.fetch_add(1, Relaxed) == pause_at {
+                    during(&run);
+                }
+            },
+            ..run.model("east", 0)
+        };
+        let journal: Journal = Journal::new(run.world.repository(0), "shop").unwrap();
+        drop(
+            Replicator {
+                journal: &journal,
+                site: &site,
+            }
+            .guard(),
+        );
+        has_paused().then(|| after(&run))?;
+        run.world.state().violations.first().cloned()
+    })
+}
+
+#[test]
+fn a_paused_worker_neither_extends_nor_ends_a_lease() {
+    fn force(run: &Run, site: &'static str) {
+        run.at(site, 0, |copy| promote(copy, true)).unwrap();
+    }
+    // The worker has read that it is the primary. Meanwhile the west takes the role, and waits for most of the lease.
+    let extends = || {
+        first_violation_with_a_pause(
+            |_| {},
+            |run| {
+                let promoted = |copy: Replicator<'_>| copy.promote(copy.prepare_promotion(true)?.unwrap());
+                run.at("west", 0, promoted).unwrap();
+                run.model("west", 0).wait(25);
+            },
+            |run| {
+                run.model("west", 0).wait(25);
+                let is_open: bool = run
+                    .clusters
+                    .lock()
+                    .unwrap()
+                    .disks
+                    .values()
+                    .any(|disk| disk.token.is_none());
+                run.model("east", 0)
+                    .check(!is_open, "the lease outlasts the promotion's wait");
+            },
+        )
+    };
+    // The worker has read that it is the standby. Meanwhile its cluster is promoted.
+    let ends = || {
+        first_violation_with_a_pause(
+            |run| force(run, "west"),
+            |run| force(run, "east"),
+            |run| force(run, "west"),
+        )
+    };
+    assert_eq!((extends(), ends()), (None, None));
+    SEEDED.set(Some(Mutation::LeaseCountedLate));
+    assert!(extends().is_some());
+    SEEDED.set(Some(Mutation::FencedLeaseEnded));
+    assert!(ends().is_some());
 }
 
 #[test]

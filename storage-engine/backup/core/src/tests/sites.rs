@@ -1,7 +1,7 @@
 //! Clusters in memory for the simulation of copies. Each call is a point at which its worker may be paused or killed.
 //!
 //! They check what a copy promises: clients see only the round that their cluster was promoted to, and no client's write is overwritten
-//! unless a snapshot or a handed-over round has it.
+//! unless a snapshot or a handed-over round has it. With leases, a promotion never lets clients in while the other cluster does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,6 +15,10 @@ use crate::copy::{DIVERGED_PREFIX, Mark, Patch, Role, Round, Shape, Site, Snapsh
 use crate::format::{BLOCK, BLOCK_BYTES, BackupId, Id, Run};
 use crate::store::Span;
 use crate::{Error, Pending, Result};
+
+/// The worker's limit for a renewal, and the engines' delay. A promotion's margin has to cover both.
+const RENEWAL_S_MAX: u64 = 10;
+const FENCING_S: u64 = 10;
 
 pub(super) type Content = BTreeMap<usize, u16>;
 
@@ -42,6 +46,8 @@ pub(super) struct Disk {
     pub(super) since: u64,
     pub(super) is_dismissed: bool,
     pub(super) mark: Mark,
+    /// When the engines fence it.
+    pub(super) lease_end_s: Option<u64>,
 }
 
 #[derive(Default)]
@@ -49,10 +55,22 @@ pub(super) struct Clusters {
     pub(super) disks: BTreeMap<(&'static str, String), Disk>,
     cuts: BTreeMap<(u64, String), Content>,
     counter: u64,
+    now_s: u64,
     pub(super) copied_blocks: usize,
 }
 
 impl Clusters {
+    /// Lets time pass. Engines fence the open volumes whose lease has expired.
+    pub(super) fn pass(&mut self, seconds: u64) {
+        self.now_s += seconds;
+        for disk in self.disks.values_mut() {
+            if disk.token.is_none() && disk.lease_end_s.is_some_and(|end_s| end_s <= self.now_s) {
+                self.counter += 1;
+                disk.token = Some(self.counter);
+            }
+        }
+    }
+
     pub(super) fn content_of(&self, round: &Round, volume: &str) -> Option<&Content> {
         self.cuts.get(&(round.unix_s, volume.to_owned()))
     }
@@ -115,10 +133,12 @@ impl Site for Model<'_> {
     }
 
     fn now_s(&self) -> u64 {
-        0
+        self.clusters.lock().unwrap().now_s
     }
 
-    fn wait(&self, _: u64) {}
+    fn wait(&self, seconds: u64) {
+        self.clusters.lock().unwrap().pass(seconds);
+    }
 
     fn state(&self, volume: &str) -> Result<VolumeState> {
         Ok(
@@ -166,7 +186,7 @@ impl Site for Model<'_> {
 
     fn dismiss(&self, volume: &str) -> Result<()> {
         self.with(volume, |disk, _| {
-            disk.is_dismissed = true;
+            (disk.is_dismissed, disk.lease_end_s) = (true, None);
             Ok(())
         })
     }
@@ -201,6 +221,14 @@ impl Site for Model<'_> {
                     .unwrap();
                 if std::mem::replace(&mut disk.since, role.since) != role.since {
                     disk.seen = clusters.content_of(&role.round.unwrap(), volume).unwrap().clone();
+                    let is_current: bool = roles(self.world).pop().is_some_and(|last| last.since == role.since);
+                    let mut others = clusters.disks.iter().filter(|(key, _)| key.1 == volume);
+                    self.check(
+                        role.settings.fence_after_s == 0
+                            || !is_current
+                            || others.all(|(_, other)| other.token.is_some()),
+                        "both clusters let clients in",
+                    );
                 }
                 self.check(
                     content(&disk.head) == disk.seen,
@@ -208,11 +236,22 @@ impl Site for Model<'_> {
                 );
             }
             Ok(())
-        })
+        })?;
+        // A worker that was paused may unfence a volume whose lease has expired.
+        self.wait(0);
+        Ok(())
     }
 
-    fn lease(&self, _: &str, _: u64) -> Result<()> {
-        Ok(())
+    fn lease(&self, volume: &str, seconds: u64) -> Result<()> {
+        // A pause before the call is not limited by its deadline.
+        let began_s: u64 = self.turn()?.now_s;
+        self.with(volume, |disk, clusters| {
+            if clusters.now_s - began_s > RENEWAL_S_MAX {
+                return Err(Error::Unavailable("the engines did not answer in time".to_owned()));
+            }
+            disk.lease_end_s = (seconds > 0 && !disk.is_dismissed).then_some(clusters.now_s + seconds + FENCING_S);
+            Ok(())
+        })
     }
 
     fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()> {

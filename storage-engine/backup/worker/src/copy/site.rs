@@ -172,7 +172,9 @@ impl Site for ClusterSite {
 
     fn add_mark(&self, volume: &str, mark: &Mark) -> Result<()> {
         let (labels, copy): (Labels, Option<String>) = self.labels(volume)?;
-        copy.and_then(|copy| marks::adding(&labels, &copy, mark))
+        // A worker may have enrolled the volume again since it was dismissed, and no later mark could replace this one.
+        copy.filter(|_| *mark != Mark::RELEASED || labels.contains_key(LEFT))
+            .and_then(|copy| marks::adding(&labels, &copy, mark))
             .map_or(Ok(()), |update| self.cluster.label(volume, update))
     }
 
