@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cairn_support::progress;
-use cairn_tests::Binaries;
 use cairn_tests::fio::Job;
 
 use super::load::Load;
-use super::own::Volume;
+use super::own::{Build, Volume};
 use super::peers::{self, Ceph, Longhorn, Peer};
 use super::report::{Age, Row};
 use super::workload::{AGED, READ, Schedule, WRITE, Workload};
@@ -45,7 +44,7 @@ const IN_ORDER_BYTES: u64 = 256 << 20;
 type Aged = (Box<dyn Peer>, Age);
 
 /// Ages the systems in `dir`, measures one after the other, and removes them.
-pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Row>> {
+pub(super) fn measure(builds: &[Build], dir: &Path, options: &Options) -> Result<Vec<Row>> {
     let others = || -> Result<Vec<Aged>> {
         if !options.peers {
             return Ok(Vec::new());
@@ -55,24 +54,25 @@ pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Res
             longhorn(&dir.join("longhorn"), options.age_percent)?,
         ])
     };
-    let (volume, others): (Volume, Vec<Aged>) = overlap::prepare(
-        "ageing the volume of cairn",
-        || cairn(binaries, &dir.join("cairn")),
-        others,
-    )?;
+    let (volume, others): (Volume, Vec<Aged>) =
+        overlap::prepare("ageing the volume of cairn", || cairn(&builds[0], dir), others)?;
     let mut rows: Vec<Row> = workloads(with_small_cache(volume)?, options.schedule())?;
     for system in others {
         // The filesystem may still be freeing the files of the system before.
         progress::during("warming up", |_| overwrite(system.0.as_ref(), REGION_BYTES, 1))?;
         rows.extend(workloads(system, options.schedule())?);
     }
+    for build in &builds[1..] {
+        let volume: Volume = progress::during("ageing the volume of the other build", |_| cairn(build, dir))?;
+        rows.extend(workloads(with_small_cache(volume)?, options.schedule())?);
+    }
     fs::remove_dir_all(dir)?;
     Ok(rows)
 }
 
 /// The volume is aged with its whole map in memory, which is faster and shows the map's size.
-fn cairn(binaries: &Binaries, dir: &Path) -> Result<Volume> {
-    let mut volume: Volume = Volume::start(binaries, dir, DISK_BYTES, VOLUME_BYTES)?;
+fn cairn(build: &Build, dir: &Path) -> Result<Volume> {
+    let mut volume: Volume = Volume::start(build, dir, DISK_BYTES, VOLUME_BYTES)?;
     volume.restart_with(AGEING_MAP_MEMORY)?;
     // With its random map, fio writes each block once.
     Job::new(volume.target(), "randwrite", "4k", AGEING_DEPTH)

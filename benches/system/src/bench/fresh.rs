@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cairn_support::progress;
-use cairn_tests::Binaries;
 
 use super::peers::{self, Ceph, Longhorn, Peer};
 use super::report::Row;
@@ -21,8 +20,8 @@ const OSD_BYTES: u64 = 4 << 30;
 const REST: Duration = Duration::from_millis(100);
 
 /// Starts the systems in `dir`, measures them, and removes them.
-pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Row>> {
-    let systems: Vec<Box<dyn Peer>> = start(binaries, dir, options)?;
+pub(super) fn measure(builds: &[own::Build], dir: &Path, options: &Options) -> Result<Vec<Row>> {
+    let systems: Vec<Box<dyn Peer>> = start(builds, dir, options)?;
     let mut rows: Vec<Row> = Vec::new();
     for workload in &FRESH {
         rows.extend(in_turn(&systems, workload, options.schedule())?);
@@ -35,18 +34,14 @@ pub(super) fn measure(binaries: &Binaries, dir: &Path, options: &Options) -> Res
     Ok(rows)
 }
 
-fn start(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Box<dyn Peer>>> {
+fn start(builds: &[own::Build], dir: &Path, options: &Options) -> Result<Vec<Box<dyn Peer>>> {
     fs::create_dir_all(dir)?;
     let disk_bytes: Option<u64> = options.disk_mib.map(|mib| mib << 20);
     let raw: PathBuf = dir.join("raw");
     progress::during("writing the raw file", |_| write_file(&raw, REGION_BYTES))?;
     let cairn = || {
-        own::Volume::start(
-            binaries,
-            &dir.join("cairn"),
-            disk_bytes.unwrap_or(DISK_BYTES),
-            REGION_BYTES,
-        )
+        let start = |build| own::Volume::start(build, dir, disk_bytes.unwrap_or(DISK_BYTES), REGION_BYTES);
+        builds.iter().map(start).collect()
     };
     let others = || -> Result<Vec<Box<dyn Peer>>> {
         if !options.peers {
@@ -56,9 +51,11 @@ fn start(binaries: &Binaries, dir: &Path, options: &Options) -> Result<Vec<Box<d
         let ceph: Ceph = peers::filled(Ceph::start(&dir.join("ceph"), disk_bytes.unwrap_or(OSD_BYTES), "")?)?;
         Ok(vec![Box::new(ceph), Box::new(longhorn)])
     };
-    let (volume, mut systems): (own::Volume, Vec<Box<dyn Peer>>) =
+    let (volumes, mut systems): (Vec<own::Volume>, Vec<Box<dyn Peer>>) =
         overlap::prepare("starting three engines", cairn, others)?;
-    systems.insert(0, Box::new(peers::filled(volume)?));
+    for volume in volumes.into_iter().rev() {
+        systems.insert(0, Box::new(peers::filled(volume)?));
+    }
     systems.insert(0, Box::new(own::Raw(raw)));
     Ok(systems)
 }

@@ -30,11 +30,11 @@ use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, FIO, GCC};
 use cairn_support::{product, target_dir};
 use cairn_tests::procfs::ProcessorTime;
-use cairn_tests::{Tool, procfs};
+use cairn_tests::{Binaries, Tool, procfs};
 use clap::{Args, ValueEnum};
 
 use halt_poll::{HaltPoll, Wanted};
-use report::Row;
+use report::{Row, System};
 use workload::Schedule;
 
 /// The volume, and the raw file: what random requests spread over.
@@ -66,6 +66,9 @@ pub(crate) struct Options {
     /// The share of their volumes that Ceph and Longhorn are aged with, in random 4 KiB writes. At most 25, because small OSDs run out of space.
     #[arg(long, value_name = "PERCENT", default_value_t = 10, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=25))]
     age_percent: u64,
+    /// Of the suite `raw`, also measures the `cairn-engine` and `cairn` in this folder, as the system `before`.
+    #[arg(long, value_name = "DIR")]
+    before: Option<PathBuf>,
     /// Writes the pages below `docs/` that are made of what is measured: with `--peers`, or of sections of the suite `data`.
     #[arg(long)]
     docs: bool,
@@ -130,6 +133,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             "--peers is for the suite raw: no other system has the functions that `data` measures"
         );
         ensure!(options.state.is_none(), "--state is for the suite raw");
+        ensure!(options.before.is_none(), "--before is for the suite raw");
         return data::run(options);
     }
     ensure!(
@@ -148,7 +152,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.peers {
         peers::install()?;
     }
-    let binaries = product::build_release()?;
+    let before: Option<Binaries> = options.before.as_deref().map(Binaries::in_dir).transpose()?;
+    let mut builds: Vec<own::Build> = vec![(System::Cairn, product::build_release()?)];
+    builds.extend(before.map(|binaries| (System::Before, binaries)));
     let dir = options.dir.clone().unwrap_or_else(|| target_dir().join("cairn-bench"));
     if dir.exists() {
         fs::remove_dir_all(&dir).with_context(|| format!("cannot clear {}", dir.display()))?;
@@ -160,10 +166,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let before: ProcessorTime = ProcessorTime::now()?;
     let mut rows: Vec<Row> = Vec::new();
     if options.state != Some(State::Aged) {
-        rows.extend(fresh::measure(&binaries, &dir.join("fresh"), options)?);
+        rows.extend(fresh::measure(&builds, &dir.join("fresh"), options)?);
     }
     if options.state.map_or(options.peers, |state| state == State::Aged) {
-        rows.extend(aged::measure(&binaries, &dir.join("aged"), options)?);
+        rows.extend(aged::measure(&builds, &dir.join("aged"), options)?);
     }
     report::sort(&mut rows);
     let stolen = before.stolen_percent(ProcessorTime::now()?);

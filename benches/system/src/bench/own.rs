@@ -12,6 +12,9 @@ use super::metrics::metric;
 use super::peers::Peer;
 use super::report::System;
 
+/// Cairn's programs, and the system that they stand for.
+pub(super) type Build = (System, Binaries);
+
 /// A file that was written before.
 pub(super) struct Raw(pub(super) PathBuf);
 
@@ -35,21 +38,26 @@ impl Peer for Raw {
 
 /// A volume of three replicas, through the socket of the engine that led it first.
 pub(super) struct Volume {
+    system: System,
     cluster: Cluster,
     leader: usize,
 }
 
 impl Volume {
-    pub(super) fn start(binaries: &Binaries, dir: &Path, disk_bytes: u64, volume_bytes: u64) -> Result<Self> {
+    pub(super) fn start((system, binaries): &Build, dir: &Path, disk_bytes: u64, volume_bytes: u64) -> Result<Self> {
         let options = ClusterOptions {
             disk_bytes,
-            dir: Some(dir.to_owned()),
+            dir: Some(dir.join(system.name())),
             ..ClusterOptions::for_measuring()
         };
         let cluster = Cluster::start(binaries, &options)?;
         cluster.create_volume("bench", volume_bytes)?;
         let leader = cluster.leader("bench")?;
-        Ok(Self { cluster, leader })
+        Ok(Self {
+            system: *system,
+            cluster,
+            leader,
+        })
     }
 
     /// Restarts all engines with this `map_memory`.
@@ -76,7 +84,7 @@ impl Volume {
 
 impl Peer for Volume {
     fn system(&self) -> System {
-        System::Cairn
+        self.system
     }
 
     fn run(&self, load: &Load) -> Result<Figures> {

@@ -17,6 +17,8 @@ pub(super) enum System {
     Raw,
     /// A volume of three replicas.
     Cairn,
+    /// The same, of the build that `--before` names.
+    Before,
     /// An image of three replicas.
     Ceph,
     /// A volume of three replicas.
@@ -32,6 +34,7 @@ impl System {
         match self {
             Self::Raw => "raw",
             Self::Cairn => "cairn",
+            Self::Before => "before",
             Self::Ceph => "ceph",
             Self::Longhorn => "longhorn",
         }
@@ -182,7 +185,7 @@ impl Row {
         };
         let cpu = match self.system {
             System::Raw => String::new(),
-            System::Cairn | System::Ceph | System::Longhorn => format!("{:.1}", self.cpu_us_per_io),
+            System::Cairn | System::Before | System::Ceph | System::Longhorn => format!("{:.1}", self.cpu_us_per_io),
         };
         vec![
             self.name(),
