@@ -138,7 +138,7 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
         second / 1e6
     );
     ensure!(
-        second > 512e6 && first < second / 10.0,
+        second > 512e6 && first < second / 100.0,
         "replication uses the first interfaces"
     );
     let (node, begun): (String, Instant) = (get(cluster, "pod/db-0", "{.spec.nodeName}")?, Instant::now());
