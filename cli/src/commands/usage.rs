@@ -66,7 +66,7 @@ pub(crate) async fn run(context: &Context, args: &UsageArgs) -> Result<(), CliEr
     report.rows.retain(|row| context.shows(Some(&row.tenant)));
     if report.metered_s == 0 {
         remark(
-            "Nothing was metered in this month yet. The engines sample usage at each full hour, or as usage_interval_s says.",
+            "Nothing was metered in this month yet. Metering is off unless usage_interval_s of the engines, or usageIntervalSeconds of the StorageCluster, is set.",
         );
     }
     let view: UsageView = UsageView::new(&report, &args.by, prices.as_ref())?;

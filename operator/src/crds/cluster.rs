@@ -96,7 +96,7 @@ pub(crate) struct StorageClusterSpec {
     /// Any change that replaces the engines pauses once so many are new. Raise or remove it to go on, or undo the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pause_upgrade_after: Option<u16>,
-    /// Seconds between two samples of usage; 3600 if absent. 0 turns off usage reports and the policies for cold data.
+    /// Seconds between two samples of usage; never if absent or 0. Usage reports and the policies for cold data need samples, and 3600 suits both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 3600))]
     pub(crate) usage_interval_seconds: Option<u16>,

@@ -228,7 +228,7 @@ spec:
                     - message: name the collector as http://HOST:4317
                       rule: self.startsWith('http://')
                 usageIntervalSeconds:
-                  description: Seconds between two samples of usage; 3600 if absent. 0 turns off usage reports and the policies for cold data.
+                  description: Seconds between two samples of usage; never if absent or 0. Usage reports and the policies for cold data need samples, and 3600 suits both.
                   maximum: 3600.0
                   minimum: 0.0
                   nullable: true

@@ -66,7 +66,7 @@ pub(super) fn bin_retention(seconds: Option<u64>) -> Result<u64, ConfigError> {
 }
 
 pub(super) fn usage_interval(seconds: Option<u64>) -> Result<u64, ConfigError> {
-    match seconds.unwrap_or(USAGE_INTERVAL_S_MAX) {
+    match seconds.unwrap_or(0) {
         seconds @ 0..=USAGE_INTERVAL_S_MAX => Ok(seconds),
         seconds => Err(invalid(
             "usage_interval_s",

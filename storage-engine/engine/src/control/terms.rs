@@ -21,7 +21,7 @@ fn check_new(engine: &Engine, catalogue: &Catalogue, old: &Terms, new: &Terms) -
         && (new.cold_after_s > old.cold_after_s || new.sleep_after_s > old.sleep_after_s)
     {
         return Err(Status::failed_precondition(
-            "idle volumes are found by metering, and usage_interval_s is 0: set it in the engines' configuration",
+            "idle volumes are found by metering, which is off: set usage_interval_s of the engines, or usageIntervalSeconds of the StorageCluster, to 3600",
         ));
     }
     if !new.cold_pool.is_empty() && new.cold_pool != old.cold_pool {
