@@ -731,12 +731,9 @@ impl Running {
             ReadPurpose::Direct { .. }
             | ReadPurpose::Scrub { .. }
             | ReadPurpose::Collect(_)
-            | ReadPurpose::DiscardedPages { .. }
-            | ReadPurpose::Lookup {
-                lookup: Lookup { part: Some(_), .. },
-                ..
-            } => {}
-            // After a failed lookup, the normal path needs the leaf.
+            | ReadPurpose::DiscardedPages { .. } => {}
+            // After a failed lookup, the normal path needs the leaf, which a part of its page cannot give.
+            ReadPurpose::Lookup { lookup, .. } if lookup.part.is_some() => {}
             ReadPurpose::Page(page)
             | ReadPurpose::Lookup {
                 lookup: Lookup { page, .. },

@@ -81,7 +81,11 @@ pub(super) fn ages(rows: &[Row]) -> Vec<Vec<String>> {
                 .map_or_else(String::new, |times| format!("{times:.1}")),
         ])
     };
-    System::REPLICATED.into_iter().filter_map(line).collect()
+    System::REPLICATED
+        .into_iter()
+        .chain([System::Before])
+        .filter_map(line)
+        .collect()
 }
 
 /// One measurement.

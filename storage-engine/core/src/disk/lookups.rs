@@ -2,8 +2,8 @@
 //!
 //! A page of a volume that was written at random spans three or four blocks, which cost a disk about twice as much as one. So the
 //! pager remembers the [parts](PageParts) of the pages that lookups have read, in a direct-mapped table. At 36 bytes a leaf, that
-//! covers 200 times as much of a volume as leaves in the same memory. An entry names its page by checksum, so nothing has to remove it
-//! when the page is replaced.
+//! covers 200 times as much of a volume as leaves in the same memory. An entry names its page by checksum and offset, so nothing has to
+//! remove it when the page is replaced or moved.
 
 use std::ops::Range;
 

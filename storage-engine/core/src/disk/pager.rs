@@ -169,9 +169,9 @@ impl Pager {
         self.bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     }
 
-    /// Bytes of all leaves in memory.
+    /// Bytes of all leaves in memory, and of what lookups remember.
     pub(crate) const fn bytes(&self) -> usize {
-        self.weight.bytes
+        self.weight.bytes + self.parts.bytes()
     }
 
     /// What all maps take in a checkpoint.
@@ -391,7 +391,7 @@ impl Pager {
         if self.bytes_max == usize::MAX {
             return self.queue.clear();
         }
-        if self.parts.bytes() > 0 && self.parts.bytes() > self.cache_bytes_max() / 2 {
+        if self.parts.bytes() > 0 && (self.weight.evicted == 0 || self.parts.bytes() > self.cache_bytes_max() / 2) {
             self.parts = KnownParts::default();
         }
         if self.queue.len() >= 2 * (self.weight.index.leaves - self.weight.evicted) + QUEUE_MIN {

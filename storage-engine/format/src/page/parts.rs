@@ -17,7 +17,7 @@ const PARTS_MAX: usize = (BLOCK - 1 + PAGE_BYTES_MAX).div_ceil(BLOCK);
 const SLOT_BITS: u32 = 10;
 const SLOT_MASK: usize = (1 << SLOT_BITS) - 1;
 
-/// The page's checksum, and two words for each part: its extent and its checksum. An extent is the first slot, the end of the slots, and
+/// The page's tag, and two words for each part: its extent and its checksum. An extent is the first slot, the end of the slots, and
 /// the first run's offset in the block. All zeros match no lookup, so a table of these needs no initialisation.
 pub type PageParts = [u32; 1 + 2 * PARTS_MAX];
 
@@ -27,6 +27,11 @@ pub struct PagePart {
     crc: u32,
     /// Of its first run, from the start of the page's first block.
     offset: u16,
+}
+
+/// A page that is moved keeps its checksum, but its parts depend on where it begins.
+fn tag(place: PagePlace) -> u32 {
+    place.crc ^ u32::from(place.at)
 }
 
 /// From a run to the end of its block or of the page, as offsets in the page's blocks.
@@ -50,7 +55,7 @@ impl EncodedPage<'_> {
             offset += run.bytes;
         }
         let mut parts: PageParts = PageParts::default();
-        parts[0] = place.crc;
+        parts[0] = tag(place);
         for (words, extent) in parts[1..].as_chunks_mut().0.iter_mut().zip(extents) {
             let Some((slots, offset)) = extent else { continue };
             let bytes: Range<usize> = bytes_from(place, offset);
@@ -68,7 +73,7 @@ impl PagePart {
     /// The part that has all these slots, if `parts` are those of the page at `place` and one of them does.
     #[expect(clippy::cast_possible_truncation, reason = "an offset in four blocks")]
     pub fn find(parts: &PageParts, place: PagePlace, slots: &Range<usize>) -> Option<Self> {
-        let (_, words): (&u32, &[u32]) = parts.split_first().filter(|(crc, _)| **crc == place.crc)?;
+        let (_, words): (&u32, &[u32]) = parts.split_first().filter(|(own, _)| **own == tag(place))?;
         words.as_chunks().0.iter().zip(0..).find_map(|(&[extent, crc], block)| {
             let extent: usize = extent as usize;
             let offset: u16 = (block * BLOCK + (extent >> (2 * SLOT_BITS))) as u16;
@@ -162,7 +167,8 @@ mod tests {
         let parts: PageParts = whole(place, &blocks).parts(place);
         for slots in [0..1, 300..301, 511..512] {
             assert_eq!(PagePart::find(&parts, older_place, &slots), None);
-            assert_eq!(PagePart::find(&[0; 9], PagePlace { crc: 0, ..place }, &slots), None);
+            assert_eq!(PagePart::find(&parts, PagePlace { at: 90, ..place }, &slots), None);
+            assert_eq!(PagePart::find(&[0; 9], PagePlace::default(), &slots), None);
             let part: PagePart = PagePart::find(&parts, place, &slots).unwrap();
             assert!(part.open(place, block_of(part, place, &older)).is_none());
             let mut block: Vec<u8> = block_of(part, place, &blocks).to_vec();
