@@ -2,7 +2,7 @@
 
 use cairn_api::client::STANDBY;
 use cairn_api::control::{DiskActivity, EngineActivity};
-use cairn_api::labels::COPY_LEASE;
+use cairn_api::labels::{COPY_LEASE, COPY_LEASE_OVER};
 use cairn_api::units::ByteSize;
 use cairn_client::problems;
 
@@ -125,9 +125,13 @@ fn volumes(found: &mut Found, look: &ClusterState, is_meant: fn(&VolumeView) -> 
     found.add(id, sentence, &[("VOLUME", first.word())]);
 }
 
-/// A standby has no lease.
+/// A standby has no lease, or one that is known to be over.
 fn has_lost_lease(volume: &VolumeView) -> bool {
-    volume.attached_to.as_deref() == Some(STANDBY) && volume.labels.contains_key(COPY_LEASE)
+    volume.attached_to.as_deref() == Some(STANDBY)
+        && volume
+            .labels
+            .get(COPY_LEASE)
+            .is_some_and(|lease| volume.labels.get(COPY_LEASE_OVER) != Some(lease))
 }
 
 fn salvages(found: &mut Found, look: &ClusterState) {

@@ -21,5 +21,7 @@ pub const ROLLOUT: &str = "cairn.storage/rollout";
 pub const COPY: &str = "cairn.storage/copy";
 /// `SECONDS,UNIX_TIME`: the engines fence the volume unless the value changes within so many seconds.
 pub const COPY_LEASE: &str = "cairn.storage/copy-lease";
+/// The value of [`COPY_LEASE`] when a worker last found that its cluster is not the primary. It fences and unfences nothing.
+pub const COPY_LEASE_OVER: &str = "cairn.storage/copy-lease-over";
 /// The holder of a drain request whose node is emptied before other nodes that retire.
 pub const EVICTING_HOLDER: &str = "evict";

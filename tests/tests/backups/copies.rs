@@ -138,6 +138,23 @@ fn with_fence_after_the_engines_stop_a_primary_whose_worker_is_dead() -> Result<
 }
 
 #[test]
+fn a_former_primary_with_a_lease_is_a_healthy_standby_and_can_fail_back() -> Result<()> {
+    with_sites(&alone(), |[east, west], _| {
+        let last: u64 = east.load(10)?.stop();
+        east.round()?;
+        east.ok("set s3/shop --fence-after 1h")?;
+        for (from, to) in [(&east, &west), (&west, &east)] {
+            from.ok("demote s3/shop --force")?;
+            to.ok("promote s3/shop")?;
+            from.round()?;
+            let status: String = from.cluster.run(&["status"])?.stdout;
+            ensure!(!status.contains(" fenced: ") && to.last()? == last, "{status}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn nobody_uses_a_standby_until_it_is_released() -> Result<()> {
     with_sites(&alone(), |[east, mut west], server| {
         let complete: u64 = east.load(300)?.stop();

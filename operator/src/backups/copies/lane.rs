@@ -58,11 +58,19 @@ impl Lane {
         }
     }
 
-    /// Its object was deleted. Nobody will renew the leases, so `fenceAfter` is switched off first.
-    pub(super) fn retire(self) {
+    /// The name of its copy.
+    pub(super) fn name(&self) -> &str {
+        &self.worker.replicator().journal.name
+    }
+
+    /// Its object was deleted. Nobody will renew the leases, so `fenceAfter` is switched off, and the lane stops after that. An
+    /// unreachable store or cluster is retried until the lane is dropped.
+    pub(super) fn retire(&self) {
         self.shared().wanted = None;
+        let (state, worker): (Arc<(AtomicBool, Mutex<Shared>)>, Arc<CopyWorker>) =
+            (Arc::clone(&self.state), Arc::clone(&self.worker));
         std::thread::spawn(move || {
-            let copy: Replicator<'_> = self.worker.replicator();
+            let copy: Replicator<'_> = worker.replicator();
             let end_leases = || match copy.journal.last_role()? {
                 Some(role) if role.phase_of(copy.site.id()) == Some(Phase::Primary) => {
                     if role.settings.fence_after_s > 0 {
@@ -80,14 +88,16 @@ impl Lane {
                 }
                 _ => Ok(()),
             };
-            // Until it has succeeded twice, since a step that has just begun may undo it.
-            for _ in 0..2 {
-                while let Err(error) = end_leases() {
-                    tracing::warn!(%error, copy = copy.journal.name, "fenceAfter may still be set; retrying");
-                    std::thread::sleep(RETIRE_PAUSE);
-                }
+            // Twice, since a step that has just begun may undo it.
+            let mut left: u8 = 2;
+            while left > 0 && !state.0.load(Ordering::Relaxed) {
+                let ended: Result<()> = end_leases().inspect_err(
+                    |error| tracing::warn!(%error, copy = copy.journal.name, "fenceAfter may still be set"),
+                );
+                left -= u8::from(!matches!(ended, Err(Error::Unavailable(_))));
                 std::thread::sleep(RETIRE_PAUSE);
             }
+            state.0.store(true, Ordering::Relaxed);
         });
     }
 

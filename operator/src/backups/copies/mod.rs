@@ -34,6 +34,7 @@ pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
         return;
     }
     let mut lanes: BTreeMap<Option<String>, Running> = BTreeMap::new();
+    let mut retiring: Vec<Lane> = Vec::new();
     loop {
         match Api::<VolumeCopy>::all(pod.client.clone())
             .list(&ListParams::default())
@@ -45,10 +46,14 @@ pub(super) async fn run(pod: &Pod, metrics: &Metrics) {
                     .iter()
                     .map(|copy| look(pod, copy, lanes.remove(&copy.uid()).flatten()));
                 let current = copies.iter().map(VolumeCopy::uid).zip(join_all(looks).await).collect();
-                std::mem::replace(&mut lanes, current)
-                    .into_values()
-                    .flatten()
-                    .for_each(|(lane, _)| lane.retire());
+                // An object of the same name takes over, with its own `fenceAfter`.
+                let is_orphan = |lane: &Lane| lane.is_alive() && copies.iter().all(|copy| name_of(copy) != lane.name());
+                retiring.retain(is_orphan);
+                let deleted = std::mem::replace(&mut lanes, current).into_values().flatten();
+                for (lane, _) in deleted.filter(|(lane, _)| is_orphan(lane)) {
+                    lane.retire();
+                    retiring.push(lane);
+                }
             }
             Err(error) => tracing::warn!(%error, "cannot list VolumeCopy objects; retrying"),
         }

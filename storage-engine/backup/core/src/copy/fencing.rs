@@ -78,7 +78,7 @@ impl Replicator<'_> {
             (_, VolumeState::Open) => self.fence(role, &only, true).map(drop),
             (_, VolumeState::Fenced) if Mutation::FencedLeaseEnded.is_on() => self.site.lease(volume, 0),
             // Its expired lease stays. A worker that is paused here would otherwise end the lease of a later promotion.
-            (_, VolumeState::Fenced) => Ok(()),
+            (_, VolumeState::Fenced) => self.site.give_up_lease(volume),
         }
     }
 

@@ -100,6 +100,8 @@ pub trait Site: Sync {
     fn unfence(&self, volume: &str, token: u64) -> Result<()>;
     /// Has the cluster fence a member after so long, unless this is repeated. With 0 it never does.
     fn lease(&self, volume: &str, seconds: u64) -> Result<()>;
+    /// Notes that a fenced member's lease is no longer meant to be renewed. The lease itself stays.
+    fn give_up_lease(&self, volume: &str) -> Result<()>;
     /// Writes durably, as long as this is the latest token.
     fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()>;
 

@@ -254,6 +254,10 @@ impl Site for Model<'_> {
         })
     }
 
+    fn give_up_lease(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+
     fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()> {
         self.with(volume, |disk, clusters| {
             disk.token.filter(|own| *own == token).ok_or_else(fenced)?;

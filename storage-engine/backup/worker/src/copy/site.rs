@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::client::{ClientId, STANDBY};
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, COPY, COPY_LEASE};
+use cairn_api::labels::{CLAIM, COPY, COPY_LEASE, COPY_LEASE_OVER};
 use cairn_backup_core::backup::Source;
 use cairn_backup_core::copy::{Holding, Mark, Patch, Shape, Site, Snapshot, VolumeState};
 use cairn_backup_core::format::Id;
@@ -237,8 +237,15 @@ impl Site for ClusterSite {
         let (_, Some(copy)) = self.labels(volume)? else {
             return Ok(());
         };
-        self.cluster
-            .label(volume, [(LEFT, copy.as_str()), (COPY, ""), (COPY_LEASE, "")])
+        self.cluster.label(
+            volume,
+            [
+                (LEFT, copy.as_str()),
+                (COPY, ""),
+                (COPY_LEASE, ""),
+                (COPY_LEASE_OVER, ""),
+            ],
+        )
     }
 
     fn provide(&self, volume: &str, shape: &Shape, size_bytes: u64) -> Result<()> {
@@ -345,6 +352,16 @@ impl Site for ClusterSite {
             },
         );
         renewed.map(drop)
+    }
+
+    fn give_up_lease(&self, volume: &str) -> Result<()> {
+        let (labels, _): (Labels, Option<String>) = self.labels(volume)?;
+        labels
+            .get(COPY_LEASE)
+            .filter(|lease| labels.get(COPY_LEASE_OVER) != Some(lease))
+            .map_or(Ok(()), |lease| {
+                self.cluster.label(volume, [(COPY_LEASE_OVER, lease.as_str())])
+            })
     }
 
     fn write(&self, volume: &str, token: u64, patches: &[Patch]) -> Result<()> {
