@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::output::{remark, to_stdout};
 use crate::prices::Prices;
-use crate::views::usage::{UsageView, month_text};
+use crate::views::usage::{NOT_METERED, UsageView, month_text};
 
 /// All pages of a month, as of one sample.
 pub(crate) async fn report(engines: &Engines, month: Option<u32>) -> Result<api::UsageReport, CliError> {
@@ -65,9 +65,7 @@ pub(crate) async fn run(context: &Context, args: &UsageArgs) -> Result<(), CliEr
     }
     report.rows.retain(|row| context.shows(Some(&row.tenant)));
     if report.metered_s == 0 {
-        remark(
-            "Nothing was metered in this month yet. Metering is off unless usage_interval_s of the engines, or usageIntervalSeconds of the StorageCluster, is set.",
-        );
+        remark(NOT_METERED);
     }
     let view: UsageView = UsageView::new(&report, &args.by, prices.as_ref())?;
     if context.output.0 != OutputFormat::Csv {

@@ -17,6 +17,8 @@ use crate::args::Grouping;
 use crate::error::{CliError, Kind};
 use crate::prices::{Prices, RESOURCES};
 
+pub(crate) const NOT_METERED: &str = "Nothing was metered in this month yet. Metering is off unless usage_interval_s of the engines, \
+    or usageIntervalSeconds of the StorageCluster, is set.";
 const GIB: f64 = (1_u64 << 30) as f64;
 
 #[derive(Serialize, Clone, Default, Debug)]

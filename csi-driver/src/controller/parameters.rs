@@ -262,7 +262,7 @@ const PARAMETERS: [Parameter; 20] = [
     },
     Parameter {
         name: "coldAfter",
-        rule: "the time without a request until then, such as \"14d\"",
+        rule: "the time without a request until then, such as \"14d\"; it needs metering",
         default: "never",
         take: |parameters, value| {
             parameters.terms.cold_after_s = more_than_none(parse_time(value)?.as_secs())?;
@@ -280,7 +280,7 @@ const PARAMETERS: [Parameter; 20] = [
     },
     Parameter {
         name: "sleepAfter",
-        rule: "the time without a pod until then, such as \"60d\"",
+        rule: "the time without a pod until then, such as \"60d\"; it needs metering",
         default: "never",
         take: |parameters, value| {
             parameters.terms.sleep_after_s = more_than_none(parse_time(value)?.as_secs())?;

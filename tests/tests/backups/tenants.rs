@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::command::Ran;
+use cairn_tests::engine::Engine;
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, wait};
@@ -195,6 +196,17 @@ fn a_volume_cools_returns_and_follows_its_user_within_its_zones() -> Result<()> 
             "volume create v --size 1MiB --replicas 1 --tenant shop --zones x --cold-pool cold --cold-after 2s",
         )?;
         write(cluster, 0, "v", 0, &[7; 4096])?;
+        wait::until("its metrics name its tenant and zone", PATIENCE, || {
+            let told = |engine: &Engine| {
+                let page: Page = Page::fetch(engine.config.at(engine.config.metrics)).ok()?;
+                page.sum_with("cairn_volume_info", r#"class="",tenant="shop",zone="x""#)
+            };
+            cluster
+                .engines
+                .iter()
+                .find_map(told)
+                .context("no engine has the series")
+        })?;
         await_volume(cluster, "v", |volume| {
             is_on(volume, "d") && volume["warm_pool"] == "default"
         })?;

@@ -7,6 +7,7 @@ mod files;
 mod freeze;
 mod handover;
 mod kubelet;
+mod named_key;
 mod pod;
 #[path = "../../../csi-driver/src/protocol/mod.rs"]
 mod protocol;

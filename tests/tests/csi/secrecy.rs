@@ -31,16 +31,19 @@ fn logs(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(all)
 }
 
-/// Makes the volume as the provisioner does.
-fn create(controller: &Controller, pod: &Pod<'_>) -> Result<()> {
+/// Makes a volume as the provisioner does.
+pub(crate) fn create(controller: &Controller, pod: &Pod<'_>, name: &str, class: &[(&str, &str)]) -> Result<()> {
     let request = csi::CreateVolumeRequest {
-        name: VOLUME.to_owned(),
+        name: name.to_owned(),
         capacity_range: Some(csi::CapacityRange {
             required_bytes: 64 << 20,
             limit_bytes: 0,
         }),
         volume_capabilities: vec![pod.capability()],
-        parameters: HashMap::from([("encrypted".to_owned(), "true".to_owned())]),
+        parameters: class
+            .iter()
+            .map(|&(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
         secrets: pod.secrets.clone(),
         ..csi::CreateVolumeRequest::default()
     };
@@ -70,7 +73,7 @@ fn no_log_has_a_key_or_a_secret() -> Result<()> {
     let controller = Controller::start(cluster.binaries(), &cluster.engines[1], &dir, &[("RUST_LOG", "trace")])?;
     let mut pod = Pod::new(&mut node, VOLUME, "ext4")?;
     pod.secrets = HashMap::from([("token".to_owned(), SECRET.to_owned())]);
-    create(&controller, &pod)?;
+    create(&controller, &pod, VOLUME, &[("encrypted", "true")])?;
     pod.start()?;
     write(&pod.path().join("record"), b"kept")?;
     pod.stop()?;

@@ -8,7 +8,7 @@ use super::{Page, Scene};
 use crate::args::Grouping;
 use crate::commands::usage;
 use crate::error::CliError;
-use crate::views::usage::{UsageView, month_text};
+use crate::views::usage::{NOT_METERED, UsageView, month_text};
 use crate::views::{VolumeView, size, span};
 
 const LENGTH: usize = 100;
@@ -80,7 +80,8 @@ fn unused(scene: &Scene<'_>, report: &UsageReport) -> Markup {
             } }
         }
         div .card {
-            @if shown.is_empty() { p .quiet { "There are none." } } @else {
+            @if report.metered_s == 0 && shown.is_empty() { p .quiet { (NOT_METERED) } }
+            @else if shown.is_empty() { p .quiet { "There are none." } } @else {
                 table {
                     thead { tr {
                         th scope="col" { "Volume" } th .wide scope="col" { "Tenant" }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::quota::SNAPSHOT_SPACE;
 use cairn_catalogue::codec::COMMAND_BYTES_MAX;
 use cairn_catalogue::{Catalogue, Reading, Sample, TenancyCommand};
 use jiff::Timestamp;
@@ -21,18 +22,31 @@ use crate::peers::traffic::ClusterTraffic;
 use crate::state::Engine;
 
 const INTERVALS_MAX: u64 = 3;
+const QUOTA_INTERVAL_S: u64 = 3600;
 /// With short intervals, a sample may still span a change of leader.
 const SPAN_S_MIN: u64 = 300;
 
+/// `None` while nothing needs samples. The metric of a quota for snapshot space does, even if metering is off.
+fn interval_s(configured_s: u64, catalogue: &Catalogue) -> Option<u64> {
+    let mut quotas = catalogue.accounts.quotas.values();
+    Some(configured_s).filter(|seconds| *seconds > 0).or_else(|| {
+        quotas
+            .any(|quota| quota.limits.contains_key(SNAPSHOT_SPACE))
+            .then_some(QUOTA_INTERVAL_S)
+    })
+}
+
 pub(super) async fn run(engine: &Arc<Engine>) {
-    let interval_s: u64 = engine.config.usage_interval_s;
-    let started: Option<u64> = now_unix_s().checked_div(interval_s);
-    while interval_s > 0 && !engine.is_draining() {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+    let (configured_s, started_s): (u64, u64) = (engine.config.usage_interval_s, now_unix_s());
+    while !engine.is_draining() {
+        tokio::time::sleep(Duration::from_secs(if configured_s > 0 { 1 } else { 60 })).await;
         let (view, now_s): (Arc<Catalogue>, u64) = (engine.meta.view(), now_unix_s());
+        let Some(interval_s) = interval_s(configured_s, &view) else {
+            continue;
+        };
         // The first sample stands for an interval that has ended while this engine ran.
-        let has_begun: bool =
-            view.accounts.meters.is_some() || (!view.volumes.is_empty() && Some(now_s / interval_s) != started);
+        let has_begun: bool = view.accounts.meters.is_some()
+            || (!view.volumes.is_empty() && now_s / interval_s != started_s / interval_s);
         if has_begun
             && engine.meta.is_leader()
             && let Some(sample) = due(view.accounts.sampled_unix_s(), now_s, interval_s)
@@ -104,6 +118,18 @@ async fn take(engine: &Arc<Engine>, mut sample: Sample) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn without_an_interval_only_a_quota_for_snapshot_space_is_sampled() {
+        let with = |resource: &str| {
+            let (mut catalogue, mut quota): (Catalogue, cairn_catalogue::Quota) = Default::default();
+            quota.limits.insert(resource.to_owned(), 1);
+            catalogue.accounts.quotas.insert("shop".to_owned(), quota.into());
+            [0, 5].map(|configured_s| interval_s(configured_s, &catalogue))
+        };
+        assert_eq!(with("volumes"), [None, Some(5)]);
+        assert_eq!(with(SNAPSHOT_SPACE), [Some(3600), Some(5)]);
+    }
 
     #[test]
     fn a_wrong_clock_costs_at_most_three_intervals() {
