@@ -108,6 +108,7 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
             change_bytes,
             rebuild,
         });
+        print(&rows[rows.len() - 1..]);
     }
     Ok(())
 }

@@ -293,7 +293,7 @@ impl Herd {
         Ok((received()? - second - (second - first)) / f64::from(CHANGES))
     }
 
-    /// Kills an engine. Afterwards a new one joins, so that the cluster keeps its size.
+    /// Kills an engine. Afterwards it is removed and a new one joins, so that later creations find the same cluster as the first.
     pub(super) fn rebuild(&mut self, engine: usize) -> Result<Rebuild> {
         let name: String = self.cluster.engines[engine].config.name.clone();
         let left = |health: &Health| {
@@ -309,6 +309,7 @@ impl Herd {
         self.until("its replicas are rebuilt", |health| left(health) == 0)?;
         let seconds: f64 = began.elapsed().as_secs_f64();
         self.check_watch(true)?;
+        self.cluster.cairn().args(["cluster", "remove", &name]).ok()?;
         self.cluster.add_engine(&self.options)?;
         Ok(Rebuild { replicas, seconds })
     }
