@@ -149,7 +149,12 @@ impl State {
     }
 
     fn command(&mut self, id: DiskId, command: Command) -> CommandResult {
-        if self.disk(id).observer.is_none() {
+        // A task of an engine that was stopped may still ask, after a test has wiped its disk.
+        if !self
+            .disks
+            .values()
+            .any(|disk| disk.label.disk == id && disk.observer.is_some())
+        {
             return Err(CommandError::Refused("the thread has ended".to_owned()));
         }
         match command {
