@@ -418,11 +418,15 @@ fn a_paused_worker_neither_extends_nor_ends_a_lease() {
             },
         )
     };
-    // The worker has read that it is the standby. Meanwhile its cluster is promoted.
+    // The worker has read that it is the standby. Meanwhile its cluster is promoted, which takes no time if it is planned.
     let ends = || {
         first_violation_with_a_pause(
             |run| force(run, "west"),
-            |run| force(run, "east"),
+            |run| {
+                run.at("west", 0, |copy| copy.demote(true).and_then(|()| copy.step(true)))
+                    .unwrap();
+                run.at("east", 0, |copy| promote(copy, false)).unwrap();
+            },
             |run| force(run, "west"),
         )
     };

@@ -243,8 +243,7 @@ impl Site for Model<'_> {
     }
 
     fn lease(&self, volume: &str, seconds: u64) -> Result<()> {
-        // A pause before the call is not limited by its deadline.
-        let began_s: u64 = self.turn()?.now_s;
+        let began_s: u64 = self.now_s();
         self.with(volume, |disk, clusters| {
             if clusters.now_s - began_s > RENEWAL_S_MAX {
                 return Err(Error::Unavailable("the engines did not answer in time".to_owned()));
