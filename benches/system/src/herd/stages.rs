@@ -12,7 +12,7 @@ use cairn_client::watch::VolumeWatch;
 use cairn_tests::cluster::ClusterOptions;
 use cairn_tests::engine::Engine;
 use cairn_tests::metrics::Page;
-use cairn_tests::{Binaries, Cluster, procfs, wait};
+use cairn_tests::{Binaries, Cluster, Tool, procfs, wait};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
@@ -79,7 +79,10 @@ fn memory_mib(engine: &Engine) -> Result<f64> {
 
 impl Herd {
     pub(super) fn start(binaries: &Binaries, engines: u8) -> Result<Self> {
+        let help: String = Tool::new(&binaries.cli).args(["disk", "format", "--help"]).ok()?.stdout;
         let options: ClusterOptions = ClusterOptions {
+            // An earlier release has no flag against that.
+            zero_disks: !help.contains("--no-zero"),
             engines: engines.min(FOUNDERS_MAX).into(),
             disk_bytes: (8192 / u64::from(engines)).max(256) << 20,
             lost_after_s: Some(LOST_AFTER_S),
