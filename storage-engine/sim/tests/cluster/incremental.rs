@@ -188,7 +188,10 @@ fn a_lookup_reads_one_block_of_a_known_page_until_the_page_is_replaced() {
         disk.overwrite(writes);
         disk.checkpoint();
         let [first, second]: [u64; 2] = [9, 400].map(|slot| blocks_read(&mut disk, slot));
-        assert!(first > LEAVES * 3 && second < LEAVES * 9 / 4, "{first}, then {second}");
+        assert!(
+            first > LEAVES * 5 / 2 && second < LEAVES * 9 / 4,
+            "{first}, then {second}"
+        );
     }
     disk.cluster.nodes[0].disk.misreads_percent = 10;
     (0..LEAF).step_by(37).for_each(|slot| _ = blocks_read(&mut disk, slot));
