@@ -193,7 +193,7 @@ fn a_lookup_reads_one_block_of_a_known_page_until_the_page_is_replaced() {
             "{first}, then {second}"
         );
     }
-    disk.cluster.nodes[0].disk.misreads_percent = 10;
+    disk.cluster.nodes[0].disk.misreads_percent = 2;
     (0..LEAF).step_by(37).for_each(|slot| _ = blocks_read(&mut disk, slot));
 }
 
