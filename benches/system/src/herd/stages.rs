@@ -312,7 +312,12 @@ impl Herd {
         self.until("its replicas are rebuilt", |health| left(health) == 0)?;
         let seconds: f64 = began.elapsed().as_secs_f64();
         self.check_watch(true)?;
-        self.cluster.cairn().args(["cluster", "remove", &name]).ok()?;
+        wait::until("it is removed", PATIENCE / 10, || {
+            let is_there: bool = self.health()?.nodes.iter().any(|node| node.name == name);
+            is_there
+                .then(|| self.cluster.cairn().args(["cluster", "remove", &name]).ok())
+                .transpose()
+        })?;
         self.cluster.add_engine(&self.options)?;
         Ok(Rebuild { replicas, seconds })
     }
