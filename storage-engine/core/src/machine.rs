@@ -702,6 +702,11 @@ impl Running {
         {
             return gateway.end_direct_read(shared, request, result.ok());
         }
+        if let ReadPurpose::DirectRun { group, request, run } = purpose
+            && let Some(gateway) = self.gateways.get_mut(&group)
+        {
+            return gateway.end_direct_run(shared, request, run, result.ok());
+        }
         if let ReadPurpose::Scrub { serial, .. } = purpose {
             return self.scrub.read(shared, &self.groups, serial, result);
         }
@@ -729,6 +734,7 @@ impl Running {
         self.dirty.insert(number);
         match purpose {
             ReadPurpose::Direct { .. }
+            | ReadPurpose::DirectRun { .. }
             | ReadPurpose::Scrub { .. }
             | ReadPurpose::Collect(_)
             | ReadPurpose::DiscardedPages { .. } => {}

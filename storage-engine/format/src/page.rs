@@ -305,12 +305,20 @@ impl<'a> EncodedRuns<'a> {
         })
     }
 
-    /// The first block and the checksums of these slots, if one run of data has them all. The runs before it are skipped unchecked.
-    pub fn data_at(self, slots: &Range<usize>) -> Option<(u64, impl Iterator<Item = u32> + use<'a>)> {
-        let run: Skimmed<'a> = self.skim().find(|run| run.slots.end > slots.start)?;
-        let skipped: usize = slots.start.checked_sub(run.slots.start)?;
-        let crcs: &'a [[u8; 4]] = run.crcs.get(skipped..skipped + slots.len())?;
-        Some((run.block + skipped as u64, crcs.iter().copied().map(u32::from_le_bytes)))
+    /// The slot, block and checksum of all data in these slots, in order. The runs before them are skipped unchecked.
+    pub fn data_in(self, slots: Range<usize>) -> impl Iterator<Item = (usize, u64, u32)> + use<'a> {
+        let Range { start, end } = slots;
+        let runs = self.skim().skip_while(move |run| run.slots.end <= start);
+        runs.take_while(move |run| run.slots.start < end).flat_map(move |run| {
+            (run.slots.start.max(start)..end).map_while(move |slot| {
+                let skipped: usize = slot - run.slots.start;
+                Some((
+                    slot,
+                    run.block + skipped as u64,
+                    u32::from_le_bytes(*run.crcs.get(skipped)?),
+                ))
+            })
+        })
     }
 }
 

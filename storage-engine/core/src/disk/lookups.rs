@@ -13,7 +13,7 @@ use cairn_format::page::{LEAF_SLOTS, LeafKey, PagePart, PageParts, page_bytes};
 use super::pager::PageRead;
 use super::recent_misses::MULTIPLIER;
 use crate::event::ReadRange;
-use crate::map::locate::PageAt;
+use crate::map::locate::{PageAt, RUNS_MAX};
 
 /// A read for a lookup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,10 +61,11 @@ impl KnownParts {
 
     /// What to read for these slots of a page.
     pub(super) fn lookup(&self, page: PageRead, slots: &Range<usize>) -> Lookup {
-        // If the page's runs are shorter than the read, the leaf will probably have to be loaded, and that needs all of the page.
+        // If the read probably spans too many runs, the leaf will have to be loaded, and that needs all of the page.
         let leaf: usize = LEAF_SLOTS.into();
-        let is_likely_one_run: bool = usize::from(page.place.bytes) <= page_bytes(leaf / slots.len(), leaf);
-        let index: Option<usize> = self.index(page.key).filter(|_| is_likely_one_run);
+        let has_few_runs: bool =
+            slots.len() <= RUNS_MAX || usize::from(page.place.bytes) <= page_bytes(leaf / slots.len(), leaf);
+        let index: Option<usize> = self.index(page.key).filter(|_| has_few_runs);
         let part: Option<PagePart> = index.and_then(|index| PagePart::find(&self.entries[index], page.place, slots));
         Lookup { page, part }
     }
@@ -75,7 +76,9 @@ impl KnownParts {
             return Some((page.place, part.open(page.place, bytes)?));
         }
         let whole = page.open(bytes)?;
-        if let Some(index) = self.index(page.key) {
+        if let Some(index) = self.index(page.key)
+            && !PagePart::are_of(&self.entries[index], page.place)
+        {
             self.entries[index] = whole.parts(page.place);
         }
         Some((page.place, whole.runs))

@@ -90,6 +90,8 @@ pub(crate) enum ReadPurpose {
     },
     /// A gateway's read that goes the short way.
     Direct { group: GroupId, request: u64 },
+    /// One of the runs of such a read, if it has several.
+    DirectRun { group: GroupId, request: u64, run: usize },
     /// The page in which such a read looks up its blocks.
     Lookup { lookup: Lookup, request: u64 },
     /// Headers of old entries, for raft-rs.
@@ -202,6 +204,7 @@ impl ReadPurpose {
             Self::Lookup { lookup, .. } => lookup.page.group(),
             Self::BlockRead { group, .. }
             | Self::Direct { group, .. }
+            | Self::DirectRun { group, .. }
             | Self::Fetch { group, .. }
             | Self::Outbox { group, .. }
             | Self::CatchUp { group, .. }

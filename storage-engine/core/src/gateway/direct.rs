@@ -4,7 +4,8 @@
 //! result is wrong or late, the read restarts on the normal path, which repairs and fails over.
 //!
 //! If the leaf is evicted and the pager does not admit it, its page is read first. The read takes effect when that arrives: the lease
-//! and the map are checked again then, as for a new request.
+//! and the map are checked again then, as for a new request. The blocks of an evicted leaf may also be in a few runs, because the normal
+//! path would have to load the leaf for them. All runs are located at one instant, and each is verified by its own checksums.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::disk::{ReadPurpose, Shared, blocks_match};
 use crate::event::{DeviceId, Effect, ReadRange};
 use crate::group::Group;
 use crate::map::DiskBlock;
-use crate::map::locate::{Crcs, Located, PageAt};
+use crate::map::locate::{Crcs, Located, PageAt, Run};
 use crate::time::Timestamp;
 
 /// Beyond this the bytes cost much more than the request does.
@@ -32,8 +33,14 @@ pub(super) struct DirectRead {
     offset: u64,
     length: u32,
     since: Timestamp,
-    /// Empty until the blocks are located.
+    /// Empty until the blocks are located, and if they are in several runs.
     crcs: Crcs,
+}
+
+/// One of several runs of a read.
+pub(super) struct RunRead {
+    crcs: Crcs,
+    verified: Option<Bytes>,
 }
 
 impl Gateway {
@@ -58,6 +65,10 @@ impl Gateway {
             Located::Data(block, crcs) => {
                 read_blocks(shared, self.spec.group, request, block, length);
                 crcs
+            }
+            Located::Scattered(runs) => {
+                self.read_runs(shared, request, runs);
+                Crcs::new()
             }
             Located::InPage(leaf, place, slots) => {
                 let lookup: Lookup = shared.pager.bypass(leaf.page_key(self.spec.group), place, &slots)?;
@@ -90,51 +101,109 @@ impl Gateway {
         request: u64,
         page: Option<&PageAt<'_>>,
     ) -> bool {
-        if let Some(read) = self.direct.get_mut(request)
-            && let Some(Located::Data(block, crcs)) = locate(shared, group, read.offset, read.length, page)
-        {
-            read.crcs = crcs;
-            read_blocks(shared, self.spec.group, request, block, read.length);
-            return true;
+        let Some(read) = self.direct.get_mut(request) else {
+            return false;
+        };
+        match locate(shared, group, read.offset, read.length, page) {
+            Some(Located::Data(block, crcs)) => {
+                read.crcs = crcs;
+                read_blocks(shared, self.spec.group, request, block, read.length);
+            }
+            Some(Located::Scattered(runs)) => self.read_runs(shared, request, runs),
+            Some(Located::InPage(..)) | None => {
+                self.abandon_direct_read(shared, request);
+                return false;
+            }
         }
-        self.end_direct_read(shared, request, None);
-        false
+        true
     }
 
-    /// The disk has answered, or is not waited for any longer.
+    #[inline(never)]
+    fn read_runs(&mut self, shared: &mut Shared, request: u64, runs: Vec<Run>) {
+        let group: GroupId = self.spec.group;
+        let reads = runs.into_iter().enumerate().map(|(run, (first, crcs))| {
+            let length: u32 = crcs.iter().map(|_| BLOCK_SIZE).sum();
+            shared.read_for_client(
+                first.0 * BLOCK_BYTES,
+                length,
+                ReadPurpose::DirectRun { group, request, run },
+            );
+            RunRead { crcs, verified: None }
+        });
+        self.scattered.insert(request, reads.collect());
+    }
+
+    /// The disk has answered for one of several runs.
+    #[inline(never)]
+    pub(crate) fn end_direct_run(&mut self, shared: &mut Shared, request: u64, run: usize, data: Option<Bytes>) {
+        let Some(runs) = self.scattered.get_mut(request) else {
+            return;
+        };
+        match runs.get_mut(run).zip(data) {
+            Some((own, data)) if blocks_match(&data, &own.crcs) => own.verified = Some(data),
+            _ => return self.abandon_direct_read(shared, request),
+        }
+        if runs.iter().all(|run| run.verified.is_some())
+            && let Some((runs, read)) = self.scattered.remove(request).zip(self.direct.remove(request))
+            && self.devices.contains_key(&read.device)
+        {
+            let mut lba: Lba = Lba(read.offset / BLOCK_BYTES);
+            let pieces = runs.into_iter().filter_map(|run| {
+                let first: Lba = lba;
+                lba.0 += run.crcs.len() as u64;
+                Some(ReadPiece::Data(self.seal.open_blocks(first, run.verified?)))
+            });
+            self.answer_direct_read(shared, &read, pieces.collect());
+        }
+    }
+
+    /// The disk has answered for the only run.
     pub(crate) fn end_direct_read(&mut self, shared: &mut Shared, request: u64, data: Option<Bytes>) {
-        let Some(DirectRead {
+        let Some(read) = self.direct.remove(request) else {
+            return;
+        };
+        match data.filter(|data| blocks_match(data, &read.crcs)) {
+            Some(data) if self.devices.contains_key(&read.device) => {
+                let piece: ReadPiece = ReadPiece::Data(self.seal.open_blocks(Lba(read.offset / BLOCK_BYTES), data));
+                self.answer_direct_read(shared, &read, vec![piece]);
+            }
+            _ => self.restart_read(shared, &read),
+        }
+    }
+
+    #[inline]
+    fn answer_direct_read(&self, shared: &mut Shared, read: &DirectRead, pieces: Vec<ReadPiece>) {
+        shared.answered(self.spec.group, false, read.length, read.since);
+        shared.effects.push(Effect::DeviceReply {
+            device: read.device,
+            tag: read.tag,
+            result: Ok(BlockReply::Read(pieces)),
+        });
+    }
+
+    /// What the disk still brings for the request is ignored.
+    fn abandon_direct_read(&mut self, shared: &mut Shared, request: u64) {
+        self.scattered.remove(request);
+        if let Some(read) = self.direct.remove(request) {
+            self.restart_read(shared, &read);
+        }
+    }
+
+    /// On the normal path, unless its device is closed.
+    #[cold]
+    fn restart_read(&mut self, shared: &mut Shared, read: &DirectRead) {
+        let DirectRead {
             device,
             tag,
             offset,
             length,
             since,
-            crcs,
-        }) = self.direct.remove(request)
-        else {
-            return;
-        };
-        if !self.devices.contains_key(&device) {
-            return;
+            ..
+        } = *read;
+        if self.devices.contains_key(&device) {
+            let op: BlockOp = BlockOp::Read { offset, length };
+            self.lock(shared, Held { device, tag, op, since });
         }
-        let Some(data) = data.filter(|data| blocks_match(data, &crcs)) else {
-            return self.lock(
-                shared,
-                Held {
-                    device,
-                    tag,
-                    op: BlockOp::Read { offset, length },
-                    since,
-                },
-            );
-        };
-        shared.answered(self.spec.group, false, length, since);
-        let piece = ReadPiece::Data(self.seal.open_blocks(Lba(offset / BLOCK_BYTES), data));
-        shared.effects.push(Effect::DeviceReply {
-            device,
-            tag,
-            result: Ok(BlockReply::Read(vec![piece])),
-        });
     }
 
     /// Those that are older go the ordinary way.
@@ -145,7 +214,7 @@ impl Gateway {
                 .get(oldest)
                 .is_some_and(|read| shared.now.since(read.since) > age_max)
         {
-            self.end_direct_read(shared, oldest, None);
+            self.abandon_direct_read(shared, oldest);
         }
     }
 }

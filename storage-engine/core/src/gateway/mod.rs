@@ -177,6 +177,8 @@ pub(crate) struct Gateway {
     requests: Ring<u64>,
     /// By numbers of requests, too.
     direct: Ring<direct::DirectRead>,
+    /// The runs of those direct reads that have several.
+    scattered: Ring<Vec<direct::RunRead>>,
     request_last: u64,
     locks: RangeLocks,
     limiter: Limiter,
@@ -205,6 +207,7 @@ impl Gateway {
             part_last: 0,
             unsent: Ring::new(),
             direct: Ring::new(),
+            scattered: Ring::new(),
             requests: Ring::new(),
             // A gateway made anew must not take the replies to its predecessor's requests for its own.
             request_last: shared.now.as_nanos(),

@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use cairn_api::units::Lba;
-use cairn_format::listing::StoredLeaf;
 use cairn_format::page::EncodedRuns;
-use cairn_format::patch::Patched;
+use cairn_format::patch::{Patch, PatchSlot, Patched};
 use cairn_format::table::PagePlace;
 use smallvec::{SmallVec, smallvec};
 
@@ -15,8 +14,14 @@ use super::volume::place;
 use super::{BlockMap, DiskBlock};
 use crate::mutation::mutated;
 
+/// A lookup finds blocks in so many runs at most: enough for a database's page of 16 KiB, however it was written.
+pub(crate) const RUNS_MAX: usize = 4;
+
 /// The checksums of a small read.
 pub(crate) type Crcs = SmallVec<[u32; 4]>;
+
+/// Blocks that are contiguous on the disk.
+pub(crate) type Run = (DiskBlock, Crcs);
 
 /// The verified runs of a page or of a part of it, and the page's place.
 pub(crate) type PageAt<'a> = (PagePlace, EncodedRuns<'a>);
@@ -24,12 +29,15 @@ pub(crate) type PageAt<'a> = (PagePlace, EncodedRuns<'a>);
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Located {
     Data(DiskBlock, Crcs),
+    /// Two or more runs, in the volume's order.
+    Scattered(Vec<Run>),
     /// Only this page knows about these slots.
     InPage(LeafId, PagePlace, Range<usize>),
 }
 
 impl BlockMap {
-    /// Where blocks of the head are, if they are one run of data. `page` is used only if it is still the page of their evicted leaf.
+    /// Where blocks of the head are, if they are one run of data, or up to [`RUNS_MAX`] in an evicted leaf. `page` is used only if it
+    /// is still that leaf's page.
     pub(crate) fn locate(&self, lba: Lba, blocks: usize, page: Option<&PageAt<'_>>) -> Option<Located> {
         let (number, first): (u64, usize) = place(lba.0);
         let slots: Range<usize> = Some(first..first + blocks).filter(|slots| blocks > 0 && slots.end <= SLOTS)?;
@@ -40,26 +48,43 @@ impl BlockMap {
                 }
                 _ => None,
             },
-            Err(stored) if stored.patch.lacks(&slots) < blocks && !mutated!(self.seeded, LookupSkipsPatch) => {
-                in_patch(stored, slots)
+            Err(stored) => {
+                let is_patched: bool = !mutated!(self.seeded, LookupSkipsPatch);
+                let patch: &Patch = if is_patched { &stored.patch } else { &Patch::default() };
+                match page.filter(|(place, _)| *place == stored.page) {
+                    Some((_, runs)) => over_page(patch, runs.data_in(slots.clone()), slots),
+                    None if patch.lacks(&slots) == 0 => over_page(patch, std::iter::empty(), slots),
+                    None => Some(Located::InPage(LeafId::head(number), stored.page, slots)),
+                }
             }
-            Err(stored) => match page.filter(|(place, _)| *place == stored.page) {
-                Some((_, page)) => page
-                    .data_at(&slots)
-                    .map(|(block, crcs)| Located::Data(DiskBlock(block), crcs.collect())),
-                None => Some(Located::InPage(LeafId::head(number), stored.page, slots)),
-            },
         }
     }
 }
 
-fn in_patch(stored: &StoredLeaf, slots: Range<usize>) -> Option<Located> {
-    let (mut first, mut crcs): (Option<u64>, Crcs) = (None, smallvec![]);
-    for (slot, skipped) in slots.zip(0..) {
-        match stored.patch.get(slot)?.content() {
-            Patched::Data { block, crc } if *first.get_or_insert(block) + skipped == block => crcs.push(crc),
-            _ => return None,
+/// The slots by the patch, and by the page's data where the patch lacks them.
+fn over_page(patch: &Patch, page: impl Iterator<Item = (usize, u64, u32)>, slots: Range<usize>) -> Option<Located> {
+    let mut page = page.peekable();
+    let mut runs: SmallVec<[Run; RUNS_MAX]> = SmallVec::new();
+    for slot in slots {
+        let paged: Option<(usize, u64, u32)> = page.next_if(|data| data.0 == slot);
+        let (block, crc): (u64, u32) = match patch.get(slot).map(PatchSlot::content) {
+            Some(Patched::Data { block, crc }) => (block, crc),
+            Some(_) => return None,
+            None => paged.map(|(_, block, crc)| (block, crc))?,
+        };
+        if let Some((_, crcs)) = runs
+            .last_mut()
+            .filter(|(first, crcs)| first.0 + crcs.len() as u64 == block)
+        {
+            crcs.push(crc);
+        } else if runs.len() < RUNS_MAX {
+            runs.push((DiskBlock(block), smallvec![crc]));
+        } else {
+            return None;
         }
     }
-    Some(Located::Data(DiskBlock(first?), crcs))
+    match runs.len() {
+        1 => runs.pop().map(|(first, crcs)| Located::Data(first, crcs)),
+        _ => Some(Located::Scattered(runs.into_vec())),
+    }
 }

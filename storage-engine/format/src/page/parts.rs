@@ -70,10 +70,15 @@ impl EncodedPage<'_> {
 }
 
 impl PagePart {
+    /// Whether `parts` are those of the page at `place`.
+    pub fn are_of(parts: &PageParts, place: PagePlace) -> bool {
+        parts[0] == tag(place)
+    }
+
     /// The part that has all these slots, if `parts` are those of the page at `place` and one of them does.
     #[expect(clippy::cast_possible_truncation, reason = "an offset in four blocks")]
     pub fn find(parts: &PageParts, place: PagePlace, slots: &Range<usize>) -> Option<Self> {
-        let (_, words): (&u32, &[u32]) = parts.split_first().filter(|(own, _)| **own == tag(place))?;
+        let words: &[u32] = Self::are_of(parts, place).then_some(&parts[1..])?;
         words.as_chunks().0.iter().zip(0..).find_map(|(&[extent, crc], block)| {
             let extent: usize = extent as usize;
             let offset: u16 = (block * BLOCK + (extent >> (2 * SLOT_BITS))) as u16;
@@ -139,9 +144,7 @@ mod tests {
 
     #[test]
     fn a_part_answers_as_its_page_does_and_few_slots_are_in_none() {
-        let answer = |runs: EncodedRuns<'_>, slots: &Range<usize>| {
-            runs.data_at(slots).map(|(block, crcs)| (block, Vec::from_iter(crcs)))
-        };
+        let answer = |runs: EncodedRuns<'_>, slots: &Range<usize>| Vec::from_iter(runs.data_in(slots.clone()));
         let shapes: [(&[u16], bool); 4] = [(&[1], true), (&[1, 2, 9], false), (&[2], true), (&[512], true)];
         for at in (0..4096).step_by(97).chain([4044, 4064, 4095]) {
             for (lengths, is_full) in shapes {

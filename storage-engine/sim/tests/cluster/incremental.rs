@@ -197,6 +197,37 @@ fn a_lookup_reads_one_block_of_a_known_page_until_the_page_is_replaced() {
     (0..LEAF).step_by(37).for_each(|slot| _ = blocks_read(&mut disk, slot));
 }
 
+/// The volume is encrypted, so each run must also be decrypted for its own address.
+#[test]
+fn a_database_page_in_several_runs_is_read_without_loading_its_leaf() {
+    const LEAVES: u64 = 128;
+    let mut disk: Disk = Disk::new(13, LEAVES, 2 * LITTLE);
+    disk.cluster.encrypt(VOLUME, 0..0);
+    disk.restart();
+    (0..LEAVES * 2).for_each(|half| disk.write(half * LEAF / 2..(half + 1) * LEAF / 2));
+    disk.overwrite(LEAVES * 256);
+    disk.checkpoint();
+    disk.read(0..LEAF);
+    disk.read((1..LEAVES).map(|leaf| leaf * LEAF));
+    let blocks_read = |disk: &mut Disk, slot: u64, blocks: u32| {
+        let before: u64 = disk.cluster.nodes[0].disk.bytes_read;
+        for lba in (1..LEAVES).map(|leaf| leaf * LEAF + slot) {
+            let (offset, length): (u64, u32) = (lba * BLOCK_BYTES, blocks * BLOCK_SIZE);
+            let found: Bytes = read_bytes(disk.cluster.call(0, disk.device, BlockOp::Read { offset, length }));
+            let found: Vec<u8> = found.chunks(BLOCK_SIZE as usize).map(|block| block[0]).collect();
+            assert_eq!(found, disk.model[lba as usize..][..blocks as usize], "block {lba}");
+        }
+        (disk.cluster.nodes[0].disk.bytes_read - before) / BLOCK_BYTES
+    };
+    for (slot, blocks) in [(40, 2), (300, 4)] {
+        let read: u64 = blocks_read(&mut disk, slot, blocks);
+        assert!(read < LEAVES * u64::from(4 * blocks + 5) / 4, "{read} for {blocks}");
+    }
+    assert_eq!(disk.read(0..LEAF), LEAF, "the leaf in use is not evicted");
+    disk.cluster.nodes[0].disk.misreads_percent = 2;
+    (2..=16).for_each(|blocks| _ = blocks_read(&mut disk, u64::from(blocks) * 29, blocks));
+}
+
 /// Without the bitmap, each block that it looks at would cost a page, and each that it moves another.
 #[test]
 fn collection_reads_a_page_for_few_of_the_blocks_that_it_looks_at() {

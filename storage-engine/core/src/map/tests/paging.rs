@@ -12,7 +12,8 @@ use cairn_format::table::{PagePlace, TableSnapshot};
 use super::model::Pair;
 use super::*;
 use crate::disk::space::stretch::PagedLeaf;
-use crate::map::locate::{Located, PageAt};
+use crate::map::locate::{Located, PageAt, RUNS_MAX, Run};
+use crate::map::volume::place;
 
 /// A checkpoint under way, and what the map was when it was begun.
 struct Under {
@@ -76,7 +77,8 @@ impl Pair {
         }
     }
 
-    /// A point lookup finds what the model has, whichever page of the leaf it is given. It finds every single block of data.
+    /// A point lookup finds what the model has, whichever page of the leaf it is given. It finds every single block of data, and
+    /// every few in an evicted leaf.
     pub(super) fn check_lookup(&self, lba: Lba, blocks: usize) {
         let mut found: Option<Located> = self.map.locate(lba, blocks, None);
         if let Some(Located::InPage(leaf, present, slots)) = &found {
@@ -95,15 +97,24 @@ impl Pair {
             }
         }
         let slot = |skipped: u64| self.cells[usize::try_from(lba.0 + skipped - model::range().start).unwrap()].0;
-        let Some(Located::Data(first, crcs)) = found else {
-            assert!(found.is_none() && (blocks > 1 || !matches!(slot(0), Slot::Data { .. })));
-            return;
+        let runs: Vec<Run> = match found {
+            Some(Located::Data(first, crcs)) => vec![(first, crcs)],
+            Some(Located::Scattered(runs)) => runs,
+            other => {
+                let is_data: bool = (0..blocks as u64).all(|skipped| matches!(slot(skipped), Slot::Data { .. }));
+                let leaves: [u64; 2] = [lba.0, lba.0 + blocks as u64 - 1].map(|lba| place(lba).0);
+                let is_evicted: bool = leaves[0] == leaves[1] && self.map.evicted(LeafId::head(leaves[0])).is_some();
+                assert!(other.is_none() && !(is_data && (blocks == 1 || (is_evicted && blocks <= RUNS_MAX))));
+                return;
+            }
         };
-        assert_eq!(crcs.len(), blocks);
-        for (crc, skipped) in crcs.into_iter().zip(0..) {
-            let block: DiskBlock = first.advance(skipped);
-            assert_eq!(slot(skipped), Slot::Data { block, crc });
-        }
+        let located = runs.into_iter().flat_map(|(first, crcs)| {
+            crcs.into_iter().zip(0..).map(move |(crc, skipped)| Slot::Data {
+                block: first.advance(skipped),
+                crc,
+            })
+        });
+        assert_eq!(Vec::from_iter(located), Vec::from_iter((0..blocks as u64).map(slot)));
     }
 
     /// Evicts all leaves that can go.

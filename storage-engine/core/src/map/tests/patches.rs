@@ -33,8 +33,8 @@ proptest! {
         pair.map.allow_patches(patch_slots_max);
         for (step, number) in steps.iter().zip(0_u8..) {
             pair.apply(step);
-            for at in [FULL - 5 + u64::from(number % 10), u64::from(number) * 61 % (BLOCKS - 3)] {
-                pair.check_lookup(Lba(range().start + at), 1 + usize::from(number % 3));
+            for at in [FULL - 5 + u64::from(number % 10), u64::from(number) * 61 % (BLOCKS - 6)] {
+                pair.check_lookup(Lba(range().start + at), 1 + usize::from(number % 6));
             }
         }
         pair.write_pages();
