@@ -281,7 +281,11 @@ fn nothing_is_collected_while_the_only_copy_is_missing() -> Result<()> {
         let (own, hidden): (PathBuf, PathBuf) =
             (trial.server.file("bucket/backups"), trial.cluster.dir().join("hidden"));
         fs::rename(&own, &hidden)?;
-        refused(cairn(trial.cluster, "backup collect s3"), 4, &["is missing", "needs it", "put it back"])?;
+        refused(
+            cairn(trial.cluster, "backup collect s3"),
+            4,
+            &["is missing", "needs it", "put it back"],
+        )?;
         fs::rename(hidden, own)?;
         trial.check()
     })

@@ -6,6 +6,7 @@
 mod sockets;
 mod stages;
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
@@ -20,6 +21,10 @@ use stages::{Herd, Idle};
 
 /// Creations are measured in batches of so many.
 const BATCH: u32 = 1000;
+/// A second cluster of up to so many engines fits on the machine beside the first.
+const TWIN_ENGINES_MAX: u8 = 30;
+/// Two clusters take turns after so many creations.
+const TURN: u32 = 100;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -44,7 +49,9 @@ struct Row {
     idle: Idle,
     /// CPU time of all engines for each creation of the last batch, and its ratio to the first batch's.
     create_cpu_ms: f64,
-    create_ratio: f64,
+    create_ratio_in_sequence: f64,
+    /// The same ratio, with the first batch [measured again](beside_twin). Not for the largest clusters.
+    create_ratio: Option<f64>,
     /// These two need an engine outside the meta group.
     change_bytes: Option<f64>,
     rebuild: Option<stages::Rebuild>,
@@ -71,7 +78,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "idle_core_percent": worst(|row| (row.engines == 3).then_some(row.idle.core_percent_max)),
         "idle_memory_mib": worst(|row| (row.engines == 3).then_some(row.idle.memory_mib_max)),
         "change_bytes": worst(|row| row.change_bytes),
-        "create_ratio": worst(|row| Some(row.create_ratio)),
+        "create_ratio": worst(|row| row.create_ratio).or_else(|| worst(|row| Some(row.create_ratio_in_sequence))),
+        "create_ratio_in_sequence": worst(|row| Some(row.create_ratio_in_sequence)),
     });
     println!("{summary:#}");
     summary["rows"] = json!(rows);
@@ -84,9 +92,17 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
     let mut herd: Herd = progress::during(&format!("{engines} engines"), |_| Herd::start(binaries, engines))?;
     let (mut made, mut batches): (u32, Vec<f64>) = (0, Vec::new());
     for &volumes in &options.volumes {
+        let mut twin_ms: Option<f64> = None;
         while made < volumes {
             let end: u32 = volumes.min(made + BATCH);
-            batches.push(progress::during(&format!("{end} volumes"), |_| herd.create(made..end))?);
+            batches.push(progress::during(&format!("{end} volumes"), |_| {
+                if made == 0 || end < volumes || engines > TWIN_ENGINES_MAX {
+                    return herd.create(made..end);
+                }
+                let [own, twin]: [f64; 2] = beside_twin(&herd, &Herd::start(binaries, engines)?, made..end)?;
+                twin_ms = Some(twin);
+                Ok(own)
+            })?);
             println!("    {:.1} ms of CPU time each", batches[batches.len() - 1]);
             made = end;
         }
@@ -104,13 +120,27 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
             volumes,
             idle,
             create_cpu_ms,
-            create_ratio: create_cpu_ms / batches[0],
+            create_ratio_in_sequence: create_cpu_ms / batches[0],
+            create_ratio: twin_ms.map(|twin| create_cpu_ms / twin),
             change_bytes,
             rebuild,
         });
         print(&rows[rows.len() - 1..]);
     }
     Ok(())
+}
+
+/// CPU milliseconds for each of these creations, and for each of as many in a new cluster. The two take turns, because a virtual
+/// machine's speed changes more between the first batch and the last than the cost does.
+fn beside_twin(herd: &Herd, twin: &Herd, numbers: Range<u32>) -> Result<[f64; 2]> {
+    let mut sums: [f64; 2] = [0.0; 2];
+    for first in numbers.clone().step_by(TURN as usize) {
+        let turn: Range<u32> = first..numbers.end.min(first + TURN);
+        for (sum, cluster) in sums.iter_mut().zip([herd, twin]) {
+            *sum += cluster.create(turn.clone())? * turn.len() as f64;
+        }
+    }
+    Ok(sums.map(|sum| sum / numbers.len() as f64))
 }
 
 fn print(rows: &[Row]) {
@@ -124,13 +154,16 @@ fn print(rows: &[Row]) {
             row.change_bytes
                 .map_or_else(|| "-".to_owned(), |bytes| format!("{bytes:.0}")),
             format!("{:.1}", row.create_cpu_ms),
+            row.create_ratio
+                .map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}")),
+            format!("{:.2}", row.create_ratio_in_sequence),
             row.rebuild.as_ref().map_or_else(
                 || "-".to_owned(),
                 |own| format!("{} in {:.0} s", own.replicas, own.seconds),
             ),
         ]
     };
-    let head: [&str; 8] = [
+    let head: [&str; 10] = [
         "engines",
         "volumes",
         "idle CPU %: median, max",
@@ -138,6 +171,8 @@ fn print(rows: &[Row]) {
         "MiB",
         "bytes a change",
         "CPU ms a creation",
+        "last / first, in turns",
+        "in sequence",
         "replicas rebuilt",
     ];
     table::print(&head, &Vec::from_iter(rows.iter().map(cells)));
