@@ -8,6 +8,7 @@ mod stages;
 
 use std::ops::Range;
 use std::path::PathBuf;
+use std::thread::sleep;
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, IPROUTE};
@@ -17,12 +18,12 @@ use clap::{Args, value_parser};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use stages::{Herd, Idle};
+use stages::{Herd, Idle, SETTLE};
 
 /// Creations are measured in batches of so many.
 const BATCH: u32 = 1000;
-/// A second cluster of up to so many engines fits on the machine beside the first.
-const TWIN_ENGINES_MAX: u8 = 30;
+/// More engines on one machine take more CPU time by idling than for creations, so a twin would not measure those.
+const TWIN_ENGINES_MAX: u8 = 10;
 /// Two clusters take turns after so many creations.
 const TURN: u32 = 100;
 
@@ -92,16 +93,16 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
     let mut herd: Herd = progress::during(&format!("{engines} engines"), |_| Herd::start(binaries, engines))?;
     let (mut made, mut batches): (u32, Vec<f64>) = (0, Vec::new());
     for &volumes in &options.volumes {
-        let mut twin_ms: Option<f64> = None;
+        let mut create_ratio: Option<f64> = None;
         while made < volumes {
             let end: u32 = volumes.min(made + BATCH);
             batches.push(progress::during(&format!("{end} volumes"), |_| {
                 if made == 0 || end < volumes || engines > TWIN_ENGINES_MAX {
                     return herd.create(made..end);
                 }
-                let [own, twin]: [f64; 2] = beside_twin(&herd, &Herd::start(binaries, engines)?, made..end)?;
-                twin_ms = Some(twin);
-                Ok(own)
+                let (each_ms, ratio): (f64, f64) = beside_twin(&herd, &Herd::start(binaries, engines)?, made..end)?;
+                create_ratio = Some(ratio);
+                Ok(each_ms)
             })?);
             println!("    {:.1} ms of CPU time each", batches[batches.len() - 1]);
             made = end;
@@ -121,7 +122,7 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
             idle,
             create_cpu_ms,
             create_ratio_in_sequence: create_cpu_ms / batches[0],
-            create_ratio: twin_ms.map(|twin| create_cpu_ms / twin),
+            create_ratio,
             change_bytes,
             rebuild,
         });
@@ -130,17 +131,25 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
     Ok(())
 }
 
-/// CPU milliseconds for each of these creations, and for each of as many in a new cluster. The two take turns, because a virtual
-/// machine's speed changes more between the first batch and the last than the cost does.
-fn beside_twin(herd: &Herd, twin: &Herd, numbers: Range<u32>) -> Result<[f64; 2]> {
-    let mut sums: [f64; 2] = [0.0; 2];
+/// CPU milliseconds for each of these creations, and their ratio to as many in a new cluster. The two take turns, because a virtual
+/// machine's speed can drift more between the first batch and the last than the cost grows. The ratio is of all CPU time from one
+/// quiet moment to the next, so it includes deferred work and idling.
+fn beside_twin(herd: &Herd, twin: &Herd, numbers: Range<u32>) -> Result<(f64, f64)> {
+    let settled = || {
+        sleep(SETTLE);
+        anyhow::Ok([herd.cpu_us()?, twin.cpu_us()?])
+    };
+    let (before, mut own_ms): ([f64; 2], f64) = (settled()?, 0.0);
     for first in numbers.clone().step_by(TURN as usize) {
         let turn: Range<u32> = first..numbers.end.min(first + TURN);
-        for (sum, cluster) in sums.iter_mut().zip([herd, twin]) {
-            *sum += cluster.create(turn.clone())? * turn.len() as f64;
-        }
+        own_ms += herd.create(turn.clone())? * turn.len() as f64;
+        twin.create(turn)?;
     }
-    Ok(sums.map(|sum| sum / numbers.len() as f64))
+    let after: [f64; 2] = settled()?;
+    Ok((
+        own_ms / numbers.len() as f64,
+        (after[0] - before[0]) / (after[1] - before[1]),
+    ))
 }
 
 fn print(rows: &[Row]) {

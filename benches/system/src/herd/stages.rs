@@ -27,7 +27,7 @@ const CHANGES: u32 = 10;
 /// So that no two changes travel together.
 const CHANGE_PAUSE: Duration = Duration::from_millis(1100);
 /// Until new volumes hibernate.
-const SETTLE: Duration = Duration::from_secs(12);
+pub(super) const SETTLE: Duration = Duration::from_secs(12);
 const LOST_AFTER_S: u64 = 10;
 const PATIENCE: Duration = Duration::from_secs(1800);
 
@@ -179,6 +179,11 @@ impl Herd {
             .collect()
     }
 
+    /// Of all running engines.
+    pub(super) fn cpu_us(&self) -> Result<f64> {
+        Ok(self.each(procfs::cpu_us)?.values().sum())
+    }
+
     /// Creates volumes with names as long as those of PVCs, and returns the CPU milliseconds for each.
     pub(super) fn create(&self, numbers: Range<u32>) -> Result<f64> {
         let create = |number: u32| {
@@ -196,7 +201,7 @@ impl Herd {
             })
             .map(drop)
         };
-        let before: f64 = self.each(procfs::cpu_us)?.values().sum();
+        let before: f64 = self.cpu_us()?;
         std::thread::scope(|scope| {
             let shares = (0..CREATORS).map(|first| numbers.clone().skip(first).step_by(CREATORS));
             let creators = Vec::from_iter(shares.map(|mut share| scope.spawn(move || share.try_for_each(create))));
@@ -204,7 +209,7 @@ impl Herd {
                 .into_iter()
                 .try_for_each(|creator| creator.join().ok().context("a creator has panicked")?)
         })?;
-        Ok((self.each(procfs::cpu_us)?.values().sum::<f64>() - before) / 1000.0 / numbers.len() as f64)
+        Ok((self.cpu_us()? - before) / 1000.0 / numbers.len() as f64)
     }
 
     pub(super) fn idle(&mut self, seconds: u64) -> Result<Idle> {
