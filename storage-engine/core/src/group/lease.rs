@@ -77,14 +77,16 @@ impl Lease {
         if self.revoked || term != self.term {
             return None;
         }
-        let mut stamps: SmallVec<[Option<Timestamp>; 4]> =
-            others.map(|other| self.answered.get(&other).copied()).collect();
-        let others_needed = stamps.len().div_ceil(2);
-        if others_needed == 0 {
-            return Some(now);
-        }
+        let mut answers = others.map(|other| self.answered.get(&other).copied());
+        let Some(first) = answers.next() else { return Some(now) };
+        let second: Option<Timestamp> = answers.next().flatten();
+        // Of up to two others, one makes the quorum.
+        let Some(third) = answers.next() else {
+            return first.max(second);
+        };
+        let mut stamps: SmallVec<[Option<Timestamp>; 4]> = [first, second, third].into_iter().chain(answers).collect();
         stamps.sort_unstable_by(|a, b| b.cmp(a));
-        stamps.get(others_needed - 1).copied().flatten()
+        stamps[stamps.len().div_ceil(2) - 1]
     }
 }
 
@@ -112,6 +114,22 @@ mod tests {
         lease.answered(7, ReplicaId(3), at(3));
         assert_eq!(held(&lease, 7, 5, 9), Some(at(3)));
         assert_eq!(held(&lease, 7, 3, 9), Some(at(5)));
+    }
+
+    #[test]
+    fn any_number_of_voters_needs_its_quorum_in_any_order() {
+        for voters in 2..=6_u64 {
+            for draw in 0..3_u64.pow(5) {
+                let stamps: Vec<u64> = (0..5).map(|other| draw / 3_u64.pow(other) % 3).collect();
+                let answers = || (2..=voters).zip(stamps.iter().copied()).filter(|answer| answer.1 > 0);
+                let mut lease: Lease = Lease::default();
+                lease.begin(7);
+                answers().for_each(|(replica, stamp)| lease.answered(7, ReplicaId(replica), at(stamp)));
+                let has_quorum =
+                    |since: &u64| 1 + answers().filter(|answer| answer.1 >= *since).count() as u64 > voters / 2;
+                assert_eq!(held(&lease, 7, voters, 9), [2, 1].into_iter().find(has_quorum).map(at));
+            }
+        }
     }
 
     #[test]
