@@ -65,7 +65,9 @@ impl KnownParts {
         let leaf: usize = LEAF_SLOTS.into();
         let has_few_runs: bool =
             slots.len() <= RUNS_MAX || usize::from(page.place.bytes) <= page_bytes(leaf / slots.len(), leaf);
-        let index: Option<usize> = self.index(page.key).filter(|_| has_few_runs);
+        // A page in one block costs no more than its part, and also answers for holes, of which a clone's small pages have many.
+        let is_long: bool = page.range().length > BLOCK_SIZE;
+        let index: Option<usize> = self.index(page.key).filter(|_| has_few_runs && is_long);
         let part: Option<PagePart> = index.and_then(|index| PagePart::find(&self.entries[index], page.place, slots));
         Lookup { page, part }
     }

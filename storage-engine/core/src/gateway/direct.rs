@@ -1,4 +1,4 @@
-//! The fast path for small reads, used when the leader is on this disk, has its lease, and the blocks are contiguous.
+//! The fast path for small reads, used when the leader is on this disk, has its lease, and the blocks are data in one run.
 //!
 //! It is an ordinary lease read, without the overhead of an operation, a part and two messages. It handles no faults: if the disk's
 //! result is wrong or late, the read restarts on the normal path, which repairs and fails over.
@@ -171,7 +171,8 @@ impl Gateway {
         }
     }
 
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "on the path of every small read")]
     fn answer_direct_read(&self, shared: &mut Shared, read: &DirectRead, pieces: Vec<ReadPiece>) {
         shared.answered(self.spec.group, false, read.length, read.since);
         shared.effects.push(Effect::DeviceReply {
@@ -219,6 +220,7 @@ impl Gateway {
     }
 }
 
+#[inline]
 fn locate(shared: &Shared, group: &Group, offset: u64, length: u32, page: Option<&PageAt<'_>>) -> Option<Located> {
     group.locate(shared, Lba(offset / BLOCK_BYTES), (length / BLOCK_SIZE) as usize, page)
 }

@@ -162,7 +162,7 @@ impl Group {
         self.node.read_index(token.to_le_bytes().to_vec());
     }
 
-    /// Where blocks are, with their checksums: if they may be read under the lease, and are data in one place.
+    /// Where blocks are, with their checksums: if they may be read under the lease, and are data in few runs.
     pub(crate) fn locate(
         &self,
         shared: &Shared,

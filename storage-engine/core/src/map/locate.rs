@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use cairn_api::units::Lba;
+use cairn_format::listing::StoredLeaf;
 use cairn_format::page::EncodedRuns;
 use cairn_format::patch::{Patch, PatchSlot, Patched};
 use cairn_format::table::PagePlace;
@@ -48,15 +49,27 @@ impl BlockMap {
                 }
                 _ => None,
             },
-            Err(stored) => {
-                let is_patched: bool = !mutated!(self.seeded, LookupSkipsPatch);
-                let patch: &Patch = if is_patched { &stored.patch } else { &Patch::default() };
-                match page.filter(|(place, _)| *place == stored.page) {
-                    Some((_, runs)) => over_page(patch, runs.data_in(slots.clone()), slots),
-                    None if patch.lacks(&slots) == 0 => over_page(patch, std::iter::empty(), slots),
-                    None => Some(Located::InPage(LeafId::head(number), stored.page, slots)),
-                }
-            }
+            Err(stored) => self.locate_evicted(number, stored, slots, page),
+        }
+    }
+
+    #[inline(never)]
+    fn locate_evicted(
+        &self,
+        number: u64,
+        stored: &StoredLeaf,
+        slots: Range<usize>,
+        page: Option<&PageAt<'_>>,
+    ) -> Option<Located> {
+        let is_patched: bool = !mutated!(self.seeded, LookupSkipsPatch);
+        let patch: &Patch = if is_patched { &stored.patch } else { &Patch::default() };
+        let is_no_data =
+            |own: &PatchSlot| slots.contains(&own.slot()) && !matches!(own.content(), Patched::Data { .. });
+        match page.filter(|(place, _)| *place == stored.page) {
+            Some((_, runs)) => over_page(patch, runs.data_in(slots.clone()), slots),
+            None if patch.lacks(&slots) == 0 => over_page(patch, std::iter::empty(), slots),
+            None if patch.slots().iter().any(is_no_data) => None,
+            None => Some(Located::InPage(LeafId::head(number), stored.page, slots)),
         }
     }
 }

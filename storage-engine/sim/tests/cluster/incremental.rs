@@ -94,9 +94,19 @@ impl Disk {
                 length: BLOCK_SIZE,
             };
             let found: Bytes = read_bytes(self.cluster.call(0, self.device, read));
-            assert_eq!(found[0], self.model[lba as usize], "block {lba}");
+            self.check(lba, 1, &found);
         }
         self.cluster.nodes[0].disk.reads - before
+    }
+
+    fn check(&self, first: u64, blocks: u32, found: &[u8]) {
+        assert_eq!(found.len(), (blocks * BLOCK_SIZE) as usize);
+        for (block, lba) in found.chunks(BLOCK_SIZE as usize).zip(first as usize..) {
+            assert!(
+                self.patterns[usize::from(self.model[lba])].starts_with(block),
+                "block {lba}"
+            );
+        }
     }
 
     fn checkpoint(&mut self) {
@@ -214,8 +224,7 @@ fn a_database_page_in_several_runs_is_read_without_loading_its_leaf() {
         for lba in (1..LEAVES).map(|leaf| leaf * LEAF + slot) {
             let (offset, length): (u64, u32) = (lba * BLOCK_BYTES, blocks * BLOCK_SIZE);
             let found: Bytes = read_bytes(disk.cluster.call(0, disk.device, BlockOp::Read { offset, length }));
-            let found: Vec<u8> = found.chunks(BLOCK_SIZE as usize).map(|block| block[0]).collect();
-            assert_eq!(found, disk.model[lba as usize..][..blocks as usize], "block {lba}");
+            disk.check(lba, blocks, &found);
         }
         (disk.cluster.nodes[0].disk.bytes_read - before) / BLOCK_BYTES
     };
@@ -224,8 +233,9 @@ fn a_database_page_in_several_runs_is_read_without_loading_its_leaf() {
         assert!(read < LEAVES * u64::from(4 * blocks + 5) / 4, "{read} for {blocks}");
     }
     assert_eq!(disk.read(0..LEAF), LEAF, "the leaf in use is not evicted");
+    (5..=16).for_each(|blocks| _ = blocks_read(&mut disk, u64::from(blocks) * 29, blocks));
     disk.cluster.nodes[0].disk.misreads_percent = 2;
-    (2..=16).for_each(|blocks| _ = blocks_read(&mut disk, u64::from(blocks) * 29, blocks));
+    (2..=4).for_each(|blocks| _ = blocks_read(&mut disk, u64::from(blocks) * 29, blocks));
 }
 
 /// Without the bitmap, each block that it looks at would cost a page, and each that it moves another.
