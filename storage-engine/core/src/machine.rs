@@ -722,11 +722,7 @@ impl Running {
         };
         if let ReadPurpose::Lookup { lookup, request } = purpose
             && let Some(gateway) = self.gateways.get_mut(&number)
-            && let opened = result
-                .as_ref()
-                .ok()
-                .and_then(|bytes| shared.pager.parts.open(lookup, bytes))
-            && gateway.continue_direct_read(shared, group, request, opened.as_ref())
+            && gateway.continue_direct_read(shared, group, request, lookup, result.as_deref().ok())
         {
             shared.pager.pages_read += 1;
             return;

@@ -99,12 +99,14 @@ impl Gateway {
         shared: &mut Shared,
         group: &Group,
         request: u64,
-        page: Option<&PageAt<'_>>,
+        lookup: Lookup,
+        bytes: Option<&[u8]>,
     ) -> bool {
+        let page: Option<PageAt<'_>> = bytes.and_then(|bytes| shared.pager.parts.open(lookup, bytes));
         let Some(read) = self.direct.get_mut(request) else {
             return false;
         };
-        match locate(shared, group, read.offset, read.length, page) {
+        match locate(shared, group, read.offset, read.length, page.as_ref()) {
             Some(Located::Data(block, crcs)) => {
                 read.crcs = crcs;
                 read_blocks(shared, self.spec.group, request, block, read.length);
