@@ -13,7 +13,8 @@ use cairn_api::ids::{DiskId, GroupId, LogIndex};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::bin::{Expiry, shortfall};
 use cairn_catalogue::{Binned, Catalogue, Item, SnapshotPhase};
-use cairn_core::event::{Command, CommandReply, GroupStatus, SpaceStatus};
+use cairn_core::event::{Command, CommandReply, SpaceStatus};
+use cairn_core::map::SnapshotSpace;
 use tokio::time::Instant;
 use tonic::Request;
 
@@ -156,23 +157,20 @@ async fn measure(view: &Catalogue, thread: &Arc<dyn DiskThread>, inspection: Com
                 .snapshots_of(group)
                 .any(|own| own.binned.is_some() || own.phase == SnapshotPhase::Deleting)
         {
-            measure_snapshots(view, thread, &status, &mut held).await?;
+            let Ok(CommandReply::Snapshots(snapshots)) = ask(thread, Command::Snapshots(group), PATIENCE).await else {
+                return None;
+            };
+            count_snapshots(view, group, status.space.snapshots, &snapshots, &mut held);
         }
     }
     held.needed = held.needed.saturating_sub(if is_lacking { 0 } else { held.points });
     Some(held)
 }
 
-async fn measure_snapshots(
-    view: &Catalogue,
-    thread: &Arc<dyn DiskThread>,
-    status: &GroupStatus,
-    held: &mut Holdings,
-) -> Option<()> {
-    let group: GroupId = status.spec.group;
-    let Ok(CommandReply::Snapshots(snapshots)) = ask(thread, Command::Snapshots(group), PATIENCE).await else {
-        return None;
-    };
+/// `counted` is what the snapshots kept a moment before they were listed. One that was deleted in between is not needed either.
+fn count_snapshots(view: &Catalogue, group: GroupId, counted: u64, snapshots: &[SnapshotSpace], held: &mut Holdings) {
+    let listed: u64 = snapshots.iter().map(|own| own.kept).sum();
+    held.needed = held.needed.saturating_sub(counted.saturating_sub(listed));
     // What a snapshot shares with older ones is freed only if those go too.
     let mut has_heir: bool = false;
     for own in snapshots {
@@ -200,7 +198,6 @@ async fn measure_snapshots(
             _ => has_heir = true,
         }
     }
-    Some(())
 }
 
 async fn request(engine: &Arc<Engine>, entries: Vec<Entry>, reason: &str) {
@@ -213,6 +210,32 @@ async fn request(engine: &Arc<Engine>, entries: Vec<Entry>, reason: &str) {
                 .iter()
                 .for_each(|own| tracing::info!(own.volume, own.snapshot, reason, "purged from the bin")),
             Err(status) => return tracing::warn!(%status, reason, "cannot purge the bin"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::ids::SnapshotId;
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_is_deleted_during_a_measurement_pushes_nothing_else_out() {
+        let left: SnapshotSpace = SnapshotSpace {
+            id: SnapshotId(1),
+            at: LogIndex(5),
+            size_blocks: 100,
+            kept: 10,
+            exclusive: 10,
+        };
+        for (counted, needed) in [(80, 30), (10, 100), (4, 100)] {
+            let mut held: Holdings = Holdings {
+                needed: 100,
+                ..Holdings::default()
+            };
+            count_snapshots(&Catalogue::default(), GroupId(2), counted, &[left], &mut held);
+            assert_eq!(held.needed, needed);
         }
     }
 }
