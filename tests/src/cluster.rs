@@ -348,7 +348,17 @@ impl Cluster {
         if self.leader(name)? != gateway {
             return Ok(());
         }
-        self.lead_at(name, usize::from(gateway == 0))
+        let volume: Value = self.volume(name)?;
+        let replicas: &Vec<Value> = volume["replicas"].as_array().context("no replicas")?;
+        let has_replica = |index: &usize| {
+            replicas
+                .iter()
+                .any(|own| own["node"] == self.engines[*index].config.name)
+        };
+        let other: Option<usize> = (0..self.engines.len())
+            .filter(has_replica)
+            .find(|index| *index != gateway);
+        self.lead_at(name, other.with_context(|| format!("{name} has no other replica"))?)
     }
 
     /// Waits until this engine leads a volume that is in use through it. `write` is called before each look.
