@@ -22,7 +22,7 @@ use stages::{Herd, Idle, SETTLE};
 
 /// Creations are measured in batches of so many.
 const BATCH: u32 = 1000;
-/// More engines on one machine take more CPU time by idling than for creations, so a twin would not measure those.
+/// Larger clusters idle for so much of their CPU time that a twin would mostly measure that.
 const TWIN_ENGINES_MAX: u8 = 10;
 /// Two clusters take turns after so many creations.
 const TURN: u32 = 100;
@@ -51,7 +51,7 @@ struct Row {
     /// CPU time of all engines for each creation of the last batch, and its ratio to the first batch's.
     create_cpu_ms: f64,
     create_ratio_in_sequence: f64,
-    /// The same ratio, with the first batch [measured again](beside_twin). Not for the largest clusters.
+    /// The last batch to the first of a [twin](beside_twin), for clusters that get one.
     create_ratio: Option<f64>,
     /// These two need an engine outside the meta group.
     change_bytes: Option<f64>,
