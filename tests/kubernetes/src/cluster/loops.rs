@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::processes;
 
 /// A loop device in use, as `losetup --json` describes it.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 struct Loop {
     /// Its path.
     name: String,
@@ -36,8 +36,11 @@ pub(crate) fn in_use() -> Result<BTreeSet<String>> {
 /// Detaches what dead nodes have left behind: devices that came since `before` and whose file nobody can reach any more, because
 /// no process has its filesystem mounted.
 pub(crate) fn detach_orphans(before: &BTreeSet<String>) -> Result<()> {
+    // Living nodes mount and attach meanwhile. Only a device that was there throughout can be judged by the mounts that were seen.
+    let earlier: Vec<Loop> = list()?;
     let mounted = mounted();
-    let mut orphans = list()?.into_iter().filter(|device| {
+    let lasting = list()?.into_iter().filter(|device| earlier.contains(device));
+    let mut orphans = lasting.filter(|device| {
         // Of a file whose filesystem has died with its server, the kernel knows the path only.
         let number = device.filesystem.as_ref();
         let reachable = number.is_some_and(|number| mounted.contains(number.trim()));
