@@ -135,14 +135,13 @@ impl Disk {
         self.cluster.run(Duration::from_secs(3));
         let written: usize = self.model.iter().filter(|pattern| **pattern != 0).count();
         assert_eq!(self.cluster.space_of(0).live_blocks, written as u64);
-        for (number, expected) in (0..).zip(self.model.chunks(256)) {
+        for number in 0..self.spec.size_blocks / 256 {
             let read: BlockOp = BlockOp::Read {
                 offset: number << 20,
                 length: 1 << 20,
             };
             let found: Bytes = read_bytes(self.cluster.call(0, self.device, read));
-            let found = found.chunks(BLOCK_SIZE as usize).map(|block| block[0]);
-            assert!(found.eq(expected.iter().copied()), "MiB {number}");
+            self.check(number * 256, 256, &found);
         }
         assert_eq!(self.cluster.space_of(0).live_blocks, written as u64);
     }
