@@ -357,7 +357,14 @@ fn present(proof: Proof) -> bool {
 }
 
 fn install(names: &[&str]) -> Result<()> {
-    let mut args = vec!["install", "--no-install-recommends", "-y"];
+    // A machine that has just booted may be installing its updates.
+    let mut args = vec![
+        "install",
+        "--no-install-recommends",
+        "-y",
+        "-o",
+        "DPkg::Lock::Timeout=300",
+    ];
     args.extend(names);
     apt(&args)
 }
