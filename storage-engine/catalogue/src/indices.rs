@@ -1,6 +1,7 @@
 //! What the catalogue's records are found by, so that no command or background task has to walk through all of them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId, SnapshotId};
 use cairn_api::labels::COPY_LEASE;
@@ -14,9 +15,9 @@ use crate::table::Record;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum VolumeKey {
     /// Also hidden ones.
-    Named(Box<str>),
+    Named(Arc<str>),
     /// Of a tenant that has a name.
-    OfTenant(Box<str>),
+    OfTenant(Arc<str>),
     /// With a replica there, or one that comes or goes.
     OnDisk(DiskId),
     /// Being created, deleted, moved or salvaged, or with another number of replicas than is wanted.

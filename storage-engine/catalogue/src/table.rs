@@ -21,12 +21,14 @@ pub trait Record: Clone {
     fn count(&self, _totals: &mut Self::Totals, _times: i8) {}
 }
 
+type Set<T> = Pages<T, (), (T, ())>;
+
 /// See the module. It is read like a map.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Table<R: Record> {
     records: Pages<R::Id, R>,
     /// Each entry has an id: `None` only serves to find a key's first.
-    index: Pages<(R::Key, Option<R::Id>), ()>,
+    index: Set<(R::Key, Option<R::Id>)>,
     totals: R::Totals,
 }
 
