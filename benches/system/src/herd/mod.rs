@@ -18,7 +18,7 @@ use clap::{Args, value_parser};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use stages::{Herd, Idle, SETTLE};
+use stages::{Creation, Herd, Idle, SETTLE};
 
 /// Creations are measured in batches of so many.
 const BATCH: u32 = 1000;
@@ -51,6 +51,8 @@ struct Row {
     /// CPU time of all engines for each creation of the last batch, and its ratio to the first batch's.
     create_cpu_ms: f64,
     create_ratio_in_sequence: f64,
+    /// The former, less what idle engines take in as long. It is a difference of large numbers if idling fills the machine.
+    create_cpu_ms_without_idling: f64,
     /// The last batch to the first of a [twin](beside_twin), for clusters that get one.
     create_ratio: Option<f64>,
     /// These two need an engine outside the meta group.
@@ -91,7 +93,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<Row>) -> Result<()> {
     let mut herd: Herd = progress::during(&format!("{engines} engines"), |_| Herd::start(binaries, engines))?;
-    let (mut made, mut batches): (u32, Vec<f64>) = (0, Vec::new());
+    let (mut made, mut batches): (u32, Vec<Creation>) = (0, Vec::new());
     for &volumes in &options.volumes {
         let mut create_ratio: Option<f64> = None;
         while made < volumes {
@@ -100,14 +102,14 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
                 if made == 0 || end < volumes || engines > TWIN_ENGINES_MAX {
                     return herd.create(made..end);
                 }
-                let (each_ms, ratio): (f64, f64) = beside_twin(&herd, &Herd::start(binaries, engines)?, made..end)?;
+                let (each, ratio): (Creation, f64) = beside_twin(&herd, &Herd::start(binaries, engines)?, made..end)?;
                 create_ratio = Some(ratio);
-                Ok(each_ms)
+                Ok(each)
             })?);
-            println!("    {:.1} ms of CPU time each", batches[batches.len() - 1]);
+            println!("    {:.1} ms of CPU time each", batches[batches.len() - 1].cpu_ms);
             made = end;
         }
-        let create_cpu_ms: f64 = batches[batches.len() - 1];
+        let last: Creation = batches[batches.len() - 1];
         let idle: Idle = progress::during("idle", |_| herd.idle(options.idle_s))?;
         let outsider: Option<usize> = herd.outsider()?;
         let change_bytes: Option<f64> = outsider
@@ -119,9 +121,10 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
         rows.push(Row {
             engines,
             volumes,
+            create_cpu_ms_without_idling: last.cpu_ms - last.elapsed_ms * idle.core_percent_sum / 100.0,
             idle,
-            create_cpu_ms,
-            create_ratio_in_sequence: create_cpu_ms / batches[0],
+            create_cpu_ms: last.cpu_ms,
+            create_ratio_in_sequence: last.cpu_ms / batches[0].cpu_ms,
             create_ratio,
             change_bytes,
             rebuild,
@@ -131,25 +134,24 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
     Ok(())
 }
 
-/// CPU milliseconds for each of these creations, and their ratio to as many in a new cluster. The two take turns, because a virtual
+/// What each of these creations took, and their ratio to as many in a new cluster. The two take turns, because a virtual
 /// machine's speed can drift more between the first batch and the last than the cost grows. The ratio is of all CPU time from one
 /// quiet moment to the next, so it includes deferred work and idling.
-fn beside_twin(herd: &Herd, twin: &Herd, numbers: Range<u32>) -> Result<(f64, f64)> {
+fn beside_twin(herd: &Herd, twin: &Herd, numbers: Range<u32>) -> Result<(Creation, f64)> {
     let settled = || {
         sleep(SETTLE);
         anyhow::Ok([herd.cpu_us()?, twin.cpu_us()?])
     };
-    let (before, mut own_ms): ([f64; 2], f64) = (settled()?, 0.0);
+    let (before, mut own): ([f64; 2], Creation) = (settled()?, Creation::default());
     for first in numbers.clone().step_by(TURN as usize) {
         let turn: Range<u32> = first..numbers.end.min(first + TURN);
-        own_ms += herd.create(turn.clone())? * turn.len() as f64;
+        let (each, share): (Creation, f64) = (herd.create(turn.clone())?, turn.len() as f64 / numbers.len() as f64);
+        own.cpu_ms += each.cpu_ms * share;
+        own.elapsed_ms += each.elapsed_ms * share;
         twin.create(turn)?;
     }
     let after: [f64; 2] = settled()?;
-    Ok((
-        own_ms / numbers.len() as f64,
-        (after[0] - before[0]) / (after[1] - before[1]),
-    ))
+    Ok((own, (after[0] - before[0]) / (after[1] - before[1])))
 }
 
 fn print(rows: &[Row]) {
@@ -163,6 +165,7 @@ fn print(rows: &[Row]) {
             row.change_bytes
                 .map_or_else(|| "-".to_owned(), |bytes| format!("{bytes:.0}")),
             format!("{:.1}", row.create_cpu_ms),
+            format!("{:.1}", row.create_cpu_ms_without_idling),
             row.create_ratio
                 .map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}")),
             format!("{:.2}", row.create_ratio_in_sequence),
@@ -172,7 +175,7 @@ fn print(rows: &[Row]) {
             ),
         ]
     };
-    let head: [&str; 10] = [
+    let head: [&str; 11] = [
         "engines",
         "volumes",
         "idle CPU %: median, max",
@@ -180,6 +183,7 @@ fn print(rows: &[Row]) {
         "MiB",
         "bytes a change",
         "CPU ms a creation",
+        "without idling",
         "last / first, in turns",
         "in sequence",
         "replicas rebuilt",

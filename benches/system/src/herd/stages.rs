@@ -36,6 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(1800);
 pub(super) struct Idle {
     pub(super) core_percent: f64,
     pub(super) core_percent_max: f64,
+    /// Of all engines together.
+    pub(super) core_percent_sum: f64,
     /// TCP segments with data that it sends.
     pub(super) packets_per_s: f64,
     /// Resident, without buffers and maps.
@@ -47,6 +49,14 @@ pub(super) struct Idle {
 pub(super) struct Rebuild {
     pub(super) replicas: u32,
     pub(super) seconds: f64,
+}
+
+/// The average of a batch.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Creation {
+    /// Of all engines, including their idling meanwhile.
+    pub(super) cpu_ms: f64,
+    pub(super) elapsed_ms: f64,
 }
 
 pub(super) struct Herd {
@@ -184,8 +194,8 @@ impl Herd {
         Ok(self.each(procfs::cpu_us)?.values().sum())
     }
 
-    /// Creates volumes with names as long as those of PVCs, and returns the CPU milliseconds for each.
-    pub(super) fn create(&self, numbers: Range<u32>) -> Result<f64> {
+    /// Creates volumes with names as long as those of PVCs, and returns what each took.
+    pub(super) fn create(&self, numbers: Range<u32>) -> Result<Creation> {
         let create = |number: u32| {
             let name: String = format!("pvc-{:08x}-{number:027}", number.reverse_bits());
             let request = api::CreateVolumeRequest {
@@ -201,7 +211,7 @@ impl Herd {
             })
             .map(drop)
         };
-        let before: f64 = self.cpu_us()?;
+        let (before, began): (f64, Instant) = (self.cpu_us()?, Instant::now());
         std::thread::scope(|scope| {
             let shares = (0..CREATORS).map(|first| numbers.clone().skip(first).step_by(CREATORS));
             let creators = Vec::from_iter(shares.map(|mut share| scope.spawn(move || share.try_for_each(create))));
@@ -209,7 +219,10 @@ impl Herd {
                 .into_iter()
                 .try_for_each(|creator| creator.join().ok().context("a creator has panicked")?)
         })?;
-        Ok((self.cpu_us()? - before) / 1000.0 / numbers.len() as f64)
+        Ok(Creation {
+            cpu_ms: (self.cpu_us()? - before) / 1000.0 / numbers.len() as f64,
+            elapsed_ms: began.elapsed().as_secs_f64() * 1000.0 / numbers.len() as f64,
+        })
     }
 
     pub(super) fn idle(&mut self, seconds: u64) -> Result<Idle> {
@@ -246,6 +259,9 @@ impl Herd {
         Ok(Idle {
             core_percent: median_us / 1e4,
             core_percent_max: most_us / 1e4,
+            core_percent_sum: after.1.iter().map(|(pid, us)| us - before.1[pid]).sum::<f64>()
+                / (after.2 - before.2).as_secs_f64()
+                / 1e4,
             packets_per_s,
             memory_mib_max,
         })
