@@ -90,6 +90,36 @@ fn amount(cell: &str, separator: u8) -> Result<(f64, String), &'static str> {
     Ok((value.ok_or("is not a price: write a number such as 0.08")?, unit))
 }
 
+/// A first column may be called `#`, and hold `#1`.
+fn is_comment(row: &StringRecord) -> bool {
+    let is_key = |cell: &str| {
+        RESOURCES
+            .iter()
+            .chain(&["resource"])
+            .any(|own| own.eq_ignore_ascii_case(cell))
+    };
+    let is_number: bool = row[0].bytes().skip(1).all(|byte| byte.is_ascii_digit());
+    row.as_slice().starts_with('#') && !(is_number && row.iter().any(is_key))
+}
+
+/// Whether what follows "price" in its title is only a currency, or the unit that prices have anyway.
+fn has_usual_unit(title: &str) -> bool {
+    const WORDS: [&str; 12] = [
+        "per", "in", "a", "and", "gib", "month", "mo", "unit", "net", "gross", "euro", "dollars",
+    ];
+    let is_currency = |word: &str| {
+        word == "US"
+            || !word.ends_with("IB")
+                && word != "DAY"
+                && word.chars().all(char::is_alphabetic)
+                && amount(&format!("1{word}"), b',').is_ok()
+    };
+    title
+        .split(|letter: char| !letter.is_alphanumeric() && letter != '¢')
+        .skip(1)
+        .all(|word| WORDS.contains(&word.to_lowercase().as_str()) || is_currency(word))
+}
+
 /// The rows with their line numbers, from the header on.
 fn rows(text: &str, separator: u8) -> Vec<(usize, StringRecord)> {
     let reader = ReaderBuilder::new()
@@ -101,7 +131,7 @@ fn rows(text: &str, separator: u8) -> Vec<(usize, StringRecord)> {
     let rows = reader
         .into_records()
         .flatten()
-        .filter(|row| !row.as_slice().is_empty() && !row.as_slice().starts_with('#'));
+        .filter(|row| !row.as_slice().is_empty() && !is_comment(row));
     let line = |row: &StringRecord| {
         let (line, start): (usize, usize) = row
             .position()
@@ -163,6 +193,15 @@ impl Prices {
                 all[0].0
             ));
         }
+        if let Some(title) = columns[1]
+            .map(|place| &header[place])
+            .filter(|title| !has_usual_unit(title))
+        {
+            return Err(format!(
+                "line {}: '{title:.60}' may mean another unit than whole currency units per GiB-month: convert the prices, and call it price",
+                all[0].0
+            ));
+        }
         for (line, row) in &all[1..] {
             let [name, price, pool]: [&str; 3] =
                 columns.map(|place| place.and_then(|place| row.get(place)).unwrap_or_default());
@@ -174,10 +213,15 @@ impl Prices {
                     "is in no column: put quotes around a number with a comma",
                 ));
             }
-            if separator == b',' && [price, pool].iter().all(|cell| cell.parse::<u64>().is_ok()) {
+            let next: &str = columns[1].and_then(|place| row.get(place + 1)).unwrap_or_default();
+            if separator == b','
+                && !price.contains('.')
+                && next.starts_with(|letter: char| letter.is_ascii_digit())
+                && amount(&format!("{price},{next}"), b';').is_ok()
+            {
                 return Err(refuse(
-                    pool,
-                    "may be a pool or decimals: write the price with a decimal point",
+                    next,
+                    "may be a column or decimals: write the price with a decimal point",
                 ));
             }
             let resource: &str = RESOURCES
@@ -225,7 +269,8 @@ mod tests {
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect();
-        let files: [&[u8]; 4] = [
+        let files: [&[u8]; 5] = [
+            b"#,resource,price (US$ per GiB-month),pool\n#1,stored,0.125\n# stored,9\n#2,stored,1234.5,fast",
             &unicode,
             b"sep=;\r\nPool;Resource;Price (EUR);\r\n;Stored;0,125 \x80;\r\nFast;stored;1.234,50\xa0\x80;\r\n;;;\r\n",
             b"\xef\xbb\xbfresource,price,pool,note\rstored, $0.125\rstored,\"$1,234.50\",fast,\"a\rb\"",
@@ -268,6 +313,11 @@ mod tests {
             "\nstored,4 ct",
             ",pool,note\nstored,0,10,fast",
             ",Storage pool\nstored,1,fast",
+            ",note\nrequests,0,10",
+            ",\nrequests,$0,10",
+            " per TiB\nstored,1",
+            " (cents)\nstored,1",
+            " per 1000\nrequests,1",
             ",pool,pool name\nstored,1,a,b",
         ] {
             assert!(

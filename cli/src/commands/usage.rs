@@ -4,7 +4,7 @@ use cairn_api::control as api;
 use cairn_client::Engines;
 use jiff::Timestamp;
 
-use crate::args::{OutputFormat, UsageArgs};
+use crate::args::{Grouping, OutputFormat, UsageArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::output::{remark, to_stdout};
@@ -66,6 +66,12 @@ pub(crate) async fn run(context: &Context, args: &UsageArgs) -> Result<(), CliEr
     report.rows.retain(|row| context.shows(Some(&row.tenant)));
     if report.metered_s == 0 {
         remark(NOT_METERED);
+    } else if let Grouping::Label(key) = &args.by
+        && report.rows.iter().all(|row| !row.labels.contains_key(key))
+    {
+        remark(&format!(
+            "warning: no volume had the label {key:?} in this month: check its spelling"
+        ));
     }
     let view: UsageView = UsageView::new(&report, &args.by, prices.as_ref())?;
     if context.output.0 != OutputFormat::Csv {

@@ -65,10 +65,25 @@ fn seconds_of(month: u32) -> Option<Range<u64>> {
 
 /// Spreadsheets run what looks like a formula, and convert what looks like a number, a date or a truth value.
 fn as_text(name: &str) -> String {
-    const CONVERTED: &str =
-        "january february march april may june july august september october november december true false";
-    let letters: String = name.to_lowercase().replace(|letter: char| !letter.is_alphabetic(), "");
-    let is_converted: bool = letters.len() > 2 && CONVERTED.split(' ').any(|word| word.starts_with(&letters));
+    const CONVERTED: [&str; 4] = [
+        "january february march april may june july august september october november december true false",
+        "märz mrz mai juni juli oktober dezember wahr falsch",
+        "janvier février mars avril juin juillet août septembre octobre novembre décembre vrai faux",
+        "enero febrero marzo abril mayo junio julio agosto septiembre octubre noviembre diciembre verdadero falso",
+    ];
+    let lower: String = name.to_lowercase();
+    let mut words = lower
+        .split(|letter: char| !letter.is_alphabetic())
+        .filter(|word| !word.is_empty());
+    let is_known = |first: &str| {
+        first.len() > 2
+            && CONVERTED
+                .iter()
+                .flat_map(|all| all.split(' '))
+                .any(|word| word.starts_with(first))
+    };
+    // Such as "pm" or "th" may follow.
+    let is_converted: bool = words.next().is_some_and(is_known) && words.all(|word| word.len() <= 2);
     let is_plain: bool = name.chars().next().is_none_or(char::is_alphabetic) && !is_converted;
     format!("{}{}", if is_plain { "" } else { "'" }, printable(name))
 }
@@ -253,7 +268,21 @@ mod tests {
     #[test]
     fn names_stay_text_in_a_spreadsheet() {
         for name in [
-            "=1+1", "+a", "-a", "@a", " =a", "007", "1e5", "2026-11", "mar-1", "sept2", "TRUE", "＝1",
+            "=1+1",
+            "+a",
+            "-a",
+            "@a",
+            " =a",
+            "007",
+            "1e5",
+            "2026-11",
+            "mar-1",
+            "sept2",
+            "TRUE",
+            "＝1",
+            "jan-5 3pm",
+            "Mai 1",
+            "WAHR",
         ] {
             assert_eq!(as_text(name), format!("'{name}"));
         }
