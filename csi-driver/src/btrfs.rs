@@ -12,6 +12,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
+use nix::sys::stat::{major, minor};
 
 const SUPERBLOCK_AT: u64 = 64 << 10;
 /// The checksum covers everything from here on.
@@ -20,10 +21,51 @@ const METADATA_ID_AT: usize = 0x23b;
 /// The byte and bit of `metadata_uuid` in the incompatible features.
 const FEATURE: (usize, u8) = (0xbd, 1 << 2);
 
+/// It has a folder for each mounted filesystem, named by its id.
+const MOUNTED: &str = "/sys/fs/btrfs";
+
+/// The first is the usual one. The others are for when a container still has the volume mounted from a dead device.
+fn ids(volume: &str) -> impl Iterator<Item = [u8; 16]> {
+    let mut hash: blake3::OutputReader = blake3::Hasher::new().update(volume.as_bytes()).finalize_xof();
+    (0..64).map(move |_| {
+        let mut id: [u8; 16] = [0; 16];
+        hash.fill(&mut id);
+        id
+    })
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten()
+}
+
+fn is_mounted(id: &[u8; 16]) -> bool {
+    let digits: String = format!("{:032x}", u128::from_be_bytes(*id));
+    entries(Path::new(MOUNTED)).any(|entry| entry.file_name().to_string_lossy().replace('-', "") == digits)
+}
+
+/// The bytes that metadata can still take, and those that it can take in all, if a btrfs of this size is mounted from the device.
+/// Free space in chunks for data is of no use to it, so it can run out while `df` shows plenty.
+pub(crate) fn metadata_space(device: &Path, size_bytes: i64) -> Option<(i64, i64)> {
+    let number: u64 = fs::metadata(device).ok()?.rdev();
+    let wanted: String = format!("{}:{}\n", major(number), minor(number));
+    let is_it = |device: fs::DirEntry| fs::read_to_string(device.path().join("dev")).is_ok_and(|own| own == wanted);
+    let folder: fs::DirEntry =
+        entries(Path::new(MOUNTED)).find(|own| entries(&own.path().join("devices")).any(is_it))?;
+    let read = |name: &str| -> Option<i64> {
+        fs::read_to_string(folder.path().join("allocation").join(name))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    };
+    let (chunks, on_disk): (i64, i64) = (read("metadata/total_bytes")?, read("metadata/disk_total")?);
+    let unallocated: i64 = size_bytes - on_disk - read("data/disk_total")? - read("system/disk_total")?;
+    let total: i64 = chunks + unallocated.max(0).checked_div(on_disk.checked_div(chunks)?)?;
+    Some((total - read("metadata/bytes_used")? - read("global_rsv_size")?, total))
+}
+
 /// Leaves a filesystem alone that is mounted somewhere, or whose checksum is wrong or not CRC32C. Fails if a read-only one needs a change.
 pub(crate) fn ensure_id(device: &Path, volume: &str, is_read_only: bool) -> io::Result<()> {
-    let hash: blake3::Hash = blake3::hash(volume.as_bytes());
-    let id: &[u8] = &hash.as_bytes()[..ID.len()];
     let file: File = match File::options()
         .read(true)
         .write(!is_read_only)
@@ -36,17 +78,26 @@ pub(crate) fn ensure_id(device: &Path, volume: &str, is_read_only: bool) -> io::
     let mut block: [u8; 4096] = [0; 4096];
     let checksum = |block: &[u8]| crc32c::crc32c(&block[ID.start..]).to_le_bytes();
     file.read_exact_at(&mut block, SUPERBLOCK_AT)?;
-    if block[..4] != checksum(&block) || block[ID] == *id {
+    if block[..4] != checksum(&block) {
         return Ok(());
     }
-    if is_read_only {
-        return Err(io::Error::other("its btrfs has the id of another volume"));
+    let id: [u8; 16] = ids(volume)
+        .find(|id| {
+            if is_read_only {
+                block[ID] == *id
+            } else {
+                !is_mounted(id)
+            }
+        })
+        .ok_or_else(|| io::Error::other("its btrfs has the id of another volume"))?;
+    if block[ID] == id {
+        return Ok(());
     }
     if block[FEATURE.0] & FEATURE.1 == 0 {
         block[FEATURE.0] |= FEATURE.1;
         block.copy_within(ID, METADATA_ID_AT);
     }
-    block[ID].copy_from_slice(id);
+    block[ID].copy_from_slice(&id);
     let sum: [u8; 4] = checksum(&block);
     block[..4].copy_from_slice(&sum);
     file.write_all_at(&block, SUPERBLOCK_AT)?;

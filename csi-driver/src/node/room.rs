@@ -16,7 +16,7 @@ use super::{NodeService, mounts, volume};
 use crate::protocol::csi::VolumeUsage;
 
 const NEARLY_FULL: &str = "cairn.storage/nearly-full";
-/// Nearly full is with less than one part in so many left, of bytes or of inodes.
+/// Nearly full is with less than one part in so many left, of bytes, of inodes or of btrfs's metadata.
 const PARTS: i64 = 5;
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -31,10 +31,11 @@ impl NodeService {
             let table: Vec<mounts::Mount> = mounts::all().unwrap_or_default();
             for name in self.devices.volumes() {
                 let device: Option<PathBuf> = self.devices.serving(&name).await;
-                let Some(path) = device.and_then(|device| mounts::writable(&table, &device)) else {
+                let Some((path, device)) = device.and_then(|device| Some((mounts::writable(&table, &device)?, device)))
+                else {
                     continue;
                 };
-                match self.report_room(&name, &path, before.contains(&name)).await {
+                match self.report_room(&name, &device, &path, before.contains(&name)).await {
                     Ok(true) => {}
                     Ok(false) => _ = unlabelled.insert(name),
                     Err(status) => tracing::info!(
@@ -48,8 +49,8 @@ impl NodeService {
     }
 
     /// Brings the label up to date, and returns whether the filesystem is nearly full.
-    async fn report_room(&self, name: &str, path: &Path, is_unlabelled: bool) -> Result<bool, Status> {
-        let mut is_full: bool = is_nearly_full(&volume::usage(path.to_owned()).await?);
+    async fn report_room(&self, name: &str, device: &Path, path: &Path, is_unlabelled: bool) -> Result<bool, Status> {
+        let mut is_full: bool = is_nearly_full(device, &volume::usage(path.to_owned()).await?);
         if !is_full && is_unlabelled {
             return Ok(false);
         }
@@ -62,7 +63,7 @@ impl NodeService {
                 volume::expand(&devices, &engines, &id, &path).await?;
                 volume::usage(path).await
             };
-            is_full = is_nearly_full(&self.busy.run_housekeeping(name, grow).await?);
+            is_full = is_nearly_full(device, &self.busy.run_housekeeping(name, grow).await?);
         }
         let value: String = if is_full { size } else { String::new() };
         self.engines.label(&there, &[(NEARLY_FULL, value)]).await?;
@@ -70,6 +71,13 @@ impl NodeService {
     }
 }
 
-fn is_nearly_full(usage: &[VolumeUsage]) -> bool {
-    usage.iter().any(|of| of.available < of.total / PARTS)
+fn is_nearly_full(device: &Path, usage: &[VolumeUsage]) -> bool {
+    let metadata: Option<(i64, i64)> = usage
+        .first()
+        .and_then(|bytes| crate::btrfs::metadata_space(device, bytes.total));
+    usage
+        .iter()
+        .map(|of| (of.available, of.total))
+        .chain(metadata)
+        .any(|(available, total)| available < total / PARTS)
 }

@@ -1,14 +1,66 @@
 //! btrfs compresses, grows, freezes, and is cloned with a log that was not replayed.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cairn_tests::command::system;
+use cairn_tests::{Tool, wait};
 use serde_json::Value;
 
 use crate::freeze::with_pod;
 use crate::pod::{Pod, write};
 use crate::protocol::csi::volume_capability::access_mode::Mode;
+
+/// Newer kernels mount two filesystems with the same id, so a mount does not show that it differs.
+fn stored_id(pod: &Pod<'_>) -> Result<String> {
+    let device: String = Tool::new("findmnt")
+        .args(["-nvo", "SOURCE"])
+        .arg(pod.path())
+        .ok()?
+        .stdout;
+    Ok(Tool::new(system("blkid"))
+        .args(["-p", "-s", "UUID", "-o", "value", device.trim()])
+        .ok()?
+        .stdout)
+}
+
+fn it_is_nearly_full_when_only_its_metadata_is() -> Result<()> {
+    with_pod("btrfs", 256 << 20, |cluster, pod| {
+        // All chunks are allocated, and each keeps a little data.
+        let script: &str = "n=0; while fallocate -l 1M $n; do n=$((n + 1)); done; sync -f .; rm *[1-46-9]; sync -f .";
+        Tool::new("sh").args(["-c", script]).dir(&pod.path()).ok()?;
+        let await_label = |is_there: bool| {
+            wait::until("its label is up to date", Duration::from_secs(120), || {
+                let volume: Value = cluster.volume("data")?;
+                ensure!(
+                    volume["labels"]["cairn.storage/nearly-full"].is_string() == is_there,
+                    "{volume}"
+                );
+                Ok(())
+            })
+        };
+        await_label(false)?;
+        // Files this small are stored in the metadata.
+        let mut noise: [u8; 2000] = [0; 2000];
+        fs::File::open("/dev/urandom")?.read_exact(&mut noise)?;
+        let files: usize = (0..9000)
+            .take_while(|number| fs::write(pod.path().join(format!("small{number}")), noise).is_ok())
+            .count();
+        let free: String = Tool::new("sh")
+            .args(["-c", "sync -f .; stat -fc %a ."])
+            .dir(&pod.path())
+            .ok()?
+            .stdout;
+        ensure!(
+            free.trim().parse::<u64>()? * 4096 > 100 << 20,
+            "after {files} files, statfs shows it too"
+        );
+        await_label(true)
+    })
+}
 
 #[test]
 fn it_compresses_grows_and_mounts_beside_its_clones() -> Result<()> {
@@ -30,7 +82,7 @@ fn it_compresses_grows_and_mounts_beside_its_clones() -> Result<()> {
         cluster.json(&["volume", "resize", "data", "--size", "320MiB"])?;
         pod.expand()?;
         ensure!(pod.usage()?.0 == 320 << 20, "it has {:?}", pod.usage());
-        let source: PathBuf = pod.path();
+        let (source, source_id): (PathBuf, String) = (pod.path(), stored_id(pod)?);
         for (name, mode) in [
             ("writer", Mode::SingleNodeWriter),
             ("reader", Mode::MultiNodeReaderOnly),
@@ -50,8 +102,10 @@ fn it_compresses_grows_and_mounts_beside_its_clones() -> Result<()> {
                 "it has {:?}",
                 clone.usage()
             );
+            ensure!(stored_id(&clone)? != source_id, "it has the id of its source");
             clone.stop()?;
         }
-        Ok(())
+        // Its volume has the same name, so it finds its usual id mounted, as it would beside a dead device.
+        it_is_nearly_full_when_only_its_metadata_is()
     })
 }
