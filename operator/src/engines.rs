@@ -46,6 +46,8 @@ pub(crate) struct EnginePod {
     pub(crate) template: String,
     /// Whether it has a certificate, and asks for such.
     pub(crate) is_certified: bool,
+    /// The prefixes of its replication network.
+    pub(crate) network: Option<Vec<String>>,
     /// Whether its key is in the Secret that engines of earlier releases share.
     pub(crate) shares_key: bool,
     /// Whether its container runs.
@@ -90,6 +92,10 @@ impl EnginePod {
                 .get("pod-template-generation")
                 .and_then(|own| own.parse().ok())
                 .unwrap_or(0),
+            network: pod
+                .annotations()
+                .get(CONFIG_ANNOTATION)
+                .and_then(|configuration| network_in(configuration)),
             shares_key: mounts_shared_secret(pod),
             requests: requests
                 .flatten()
@@ -106,6 +112,20 @@ impl EnginePod {
                 .or(unscheduled),
         })
     }
+}
+
+/// A setting of the data port, in a configuration that the operator has written.
+pub(crate) fn data_setting<'a>(configuration: &'a str, key: &str) -> Option<&'a str> {
+    configuration
+        .split_once("[data]")?
+        .1
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))
+}
+
+/// The prefixes of its replication network.
+pub(crate) fn network_in(configuration: &str) -> Option<Vec<String>> {
+    serde_json::from_str(data_setting(configuration, "network")?).ok()
 }
 
 /// The node that a DaemonSet's pod is for. Until it is scheduled, only its affinity has it: such a pod is an engine that is missing.

@@ -17,7 +17,7 @@ use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error};
-use crate::engines::{CONFIG_ANNOTATION, EnginePod, MILLI, TEMPLATE_ANNOTATION};
+use crate::engines::{CONFIG_ANNOTATION, EnginePod, MILLI, TEMPLATE_ANNOTATION, data_setting, network_in};
 use crate::hash::hash;
 use crate::pods;
 
@@ -25,10 +25,46 @@ use crate::pods;
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// Names the engine's pod that a trial was made for.
 const FOR: &str = "cairn.storage/engine-pod";
+const TRIALS: &str = "app.kubernetes.io/component=trial";
+const AT_ONCE_MAX: usize = 20;
 
 /// Tries it, and returns why the engine cannot be replaced yet. `engines` is the new DaemonSet.
-pub(super) async fn hinders(context: &Context, engines: &Value, pod: &EnginePod) -> Result<Option<String>, Error> {
+///
+/// A new replication network is tried on the `others` too: a node without it could not reach the engines that have moved there.
+pub(super) async fn hinders(
+    context: &Context,
+    engines: &Value,
+    pod: &EnginePod,
+    mut others: Vec<&EnginePod>,
+) -> Result<Option<String>, Error> {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
+    let network: Option<Vec<String>> = engines["spec"]["template"]["metadata"]["annotations"][CONFIG_ANNOTATION]
+        .as_str()
+        .and_then(network_in);
+    others.retain(|other| network.is_some() && other.network != network);
+    if !others.is_empty() {
+        for there in pods.list(&ListParams::default().labels(TRIALS)).await? {
+            others.retain(|other| !is_for(&there, engines, other) || verdict(&there, &other.node) != Verdict::Passed);
+        }
+    }
+    let mut waits: Option<String> = others.get(AT_ONCE_MAX - 1).map(|later| underway(&later.node));
+    for own in [pod].into_iter().chain(others).take(AT_ONCE_MAX) {
+        match try_on(&pods, engines, own).await? {
+            Some(why) if why != underway(&own.node) => return Ok(Some(why)),
+            why => waits = waits.or(why),
+        }
+    }
+    Ok(waits)
+}
+
+fn is_for(trial: &Pod, engines: &Value, pod: &EnginePod) -> bool {
+    let noted = |key: &str| trial.annotations().get(key).map(String::as_str);
+    noted(FOR) == Some(&pod.uid)
+        && noted(TEMPLATE_ANNOTATION)
+            == engines["spec"]["template"]["metadata"]["annotations"][TEMPLATE_ANNOTATION].as_str()
+}
+
+async fn try_on(pods: &Api<Pod>, engines: &Value, pod: &EnginePod) -> Result<Option<String>, Error> {
     let dry_run: PostParams = PostParams {
         dry_run: true,
         ..PostParams::default()
@@ -52,12 +88,9 @@ pub(super) async fn hinders(context: &Context, engines: &Value, pod: &EnginePod)
     let wanted = trial(engines, pod);
     let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
     let Some(there) = pods.get_opt(name).await? else {
-        return start(&pods, variants(&wanted, engines), &pod.node).await.map(Some);
+        return start(pods, variants(&wanted, engines), &pod.node).await.map(Some);
     };
-    let is_meant = [FOR, TEMPLATE_ANNOTATION].iter().all(|key| {
-        there.annotations().get(*key).map(String::as_str) == wanted["metadata"]["annotations"][key].as_str()
-    });
-    let verdict = if is_meant {
+    let verdict = if is_for(&there, engines, pod) {
         verdict(&there, &pod.node)
     } else {
         Verdict::Obsolete
@@ -65,7 +98,7 @@ pub(super) async fn hinders(context: &Context, engines: &Value, pod: &EnginePod)
     match verdict {
         Verdict::Waits(why) => Ok(Some(why)),
         Verdict::Obsolete => {
-            remove(&pods, name).await?;
+            remove(pods, name).await?;
             Ok(Some(underway(&pod.node)))
         }
         // It stays as the record of that, for as long as the permit takes.
@@ -141,11 +174,24 @@ fn refused(node: &str, why: &str) -> String {
 /// Removes what is left of trials: what they were made for may have been taken back.
 pub(super) async fn end_all(context: &Context) -> Result<(), Error> {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
-    let trials = ListParams::default().labels("app.kubernetes.io/component=trial");
+    let trials = ListParams::default().labels(TRIALS);
     for trial in pods.list(&trials).await? {
         remove(&pods, &trial.name_any()).await?;
     }
     Ok(())
+}
+
+/// Removes the trial of a node whose engine is replaced.
+pub(super) async fn end(context: &Context, node: &str) -> Result<(), Error> {
+    remove(
+        &Api::namespaced(context.client.clone(), &context.args.namespace),
+        &name_on(node),
+    )
+    .await
+}
+
+fn name_on(node: &str) -> String {
+    format!("cairn-trial-{}", hash(node))
 }
 
 async fn remove(pods: &Api<Pod>, name: &str) -> Result<(), Error> {
@@ -192,7 +238,7 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
     let template = &engines["spec"]["template"];
     let (spec, container) = (&template["spec"], &template["spec"]["containers"][0]);
     let mut metadata = json!({
-        "name": format!("cairn-trial-{}", hash(&pod.node)),
+        "name": name_on(&pod.node),
         "labels": {"app.kubernetes.io/name": "cairn", "app.kubernetes.io/component": "trial"},
         "annotations": {FOR: pod.uid, TEMPLATE_ANNOTATION: template["metadata"]["annotations"][TEMPLATE_ANNOTATION]},
     });
@@ -243,16 +289,13 @@ fn trial(engines: &Value, pod: &EnginePod) -> Value {
 
 /// With a replication network, the node also needs an address in it.
 fn network_check(configuration: &str) -> Option<Vec<String>> {
-    let section: &str = configuration.split_once("[data]")?.1;
-    let value = |key: &str| {
-        section
-            .lines()
-            .find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))
-    };
-    let prefixes: Vec<String> = serde_json::from_str(value("network")?).ok()?;
+    let prefixes: Vec<String> = network_in(configuration)?;
     let mut command: Vec<String> = vec![
         "/usr/local/bin/cairn-engine".to_owned(),
-        format!("--data-listen={}", value("listen")?.trim_matches('"')),
+        format!(
+            "--data-listen={}",
+            data_setting(configuration, "listen")?.trim_matches('"')
+        ),
     ];
     command.extend(prefixes.iter().map(|prefix| format!("--check-network={prefix}")));
     Some(command)

@@ -42,8 +42,9 @@ pub(super) async fn step(
     };
     let template: &Value = &engines["spec"]["template"]["metadata"]["annotations"][TEMPLATE_ANNOTATION];
     let outdated: usize = seen.pods.iter().filter(|pod| *template != pod.template).count();
+    let answers = |other: &&EnginePod| other.uid != pod.uid && seen.serving().any(|engine| engine.name == other.node);
     if pod.running
-        && let Some(why) = canary::hinders(context, engines, pod).await?
+        && let Some(why) = canary::hinders(context, engines, pod, seen.pods.iter().filter(answers).collect()).await?
     {
         give_back(context, seen, None).await;
         relay::end_others(context, seen, None).await?;
@@ -67,7 +68,7 @@ pub(super) async fn step(
         return Ok(Replacement::Wait { outdated, why });
     }
     delete(context, pod).await;
-    canary::end_all(context).await?;
+    canary::end(context, &pod.node).await?;
     Ok(next)
 }
 

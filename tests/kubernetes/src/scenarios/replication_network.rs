@@ -83,7 +83,7 @@ fn change_over(cluster: &Cluster) -> Result<()> {
         shows(
             cluster,
             &format!("kubectl get pods -n {NAMESPACE} -l app.kubernetes.io/component=engine -o yaml"),
-            "10.93.0.0/24",
+            "network = [\"10.93.0.",
             count,
         )
     };
@@ -95,13 +95,19 @@ fn change_over(cluster: &Cluster) -> Result<()> {
             expected,
         )
     };
-    wish(cluster, CLUSTER, r#"{"replicationNetwork": ["10.39.0.0/24"]}"#)?;
+    // Only the last node lacks it, and no engine is replaced.
+    wish(
+        cluster,
+        CLUSTER,
+        r#"{"replicationNetwork": ["10.93.0.8/30", "10.93.0.12/32"]}"#,
+    )?;
     shows(
         cluster,
-        &format!("kubectl get {CLUSTER} -o json | grep -om1 'keeps the old one.*10.39.0.0'"),
+        &format!("kubectl get {CLUSTER} -o json | grep -om1 'keeps the old one.*10.93.0.8'"),
         "keeps the old one",
         1,
     )?;
+    engines_on_it(0)?;
     wish(
         cluster,
         CLUSTER,
