@@ -13,7 +13,8 @@ type Period = fn(&Zoned) -> [i16; 4];
 
 impl Calendar {
     /// The snapshots of one claim that nothing asks to be kept. Those that are not good yet, or never become so, count for nothing, and
-    /// go when there is a newer good one. Those dated after `now` stay, and take nobody's place.
+    /// go when there is a newer good one. Those that have failed before their instant go with any newer one. Those dated after `now` stay,
+    /// and take nobody's place.
     pub(crate) fn expired<'a>(
         &self,
         mut snapshots: Vec<&'a ScheduledSnapshot>,
@@ -23,13 +24,11 @@ impl Calendar {
         snapshots.retain(|snapshot| !Self::is_ahead(snapshot.at, now));
         snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.at));
         let good: Vec<&ScheduledSnapshot> = snapshots.iter().copied().filter(|snapshot| snapshot.is_good).collect();
-        let Some(newest) = good.first() else { return Vec::new() };
-        let mut kept: BTreeSet<&str> = BTreeSet::from([newest.name.as_str()]);
-        kept.extend(
-            good.iter()
-                .take(size(keep.latest))
-                .map(|snapshot| snapshot.name.as_str()),
-        );
+        let mut kept: BTreeSet<&str> = good
+            .iter()
+            .take(size(keep.latest).max(1))
+            .map(|snapshot| snapshot.name.as_str())
+            .collect();
         let periods: [(u32, Period); 4] = [
             (keep.hourly, |time| {
                 let date = time.date();
@@ -56,9 +55,10 @@ impl Calendar {
                 }
             }
         }
-        let newest_at = newest.at;
+        let [newest_good, newest]: [Option<Timestamp>; 2] = [&good, &snapshots].map(|all| Some(all.first()?.at));
         snapshots.retain(|snapshot| {
-            let is_over = snapshot.is_good || snapshot.at < newest_at;
+            let is_refused: bool = !snapshot.is_cut && snapshot.problem.is_some();
+            let is_over = snapshot.is_good || Some(snapshot.at) < if is_refused { newest } else { newest_good };
             is_over && !kept.contains(snapshot.name.as_str())
         });
         snapshots
@@ -142,5 +142,21 @@ mod tests {
         let snapshots = [taken(first, true), taken(second, false), taken(third, true)];
         assert_eq!(left(&snapshots, &keep), ["2026-11-01T02"]);
         assert_eq!(left(&snapshots[1..2], &keep).len(), 1);
+    }
+
+    #[test]
+    fn refused_ones_do_not_pile_up() {
+        let refused = |hour: u8| ScheduledSnapshot {
+            problem: Some("quota".to_owned()),
+            ..taken(at(&format!("2026-11-01T0{hour}:00:00Z")), false)
+        };
+        let all: [ScheduledSnapshot; 4] = [
+            taken(at("2026-11-01T00:00:00Z"), true),
+            refused(1),
+            refused(2),
+            refused(3),
+        ];
+        assert_eq!(left(&all, &Keep::default()), ["2026-11-01T00", "2026-11-01T03"]);
+        assert_eq!(left(&all[1..], &Keep::default()), ["2026-11-01T03"]);
     }
 }
