@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use anyhow::Result;
 use cairn_api::claims::MIGRATION_PREFIX;
 pub(crate) use cairn_api::labels::DRIVER;
+use cairn_api::labels::SLEEP_CHANGED;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 pub(crate) struct Claim {
     pub(crate) name: String,
     pub(crate) volume: String,
-    /// When it got its volume.
+    /// When it got its volume, or when that last fell asleep or woke.
     pub(crate) since: Timestamp,
     /// See [`cairn_backup::KUBERNETES_LABEL`].
     pub(crate) objects: Value,
@@ -59,6 +60,15 @@ pub(crate) async fn create<K: Clone + Debug + Serialize + DeserializeOwned>(api:
     }
 }
 
+/// When its volume last fell asleep or woke; long ago if never.
+fn sleep_changed(claim: &PersistentVolumeClaim) -> Timestamp {
+    claim
+        .annotations()
+        .get(SLEEP_CHANGED)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_default()
+}
+
 /// Without what holds in this cluster only: ids, nodes, sources.
 fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Claim> {
     // Anybody can write another's volume into a claim.
@@ -73,7 +83,7 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
     let source = spec.csi.as_ref().filter(|source| source.driver == DRIVER)?;
     let class: &str = spec.storage_class_name.as_deref().unwrap_or_default();
     let mut annotations = claim.annotations().clone();
-    annotations.retain(|key, _| !key.contains("kubernetes.io/"));
+    annotations.retain(|key, _| !key.contains("kubernetes.io/") && key != SLEEP_CHANGED);
     let objects: Value = json!([
         {
             "apiVersion": "v1",
@@ -101,7 +111,7 @@ fn describe(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<
         name: claim.name_any(),
         volume: source.volume_handle.clone(),
         attributes_class: spec.volume_attributes_class_name.clone(),
-        since: volume.creation_timestamp()?.0,
+        since: volume.creation_timestamp()?.0.max(sleep_changed(claim)),
         objects,
         is_asleep: claim.annotations().contains_key(cairn_api::labels::SLEEPING),
         is_temporary: claim.metadata.deletion_timestamp.is_some()

@@ -96,6 +96,15 @@ async fn set(engines: &Engines, tenant: &api::Tenant, quota: Option<api::Quota>)
         .map(drop)
 }
 
+/// The cluster's pools, if a quota names any.
+async fn pools(engines: &Engines, all: &[Arc<StorageQuota>]) -> Option<Vec<api::Pool>> {
+    all.iter().find(|own| own.spec.pools.is_some())?;
+    let listed = engines.call("cannot list pools", async |client| {
+        client.list_pools(api::ListPoolsRequest::default()).await
+    });
+    Some(listed.await.ok()?.into_inner().pools)
+}
+
 async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
     let engines: Engines = health::ask(context, &engines::pods(context)).await?.engines(context);
     let request: api::ListTenantsRequest = api::ListTenantsRequest {
@@ -129,6 +138,7 @@ async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
             .or_default()
             .push(own);
     });
+    let pools: Option<Vec<api::Pool>> = pools(&engines, all).await;
     let mut result: Result<()> = Ok(());
     for (name, objects) in by_namespace {
         let tenant: api::Tenant = tenants.remove(&name).unwrap_or(api::Tenant {
@@ -136,10 +146,14 @@ async fn look(context: &Context, all: &[Arc<StorageQuota>]) -> Result<()> {
             ..api::Tenant::default()
         });
         let wanted: api::Quota = combined(&Vec::from_iter(objects.iter().map(|own| &own.spec)));
+        let typo: Option<String> = pools
+            .as_ref()
+            .and_then(|pools| quota::unknown_pool(wanted.limits.keys(), pools));
         let refusal: Option<String> = set(&engines, &tenant, Some(wanted))
             .await
             .err()
-            .map(|failure| failure.what);
+            .map(|failure| failure.what)
+            .or(typo);
         for object in objects {
             result = result.and(report(context, object, &tenant, refusal.as_deref()).await);
         }

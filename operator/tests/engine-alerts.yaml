@@ -92,3 +92,37 @@ tests:
           - {labels: '{alertname="CairnVolumesAtRisk"}', value: 1}
           - {labels: '{alertname="CairnGuardNotRunning"}', value: 1}
           - {labels: '{alertname="CairnNodesExpire"}', value: 1}
+
+  - name: one creation is retried; an attachment fails every six minutes; a node loses its replication network
+    interval: 1m
+    input_series:
+      - {series: cairn_meta_is_leader, values: 1x60}
+      - {series: 'cairn_csi_call_duration_seconds_count{method="CreateVolume", code="Unavailable"}', values: 1x4 2x55}
+      - {series: 'cairn_csi_call_duration_seconds_count{method="ControllerPublishVolume", code="Aborted"}', values: 1x29 2x5 3x5 4x5 5x5}
+      - {series: 'cairn_node_isolated{peer="a"}', values: _x30 1x30}
+    promql_expr_test:
+      - {eval_time: 30m, expr: *fired, exp_samples: []}
+      - eval_time: 50m
+        expr: *fired
+        exp_samples:
+          - {labels: '{alertname="CairnCsiAttachFailing"}', value: 1}
+          - {labels: '{alertname="CairnEngineSilent"}', value: 1}
+
+  - name: after an hour without a fault, a volume stops again and again, and writes and creations are slow
+    interval: 1m
+    input_series:
+      - {series: cairn_meta_is_leader, values: 1x100}
+      - {series: 'cairn_volume_info{volume="v"}', values: 1x100}
+      - {series: 'cairn_volume_replicas_away{volume="v"}', values: 0x60 stale 0x2 stale 0x2 stale 0x2 stale 0x2 stale 0x2 stale 0x20}
+      - {series: 'cairn_stage_seconds_bucket{stage="commit", le="0.1"}', values: 0+10x60 605+5x40}
+      - {series: 'cairn_stage_seconds_count{stage="commit"}', values: 0+10x100}
+      - {series: 'cairn_csi_call_duration_seconds_bucket{method="CreateVolume", code="Ok", le="10"}', values: 0+1x60 60x40}
+      - {series: 'cairn_csi_call_duration_seconds_count{method="CreateVolume", code="Ok"}', values: 0+1x100}
+    promql_expr_test:
+      - {eval_time: 65m, expr: *fired, exp_samples: []}
+      - eval_time: 90m
+        expr: *fired
+        exp_samples:
+          - {labels: '{alertname="CairnAvailabilityBudgetBurn"}', value: 1}
+          - {labels: '{alertname="CairnLatencyBudgetBurn"}', value: 1}
+          - {labels: '{alertname="CairnCsiCreationSlow"}', value: 1}

@@ -515,6 +515,7 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         data_dir: dir.join(format!("{name}.d")),
         control: ports::free()?,
         data: ports::free()?,
+        data_address: None,
         data_advertised: None,
         settings: options.settings.to_owned(),
         master_keys: None,

@@ -43,6 +43,8 @@ pub struct Config {
     pub seeds: Vec<SocketAddr>,
     /// The peers' port.
     pub data: u16,
+    /// The address of that port, if it is on a network of its own.
+    pub data_address: Option<IpAddr>,
     /// What peers are told instead of its own address, for a relay in between.
     pub data_advertised: Option<SocketAddr>,
     /// The file of master keys, if encrypted volumes are used.
@@ -155,7 +157,8 @@ impl Config {
             ("data", self.data),
             ("metrics", self.metrics),
         ] {
-            writeln!(out, "\n[{section}]\nlisten = \"{}\"", self.at(port))?;
+            let address: IpAddr = self.data_address.filter(|_| section == "data").unwrap_or(self.address);
+            writeln!(out, "\n[{section}]\nlisten = \"{}\"", SocketAddr::new(address, port))?;
             if section == "control" && !self.seeds.is_empty() {
                 let seeds: Vec<String> = self.seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
                 writeln!(out, "seeds = [{}]", seeds.join(", "))?;

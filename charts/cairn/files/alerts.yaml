@@ -43,10 +43,10 @@ groups:
         labels: {"severity":"critical"}
         annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook CertificateEnds` says what to do.","summary":"An engine's certificate expires within a week."}
       - alert: "CairnEngineSilent"
-        expr: "up{job=\"cairn-engines\"} == 0"
+        expr: "up{job=\"cairn-engines\"} == 0 or max by (peer) (cairn_node_isolated)"
         for: "2m"
         labels: {"severity":"warning"}
-        annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook EngineSilent` says what to do.","summary":"A node's engine is unreachable: volumes with a replica there have one replica fewer."}
+        annotations: {"description":"Node {{ or $labels.peer $labels.instance }}. `cairn runbook EngineSilent` says what to do.","summary":"A node's engine is unreachable: volumes with a replica there have one replica fewer."}
       - alert: "CairnVolumesDegraded"
         expr: "max by (volume, claim) (cairn_volume_info) and on (volume) cairn_volume_replicas_away > 0"
         for: "5m"
@@ -99,11 +99,11 @@ groups:
         annotations: {"description":"{{ or $labels.pod $labels.job \"All controllers or all node plugins\" }}. `cairn runbook CsiDriverDown` says what to do.","summary":"A pod of the CSI driver does not answer."}
       - alert: "CairnCsiCreationSlow"
         expr: "1 - (sum(rate(cairn_csi_call_duration_seconds_bucket{method=\"CreateVolume\", code=\"Ok\", le=~\"10(.0)?\"}[15m])) or vector(0)) / sum(rate(cairn_csi_call_duration_seconds_count{method=\"CreateVolume\", code!~\"InvalidArgument|OutOfRange|ResourceExhausted\"}[15m])) > 0.1"
-        for: "10m"
+        for: "20m"
         labels: {"severity":"warning"}
         annotations: {"description":"The CSI controller. `cairn runbook CsiCreationSlow` says what to do.","summary":"More than a tenth of volume creations fail or take over 10 seconds."}
       - alert: "CairnCsiAttachFailing"
-        expr: "sum by (instance, pod) (rate(cairn_csi_call_duration_seconds_count{method=~\"ControllerPublishVolume|NodeGetInfo|NodeStageVolume|NodePublishVolume\", code!=\"Ok\"}[5m])) > 0"
+        expr: "sum by (instance, pod) (rate(cairn_csi_call_duration_seconds_count{method=~\"ControllerPublishVolume|NodeGetInfo|NodeStageVolume|NodePublishVolume\", code!=\"Ok\"}[7m])) > 0"
         for: "15m"
         labels: {"severity":"warning"}
         annotations: {"description":"{{ or $labels.pod $labels.instance }}. `cairn runbook CsiAttachFailing` says what to do.","summary":"Volumes keep failing to attach or mount."}

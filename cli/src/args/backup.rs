@@ -104,7 +104,7 @@ pub enum BackupCommand {
     #[command(after_help = "Examples:
   cairn backup restore vault/data@monday data-restored
   cairn backup restore --claims --from vault --namespace shop | kubectl apply -f -")]
-    Restore(RestoreArgs),
+    Restore(Box<RestoreArgs>),
     /// Collect garbage: delete data that no backup needs; safe while backups run
     #[command(after_help = "Examples:
   cairn backup collect vault
@@ -116,6 +116,9 @@ pub enum BackupCommand {
         /// never finish
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_period)]
         give_up_after: Duration,
+        /// Delete the backup that a volume has slept in once no cluster has needed it for this long
+        #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_period)]
+        keep_woken: Duration,
         /// Treat every backup that the store does not show as deleted, and free its data; check `cairn backup list`
         /// first
         #[arg(long)]
@@ -306,6 +309,12 @@ pub struct RestoreArgs {
     /// Whether the new volume is encrypted [default: like the original volume]
     #[arg(long, value_name = "BOOL")]
     pub encrypted: Option<bool>,
+    /// Its master key [default: that of the original volume if this cluster has it, or else the default key]
+    #[arg(long, value_name = "NAME")]
+    pub key_name: Option<String>,
+    /// Keep its replicas in these zones, separated by commas; '' for any [default: those of the original volume]
+    #[arg(long, value_name = "ZONES")]
+    pub zones: Option<String>,
     /// Only create the volume. On Kubernetes, Cairn's pods fetch its data. Elsewhere, reads wait until you run the
     /// command again without this flag
     #[arg(long)]

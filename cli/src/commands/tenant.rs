@@ -5,6 +5,7 @@ use cairn_api::{control as api, quota};
 use crate::args::{Ceiling, QuotaArgs, TenantCommand};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
+use crate::output::remark;
 use crate::views::TenantListView;
 
 async fn list(context: &Context, name: &str) -> Result<Vec<api::Tenant>, CliError> {
@@ -81,6 +82,18 @@ async fn set(context: &Context, name: &str, args: Option<&QuotaArgs>) -> Result<
             client.set_quota(request.clone()).await
         })
         .await?;
+    let resources = || request.quota.iter().flat_map(|own| own.limits.keys());
+    if resources().any(|resource| quota::pool_of(resource).is_some())
+        && let Ok(listed) = context
+            .engines
+            .call("cannot list pools", async |client| {
+                client.list_pools(api::ListPoolsRequest::default()).await
+            })
+            .await
+        && let Some(warning) = quota::unknown_pool(resources(), &listed.get_ref().pools)
+    {
+        remark(&format!("warning: {warning}"));
+    }
     context.output.show(&TenantListView::new(list(context, name).await?))
 }
 

@@ -66,6 +66,12 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
     for node in look.cluster.nodes.iter().filter(|node| !node.gone) {
         if !node.reachable {
             found.add("EngineSilent", silence(look, node), &[]);
+        } else if look.health_of(node).is_some_and(|health| health.isolated_ms > 0) {
+            let sentence: String = format!(
+                "Node {} answers, but is unreachable on the replication network",
+                node.name
+            );
+            found.add("EngineSilent", sentence, &[]);
         }
         // One that is given up is being dealt with, and its volumes tell the rest.
         for one in node

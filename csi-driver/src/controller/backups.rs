@@ -43,6 +43,7 @@ fn status(error: &Error) -> Status {
         Error::NotFound(_) => Code::NotFound,
         Error::Invalid(_) => Code::InvalidArgument,
         Error::Locked(_) => Code::FailedPrecondition,
+        Error::Failed(text) if cairn_api::quota::is_exceeded(text) => Code::FailedPrecondition,
         Error::Damaged { .. } => Code::DataLoss,
         Error::Conflict(_) | Error::Unavailable(_) | Error::Failed(_) => Code::Unavailable,
     };
@@ -97,6 +98,7 @@ impl Backups {
                 engines.for_worker(PATIENCE),
                 Targets(targets.clone()),
                 Handle::current(),
+                |text| tracing::warn!("{text}"),
             ),
             targets: Targets(targets),
             engines: engines.for_worker(PATIENCE),
@@ -284,7 +286,7 @@ impl Backups {
         let _ = self.restorer.try_send(());
         let is_unused: bool = match &made {
             Ok(volume) => restore::origin_of(volume).as_ref() != Some(&hold),
-            Err(status) => restore::is_refusal(status.code()),
+            Err(status) => restore::is_refusal(status),
         };
         if is_unused {
             // It expires otherwise.

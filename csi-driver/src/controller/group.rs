@@ -64,7 +64,8 @@ impl ControllerService {
             .call(wanted, |mut client, request| async move {
                 client.create_snapshots_together(request).await
             })
-            .await?
+            .await
+            .map_err(super::snapshots::as_final)?
             .snapshots;
         self.enforce_freeze(freeze, &made).await?;
         tracing::info!(group = id, volumes = made.len(), "made");

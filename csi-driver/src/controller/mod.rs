@@ -358,7 +358,7 @@ impl ControllerService {
         let wanted = range.smallest()?;
         if there.size_bytes >= wanted {
             return if range.has(there.size_bytes) {
-                self.follow_size(&there).await
+                self.follow_size(&there, there.size_bytes).await
             } else {
                 let has = ByteSize(there.size_bytes);
                 Err(Status::out_of_range(format!(
@@ -370,16 +370,22 @@ impl ControllerService {
             name: id.to_owned(),
             size_bytes: wanted,
         };
-        match self
-            .engines
-            .call(request, |mut client, request| async move {
-                client.resize_volume(request).await
-            })
-            .await
-        {
-            Ok(volume) => self.follow_size(&volume).await,
+        // The limits come first: a quota may refuse either step, and only they can be taken back.
+        let expanded = async {
+            self.follow_size(&there, wanted).await?;
+            self.engines
+                .call(request, |mut client, request| async move {
+                    client.resize_volume(request).await
+                })
+                .await
+        };
+        match expanded.await {
+            Ok(volume) => Ok(volume.size_bytes),
             // Final to the resizer, which shows it to the user, who may then ask for less.
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted) => {
+                if let Err(error) = self.follow_size(&there, there.size_bytes).await {
+                    tracing::info!(volume = id, %error, "its limits may be those of the refused size");
+                }
                 Err(Status::out_of_range(status.message()))
             }
             Err(status) => Err(status),

@@ -62,12 +62,12 @@ impl ControllerService {
         self.engines.label(volume, &[iops, bandwidth, sectors]).await
     }
 
-    /// Sets the limits for each GiB anew for the size that a volume has, and returns that.
-    pub(super) async fn follow_size(&self, volume: &api::Volume) -> Result<u64, Status> {
-        let limits: api::VolumeLimits = Parameters::of_rates(&volume.labels).limits(volume.size_bytes);
+    /// Sets the limits for each GiB for this size, and returns the size.
+    pub(super) async fn follow_size(&self, volume: &api::Volume, size_bytes: u64) -> Result<u64, Status> {
+        let limits: api::VolumeLimits = Parameters::of_rates(&volume.labels).limits(size_bytes);
         let [iops, bytes_per_s] = [limits.iops, limits.bytes_per_s].map(|limit| (limit > 0).then_some(limit));
         self.limit(volume, iops, bytes_per_s).await?;
-        Ok(volume.size_bytes)
+        Ok(size_bytes)
     }
 
     async fn protect(

@@ -77,6 +77,14 @@ pub(super) fn created(snapshot: &api::Snapshot) -> prost_types::Timestamp {
     }
 }
 
+/// To the snapshotter a lack of space or quota is "may be going on", and the snapshot could not be deleted.
+pub(super) fn as_final(status: Status) -> Status {
+    match status.code() {
+        Code::ResourceExhausted => Status::failed_precondition(status.message()),
+        _ => status,
+    }
+}
+
 impl ControllerService {
     pub(super) async fn snapshot(&self, id: &SnapshotId) -> Result<api::Snapshot, Status> {
         let request = api::GetSnapshotRequest {
@@ -142,17 +150,13 @@ impl ControllerService {
             name: id.name.clone(),
             freeze: freeze.into(),
         };
-        // To the snapshotter a lack of room is "may be going on", and the snapshot could not be given up.
         let made = self
             .engines
             .call(request, |mut client, request| async move {
                 client.create_snapshot(request).await
             })
             .await
-            .map_err(|status| match status.code() {
-                Code::ResourceExhausted => Status::failed_precondition(status.message()),
-                _ => status,
-            })?;
+            .map_err(as_final)?;
         self.enforce_freeze(freeze, std::slice::from_ref(&made)).await?;
         tracing::info!(snapshot = %id, "made");
         Ok(told(&made))

@@ -21,7 +21,9 @@ const SLACK_S: u64 = 1800;
 pub(super) struct Plan {
     pub(super) schedule: BackupSchedule,
     pub(super) calendar: Calendar,
+    /// Without those that sleep.
     pub(super) claims: Vec<Claim>,
+    pub(super) is_all_asleep: bool,
     /// The last time that it was time.
     pub(super) due: Timestamp,
     now: Timestamp,
@@ -37,7 +39,7 @@ impl Plan {
         now: Timestamp,
     ) -> Self {
         let made: Timestamp = schedule.creation_timestamp().map_or(now, |time| time.0);
-        // A new member of a group needs a new instant for all.
+        // A group needs a new instant for all when a member joins, falls asleep or wakes.
         let joined = claims
             .iter()
             .filter(|_| schedule.spec.together)
@@ -56,7 +58,8 @@ impl Plan {
             ),
             schedule: schedule.clone(),
             calendar,
-            claims,
+            is_all_asleep: !claims.is_empty() && claims.iter().all(|claim| claim.is_asleep),
+            claims: claims.into_iter().filter(|claim| !claim.is_asleep).collect(),
         }
     }
 
@@ -269,5 +272,26 @@ mod tests {
             [7]
         );
         assert_eq!(days(&plan("here", 1).unproved(&backups("a", 1)[1..])), [1]);
+    }
+
+    #[test]
+    fn a_group_is_backed_up_again_when_a_member_falls_asleep_or_wakes() {
+        let all: Vec<Listed> = [backups("a", 4), backups("b", 4)].concat();
+        for (asleep, lacking) in [([false, true], 1), ([false, false], 2), ([true, true], 0)] {
+            let Plan {
+                schedule,
+                calendar,
+                mut claims,
+                now,
+                ..
+            } = plan("here", 4);
+            [claims[0].is_asleep, claims[1].is_asleep] = asleep;
+            claims[1].since = now;
+            let after: Plan = Plan::new(&schedule, calendar, claims, "here", now);
+            assert_eq!(
+                (after.lacking(&all).len(), after.is_all_asleep),
+                (lacking, lacking == 0)
+            );
+        }
     }
 }

@@ -59,7 +59,9 @@ impl Pod {
 
     /// Fills volumes that are being restored, for as long as the result is kept.
     pub(super) fn attend_restores(&self) -> SyncSender<()> {
-        cairn_backup::restore::attend(self.engines.clone(), self.files.clone(), Handle::current())
+        cairn_backup::restore::attend(self.engines.clone(), self.files.clone(), Handle::current(), |text| {
+            tracing::warn!("{text}");
+        })
     }
 
     pub(super) async fn cluster(&self) -> Result<Cluster> {

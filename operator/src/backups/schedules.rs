@@ -53,15 +53,18 @@ async fn follow(
     status: &mut BackupScheduleStatus,
 ) -> Result<Vec<Finding>> {
     let (cluster, now): (Cluster, Timestamp) = (pod.cluster().await?, Timestamp::now());
-    let mut awake: Vec<claims::Claim> = claims::find(
+    let selected: Vec<claims::Claim> = claims::find(
         &pod.client,
         &schedule.namespace().unwrap_or_default(),
         &schedule.spec.claims,
     )
     .await?;
-    awake.retain(|claim| !claim.is_asleep);
-    let plan = Plan::new(schedule, calendar, awake, cluster.id(), now);
+    let plan = Plan::new(schedule, calendar, selected, cluster.id(), now);
     let oldest = |verified: bool| {
+        // Each has a verified backup of its present content.
+        if plan.is_all_asleep {
+            return Some(Time(plan.due));
+        }
         plan.claims
             .iter()
             .map(|claim| {
@@ -152,7 +155,7 @@ fn judge(plan: &Plan, all: &[Listed], status: &BackupScheduleStatus, failure: Op
 
 fn recent(plan: &Plan, all: &[Listed]) -> Finding {
     match (plan.damaged(all).first(), plan.lacking(all).len()) {
-        _ if plan.claims.is_empty() => Finding::new(
+        _ if plan.claims.is_empty() && !plan.is_all_asleep => Finding::new(
             "Ready",
             State::Bad,
             "NoClaims",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use cairn_api::units::ByteSize;
-use cairn_backup::{Collected, Error, IDLE_MAX, Listed, RecoveryKey, Repository, Target};
+use cairn_backup::{Collected, Error, IDLE_MAX, KEEP_WOKEN, Listed, RecoveryKey, Repository, SCRUB_DAYS, Target};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
@@ -23,7 +23,6 @@ use crate::crds::{BackupTarget, BackupTargetStatus};
 /// How long a listing counts: stores charge for them.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(86_400);
-const SCRUB_DAYS: u8 = 30;
 
 /// A target that answers.
 pub(super) struct Open {
@@ -195,7 +194,7 @@ fn maintain(
         let repository: Repository = target.open(runtime, PATIENCE)?;
         if let Err(error) = runtime
             .block_on(pod.cluster())
-            .and_then(|cluster| Ok(cluster.maintain(&name, &repository)?))
+            .and_then(|cluster| Ok(cluster.maintain(&name, &repository, KEEP_WOKEN)?))
         {
             if matches!(error.downcast_ref(), Some(Error::Conflict(_))) {
                 return Err(error);

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 
 use cairn_api::control::{SetTermsRequest, UpdateVolumeRequest, Volume, VolumeTerms};
-use cairn_api::labels::{CLASS, SLEEPING};
+use cairn_api::labels::{CLASS, SLEEP_CHANGED, SLEEPING};
 use cairn_api::reserved::ASLEEP;
 use cairn_client::Failure;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::{Api, Patch, PatchParams};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::context::{Context, Error};
 use crate::health::Heard;
@@ -32,11 +33,13 @@ pub(super) async fn note(
     let namespace: String = claim.namespace().unwrap_or_default();
     if claim.annotations().contains_key(SLEEPING) != volume.asleep {
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
+        let changes: Value =
+            json!({SLEEPING: volume.asleep.then_some("true"), SLEEP_CHANGED: format!("{:.0}", Timestamp::now())});
         claims
             .patch(
                 &claim.name_any(),
                 &PatchParams::default(),
-                &Patch::Merge(json!({"metadata": {"annotations": {SLEEPING: volume.asleep.then_some("true")}}})),
+                &Patch::Merge(json!({"metadata": {"annotations": changes}})),
             )
             .await?;
     }

@@ -6,10 +6,18 @@ pub const CLAIM: &str = "cairn.storage/claim";
 pub const CLASS: &str = "cairn.storage/class";
 /// In a backup: the tenant of its volume.
 pub const TENANT: &str = "cairn.storage/tenant";
+/// In a backup: the zones of its volume, separated by commas.
+pub const ZONES: &str = "cairn.storage/zones";
+/// In a backup: the master key of its volume.
+pub const KEY_NAME: &str = "cairn.storage/key-name";
+/// In a backup: the pool of its volume.
+pub const POOL: &str = "cairn.storage/pool";
 /// The start of all labels that Cairn sets.
 pub const OWN_PREFIX: &str = "cairn.storage/";
 /// The annotation of a claim whose volume sleeps.
 pub const SLEEPING: &str = "cairn.storage/asleep";
+/// The annotation of a claim that says when its volume last fell asleep or woke.
+pub const SLEEP_CHANGED: &str = "cairn.storage/sleep-changed";
 /// The CSI driver's name.
 pub const DRIVER: &str = "csi.cairn.storage";
 /// The Unix time in seconds since when no claim wants the volume.
@@ -25,3 +33,8 @@ pub const COPY_LEASE: &str = "cairn.storage/copy-lease";
 pub const COPY_LEASE_OVER: &str = "cairn.storage/copy-lease-over";
 /// The holder of a drain request whose node is emptied before other nodes that retire.
 pub const EVICTING_HOLDER: &str = "evict";
+
+/// Whether usage reports keep this label.
+pub fn is_for_reports(key: &str) -> bool {
+    !key.starts_with(OWN_PREFIX) || key == CLAIM || key == CLASS
+}

@@ -27,6 +27,8 @@ pub const RESOURCES: [&str; 7] = [
     BANDWIDTH,
 ];
 
+const REACHED: &str = "' has reached its quota for ";
+
 /// Size times replicas, in one pool.
 pub fn capacity_in(pool: &str) -> String {
     format!("{CAPACITY}/{pool}")
@@ -52,8 +54,26 @@ pub fn exceeded(tenant: &str, resource: &str, used: u64, requested: Option<u64>,
         .map(|more| format!(", requested {}", amount(resource, more)))
         .unwrap_or_default();
     format!(
-        "tenant '{tenant}' has reached its quota for {resource} (used {}{requested}, limit {}): release some, or have the quota raised",
+        "tenant '{tenant}{REACHED}{resource} (used {}{requested}, limit {}): release some, or have the quota raised",
         amount(resource, used),
         amount(resource, limit)
     )
+}
+
+/// Whether a message is or quotes such a refusal. Its status code is also that of overload, after which a request may have had effects.
+pub fn is_exceeded(message: &str) -> bool {
+    message.contains(REACHED)
+}
+
+/// Names the first of these resources that is of none of the pools.
+pub fn unknown_pool<'a>(resources: impl Iterator<Item = &'a String>, pools: &[crate::control::Pool]) -> Option<String> {
+    let names: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();
+    let unknown: &str = resources
+        .filter_map(|resource| pool_of(resource))
+        .filter(|pool| !names.contains(pool))
+        .min()?;
+    Some(format!(
+        "the limit for pool '{unknown}' has no effect, since no disk is in it; the pools are: {}",
+        names.join(", ")
+    ))
 }

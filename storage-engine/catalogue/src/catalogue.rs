@@ -18,6 +18,7 @@ use crate::names::DEFAULT_POOL;
 use crate::records::{Cluster, DiskRecord, NodeRecord, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::table::Table;
 use crate::undo::{Binned, Item};
+use crate::wire::BackupSpace;
 
 /// The state of the meta group's state machine.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -495,23 +496,22 @@ impl Catalogue {
             .collect()
     }
 
-    /// Tenant, name, record and bytes of each volume that has backups, once for each repository.
-    pub fn backup_space(&self) -> impl Iterator<Item = (&str, &str, Option<&VolumeRecord>, u64)> {
-        let by_name: BTreeMap<&str, &VolumeRecord> = self
-            .visible_volumes()
-            .map(|volume| (volume.name.as_str(), volume))
-            .collect();
+    /// Tenant, name, record and space of each volume that has backups, once for each repository. A later volume of that name is another.
+    pub fn backup_space(&self) -> impl Iterator<Item = (&str, &str, Option<&VolumeRecord>, &BackupSpace)> {
         self.accounts
             .backups
             .values()
             .flat_map(|backups| &backups.volumes)
-            .map(move |(name, space)| {
-                let volume: Option<&VolumeRecord> = by_name.get(name.as_str()).copied();
+            .map(|(key, space)| {
+                let (name, id): (&str, &str) = key.split_once('/').unwrap_or((key, ""));
+                let volume: Option<&VolumeRecord> = self
+                    .volume_by_name(name)
+                    .filter(|volume| id.parse() == Ok(volume.first_group().get()));
                 (
                     volume.map_or(space.tenant.as_str(), |volume| &volume.policy.terms.tenant),
-                    name.as_str(),
+                    name,
                     volume,
-                    space.bytes,
+                    space,
                 )
             })
     }

@@ -109,6 +109,8 @@ pub struct Observation {
     pub failed: BTreeSet<DiskId>,
     /// What each node's watchers say.
     pub verdicts: BTreeMap<NodeId, Verdict>,
+    /// Nodes that answer, but are cut off from the replication network. They take no replicas.
+    pub isolated: BTreeSet<NodeId>,
     /// Nodes that do not know [`crate::MaintenanceCommand`].
     pub outdated: BTreeSet<NodeId>,
     /// Nodes that do not know [`crate::PlacementCommand`].

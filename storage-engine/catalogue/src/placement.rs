@@ -81,7 +81,7 @@ pub fn place(
             replicas: wish.replicas,
             pool: wish.pool.to_owned(),
             found: best.len(),
-            details: details(&layout, &seen.nodes, wish),
+            details: details(&layout, seen, wish),
         });
     }
     Ok(best.iter().map(|candidate| candidate.place()).collect())
@@ -139,7 +139,7 @@ pub(crate) fn choose<'l, 'a>(layout: &'l Layout<'a>, wish: &PlacementRequest<'_>
 }
 
 /// Each node of the pool with what is wrong with it, or its room.
-fn details(layout: &Layout<'_>, reports: &[NodeReport], wish: &PlacementRequest<'_>) -> String {
+fn details(layout: &Layout<'_>, seen: &Observation, wish: &PlacementRequest<'_>) -> String {
     let beside = layout.get(wish.beside);
     let describe = |report: &NodeReport| {
         let disks = layout.disks.values().filter(|own| own.node.id == report.node);
@@ -150,6 +150,7 @@ fn details(layout: &Layout<'_>, reports: &[NodeReport], wish: &PlacementRequest<
         let state: String = match (&report.disks, disks.iter().map(|own| own.free_bytes).sum()) {
             _ if !wish.allows(node.zone()) => format!("in zone '{}', not in {}", node.zone(), wish.zones.join(" or ")),
             (Err(problem), _) => problem.clone(),
+            _ if seen.isolated.contains(&node.id) => "is cut off from the replication network".to_owned(),
             (Ok(_), 0) => "no healthy disk with free space".to_owned(),
             _ if node.drain.is_permitted => "is drained".to_owned(),
             _ if wish.is_strict => format!("zone '{}', rack '{}'", node.zone(), node.rack()),
@@ -157,7 +158,8 @@ fn details(layout: &Layout<'_>, reports: &[NodeReport], wish: &PlacementRequest<
         };
         Some(format!("{} ({state})", node.name))
     };
-    let others = reports
+    let others = seen
+        .nodes
         .iter()
         .filter(|report| beside.iter().all(|own| own.node.id != report.node));
     let nodes: String = others.filter_map(describe).collect::<Vec<String>>().join(", ");

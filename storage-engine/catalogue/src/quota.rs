@@ -82,6 +82,15 @@ impl Quota {
             ..limits
         }
     }
+
+    /// These limits, without those that equal the defaults.
+    pub(crate) fn strip(&self, limits: VolumeLimits) -> VolumeLimits {
+        VolumeLimits {
+            iops: limits.iops.filter(|own| *own != self.default_iops),
+            bytes_per_s: limits.bytes_per_s.filter(|own| *own != self.default_bytes_per_s),
+            ..limits
+        }
+    }
 }
 
 /// For each tenant with a quota: what the changed volumes use before and after.
@@ -134,10 +143,13 @@ pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [C
             None
         },
     );
-    if quotas.is_empty() || matches!(tenancy, Some(TenancyCommand::SetQuota(..))) {
-        return Ok(());
-    }
-    for change in &mut *changes {
+    let next: Option<&Quota> = match tenancy {
+        _ if quotas.is_empty() => return Ok(()),
+        Some(TenancyCommand::SetQuota(_, None)) => return Ok(()),
+        Some(TenancyCommand::SetQuota(_, next)) => next.as_ref(),
+        _ => None,
+    };
+    for change in changes.iter_mut().filter(|_| next.is_none()) {
         if let Change::Volume(volume) = change
             && let Some(quota) = quotas.get(&volume.policy.terms.tenant)
         {
@@ -153,7 +165,10 @@ pub(crate) fn enforce(catalogue: &Catalogue, command: &Command, changes: &mut [C
         let mut total: Option<Use> = None;
         for (resource, limit) in quotas.get(tenant).into_iter().flat_map(|quota| &quota.limits) {
             let more: u64 = of(&after, resource).saturating_sub(of(&before, resource));
-            if more > 0 {
+            // A higher default is judged by the next quota. A limit that is new has to accept what is there.
+            if more > 0
+                && let Some(limit) = next.map_or(Some(limit), |next| next.limits.get(resource))
+            {
                 let now: u64 = of(
                     total.get_or_insert_with(|| used(catalogue, Some(tenant)).into_values().next().unwrap_or_default()),
                     resource,

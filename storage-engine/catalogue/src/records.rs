@@ -177,6 +177,11 @@ pub enum VolumePhase {
 }
 
 impl VolumeRecord {
+    /// Its id before it first slept, by which its backups know it.
+    pub fn first_group(&self) -> GroupId {
+        self.policy.tier.first_group.map_or(self.group, GroupId)
+    }
+
     /// Whether some of it may still be in a backup only.
     pub fn is_restoring(&self) -> bool {
         self.origin

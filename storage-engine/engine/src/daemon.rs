@@ -215,6 +215,7 @@ pub async fn run(
         addresses.data = SocketAddr::new(own, bound.port()).to_string();
     }
     let (engine, events) = assemble(config, backend, addresses, fatal_sender.clone())?;
+    crate::peers::traffic::resume(&engine);
     let result = async {
         if let Err(error) = engine.start_disks() {
             tracing::error!(%error, "a disk is not claimed");
@@ -533,5 +534,6 @@ async fn finish(engine: &Arc<Engine>) {
     if tokio::time::timeout(FLUSH_PATIENCE, engine.meta.stop()).await.is_err() {
         tracing::warn!("the catalogue was not flushed in time; it is brought up from the log at the next start");
     }
+    crate::peers::traffic::save(engine).await;
     tracing::info!("stopped");
 }

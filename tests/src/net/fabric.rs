@@ -71,6 +71,15 @@ impl Fabric {
         Ok(())
     }
 
+    /// Runs a system tool in an engine's namespace.
+    pub fn run(&self, engine: usize, program: &str, words: &str) -> Result<()> {
+        self.engines[engine]
+            .tool(system(program))
+            .args(words.split(' '))
+            .ok()
+            .map(drop)
+    }
+
     /// Tries every kind of fault once, so that a system that lacks one is told before anything depends on it.
     fn rehearse(&self) -> Result<()> {
         let mut storm = Weather::default();

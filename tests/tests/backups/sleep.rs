@@ -14,10 +14,11 @@ use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use crate::gate::Gate;
 use crate::sites::{PATIENCE, Worker};
 use crate::user::{
-    MIB, add_vault, alone, await_volume, cairn, files, json, listed, noisy, read, refused, typed, write,
+    MIB, add_vault, alone, await_volume, cairn, files, json, listed, noisy, read, refused, restores, typed, write,
 };
 
 const SLEEP: &str = "volume sleep v --to s3";
+const COLLECT: &str = "backup collect s3 --keep-woken 0";
 
 struct Trial<'a> {
     cluster: &'a mut Cluster,
@@ -35,7 +36,7 @@ fn with_trial(options: &ClusterOptions, work: impl FnOnce(&mut Trial<'_>) -> Res
         json(
             cluster,
             &format!(
-                "target add s3 s3 {}/bucket --recovery-key-file {}/key",
+                "target add s3 s3 {}/bucket --recovery-key-file {}/s3-key",
                 gate.url,
                 cluster.dir().display()
             ),
@@ -135,16 +136,18 @@ fn whatever_is_killed_a_volume_wakes_with_its_content() -> Result<()> {
                 3 => trial.interrupt_engines("a volume is fenced for its sleep")?,
                 _ => trial.interrupt(SLEEP, &mut steps[0])?,
             }
-            trial.insist("backup collect s3")?;
+            trial.insist(COLLECT)?;
             if trial.cluster.volume("v")?["asleep"] != true {
                 stayed += round % 2;
                 // What the interrupted attempt has stored is then outdated.
                 (round % 3 == 0).then(|| trial.change(round + 256)).transpose()?;
             }
             trial.insist(SLEEP)?;
-            trial.interrupt("backup collect s3", &mut steps[1])?;
+            trial.interrupt(COLLECT, &mut steps[1])?;
             trial.interrupt("volume wake v", &mut steps[2])?;
-            trial.insist("backup collect s3")?;
+            // The rest of the restore must not overwrite this.
+            (round % 2 == 1).then(|| trial.change(round + 128)).transpose()?;
+            trial.insist(COLLECT)?;
             trial.check().with_context(|| format!("round {round}"))?;
         }
         eprintln!(
@@ -152,7 +155,7 @@ fn whatever_is_killed_a_volume_wakes_with_its_content() -> Result<()> {
             trial.kills
         );
         wait::until("no backup is left", PATIENCE, || {
-            typed(trial.cluster, "backup collect s3")?;
+            typed(trial.cluster, COLLECT)?;
             ensure!(listed(trial.cluster, "s3")?.is_empty(), "some are");
             Ok(())
         })
@@ -227,7 +230,7 @@ fn an_unused_volume_sleeps_by_its_policy_survives_the_bin_and_wakes_for_a_client
         "volume resize v --size 2MiB",
         "volume protect v --bin 1d",
         "volume delete v",
-        "backup collect vault",
+        "backup collect vault --keep-woken 0",
         "volume undelete v --as w",
     ] {
         typed(cluster, words)?;
@@ -278,16 +281,62 @@ fn a_sleeping_volume_wakes_only_for_use_and_also_without_its_node() -> Result<()
 fn nothing_is_collected_while_the_only_copy_is_missing() -> Result<()> {
     with_trial(&alone(), |trial| {
         trial.insist(SLEEP)?;
-        let (own, hidden): (PathBuf, PathBuf) =
-            (trial.server.file("bucket/backups"), trial.cluster.dir().join("hidden"));
-        fs::rename(&own, &hidden)?;
-        refused(
-            cairn(trial.cluster, "backup collect s3"),
-            4,
-            &["is missing", "needs it", "put it back"],
-        )?;
-        fs::rename(hidden, own)?;
+        for folder in ["bucket/backups", "bucket/packs"] {
+            let (own, hidden): (PathBuf, PathBuf) = (trial.server.file(folder), trial.cluster.dir().join("hidden"));
+            fs::rename(&own, &hidden)?;
+            refused(
+                cairn(trial.cluster, COLLECT),
+                4,
+                &["is missing", "needs it", "put it back"],
+            )?;
+            fs::rename(hidden, own)?;
+        }
         trial.check()
+    })
+}
+
+#[test]
+fn backups_before_and_after_sleeps_are_of_one_volume() -> Result<()> {
+    with_trial(&alone(), |trial| {
+        typed(trial.cluster, "backup create v --to s3 --name before")?;
+        // These leave no label for the progress of a restore.
+        (0..15).try_for_each(|number| typed(trial.cluster, &format!("volume set v --label k{number}=x")).map(drop))?;
+        for round in 0..2 {
+            trial.change(round)?;
+            trial.insist(SLEEP).and_then(|()| trial.check())?;
+        }
+        trial.change(2)?;
+        for _ in 0..2 {
+            typed(trial.cluster, "backup create v --to s3 --name after --keep-existing")?;
+        }
+        restores(trial.cluster, "s3/v", &trial.data)?;
+        typed(trial.cluster, "backup collect s3")?;
+        let kept: Vec<String> = listed(trial.cluster, "s3")?;
+        ensure!(kept.len() == 4, "those of the sleeps have no grace period: {kept:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_sleep_waits_for_a_backup_to_another_target() -> Result<()> {
+    with_trial(&alone(), |trial| {
+        add_vault(trial.cluster)?;
+        trial.change(0)?;
+        let uploads: fn(&str) -> bool = |request| request.starts_with("PUT /bucket/packs/");
+        let mut worker: Worker = Worker(
+            trial
+                .gate
+                .stop_at(cairn(trial.cluster, "backup create v --to s3"), uploads, 0)?
+                .context("no upload")?,
+        );
+        refused(
+            cairn(trial.cluster, "volume sleep v --to vault"),
+            6,
+            &["another target"],
+        )?;
+        trial.gate.release(true);
+        ensure!(worker.0.wait()?.success(), "the backup has failed");
+        trial.insist("volume sleep v --to vault").and_then(|()| trial.check())
     })
 }
 
@@ -300,7 +349,7 @@ fn each_step_of_falling_asleep_survives_a_kill() -> Result<()> {
         with_trial(&alone(), |trial| {
             trial.change(0)?;
             trial.interrupt(SLEEP, &mut step)?;
-            ["backup collect s3", SLEEP, "backup collect s3"]
+            [COLLECT, SLEEP, COLLECT]
                 .into_iter()
                 .try_for_each(|words| trial.insist(words))?;
             trial.check()

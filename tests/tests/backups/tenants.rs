@@ -9,7 +9,7 @@ use cairn_tests::command::Ran;
 use cairn_tests::engine::Engine;
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, ClusterOptions, keys, wait};
 use serde_json::Value;
 
 use crate::sites::PATIENCE;
@@ -98,6 +98,135 @@ fn the_space_of_snapshots_and_backups_refuses_new_ones_but_no_write() -> Result<
         }
         refused(cairn(cluster, "snapshot create v --name d"), 1, &["snapshots (used 2"])
     })
+}
+
+#[test]
+fn a_tenant_pays_neither_for_deleted_snapshots_nor_for_the_backups_of_a_namesake() -> Result<()> {
+    with_fresh(
+        &ClusterOptions {
+            settings: "usage_interval_s = 1\n",
+            ..alone()
+        },
+        |cluster| {
+            let data: Vec<u8> = noisy(cluster, "v", MIB)?;
+            add_vault(cluster)?;
+            let all = |lines: &[&str]| lines.iter().try_for_each(|words| typed(cluster, words).map(drop));
+            all(&[
+                "volume set v --tenant shop --label team=till",
+                "backup create v --to vault --name a",
+                "volume delete v --now --snapshots",
+                "volume create v --size 1MiB --replicas 1 --tenant other",
+                "tenant set other --snapshot-space 512KiB --backup-space 512KiB",
+                "backup collect vault",
+                "snapshot create v --name first",
+            ])?;
+            write(cluster, 0, "v", 0, &data)?;
+            all(&["snapshot create v --name b", "snapshot create v --name c"])?;
+            write(cluster, 0, "v", 0, &data)?;
+            all(&[
+                "snapshot delete v b",
+                "snapshot delete v c",
+                "snapshot create v --name d",
+                "backup create v --to vault --name b",
+            ])?;
+            let shop: Value = typed(cluster, "tenant list shop")?;
+            ensure!(
+                shop["tenants"][0]["used"]["backup-space"]
+                    .as_u64()
+                    .is_some_and(|bytes| bytes / MIB == 1),
+                "{shop}"
+            );
+            wait::until("the deleted volume's team is charged", PATIENCE, || {
+                let report: Value = typed(cluster, "usage --by label:team")?;
+                let row: &Value = &report["rows"][1];
+                ensure!(
+                    row["name"] == "till" && row["backups_gib_months"].as_f64() > Some(0.0),
+                    "{report}"
+                );
+                Ok(())
+            })?;
+            for (words, warning) in [
+                ("tenant set shop --capacity defualt=1MiB", "'defualt' has no effect"),
+                ("usage --by label:taem", "check its spelling"),
+            ] {
+                ensure!(
+                    cairn(cluster, words).ok()?.stderr.contains(warning),
+                    "`{words}` does not warn"
+                );
+            }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_restore_and_a_test_restore_keep_zones_and_master_key() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        zones: vec!["x", "x", "y"],
+        ..ClusterOptions::default()
+    };
+    let cluster: &Cluster = &keys::cluster(&options, |cluster| {
+        Ok(fs::write(
+            keys::path(cluster.dir()),
+            format!("team 1 {}\n", keys::digits(9)),
+        )?)
+    })?;
+    add_vault(cluster)?;
+    typed(
+        cluster,
+        "volume create v --size 64MiB --replicas 1 --zones y --encrypted --key-name team",
+    )?;
+    write(cluster, 0, "v", 0, &[7; 4096])?;
+    for words in [
+        "backup create v --to vault",
+        "backup verify vault/v --restore",
+        "backup restore vault/v same",
+    ] {
+        typed(cluster, words)?;
+    }
+    let has_scratch: Vec<bool> = cluster
+        .engines
+        .iter()
+        .map(|engine| {
+            engine
+                .log()
+                .lines()
+                .any(|line| line.contains("made a replica") && line.contains("cairn-verify-"))
+        })
+        .collect();
+    ensure!(has_scratch == [false, false, true], "{has_scratch:?}");
+    keys::write(cluster.dir(), 1)?;
+    let ran: Ran = cairn(cluster, "backup restore vault/v moved --zones x").ok()?;
+    ensure!(ran.stderr.contains("has the default master key"), "{}", ran.text());
+    for (name, is_in_y, key) in [("same", true, "team"), ("moved", false, "main")] {
+        let volume: Value = cluster.volume(name)?;
+        ensure!(
+            (volume["replicas"][0]["node"] == "c") == is_in_y && volume["encryption"]["key_name"] == key,
+            "{volume}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn requests_that_were_not_sampled_survive_a_restart() -> Result<()> {
+    with_fresh(
+        &ClusterOptions {
+            settings: "usage_interval_s = 3600\n",
+            ..alone()
+        },
+        |cluster| {
+            typed(cluster, "volume create v --size 1MiB --replicas 1")?;
+            for requests in [10.0, 20.0] {
+                (0..10).try_for_each(|block| write(cluster, 0, "v", block, &[1; 4096]))?;
+                cluster.engines[0].terminate(PATIENCE)?;
+                "usage_interval_s = 1\n".clone_into(&mut cluster.engines[0].config.settings);
+                cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+                usage_with(cluster, requests)?;
+            }
+            Ok(())
+        },
+    )
 }
 
 fn usage_with(cluster: &Cluster, requests: f64) -> Result<Value> {

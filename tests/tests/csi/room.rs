@@ -86,6 +86,23 @@ fn limits_for_each_gib_follow_growth_until_an_attributes_class_names_one() -> Re
             }],
             ..csi::CreateVolumeRequest::default()
         }))?;
+        cluster.json(&["volume", "set", "data", "--tenant", "shop"])?;
+        for limit in ["--iops=200", "--capacity=6GiB"] {
+            cluster.json(&["tenant", "set", "shop", "--default-iops=10", limit])?;
+            let expansion = client.controller_expand_volume(csi::ControllerExpandVolumeRequest {
+                volume_id: "data".to_owned(),
+                capacity_range: range(3),
+                ..Default::default()
+            });
+            let code: Option<tonic::Code> = runtime.block_on(expansion).err().map(|status| status.code());
+            let volume: serde_json::Value = cluster.volume("data")?;
+            ensure!(code == Some(tonic::Code::OutOfRange), "{limit} gives {code:?}");
+            ensure!(
+                volume["size_bytes"] == 1 << 30 && volume["limits"]["iops"] == 100,
+                "{volume}"
+            );
+            cluster.json(&["tenant", "delete", "shop"])?;
+        }
         for (gib, class, iops) in [(2, &[][..], 200), (3, &[], 250), (4, &[("iops", "900")], 900)] {
             runtime.block_on(client.controller_modify_volume(csi::ControllerModifyVolumeRequest {
                 volume_id: "data".to_owned(),

@@ -7,6 +7,7 @@ mod copies;
 mod count;
 mod durable;
 mod hung;
+mod isolated;
 mod kill;
 mod large;
 mod leaderless;

@@ -67,15 +67,33 @@ pub(super) fn delete(
     job.output.show(&view)
 }
 
-pub(super) fn collect(job: &Job<'_>, target: &str, idle_max: Duration, forgets_missing: bool) -> Result<(), CliError> {
+/// What precedes a collection. It fails only if there must be none.
+pub(super) fn maintain(
+    cluster: &Cluster,
+    target: &str,
+    repository: &Repository,
+    keep_woken: Duration,
+) -> Result<(), CliError> {
+    match cluster.maintain(target, repository, keep_woken) {
+        Err(error @ cairn_backup::Error::Conflict(_)) => return Err(told(error)),
+        Err(error) => remark(&format!("warning: {error}")),
+        Ok(()) => {}
+    }
+    Ok(())
+}
+
+pub(super) fn collect(
+    job: &Job<'_>,
+    target: &str,
+    idle_max: Duration,
+    keep_woken: Duration,
+    forgets_missing: bool,
+) -> Result<(), CliError> {
     let waiting = Waiting::start();
     waiting.say("looking for unreferenced data");
     let repository: Repository = job.open(target)?;
-    if let Ok(Err(error)) = job.cluster().map(|cluster| cluster.maintain(target, &repository)) {
-        if matches!(error, cairn_backup::Error::Conflict(_)) {
-            return Err(told(error));
-        }
-        remark(&format!("warning: {error}"));
+    if let Ok(cluster) = job.cluster() {
+        maintain(&cluster, target, &repository, keep_woken)?;
     }
     let collected = cairn_backup::collect(&repository, idle_max, forgets_missing).map_err(told)?;
     drop(waiting);

@@ -73,8 +73,9 @@ fn carry_out(job: &Job<'_>, command: &BackupCommand) -> Result<(), CliError> {
         BackupCommand::Collect {
             target,
             give_up_after,
+            keep_woken,
             forget_missing,
-        } => delete::collect(job, target, *give_up_after, *forget_missing),
+        } => delete::collect(job, target, *give_up_after, *keep_woken, *forget_missing),
         BackupCommand::Restore(args) => match args.path.as_ref().zip(args.new.as_ref()) {
             Some((path, new)) => restore::restore(job, path, new, args),
             None => claims::restore(job, args),

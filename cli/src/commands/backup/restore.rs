@@ -1,7 +1,8 @@
 //! `cairn backup restore`.
 
 use cairn_api::control::{CreateVolumeRequest, Volume};
-use cairn_backup::restore::{hold, is_whole, origin_of};
+use cairn_api::labels::KEY_NAME;
+use cairn_backup::restore::{hold, is_whole, origin_of, under_key_or_default, within};
 use cairn_backup::{BackupId, BackupPath, Cluster, Error, Hold, Manifest, Origin, Repository, check_name};
 
 use super::job::{Job, told};
@@ -10,6 +11,8 @@ use crate::error::{CliError, Kind};
 use crate::output::remark;
 use crate::progress::ByteBar;
 use crate::views::RestoredView;
+
+const OTHER_KIND: &str = "--replicas, --pool, --zones ('' for any), --encrypted and --key-name make another kind of volume than was backed up";
 
 pub(super) fn restore(job: &Job<'_>, path: &BackupPath, new: &str, args: &RestoreArgs) -> Result<(), CliError> {
     check_name("volume", new).map_err(told)?;
@@ -85,18 +88,37 @@ pub(super) fn create(
         repository.check_restorable(id, &manifest).map_err(told)?;
     }
     let like: CreateVolumeRequest = Cluster::volume_for(id, &manifest, new);
-    let (hold, warning): (Hold, Option<String>) = hold(repository, id).map_err(told)?;
-    warning.inspect(|warning| remark(&format!("warning: {warning}")));
-    let wanted = CreateVolumeRequest {
-        replicas: args.replicas.unwrap_or(like.replicas),
-        encrypted: args.encrypted.unwrap_or(like.encrypted),
-        pool: args.pool.clone(),
-        ..like
+    let encrypted: bool = args.encrypted.unwrap_or(like.encrypted || args.key_name.is_some());
+    let attempt = |key_name: &str| {
+        let (hold, warning): (Hold, Option<String>) = hold(repository, id)?;
+        warning.inspect(|warning| remark(&format!("warning: {warning}")));
+        let wanted: CreateVolumeRequest = CreateVolumeRequest {
+            replicas: args.replicas.unwrap_or(like.replicas),
+            encrypted,
+            key_name: key_name.to_owned(),
+            pool: args.pool.clone(),
+            terms: args.zones.as_deref().map_or_else(|| like.terms.clone(), within),
+            ..like.clone()
+        };
+        cluster.create_from(repository, &hold, format!("{target}/{id}"), wanted)
     };
-    let made = cluster.create_from(repository, &hold, format!("{target}/{id}"), wanted);
-    made.map_err(|error| {
-        told(error).with_remedy("--replicas, --pool and --encrypted make another kind of volume than was backed up")
-    })
+    let own: &str = manifest
+        .subject
+        .labels
+        .get(KEY_NAME)
+        .filter(|_| encrypted && args.key_name.is_none())
+        .map_or("", String::as_str);
+    let made: Volume = args
+        .key_name
+        .as_deref()
+        .map_or_else(|| under_key_or_default(own, attempt), attempt)
+        .map_err(|error| told(error).with_remedy(OTHER_KIND))?;
+    if !own.is_empty() && made.encryption.as_ref().is_some_and(|key| key.key_name != own) {
+        remark(&format!(
+            "warning: volume '{new}' has the default master key, since {own:?} is not usable here"
+        ));
+    }
+    Ok(made)
 }
 
 pub(super) fn fill(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cairn_api::control::{SleepOrder, Volume};
 use cairn_backup::restore::{attend, is_whole};
-use cairn_backup::{Cluster, IDLE_MAX, Repository};
+use cairn_backup::{Cluster, Collected, Error, IDLE_MAX, KEEP_WOKEN, Repository, SCRUB_DAYS, now_unix_s};
 
 use super::job::{Job, told};
 use crate::context::Context;
@@ -108,12 +108,22 @@ pub(super) fn refuse_if_needed(job: &Job<'_>, target: &str) -> Result<(), CliErr
     }
 }
 
+/// Collects garbage, and scrubs the day's share of the repository.
+fn maintain(cluster: &Cluster, target: &str, repository: &Repository) -> Result<(), CliError> {
+    super::delete::maintain(cluster, target, repository, KEEP_WOKEN)?;
+    let collected: Result<Collected, Error> = cairn_backup::collect(repository, IDLE_MAX, false);
+    let share: u8 = u8::try_from(now_unix_s() / MAINTENANCE_PAUSE.as_secs() % u64::from(SCRUB_DAYS)).unwrap_or(0);
+    let damage: Vec<Error> = repository.scrub(share, SCRUB_DAYS).map_err(told)?;
+    damage.into_iter().next().map_or(collected.map(drop), Err).map_err(told)
+}
+
 pub(super) fn serve(job: &Job<'_>) -> Result<(), CliError> {
     let cluster: Cluster = job.cluster()?;
     let _restorer = attend(
         Context::new(job.global)?.engines,
         job.targets.own.clone(),
         job.runtime.clone(),
+        remark,
     );
     let mut resting: BTreeMap<String, Instant> = BTreeMap::new();
     let mut once_in = |pause: Duration, what: String, work: &dyn Fn() -> Result<(), CliError>| {
@@ -143,12 +153,7 @@ pub(super) fn serve(job: &Job<'_>) -> Result<(), CliError> {
         }
         for target in job.targets.own.names() {
             once_in(MAINTENANCE_PAUSE, format!("maintenance of {target}"), &|| {
-                let repository: Repository = job.open(&target)?;
-                cluster
-                    .maintain(&target, &repository)
-                    .and_then(|()| cairn_backup::collect(&repository, IDLE_MAX, false))
-                    .map(drop)
-                    .map_err(told)
+                maintain(&cluster, &target, &job.open(&target)?)
             });
         }
         std::thread::sleep(PAUSE);

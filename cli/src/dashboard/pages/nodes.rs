@@ -42,6 +42,7 @@ fn card(scene: &Scene<'_>, node: &NodeView) -> Markup {
             &format!("unreachable for {}", span(health.silent_ms / 1000)),
         ),
         () if !node.reachable => badge("critical", "unreachable"),
+        () if health.isolated_ms > 0 => badge("critical", "no replication network"),
         () if health.retiring => badge("notice", "retiring"),
         () if health.permitted => badge("notice", "drained"),
         () if !health.holders.is_empty() => badge("notice", "being drained"),

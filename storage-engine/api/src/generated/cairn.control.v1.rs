@@ -808,6 +808,9 @@ pub struct Volume {
     /// its data is only in the backup that `origin` names
     #[prost(bool, tag = "100")]
     pub asleep: bool,
+    /// its id before it first slept; 0 if it never has
+    #[prost(uint64, tag = "101")]
+    pub first_volume_id: u64,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]
@@ -2383,15 +2386,25 @@ pub struct ListTenantsReply {
     pub tenants: ::prost::alloc::vec::Vec<Tenant>,
 }
 #[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupSpace {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// counts only if the volume no longer exists
+    /// this, pool and labels count only if the volume no longer exists
     #[prost(string, tag = "2")]
     pub tenant: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
+    /// the first one that it had
+    #[prost(uint64, tag = "4")]
+    pub volume_id: u64,
+    #[prost(string, tag = "5")]
+    pub pool: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "6")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -136,7 +136,7 @@ impl Repository {
             ..collection.look
         };
         for (hold, since_unix_s) in self.holds()? {
-            if hold != Hold::of_sleep(&hold.backup) && self.is_abandoned(hold.id, 0, since_unix_s, look)? {
+            if hold != Hold::of_sleep(&hold.backup) && self.is_abandoned(hold.id, 0, Some(since_unix_s), look)? {
                 self.delete_all(hold.keys().into_iter())?;
             }
         }

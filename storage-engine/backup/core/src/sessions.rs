@@ -142,7 +142,7 @@ impl Repository {
                 Some((object.written_unix_s, object.key))
             })?;
             let since_unix_s: u64 = packs.last().map_or(session.begun_unix_s, |(time, _)| *time);
-            if self.is_abandoned(session.id.session, packs.len(), since_unix_s, look)? {
+            if self.is_abandoned(session.id.session, packs.len(), Some(since_unix_s), look)? {
                 idle.push(session);
             }
         }

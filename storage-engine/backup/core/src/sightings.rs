@@ -10,12 +10,16 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::error::{Error, Result};
-use crate::format::Id;
+use crate::format::{BackupId, Id};
+use crate::holds::Hold;
 use crate::repository::Repository;
 use crate::store::Object;
 
 /// Who asks for so short a limit wants an answer from one look.
 const ONE_LOOK_MAX_S: u64 = 3600;
+
+/// The step of a sleep's backup that a cluster needs no more. No session has so many packs.
+const UNNEEDED: usize = u32::MAX as usize;
 
 /// One look at things that may have been abandoned.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +32,8 @@ pub struct Look {
 
 impl Repository {
     /// Whether `subject` has been at one `step` of its work, which it reached at a time of the store's, for the whole limit.
-    pub(crate) fn is_abandoned(&self, subject: Id, step: usize, since_unix_s: u64, look: Look) -> Result<bool> {
+    /// Without that time, the first look counts.
+    pub(crate) fn is_abandoned(&self, subject: Id, step: usize, since_unix_s: Option<u64>, look: Look) -> Result<bool> {
         if matches!(look.limit_s, 0 | u64::MAX) {
             return Ok(look.limit_s == 0);
         }
@@ -46,13 +51,27 @@ impl Repository {
         let mut times: BTreeSet<u64> = self.scan(&folder, |object: Object| {
             object.key.starts_with(&prefix).then_some(object.written_unix_s)
         })?;
-        times.insert(since_unix_s);
+        times.extend(since_unix_s);
         let gap_max_s: u64 = match look.limit_s {
             short @ ..=ONE_LOOK_MAX_S => short,
             long => long.div_ceil(2),
         };
         let gaps = times.iter().zip(times.iter().skip(1));
         Ok(gaps.map(|(before, after)| (after - before).min(gap_max_s)).sum::<u64>() >= look.limit_s)
+    }
+
+    /// For the backup of a sleep that the caller's cluster does not need: whether no other has needed it for the whole limit. A copy
+    /// of that cluster may. No volume sleeps in a backup that is not held.
+    pub fn has_stayed_unneeded(&self, id: &BackupId, look: Look) -> Result<bool> {
+        Ok(self.manifest_of_hold(&Hold::of_sleep(id))?.is_none()
+            || self.is_abandoned(id.session, UNNEEDED, None, look)?)
+    }
+
+    /// Starts that time again.
+    pub fn note_needed(&self, id: &BackupId) -> Result<()> {
+        let keys: BTreeSet<String> =
+            self.scan(&format!("sightings/{}/", id.session), |object: Object| Some(object.key))?;
+        self.delete_all(keys.into_iter())
     }
 
     /// Deletes those of sessions and holds that have ended.

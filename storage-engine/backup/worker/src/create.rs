@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::control as api;
+use cairn_api::labels::{COPY, KEY_NAME, POOL, TENANT, ZONES};
 use cairn_backup_core::backup::{Committed, Request};
 use cairn_backup_core::format::{BackupId, Id, Manifest, Subject, check_name};
 use cairn_backup_core::{Error, Repository, Result};
@@ -13,7 +14,7 @@ use crate::failures::{self, Stage};
 use crate::latest;
 use crate::snapshots::name_for;
 use crate::source::Snapshots;
-use crate::space::tenant_of;
+
 use crate::target::{IDLE_MAX, look};
 use crate::times::time_text;
 
@@ -63,6 +64,32 @@ fn memory_warning(manifest: &Manifest) -> Option<String> {
 /// An even number is one on its way to another.
 pub(crate) fn replicas_of(volume: &api::Volume) -> u32 {
     u32::try_from(volume.replicas.len() | 1).unwrap_or(5).min(5)
+}
+
+/// A volume gets a new id each time it falls asleep. Its backups keep the first one.
+const fn first_id(volume: &api::Volume) -> u64 {
+    if volume.first_volume_id == 0 {
+        volume.volume_id
+    } else {
+        volume.first_volume_id
+    }
+}
+
+/// What a backup notes of its volume, for restores and for usage reports.
+fn labels_of(volume: &api::Volume) -> BTreeMap<String, String> {
+    let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
+    labels.retain(|key, _| !key.starts_with(failures::LABELS) && key != latest::LABEL && !key.starts_with(COPY));
+    let terms: api::VolumeTerms = volume.terms.clone().unwrap_or_default();
+    let key_name: String = volume.encryption.clone().unwrap_or_default().key_name;
+    for (key, value) in [
+        (TENANT, terms.tenant),
+        (ZONES, terms.zones.join(",")),
+        (KEY_NAME, key_name),
+        (POOL, volume.pool.clone()),
+    ] {
+        labels.extend((!value.is_empty()).then(|| (key.to_owned(), value)));
+    }
+    labels
 }
 
 fn unpruned(error: &Error) -> String {
@@ -206,7 +233,7 @@ impl Cluster {
             if !manifest
                 .subject
                 .snapshot
-                .starts_with(&format!("{}/{}/", self.id(), volume.volume_id))
+                .starts_with(&format!("{}/{}/", self.id(), first_id(volume)))
             {
                 "of another volume of that name"
             } else if !order
@@ -248,11 +275,12 @@ impl Cluster {
     ) -> Result<Committed> {
         let volume: api::Volume = self.volume(&snapshot.volume)?;
         let replicas: u32 = replicas_of(&volume);
-        let mut labels: BTreeMap<String, String> = volume.labels.clone().into_iter().collect();
-        labels.retain(|key, _| {
-            !key.starts_with(failures::LABELS) && key != latest::LABEL && !key.starts_with(cairn_api::labels::COPY)
-        });
-        labels.extend(tenant_of(&volume).map(|tenant| (cairn_api::labels::TENANT.to_owned(), tenant.to_owned())));
+        let volume_id: u64 = if volume.volume_id == snapshot.volume_id {
+            first_id(&volume)
+        } else {
+            snapshot.volume_id
+        };
+        let mut labels: BTreeMap<String, String> = labels_of(&volume);
         labels.extend(order.volumes.get(&volume.name).cloned().unwrap_or_default());
         let mut request = Request {
             name: order.name.clone(),
@@ -260,7 +288,7 @@ impl Cluster {
             created_unix_s: snapshot.created_unix_s,
             subject: Subject {
                 cluster: self.id().to_owned(),
-                snapshot: self.identity(snapshot),
+                snapshot: self.identity(volume_id, snapshot),
                 replicas,
                 encrypted: volume.encryption.is_some(),
                 together: order.volumes.keys().cloned().collect(),
@@ -277,7 +305,9 @@ impl Cluster {
         self.prune(repository, snapshot)?;
         let mut made: Committed = loop {
             let base: Option<(BackupId, api::Snapshot)> = self.base(repository, snapshot)?;
-            request.base = base.as_ref().map(|(id, base)| (id.clone(), self.identity(base)));
+            request.base = base
+                .as_ref()
+                .map(|(id, base)| (id.clone(), self.identity(volume_id, base)));
             let source = Snapshots::new(
                 self,
                 snapshot,

@@ -25,7 +25,7 @@ pub struct LastBackup<'a> {
     /// When its snapshot was taken.
     pub created_unix_s: u64,
     /// The snapshot's position in the volume's log, which orders backups without a clock.
-    index: u64,
+    pub(crate) index: u64,
     snapshot: &'a str,
 }
 

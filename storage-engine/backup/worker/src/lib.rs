@@ -34,5 +34,6 @@ pub use failures::has_failed_backup;
 pub use latest::LastBackup;
 pub use path::BackupPath;
 pub use restore::SECTOR_SIZE_LABEL;
-pub use target::{IDLE_MAX, Location, Target, Targets, collect};
+pub use sleep::KEEP_WOKEN;
+pub use target::{IDLE_MAX, Location, SCRUB_DAYS, Target, Targets, collect};
 pub use times::{name_at, parse_instant, time_text};

@@ -1,6 +1,7 @@
 //! The worker's part in putting volumes to sleep (RFC 0014). The engines decide which volume may sleep, and which backup may go.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::labels::{CLAIM, ORPHANED};
@@ -11,9 +12,14 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Progress, if_known};
 use crate::create::{KUBERNETES_LABEL, Order};
+use crate::latest::{Labels, LastBackup};
 use crate::snapshots::name_for;
+use crate::target::{IDLE_MAX, look};
 
 const NAMES_MAX: usize = 1000;
+const UNKNOWN_AGE_S_MAX: u64 = 3600;
+/// The backup of a sleep is deleted when no cluster has needed it for so long.
+pub const KEEP_WOKEN: Duration = Duration::from_secs(7 * 86_400);
 
 /// So that a restore of its namespace includes it.
 fn claim_objects(volume: &api::Volume) -> Option<String> {
@@ -78,12 +84,37 @@ impl Cluster {
         .map(drop)
     }
 
+    /// Sleep would abort a backup to another target, just when a second copy matters. One that was killed counts as running for a day.
+    fn yield_to_backups(&self, repository: &Repository, name: &str) -> Result<()> {
+        let volume: api::Volume = self.volume(name)?;
+        let labels: Labels = volume.labels.into_iter().collect();
+        let done: u64 = LastBackup::of(volume.volume_id, &labels).map_or(0, |last| last.index);
+        // Without that label, a finished backup looks like a running one.
+        let age_s_max: u64 = if done == 0 {
+            UNKNOWN_AGE_S_MAX
+        } else {
+            IDLE_MAX.as_secs()
+        };
+        let is_running = |snapshot: &api::Snapshot| {
+            let has_failed: bool = labels.values().any(|value| *value == snapshot.name);
+            snapshot.index > done && !has_failed && snapshot.created_unix_s.abs_diff(crate::now_unix_s()) < age_s_max
+        };
+        match self.snapshots_elsewhere(repository, name)?.into_iter().find(is_running) {
+            Some(snapshot) => Err(Error::Locked(format!(
+                "volume '{name}' is being backed up to another target: wait for that, or delete its snapshot {}",
+                snapshot.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
     fn try_to_sleep(
         &self,
         repository: &Repository,
         order: &api::SleepOrder,
         progress: Progress<'_>,
     ) -> Result<api::Volume> {
+        self.yield_to_backups(repository, &order.volume)?;
         let labels: BTreeMap<String, String> = claim_objects(&self.volume(&order.volume)?)
             .map(|text| (KUBERNETES_LABEL.to_owned(), text))
             .into_iter()
@@ -113,6 +144,7 @@ impl Cluster {
             )));
         }
         repository.note_verified(&id, &manifest, crate::now_unix_s())?;
+        self.yield_to_backups(repository, &order.volume)?;
         // Another cluster may have deleted it during the verification.
         repository.hold(&hold, &manifest)?;
         let request: api::SleepVolumeRequest = api::SleepVolumeRequest {
@@ -157,37 +189,70 @@ impl Cluster {
         Ok(ids)
     }
 
-    /// Deletes the backups of sleeps that are over or have failed: of one volume, or of all.
-    pub fn delete_after_sleep(&self, repository: &Repository, volume: Option<&str>) -> Result<()> {
-        self.unneeded(Vec::from_iter(repository.backups(volume)?), false)?
-            .iter()
-            .try_for_each(|id| {
-                self.forget(repository, &id.volume, &id.name)?;
-                repository.delete_after_sleep(id)
-            })
+    /// Deletes the backups of sleeps that have failed, or have been over for so long.
+    fn delete_after_sleep(&self, repository: &Repository, keep: Duration) -> Result<()> {
+        for id in self.unneeded(Vec::from_iter(repository.backups(None)?), false)? {
+            self.forget(repository, &id.volume, &id.name)?;
+            if repository.has_stayed_unneeded(&id, look(keep)?)? {
+                match repository.delete_after_sleep(&id) {
+                    Err(Error::Locked(_)) => {}
+                    deleted => deleted?,
+                }
+            }
+        }
+        Ok(())
     }
 
+    /// Claims the backups that volumes sleep in, and checks that they can be restored.
     fn check_sleepers(&self, target: &str, repository: &Repository) -> Result<()> {
-        let mut missing: BTreeSet<String> = self
+        let needed = self
             .plan_sleep(None)?
             .needed
             .into_iter()
-            .filter(|path| path.split('/').next() == Some(target))
-            .collect();
-        if missing.is_empty() {
+            .filter(|path| path.split('/').next() == Some(target));
+        let mut faults: BTreeMap<String, String> = needed.map(|path| (path, "is missing".to_owned())).collect();
+        if faults.is_empty() {
             return Ok(());
         }
-        for id in repository.backups(None)? {
-            missing.remove(&format!("{target}/{id}"));
+        let path_of = |id: &BackupId| format!("{target}/{id}");
+        let mut own: BTreeSet<BackupId> = repository.backups(None)?;
+        own.retain(|id| faults.contains_key(&path_of(id)));
+        let mut result: Result<()> = Ok(());
+        for id in &own {
+            result = result.and(repository.note_needed(id));
+            match repository
+                .manifest(id)
+                .and_then(|manifest| repository.check_restorable(id, &manifest))
+            {
+                Err(error @ Error::Damaged { .. }) => {
+                    faults
+                        .entry(path_of(id))
+                        .and_modify(|fault| *fault = format!("cannot be restored ({error})"));
+                }
+                checked => {
+                    faults.remove(&path_of(id));
+                    result = result.and(checked);
+                }
+            }
         }
         // A volume may have been restored meanwhile.
-        self.plan_sleep(None)?.needed.into_iter().find(|path| missing.contains(path)).map_or(Ok(()), |path| Err(Error::Conflict(format!("backup {path} is missing, and a sleeping or waking volume needs it: put it back, or run `cairn volume wake` and wait until the volume is complete"))))
+        match self
+            .plan_sleep(None)?
+            .needed
+            .iter()
+            .find_map(|path| faults.get_key_value(path))
+        {
+            Some((path, fault)) => Err(Error::Conflict(format!(
+                "backup {path} {fault}, and a sleeping or waking volume needs it: put it back, or run `cairn volume wake` and wait until the volume is complete. If the data is lost, delete the volume, also from the bin"
+            ))),
+            None => result,
+        }
     }
 
     /// The cluster's part in a repository's maintenance. After [`Error::Conflict`], its garbage must not be collected.
-    pub fn maintain(&self, target: &str, repository: &Repository) -> Result<()> {
+    pub fn maintain(&self, target: &str, repository: &Repository, keep_woken: Duration) -> Result<()> {
         self.check_sleepers(target, repository)?;
-        self.delete_after_sleep(repository, None)
+        self.delete_after_sleep(repository, keep_woken)
             .and(self.measure_space(repository, None))
             .map_err(|error| Error::Failed(error.to_string()))
     }

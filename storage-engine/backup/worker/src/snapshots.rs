@@ -33,15 +33,9 @@ pub(crate) fn name_for(repository: &Repository, backup: &str) -> String {
 }
 
 impl Cluster {
-    /// What tells a snapshot from every other.
-    pub(crate) fn identity(&self, snapshot: &api::Snapshot) -> String {
-        format!(
-            "{}/{}/{}/{}",
-            self.id(),
-            snapshot.volume_id,
-            snapshot.snapshot_id,
-            snapshot.index
-        )
+    /// What tells a snapshot from every other. Backups with the same `volume_id` count as those of one volume.
+    pub(crate) fn identity(&self, volume_id: u64, snapshot: &api::Snapshot) -> String {
+        format!("{}/{volume_id}/{}/{}", self.id(), snapshot.snapshot_id, snapshot.index)
     }
 
     /// The snapshots that have this name now. Asks once.
@@ -79,6 +73,17 @@ impl Cluster {
 
     /// Of all volumes, if none is named.
     fn snapshots_under(&self, key: &RepositoryKey, volume: &str) -> Result<Vec<api::Snapshot>> {
+        self.snapshots_where(volume, |name| name.starts_with(&prefix(key)))
+    }
+
+    /// Those of a volume for all other repositories.
+    pub(crate) fn snapshots_elsewhere(&self, repository: &Repository, volume: &str) -> Result<Vec<api::Snapshot>> {
+        self.snapshots_where(volume, |name| {
+            is_for_backup(name) && !name.starts_with(&prefix(repository.key()))
+        })
+    }
+
+    fn snapshots_where(&self, volume: &str, is_meant: impl Fn(&str) -> bool) -> Result<Vec<api::Snapshot>> {
         let request = api::ListSnapshotsRequest {
             volume: volume.to_owned(),
             name: String::new(),
@@ -89,7 +94,7 @@ impl Cluster {
                 client.list_snapshots(request.clone()).await
             })?
             .snapshots;
-        all.retain(|snapshot| snapshot.state() == api::SnapshotState::Ready && snapshot.name.starts_with(&prefix(key)));
+        all.retain(|snapshot| snapshot.state() == api::SnapshotState::Ready && is_meant(&snapshot.name));
         all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.index));
         Ok(all)
     }

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use cairn_api::control as api;
-use cairn_api::labels::{CLAIM, TENANT};
+use cairn_api::labels::{CLAIM, POOL, TENANT, is_for_reports};
 use cairn_api::quota::{BACKUP_SPACE, exceeded};
 use cairn_api::reserved::ASLEEP;
-use cairn_backup_core::format::{BackupId, Manifest};
+use cairn_backup_core::format::{BackupId, Manifest, Origin};
 use cairn_backup_core::{Error, Repository, Result};
 
 use crate::cluster::{Cluster, if_known};
 
-const PAGE_VOLUMES: usize = 1000;
+/// With all their labels, they fit in one command of the catalogue.
+const PAGE_VOLUMES: usize = 100;
 
-pub(crate) fn tenant_of(volume: &api::Volume) -> Option<&str> {
+fn tenant_of(volume: &api::Volume) -> Option<&str> {
     Some(volume.terms.as_ref()?.tenant.as_str()).filter(|tenant| !tenant.is_empty())
 }
 
@@ -25,36 +26,50 @@ impl Cluster {
             .backups(only)?
             .into_iter()
             .for_each(|id| by_volume.entry(id.volume.clone()).or_default().push(id));
-        let mut all: Vec<api::BackupSpace> = Vec::new();
-        for (volume, ids) in by_volume {
-            let (mut packs, mut tenant): (BTreeMap<String, u64>, String) = Default::default();
-            for id in ids {
-                let manifest: Manifest = match repository.manifest(&id) {
-                    Ok(manifest) if manifest.subject.cluster == self.id() => manifest,
-                    Ok(_) | Err(Error::NotFound(_) | Error::Damaged { .. }) => continue,
-                    Err(error) => return Err(error),
-                };
-                packs.extend(manifest.pack_sizes());
-                let owner: Option<&str> = [TENANT, CLAIM]
-                    .iter()
-                    .find_map(|key| manifest.subject.labels.get(*key)?.split('/').next());
-                tenant = owner.map_or(tenant, str::to_owned);
-            }
-            all.extend((!packs.is_empty()).then(|| api::BackupSpace {
-                volume,
-                tenant,
-                bytes: packs.values().sum(),
-            }));
-        }
+        let mut all: Vec<Vec<api::BackupSpace>> = by_volume
+            .values()
+            .map(|ids| self.space_of(repository, ids))
+            .collect::<Result<_>>()?;
+        all.retain(|namesakes| !namesakes.is_empty());
         self.report_space(repository.key().id().to_string(), only, &all)
     }
 
-    /// `all` is sorted by name.
+    /// Of the backups under one name: what each volume takes that has had it. Its last backup says whose it is.
+    fn space_of(&self, repository: &Repository, ids: &[BackupId]) -> Result<Vec<api::BackupSpace>> {
+        let mut volumes: BTreeMap<u64, (api::BackupSpace, BTreeMap<String, u64>)> = BTreeMap::new();
+        for id in ids {
+            let manifest: Manifest = match repository.manifest(id) {
+                Ok(manifest) if manifest.subject.cluster == self.id() => manifest,
+                Ok(_) | Err(Error::NotFound(_) | Error::Damaged { .. }) => continue,
+                Err(error) => return Err(error),
+            };
+            let (space, packs) = volumes.entry(Origin::of(&manifest.subject).volume_id).or_default();
+            packs.extend(manifest.pack_sizes());
+            let labels: BTreeMap<String, String> = manifest.subject.labels;
+            if let Some(owner) = [TENANT, CLAIM]
+                .iter()
+                .find_map(|key| labels.get(*key)?.split('/').next())
+            {
+                owner.clone_into(&mut space.tenant);
+            }
+            space.volume.clone_from(&id.volume);
+            space.pool = labels.get(POOL).cloned().unwrap_or_default();
+            space.labels = labels.into_iter().filter(|(key, _)| is_for_reports(key)).collect();
+        }
+        let measured = volumes.into_iter().map(|(volume_id, (space, packs))| api::BackupSpace {
+            volume_id,
+            bytes: packs.values().sum(),
+            ..space
+        });
+        Ok(measured.filter(|space| space.bytes > 0).collect())
+    }
+
+    /// `all` is grouped and sorted by name.
     pub(crate) fn report_space(
         &self,
         repository: String,
         only: Option<&str>,
-        mut all: &[api::BackupSpace],
+        mut all: &[Vec<api::BackupSpace>],
     ) -> Result<()> {
         let mut request: api::ReportBackupsRequest = api::ReportBackupsRequest {
             repository,
@@ -63,9 +78,9 @@ impl Cluster {
         };
         loop {
             // Pages overlap in one volume, so that their ranges leave no gap.
-            let next: Option<&str> = all.get(PAGE_VOLUMES).map(|own| own.volume.as_str());
+            let next: Option<&str> = all.get(PAGE_VOLUMES).map(|own| own[0].volume.as_str());
             request.first = std::mem::replace(&mut request.last, next.or(only).unwrap_or_default().to_owned());
-            request.volumes = all.iter().take(PAGE_VOLUMES + 1).cloned().collect();
+            request.volumes = all.iter().take(PAGE_VOLUMES + 1).flatten().cloned().collect();
             self.call("cannot report the space of backups", async |client| {
                 if_known(client.report_backups(request.clone()).await)
             })?;

@@ -17,6 +17,9 @@ use tokio::runtime::Handle;
 /// An unfinished backup that has stored nothing for so long is given up.
 pub const IDLE_MAX: Duration = Duration::from_secs(86_400);
 
+/// Daily maintenance reads all of a repository in so many days, by default.
+pub const SCRUB_DAYS: u8 = 30;
+
 /// How the files and Secret entries of retired keys begin. They do not end in `.json`, so nothing takes them for targets.
 const RETIRED: &str = "retired-";
 

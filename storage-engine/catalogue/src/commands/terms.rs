@@ -8,6 +8,7 @@ use crate::accounts::Account;
 use crate::catalogue::Catalogue;
 use crate::change::{Change, Decision, Outcome, Refusal, invalid};
 use crate::commands::settings::living;
+use crate::indices::VolumeKey;
 use crate::limits::check_limits;
 use crate::names::{DOMAIN_RULE, POOL_RULE, is_domain_name, is_label, is_pool_name};
 use crate::policy::VolumePolicy;
@@ -93,6 +94,14 @@ pub(crate) fn set(catalogue: &Catalogue, group: GroupId, from: &Terms, to: &Term
             volume.name
         )));
     }
+    if let Some(former) = catalogue
+        .accounts
+        .quotas
+        .get(&from.tenant)
+        .filter(|_| from.tenant != to.tenant)
+    {
+        volume.limits = former.strip(volume.limits);
+    }
     volume.policy.terms.clone_from(to);
     Ok((Outcome::Done, vec![Change::Volume(volume)]))
 }
@@ -150,17 +159,11 @@ pub(crate) fn set_quota(catalogue: &Catalogue, tenant: &str, quota: Option<&Quot
         )));
     }
     // A limit that equals the old default follows the new one, so that a default can be taken back.
-    let old: VolumeLimits = known
-        .map(|known| known.complete(VolumeLimits::default()))
-        .unwrap_or_default();
     let volumes = catalogue
         .volumes
-        .values()
-        .filter(|volume| volume.policy.terms.tenant == tenant)
+        .with(VolumeKey::OfTenant(tenant.into()))
         .filter_map(|volume| {
-            let mut limits: VolumeLimits = volume.limits;
-            limits.iops.take_if(|own| Some(*own) == old.iops);
-            limits.bytes_per_s.take_if(|own| Some(*own) == old.bytes_per_s);
+            let limits: VolumeLimits = known.map_or(volume.limits, |known| known.strip(volume.limits));
             let limits: VolumeLimits = quota.map_or(limits, |quota| quota.complete(limits));
             (limits != volume.limits).then(|| {
                 Change::Volume(VolumeRecord {

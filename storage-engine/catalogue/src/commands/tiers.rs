@@ -93,6 +93,7 @@ pub(crate) fn sleep(catalogue: &Catalogue, group: GroupId, sleep: &Sleep) -> Dec
         tier: Tier {
             warm_pool: old.policy.tier.warm_pool.clone(),
             is_asleep: true,
+            first_group: Some(old.first_group().get()),
             ..Tier::default()
         },
         ..old.policy.clone()

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_api::ids::GroupId;
-use cairn_api::labels::{CLAIM, CLASS, OWN_PREFIX};
+use cairn_api::labels::is_for_reports;
 use cairn_api::units::BLOCK_BYTES;
 
 use crate::accounts::Account;
@@ -21,10 +21,8 @@ const MONTHS_MAX: usize = 14;
 /// Of a month. Further volumes are summed up by tenant and pool.
 const ROWS_MAX: usize = 20_000;
 
-fn row<'a>(month: &'a mut Month, tenant: &str, name: &str, volume: Option<&VolumeRecord>) -> &'a mut UsageRow {
-    let pool: &str = volume
-        .and_then(|volume| volume.policy.wanted_pool())
-        .unwrap_or_default();
+fn row<'a>(month: &'a mut Month, [tenant, pool, name]: [&str; 3], volume: Option<&VolumeRecord>) -> &'a mut UsageRow {
+    let pool: &str = volume.and_then(|volume| volume.policy.wanted_pool()).unwrap_or(pool);
     let key: String = format!("{tenant}/{pool}/{name}");
     if month.rows.len() >= ROWS_MAX && !month.rows.contains_key(&key) {
         return month.rows.entry(format!("{tenant}/{pool}/")).or_default();
@@ -32,8 +30,7 @@ fn row<'a>(month: &'a mut Month, tenant: &str, name: &str, volume: Option<&Volum
     let row: &mut UsageRow = month.rows.entry(key).or_default();
     if let Some(volume) = volume {
         row.labels.clone_from(&volume.policy.labels);
-        row.labels
-            .retain(|key, _| !key.starts_with(OWN_PREFIX) || key == CLAIM || key == CLASS);
+        row.labels.retain(|key, _| is_for_reports(key));
     }
     row
 }
@@ -95,7 +92,7 @@ fn charge(
     if !is_kept && served.0 == 0 {
         return;
     }
-    let row: &mut UsageRow = row(month, &volume.policy.terms.tenant, &volume.name, Some(volume));
+    let row: &mut UsageRow = row(month, [&volume.policy.terms.tenant, "", &volume.name], Some(volume));
     (row.requests, row.bytes) = (
         row.requests.saturating_add(served.0),
         row.bytes.saturating_add(served.1),
@@ -143,12 +140,13 @@ pub(crate) fn sample(catalogue: &Catalogue, sample: &Sample) -> Decision {
         }
     }
     if sample.is_last {
-        for (tenant, name, volume, bytes) in catalogue.backup_space() {
-            accrue(
-                &mut row(&mut month, tenant, name, volume).backup_block_s,
-                bytes,
-                sample.seconds,
-            );
+        for (tenant, name, volume, space) in catalogue.backup_space() {
+            let has_own_row: bool = month.rows.len() < ROWS_MAX;
+            let row: &mut UsageRow = row(&mut month, [tenant, &space.pool, name], volume);
+            if has_own_row && volume.is_none() && *row == UsageRow::default() {
+                row.labels.clone_from(&space.labels);
+            }
+            accrue(&mut row.backup_block_s, space.bytes, sample.seconds);
         }
         meters
             .volumes
@@ -173,9 +171,10 @@ pub(crate) fn sample(catalogue: &Catalogue, sample: &Sample) -> Decision {
 pub(crate) fn report_backups(catalogue: &Catalogue, report: &BackupReport) -> Vec<Change> {
     let known: Option<&Arc<Backups>> = catalogue.accounts.backups.get(&report.repository);
     let mut backups: Backups = known.cloned().map(Arc::unwrap_or_clone).unwrap_or_default();
-    backups
-        .volumes
-        .retain(|name, _| *name < report.first || (!report.last.is_empty() && *name > report.last));
+    backups.volumes.retain(|key, _| {
+        let name: &str = key.split('/').next().unwrap_or(key);
+        name < report.first.as_str() || (!report.last.is_empty() && name > report.last.as_str())
+    });
     backups.volumes.extend(report.volumes.clone());
     let new: Option<Arc<Backups>> = (!backups.volumes.is_empty()).then(|| backups.into());
     Vec::from_iter((new.as_ref() != known).then(|| Change::Account(Account::Backups(report.repository.clone(), new))))

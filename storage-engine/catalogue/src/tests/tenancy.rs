@@ -30,22 +30,24 @@ fn for_shop(command: Command) -> Command {
     TenancyCommand::Create(command, policy.into()).into()
 }
 
-/// With one volume of one block, which is ready.
-fn shop(limits: &[(&str, u64)]) -> Catalogue {
-    let mut catalogue: Catalogue = sample(5);
+/// The defaults are so many times 100 IOPS and 1 MiB/s.
+fn set_quota(limits: &[(&str, u64)], times: u64) -> Command {
     let quota: Quota = Quota {
         limits: limits
             .iter()
             .map(|(name, limit)| ((*name).to_owned(), *limit))
             .collect(),
-        default_iops: 100,
+        default_iops: times * 100,
+        default_bytes_per_s: times << 20,
         ..Quota::default()
     };
-    run(
-        &mut catalogue,
-        &TenancyCommand::SetQuota("shop".to_owned(), Some(quota)).into(),
-    )
-    .unwrap();
+    TenancyCommand::SetQuota("shop".to_owned(), Some(quota)).into()
+}
+
+/// With one volume of one block, which is ready.
+fn shop(limits: &[(&str, u64)]) -> Catalogue {
+    let mut catalogue: Catalogue = sample(5);
+    run(&mut catalogue, &set_quota(limits, 1)).unwrap();
     run(
         &mut catalogue,
         &for_shop(Command::CreateVolume {
@@ -72,7 +74,7 @@ fn shop(limits: &[(&str, u64)]) -> Catalogue {
 }
 
 /// Counted apart from the code that enforces it.
-fn walk(catalogue: &Catalogue) -> [u64; 5] {
+fn walk(catalogue: &Catalogue) -> [u64; 6] {
     let volumes = || catalogue.volumes.values().filter(|own| !own.hidden && !own.deleting);
     let in_fast =
         volumes().filter(|own| own.policy.tier.warm_pool.as_deref().or(own.policy.wanted_pool()) == Some("fast"));
@@ -88,26 +90,29 @@ fn walk(catalogue: &Catalogue) -> [u64; 5] {
         volumes().map(|own| own.size_bytes * own.replicas_wanted() as u64).sum(),
         in_fast.map(|own| own.size_bytes * own.replicas_wanted() as u64).sum(),
         volumes().map(|own| own.limits.iops.unwrap()).sum(),
+        volumes().map(|own| own.limits.bytes_per_s.unwrap()).sum(),
     ]
 }
 
 proptest! {
     #[test]
-    fn no_order_of_commands_passes_a_limit(logs in prop::collection::vec(commands(), 6), room in [0_u64..3, 0..3, 0..9, 0..2, 0..7]) {
-        let limits: [(&str, u64); 5] = [
+    fn no_order_of_commands_passes_a_limit(logs in prop::collection::vec(commands(), 6), room in [0_u64..3, 0..3, 0..9, 0..2, 0..7, 0..9]) {
+        let limits: [(&str, u64); 6] = [
             ("volumes", 1 + room[0]),
             ("snapshots", room[1]),
             ("capacity", (1 + room[2]) * 4096),
             ("capacity/fast", room[3] * 4096),
             ("iops", (1 + room[4]) * 100),
+            ("bandwidth", (1 + room[5]) << 20),
         ];
         let mut catalogue: Catalogue = shop(&limits);
-        for command in logs.into_iter().flatten().map(for_shop) {
+        let defaults = [2, 1, 3, 1, 5, 1].map(|times| set_quota(&limits, times));
+        for command in logs.into_iter().zip(defaults).flat_map(|(log, default)| log.into_iter().chain([default])).map(for_shop) {
             prop_assert_eq!(&codec::decode_command(&codec::encode_command(1, &command)).unwrap().1, &command);
             let is_done: bool = run(&mut catalogue, &command).is_ok();
             let is_refused: bool = matches!(run(&mut catalogue, &command), Err(Refusal::Quota(_)));
             prop_assert!(!(is_done && is_refused), "its repetition is refused: {:?}", command);
-            let used: [u64; 5] = walk(&catalogue);
+            let used: [u64; 6] = walk(&catalogue);
             prop_assert!(limits.iter().zip(used).all(|((_, limit), used)| used <= *limit), "{:?} after {:?}", used, command);
         }
         prop_assert_eq!(codec::decode_catalogue(&codec::encode_catalogue(&catalogue)).unwrap(), catalogue);
@@ -205,4 +210,17 @@ fn only_the_open_attempt_puts_a_volume_to_sleep_and_no_quota_refuses_it() {
         tiering::needed(&catalogue).map(|(_, own)| own).collect::<Vec<&str>>(),
         [&name]
     );
+}
+
+#[test]
+fn a_volume_that_leaves_its_tenant_loses_the_default_limits() {
+    let mut catalogue: Catalogue = shop(&[]);
+    let terms: Terms = catalogue.volumes[&FIRST].policy.terms.clone();
+    assert_eq!(catalogue.volumes[&FIRST].limits.iops, Some(100));
+    run(
+        &mut catalogue,
+        &TenancyCommand::SetTerms(FIRST, terms, Terms::default()).into(),
+    )
+    .unwrap();
+    assert_eq!(catalogue.volumes[&FIRST].limits, Default::default());
 }

@@ -9,9 +9,10 @@ use cairn_api::ids::{GroupId, NodeId};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::planner::{self, Explanation, WhatIf};
 use cairn_catalogue::{Catalogue, NodeRecord};
+use tokio::task::JoinHandle;
 use tonic::Status;
 
-use crate::peers::{convert, lookup, observe, rules};
+use crate::peers::{convert, data_probe, lookup, observe, rules};
 use crate::state::Engine;
 
 /// Waiting volumes that are told at each look: when there are many, they wait for the same.
@@ -44,10 +45,13 @@ pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
 
 /// Without a meta leader there is no vote, so the nodes are asked.
 pub(super) async fn get_here(engine: &Arc<Engine>, view: Arc<Catalogue>, why: String) -> Result<api::Health, Status> {
+    let probe = |node: NodeRecord| tokio::spawn(async move { data_probe::reaches(&node).await });
+    let probes: Vec<JoinHandle<bool>> = view.nodes.values().cloned().map(probe).collect();
     let told: Vec<observe::Answer> = observe::ask_everyone(engine, &view).await;
     let mut health: api::Health = describe(engine, &view).await;
-    for (node, (_, answer)) in health.nodes.iter_mut().zip(told) {
+    for ((node, (_, answer)), probe) in health.nodes.iter_mut().zip(told).zip(probes) {
         (node.silent_ms, node.watchers) = (answer.is_err().into(), 1);
+        node.isolated_ms = (answer.is_ok() && matches!(probe.await, Ok(false))).into();
     }
     health.no_leader = why;
     Ok(health)

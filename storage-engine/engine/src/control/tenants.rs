@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_api::control as api;
-use cairn_api::ids::SnapshotId;
 use cairn_api::quota::{BACKUP_SPACE, SNAPSHOT_SPACE, exceeded};
 use cairn_api::reserved::is_for_backup;
 use cairn_catalogue::limits::TOGETHER_MAX;
@@ -12,8 +11,8 @@ use cairn_catalogue::quota::{self, Use};
 use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeRecord};
 use tonic::Status;
 
-use crate::peers::rules;
 use crate::peers::survey::{self, Survey};
+use crate::peers::{rules, snapshot_space};
 use crate::state::Engine;
 
 pub(super) async fn set_quota(
@@ -37,37 +36,14 @@ pub(super) async fn set_quota(
 
 /// What only the tenant's own snapshots keep on one replica, by the leader's word or else by the last sample.
 fn snapshot_bytes(catalogue: &Catalogue, volume: &VolumeRecord, seen: Option<&Survey>) -> Option<u64> {
-    let is_own = |id: u64| {
-        catalogue
-            .snapshots
-            .get(&(volume.group, SnapshotId(id)))
-            .is_some_and(|own| !own.hidden && !is_for_backup(&own.name))
-    };
-    let first: u64 = catalogue
+    catalogue
         .snapshots_of(volume.group)
-        .map(|own| own.id.get())
-        .find(|id| is_own(*id) && !volume.deleting)?;
+        .find(|own| snapshot_space::is_tenants(own) && !volume.deleting)?;
     let (stored, kept): (u64, u64) = match seen.and_then(|seen| survey::leader_of(volume, seen)) {
-        Some((_, status)) => {
-            // Deleting a snapshot has to help at once, although it stays in the bin.
-            let index = |id: u64| {
-                catalogue
-                    .snapshots
-                    .get(&(volume.group, SnapshotId(id)))
-                    .map(|own| own.index)
-            };
-            let others = status.snapshot_space.iter().filter(|space| !is_own(space.snapshot_id));
-            let free: u64 = others
-                .map(|space| {
-                    if index(space.snapshot_id).is_some_and(|own| Some(own) < index(first)) {
-                        space.kept_bytes
-                    } else {
-                        space.exclusive_bytes
-                    }
-                })
-                .sum();
-            (status.allocated_bytes, status.snapshot_bytes.saturating_sub(free))
-        }
+        Some((_, status)) => (
+            status.allocated_bytes,
+            snapshot_space::for_quota(catalogue, volume.group, status),
+        ),
         None => catalogue
             .accounts
             .meters
@@ -76,7 +52,7 @@ fn snapshot_bytes(catalogue: &Catalogue, volume: &VolumeRecord, seen: Option<&Su
             .get(&volume.group.get())?
             .reading
             .as_ref()
-            .map(|last| (last.stored_bytes(), last.snapshot_bytes))?,
+            .map(|last| (last.stored_bytes(), last.quota_bytes))?,
     };
     Some(if volume.hidden { stored + kept } else { kept })
 }
@@ -92,7 +68,7 @@ pub(crate) fn describe(catalogue: &Catalogue, only: Option<&str>, seen: Option<&
     });
     let backups = catalogue
         .backup_space()
-        .map(|(tenant, _, _, bytes)| (tenant, BACKUP_SPACE, bytes));
+        .map(|(tenant, _, _, space)| (tenant, BACKUP_SPACE, space.bytes));
     let limited = catalogue
         .accounts
         .quotas

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_api::control as api;
 use cairn_api::units::BLOCK_BYTES;
 use cairn_catalogue::commands::terms::check_tenant;
+use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::{Accounts, BackupReport, BackupSpace, Catalogue, Month, TenancyCommand, UsageRow};
 use tonic::Status;
 
@@ -66,10 +67,12 @@ pub(super) async fn report_backups(
     rules::catalogue_with(engine, rules::TENANCY).await?;
     let space = |own: api::BackupSpace| {
         (
-            own.volume,
+            format!("{}/{}", own.volume, own.volume_id),
             BackupSpace {
                 tenant: check_tenant(&own.tenant).map(|()| own.tenant).unwrap_or_default(),
                 bytes: own.bytes,
+                pool: pool_or_default(own.pool),
+                labels: own.labels.into_iter().collect(),
             },
         )
     };

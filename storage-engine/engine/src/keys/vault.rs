@@ -117,7 +117,8 @@ impl Vault {
             return Err(refuse("longer than a token"));
         }
         let text = Zeroizing::new(std::fs::read_to_string(path).map_err(unreadable)?);
-        let mut value = HeaderValue::from_str(text.trim()).map_err(|_| refuse("not a token"))?;
+        let mut value =
+            HeaderValue::from_str(text.trim_start_matches('\u{feff}').trim()).map_err(|_| refuse("not a token"))?;
         if value.is_empty() {
             return Err(refuse("it is empty"));
         }

@@ -16,6 +16,7 @@ use super::RateLimit;
 use super::greetings::Greetings;
 use crate::config::Listener;
 use crate::disks::DiskThread;
+use crate::peers::data_probe;
 use crate::state::Engine;
 
 /// How long a dialler may take for its greeting.
@@ -81,9 +82,18 @@ fn report(engine: &Engine, limit: &RateLimit, remote: SocketAddr, what: &dyn std
 }
 
 async fn greet(engine: &Engine, stream: TcpStream) -> Result<(), Refused> {
-    // The failure detector only connects.
-    if in_time(async { Ok(stream.peek(&mut [0]).await.unwrap_or(0)) }).await? == 0 {
+    let mut first: [u8; 1] = [0];
+    // A load balancer's health check only connects.
+    if in_time(async { Ok(stream.peek(&mut first).await.unwrap_or(0)) }).await? == 0 {
         return Ok(());
+    }
+    if first == [data_probe::FIRST_BYTE] {
+        return in_time(async {
+            data_probe::answer(engine.node(), stream)
+                .await
+                .map_err(Refused::Stranger)
+        })
+        .await;
     }
     let (mut link, hello) = in_time(hear(engine, stream)).await?;
     let verdict = judge(engine, &hello, link.peer().identity.as_ref());

@@ -9,7 +9,7 @@ mod space;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId};
@@ -57,6 +57,10 @@ pub struct Metrics {
     disks: Mutex<BTreeMap<DiskId, Arc<DiskMetrics>>>,
     /// By the disk or the region whose thread it is.
     traffic: Mutex<BTreeMap<DiskId, Arc<ThreadTraffic>>>,
+    /// What earlier processes have counted for metering.
+    pub(crate) earlier_traffic: OnceLock<cairn_api::control::Traffic>,
+    /// Those of the stalled volumes that another node has taken over.
+    taken_over: Mutex<BTreeSet<GroupId>>,
     recent: Mutex<Recent>,
     space: Mutex<SpaceHistory>,
     /// What the volumes take that are led here, as their disks said at the last scrape.
@@ -254,6 +258,10 @@ impl Metrics {
     /// The volumes that leave this engine's clients waiting, with the longest wait.
     pub(crate) fn stalled(&self) -> BTreeMap<GroupId, Duration> {
         locked(&self.stalled).values().flatten().copied().collect()
+    }
+
+    pub(crate) fn taken_over(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
+        locked(&self.taken_over)
     }
 
     pub(crate) fn groups_led(&self) -> usize {

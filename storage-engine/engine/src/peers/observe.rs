@@ -129,6 +129,10 @@ pub(crate) fn disks(engine: &Engine, catalogue: &Catalogue, told: &[Answer]) -> 
             .map(|(id, _)| id)
             .collect(),
         verdicts: engine.planning.verdicts(),
+        // With most of them in it, the vote is about an outage that has just ended: the meta group needs that network.
+        isolated: Some(engine.planning.isolated())
+            .filter(|all| all.len() * 2 < catalogue.nodes.len())
+            .unwrap_or_default(),
         outdated: rules::outdated(engine, catalogue).map(|node| node.id).collect(),
         without_placement: rules::older_than(engine, catalogue, rules::PLACEMENT)
             .map(|node| node.id)

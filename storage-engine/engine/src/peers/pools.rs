@@ -94,7 +94,7 @@ fn place_with_silent(
     for place in 0..seen.nodes.len() {
         let report = &mut seen.nodes[place];
         let is_silent = report.disks.as_ref().is_err_and(|problem| problem == SILENT);
-        if !is_silent || wish.near.contains(&report.node) {
+        if wish.near.contains(&report.node) || !(seen.isolated.remove(&report.node) || is_silent) {
             continue;
         }
         let node = catalogue.nodes.get(&report.node);

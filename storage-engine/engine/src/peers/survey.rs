@@ -200,13 +200,16 @@ pub async fn local_replicas(engine: &Engine, asked: &api::ListLocalReplicasReque
 
 /// What each snapshot takes, where the replica leads.
 async fn snapshot_space(engine: &Engine, replica: &api::LocalReplica) -> Vec<api::SnapshotSpace> {
-    let leads = replica.status.as_ref().is_some_and(|status| status.role == "leader");
+    let has_any: bool = replica
+        .status
+        .as_ref()
+        .is_some_and(|status| status.role == "leader" && (status.snapshots > 0 || status.snapshot_bytes > 0));
     let thread = replica
         .disk_id
         .parse()
         .ok()
         .and_then(|disk| engine.disks.thread_of(disk));
-    let Some(thread) = thread.filter(|_| leads) else {
+    let Some(thread) = thread.filter(|_| has_any) else {
         return Vec::new();
     };
     match ask(&thread, Command::Snapshots(GroupId(replica.volume_id)), PATIENCE).await {
@@ -431,14 +434,19 @@ pub fn leader_of<'a>(volume: &VolumeRecord, survey: &'a Survey) -> Option<(Membe
         .max_by_key(|(_, status)| status.term)
 }
 
+/// Whether the volume's holder is on another node than this one.
+pub(crate) fn is_used_elsewhere(catalogue: &Catalogue, volume: &VolumeRecord, holder: &str, node: NodeId) -> bool {
+    let user = holder.parse().ok().and_then(|holder| catalogue.node_of_holder(holder));
+    !volume.sharing.is_active() && user.is_some_and(|user| user.id != node)
+}
+
 /// A node that is cut off keeps waiting after the volume has failed over to another. That does not count.
 fn is_stalled(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey, holder: &str) -> bool {
-    let user = || Some(catalogue.node_of_holder(holder.parse().ok()?)?.id).filter(|_| !volume.sharing.is_active());
     let id: u64 = volume.group.get();
     survey
         .stalled
         .range((id, NodeId::NIL)..(id + 1, NodeId::NIL))
-        .any(|(_, node)| user().is_none_or(|user| user == *node))
+        .any(|(_, node)| !is_used_elsewhere(catalogue, volume, holder, *node))
 }
 
 /// A volume with what the survey found of it.
@@ -482,7 +490,10 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         let alive = alive
             .filter(|replica| {
                 let status = replica.status.as_ref();
-                let stays_behind = || behind.contains(&replica.replica_id);
+                // One that is cut off from the replication network answers here, and keeps campaigning.
+                let is_cut_off: bool = status.is_some_and(|own| own.role == "candidate")
+                    && leader.is_some_and(|(_, leader)| leader.lagging_replica_ids.contains(&replica.replica_id));
+                let stays_behind = || is_cut_off || behind.contains(&replica.replica_id);
                 is_alive(status) && keeps_up(status, leader_committed) && !stays_behind()
             })
             .count();

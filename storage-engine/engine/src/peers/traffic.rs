@@ -1,36 +1,91 @@
 //! The engines' counters of their clients' requests, for metering and for finding idle volumes.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
+use cairn_api::ids::GroupId;
 use cairn_catalogue::{Catalogue, Counter, Meter, Reading, VolumeRecord};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use tonic::Request;
 
 use super::gather;
+use crate::files::replace_file;
 use crate::state::Engine;
 
 const PATIENCE: Duration = Duration::from_secs(3);
+/// In `data_dir`, while the engine is stopped.
+const FILE_NAME: &str = "traffic.json";
+
+/// The process, and id, requests and bytes of each volume.
+type Saved = (u64, Vec<[u64; 3]>);
 
 pub(crate) fn own(engine: &Engine) -> api::Traffic {
-    let mut volumes: HashMap<u64, api::VolumeTraffic> = HashMap::new();
+    let api::Traffic { process, mut volumes } =
+        engine
+            .metrics
+            .earlier_traffic
+            .get()
+            .cloned()
+            .unwrap_or_else(|| api::Traffic {
+                process: engine.openings.process,
+                volumes: HashMap::new(),
+            });
     for (group, own) in engine.metrics.traffic() {
-        volumes.insert(
-            group.get(),
-            api::VolumeTraffic {
-                requests: own.read.requests + own.write.requests,
-                bytes: own.read.bytes + own.write.bytes,
-                open: false,
-            },
-        );
+        let sum: &mut api::VolumeTraffic = volumes.entry(group.get()).or_default();
+        sum.requests += own.read.requests + own.write.requests;
+        sum.bytes += own.read.bytes + own.write.bytes;
     }
     for group in engine.metrics.connected() {
         volumes.entry(group.get()).or_default().open = true;
     }
-    api::Traffic {
-        process: engine.openings.process,
-        volumes,
+    api::Traffic { process, volumes }
+}
+
+/// Leaves the counters to the next process, so that a restart loses no requests that were not sampled yet.
+pub(crate) async fn save(engine: &Engine) {
+    let (view, api::Traffic { process, volumes }) = (engine.meta.view(), own(engine));
+    if engine.config.usage_interval_s == 0 {
+        return;
+    }
+    let kept = volumes
+        .into_iter()
+        .filter(|(group, _)| view.volumes.contains_key(&GroupId(*group)));
+    let saved: Saved = (
+        process,
+        kept.map(|(group, own)| [group, own.requests, own.bytes]).collect(),
+    );
+    let path: PathBuf = engine.config.data_dir.join(FILE_NAME);
+    let written = spawn_blocking(move || replace_file(&path, &serde_json::json!(saved).to_string()));
+    if !matches!(timeout(PATIENCE, written).await, Ok(Ok(Ok(())))) {
+        tracing::warn!("{FILE_NAME} cannot be written: requests since the last sample are not metered");
+    }
+}
+
+/// Continues those counters, under their process's number. The file is removed, since a crash would make it stale.
+pub(crate) fn resume(engine: &Engine) {
+    let path: PathBuf = engine.config.data_dir.join(FILE_NAME);
+    if let Ok(bytes) = std::fs::read(&path)
+        && std::fs::remove_file(&path).is_ok()
+        && let Ok((process, rows)) = serde_json::from_slice::<Saved>(&bytes)
+    {
+        let volume = |[group, requests, bytes]: [u64; 3]| {
+            (
+                group,
+                api::VolumeTraffic {
+                    requests,
+                    bytes,
+                    open: false,
+                },
+            )
+        };
+        engine.metrics.earlier_traffic.get_or_init(|| api::Traffic {
+            process,
+            volumes: rows.into_iter().map(volume).collect(),
+        });
     }
 }
 

@@ -1,6 +1,5 @@
 //! The failure detector: pings a few other engines, and reports the unreachable ones to the meta leader ([`cairn_catalogue::vote`]).
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,14 +7,12 @@ use cairn_api::control as api;
 use cairn_api::ids::NodeId;
 use cairn_catalogue::NodeRecord;
 use cairn_catalogue::vote::{self, ROUND, Watcher};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::{Code, Request};
 
 use super::own_report::OwnReport;
-use crate::peers::rules;
-use crate::peers::{remains, report};
+use crate::peers::{data_probe, remains, report};
 use crate::state::Engine;
 
 /// Runs until the engine drains.
@@ -36,9 +33,9 @@ pub(super) async fn run(engine: &Arc<Engine>) {
             asked.spawn(async move {
                 let (control, data) = tokio::join!(
                     timeout(ROUND, answers(&engine, node.id, &node.control_address)),
-                    timeout(ROUND, reaches_data_port(&node))
+                    data_probe::reaches(&node)
                 );
-                (node.id, control == Ok(true), data == Ok(true))
+                (node.id, control == Ok(true), data)
             });
         }
         let own: api::ReportSilenceRequest = own.next(engine).await;
@@ -90,16 +87,4 @@ async fn answers(engine: &Arc<Engine>, node: NodeId, address: &str) -> bool {
         // An engine of an earlier release.
         Err(status) => status.code() == Code::Unimplemented,
     }
-}
-
-/// Tried only if replication has an address of its own. A stopping engine refuses the connection, which shows that the network works.
-async fn reaches_data_port(node: &NodeRecord) -> bool {
-    let [control, data]: [Option<&str>; 2] =
-        [&node.control_address, &node.data_address].map(|address| Some(address.rsplit_once(':')?.0));
-    control == data
-        || node.rules < rules::TENANCY
-        || TcpStream::connect(&node.data_address)
-            .await
-            .err()
-            .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
 }

@@ -16,9 +16,9 @@ use prost::Message as _;
 use tonic::Status;
 
 use crate::clock::now_unix_s;
-use crate::peers::rules;
 use crate::peers::survey::{self, Survey};
 use crate::peers::traffic::ClusterTraffic;
+use crate::peers::{rules, snapshot_space};
 use crate::state::Engine;
 
 const INTERVALS_MAX: u64 = 3;
@@ -81,15 +81,19 @@ fn due(after_unix_s: u64, now_s: u64, interval_s: u64) -> Option<Sample> {
 
 async fn take(engine: &Arc<Engine>, mut sample: Sample) -> Result<(), Status> {
     let view: Arc<Catalogue> = engine.meta.barrier().await?;
-    let (seen, mut traffic): (Survey, ClusterTraffic) =
-        tokio::join!(survey::survey(engine, &view, None), ClusterTraffic::gather(engine));
+    let (seen, mut traffic): (Survey, ClusterTraffic) = tokio::join!(
+        survey::survey_with_snapshots(engine, &view, None),
+        ClusterTraffic::gather(engine)
+    );
     sample.has_all_engines = traffic.has_all_engines;
     let mut bytes: usize = 0;
     for volume in view.volumes.values() {
         let mut reading: Reading = traffic.volumes.remove(&volume.group.get()).unwrap_or_default();
         let leader: Option<&api::ReplicaStatus> = survey::leader_of(volume, &seen).map(|(_, status)| status);
         if let Some(status) = leader {
-            (reading.stored_bytes, reading.snapshot_bytes) = (Some(status.allocated_bytes), status.snapshot_bytes);
+            reading.stored_bytes = Some(status.allocated_bytes);
+            reading.snapshot_bytes = snapshot_space::for_bill(&view, volume.group, status);
+            reading.quota_bytes = snapshot_space::for_quota(&view, volume.group, status);
             (reading.is_open, reading.epoch) = (reading.is_open || !status.holder.is_empty(), status.epoch);
         }
         bytes += reading.encoded_len() + 16;

@@ -29,6 +29,7 @@ mod replicas;
 mod resolve;
 mod sampling;
 mod snapshots;
+mod stalls;
 pub mod sync;
 mod tell;
 pub(crate) mod tiers;

@@ -74,6 +74,7 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine)),
         super::metering::run(&engine),
         super::tiers::run(&engine),
+        super::stalls::run(&engine),
         watch::run::<tell::Teller>(Arc::clone(&engine))
     );
 }

@@ -24,8 +24,9 @@ pub(super) async fn run(engine: &Arc<Engine>) {
     let pause_s: u64 = Some(engine.config.usage_interval_s)
         .filter(|own| (1..PAUSE_S_MAX).contains(own))
         .unwrap_or(PAUSE_S_MAX);
-    let is_tiered =
-        |volume: &VolumeRecord| !volume.policy.terms.cold_pool.is_empty() || volume.policy.tier != Default::default();
+    let is_tiered = |VolumeRecord { policy, .. }: &VolumeRecord| {
+        !policy.terms.cold_pool.is_empty() || policy.tier.warm_pool.is_some() || policy.tier.attempts > 0
+    };
     while !engine.is_draining() {
         tokio::time::sleep(Duration::from_secs(pause_s)).await;
         if engine.meta.is_leader()

@@ -85,10 +85,19 @@ impl Planning {
 
     /// The nodes that most of their watchers do not reach.
     pub(crate) fn unreachable(&self) -> BTreeSet<NodeId> {
-        self.verdicts()
-            .into_iter()
-            .filter(|(_, verdict)| !verdict.silent.is_zero())
-            .map(|(node, _)| node)
-            .collect()
+        voted_out(self.verdicts())
     }
+
+    /// Those of them that are only cut off from the replication network.
+    pub(crate) fn isolated(&self) -> BTreeSet<NodeId> {
+        voted_out(self.isolations())
+    }
+}
+
+fn voted_out(verdicts: BTreeMap<NodeId, Verdict>) -> BTreeSet<NodeId> {
+    verdicts
+        .into_iter()
+        .filter(|(_, verdict)| !verdict.silent.is_zero())
+        .map(|(node, _)| node)
+        .collect()
 }

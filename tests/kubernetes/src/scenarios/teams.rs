@@ -84,6 +84,13 @@ fn quotas(cluster: &Cluster) -> Result<()> {
         "\"till\"",
         1,
     )?;
+    apply(cluster, "quota", &QUOTA.replace("default: 1Ti", "defualt: 1Ti"))?;
+    shows(
+        cluster,
+        "kubectl get storagequota -n shop -o json",
+        "'defualt' has no effect",
+        1,
+    )?;
     typed(cluster, "delete namespace shop")?;
     shows(cluster, "kubectl cairn tenant list -o json", "1099511627776", 0)?;
     run(cluster, "kubectl cairn bin empty --yes").map(drop)
@@ -138,6 +145,12 @@ fn sleep(cluster: &Cluster) -> Result<()> {
         "pvc/sleepy",
         r"{.status.phase} {.metadata.annotations.cairn\.storage/asleep}",
         "Bound true",
+    )?;
+    shows(
+        cluster,
+        "kubectl get pvc sleepy -o yaml",
+        "cairn.storage/sleep-changed: ",
+        1,
     )?;
     let begun: Instant = Instant::now();
     start(cluster, "sleepy").and_then(|()| holds(cluster, "sleepy", "dream"))?;

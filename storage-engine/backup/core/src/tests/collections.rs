@@ -298,3 +298,23 @@ fn one_step_of_the_clock_ends_no_backup_and_no_restore() {
     );
     assert_eq!(scene.count("sightings/"), 0);
 }
+
+#[test]
+fn the_backup_of_a_sleep_stays_while_a_copy_of_its_cluster_needs_it() {
+    let (scene, [Committed { id, manifest, .. }, ..]) = three();
+    let may_go_after = |days: u64| {
+        scene.world.state().clock_unix_s += days * DAY_S;
+        scene.collect();
+        scene
+            .repository
+            .has_stayed_unneeded(&id, scene.world.collection(7 * DAY_S, false).look)
+            .unwrap()
+    };
+    assert!(may_go_after(0), "nothing sleeps in it before it is held");
+    scene.repository.hold(&Hold::of_sleep(&id), &manifest).unwrap();
+    for _ in 0..3 {
+        assert_eq!([100, 100, 3].map(may_go_after), [false; 3]);
+        scene.repository.note_needed(&id).unwrap();
+    }
+    assert_eq!([1, 3, 3, 1].map(may_go_after), [false, false, false, true]);
+}

@@ -398,7 +398,7 @@ impl Site for ClusterSite {
 
     fn snapshots(&self, volume: &str) -> Result<BTreeMap<String, Snapshot>> {
         let describe = |own: &api::Snapshot| Snapshot {
-            identity: self.cluster.identity(own),
+            identity: self.cluster.identity(own.volume_id, own),
             size_bytes: own.size_bytes,
             unix_s: own.created_unix_s,
         };

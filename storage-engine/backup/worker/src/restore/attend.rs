@@ -19,14 +19,15 @@ use crate::target::{Target, Targets};
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Begins in a thread, which looks at once when it is sent something, and takes no more volumes when the sender is dropped.
-pub fn attend(engines: Engines, targets: Targets, runtime: Handle) -> SyncSender<()> {
+/// `warn` is told of each restore that fails.
+pub fn attend(engines: Engines, targets: Targets, runtime: Handle, warn: fn(&str)) -> SyncSender<()> {
     let (sender, calls) = mpsc::sync_channel(1);
     thread::spawn(move || {
         let mut jobs: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
         while calls.recv_timeout(PAUSE) != Err(RecvTimeoutError::Disconnected) {
             jobs.retain(|_, job| !job.is_finished());
             if !targets.names().is_empty()
-                && let Err(error) = look(&engines, &targets, &runtime, &mut jobs)
+                && let Err(error) = look(&engines, &targets, &runtime, warn, &mut jobs)
             {
                 tracing::debug!(%error, "cannot check for pending restores");
             }
@@ -39,6 +40,7 @@ fn look(
     engines: &Engines,
     targets: &Targets,
     runtime: &Handle,
+    warn: fn(&str),
     jobs: &mut BTreeMap<u64, JoinHandle<()>>,
 ) -> Result<()> {
     let cluster = Cluster::connect(engines, runtime)?;
@@ -61,16 +63,16 @@ fn look(
         if let Some(target) = target {
             let cluster: Cluster = cluster.clone();
             jobs.entry(volume.volume_id)
-                .or_insert_with(|| thread::spawn(move || fill(&cluster, &target, &volume)));
+                .or_insert_with(|| thread::spawn(move || fill(&cluster, &target, &volume, warn)));
         }
     }
     Ok(())
 }
 
-fn fill(cluster: &Cluster, target: &Target, volume: &api::Volume) {
+fn fill(cluster: &Cluster, target: &Target, volume: &api::Volume, warn: fn(&str)) {
     let repository = target.open(&cluster.runtime, cluster.engines.timeout());
     match repository.and_then(|repository| cluster.fill_or_serve(&repository, volume, &|_, _, _| {})) {
         Ok(()) => tracing::info!(volume = volume.name, "restored"),
-        Err(error) => tracing::warn!(volume = volume.name, %error, "a restore was interrupted"),
+        Err(error) => warn(&format!("a restore was interrupted: volume '{}': {error}", volume.name)),
     }
 }

@@ -302,7 +302,13 @@ impl Sink for Writer<'_> {
                 .block()
                 .min((hold.backup.size_bytes / BLOCK_BYTES).saturating_sub(1)),
         )?;
-        self.job
+        match self
+            .job
             .note(serde_json::json!([hold.id, volume.volume_id, checkpoint]).to_string())
+        {
+            // The volume has too many labels. Only a restore that is interrupted misses this one, and begins again.
+            Err(Error::Invalid(_)) => Ok(()),
+            noted => noted,
+        }
     }
 }

@@ -11,11 +11,11 @@ mod rehearse;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use cairn_api::control as api;
+use cairn_api::{control as api, labels, quota};
 use cairn_backup_core::format::{BackupId, Id, Manifest};
 use cairn_backup_core::{Error, Hold, Repository, Result};
 use cairn_backup_store::random;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::cluster::Cluster;
 pub use attend::attend;
@@ -51,19 +51,47 @@ pub fn hold(repository: &Repository, backup: &BackupId) -> Result<(Hold, Option<
     }
 }
 
-/// Who may not delete leaves that to a collection.
+/// Who may not delete leaves that to a collection. The hold of a sleep goes with its backup, which another cluster may need.
 pub fn release(repository: &Repository, hold: &Hold) {
-    if let Err(error) = repository.release(hold) {
+    if *hold != Hold::of_sleep(&hold.backup)
+        && let Err(error) = repository.release(hold)
+    {
         tracing::info!(%hold, %error, "a hold stays until it expires");
     }
 }
 
 /// Whether a creation that ended so has surely made no volume with its hold. After any other error one may be there, and in use.
-pub const fn is_refusal(code: Code) -> bool {
-    matches!(
-        code,
-        Code::AlreadyExists | Code::FailedPrecondition | Code::InvalidArgument | Code::NotFound | Code::Unimplemented
-    )
+pub fn is_refusal(status: &Status) -> bool {
+    quota::is_exceeded(status.message())
+        || matches!(
+            status.code(),
+            Code::AlreadyExists
+                | Code::FailedPrecondition
+                | Code::InvalidArgument
+                | Code::NotFound
+                | Code::Unimplemented
+        )
+}
+
+/// Terms that only keep a volume in these zones, which are separated by commas.
+pub fn within(zones: &str) -> Option<api::VolumeTerms> {
+    (!zones.is_empty()).then(|| api::VolumeTerms {
+        zones: zones.split_terminator(',').map(|zone| zone.trim().to_owned()).collect(),
+        ..Default::default()
+    })
+}
+
+/// Creates a volume under a master key, or under the default one if the key service refuses that. The repository and its recovery key
+/// have to be enough for a restore.
+pub fn under_key_or_default(name: &str, create: impl Fn(&str) -> Result<api::Volume>) -> Result<api::Volume> {
+    match create(name) {
+        Err(Error::Failed(why))
+            if !name.is_empty() && why.contains("the key service (") && why.contains(") refuses: ") =>
+        {
+            create("")
+        }
+        made => made,
+    }
 }
 
 impl Cluster {
@@ -75,6 +103,11 @@ impl Cluster {
             replicas: manifest.subject.replicas,
             encrypted: manifest.subject.encrypted,
             restore_bytes: manifest.data_bytes(),
+            terms: manifest
+                .subject
+                .labels
+                .get(labels::ZONES)
+                .and_then(|zones| within(zones)),
             ..Default::default()
         }
     }
@@ -107,7 +140,7 @@ impl Cluster {
                 client
                     .create_volume(request.clone())
                     .await
-                    .inspect_err(|status| unrefused.update(|count| count - u32::from(is_refusal(status.code()))))
+                    .inspect_err(|status| unrefused.update(|count| count - u32::from(is_refusal(status))))
             });
         let may_be_used: bool = match &made {
             Ok(volume) => origin_of(volume).as_ref() == Some(hold),
@@ -117,5 +150,22 @@ impl Cluster {
             release(repository, hold);
         }
         made
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_has_surely_made_no_volume_but_overload_may_have() {
+        assert!(is_refusal(&Status::resource_exhausted(quota::exceeded(
+            "shop",
+            quota::VOLUMES,
+            1,
+            Some(1),
+            1
+        ))));
+        assert!(!is_refusal(&Status::resource_exhausted("too many calls")));
     }
 }

@@ -24,25 +24,30 @@ impl Cluster {
         // One name for each volume, so that what a crash leaves goes with the next rehearsal.
         let name: String = format!("cairn-verify-{}", Id(repository.key().hash(id.volume.as_bytes())));
         self.discard(&name)?;
-        let pool: String = if_found(self.volume(&id.volume))?
-            .map(|volume| volume.pool)
-            .unwrap_or_default();
-        let like = api::CreateVolumeRequest {
+        let mut like: api::CreateVolumeRequest = api::CreateVolumeRequest {
             replicas: 1,
-            pool,
             encrypted: encrypted.unwrap_or(manifest.subject.encrypted),
             ..Self::volume_for(id, &manifest, &name)
         };
+        // The names of zones mean nothing in another cluster.
+        like.terms.take_if(|_| manifest.subject.cluster != self.id());
+        if let Some(live) = if_found(self.volume(&id.volume))? {
+            like.pool = live.pool;
+            like.terms = super::within(&live.terms.unwrap_or_default().zones.join(","));
+            like.key_name = live.encryption.filter(|_| like.encrypted).unwrap_or_default().key_name;
+        }
         // It is not held, since nobody uses the volume; and its origin names no target, so that no other worker takes it over.
-        let volume: api::Volume = self.create_from(
-            repository,
-            &Hold {
-                backup: id.clone(),
-                id: Id::default(),
-            },
-            id.to_string(),
-            like,
-        )?;
+        let hold: Hold = Hold {
+            backup: id.clone(),
+            id: Id::default(),
+        };
+        let volume: api::Volume = super::under_key_or_default(&like.key_name, |key_name| {
+            let wanted: api::CreateVolumeRequest = api::CreateVolumeRequest {
+                key_name: key_name.to_owned(),
+                ..like.clone()
+            };
+            self.create_from(repository, &hold, id.to_string(), wanted)
+        })?;
         let found: Result<Digest> = self
             .fill(repository, &volume, progress)
             .and_then(|()| self.digest(repository, &name, bytes_per_s));

@@ -1083,6 +1083,9 @@ pub struct Tier {
     pub is_falling_asleep: bool,
     #[prost(bool, tag = "4")]
     pub is_asleep: bool,
+    /// its id before it first slept
+    #[prost(uint64, optional, tag = "5")]
+    pub first_group: ::core::option::Option<u64>,
 }
 /// A tenant's limits. `Quota` of the control API explains the fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1128,6 +1131,9 @@ pub struct Reading {
     /// of its attachments
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
+    /// what counts for its tenant's snapshot space
+    #[prost(uint64, tag = "6")]
+    pub quota_bytes: u64,
 }
 /// A volume's last reading.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1186,14 +1192,21 @@ pub struct Month {
     >,
 }
 /// What a volume's backups take in one repository.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupSpace {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+    #[prost(string, tag = "3")]
+    pub pool: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
-/// The same for all volumes, by name.
+/// The same for all volumes, by NAME/ID.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Backups {
     #[prost(btree_map = "string, message", tag = "1")]

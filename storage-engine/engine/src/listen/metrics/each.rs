@@ -32,15 +32,22 @@ pub(super) fn has_series(view: &Catalogue, volume: &VolumeRecord) -> bool {
 /// What has not been answered, and so is in no histogram yet.
 fn waits(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
     let view = engine.meta.view();
-    let help: &str = "Age of a volume's oldest unanswered request through this engine; absent below ten seconds";
+    let help: &str = "Age of a volume's oldest unanswered request through this engine; absent below ten seconds, and once another node has taken the volume over";
     let mut family = encoder.encode_descriptor("cairn_volume_stalled_seconds", help, None, MetricType::Gauge)?;
     for (group, wait) in engine.metrics.stalled() {
-        if let Some(volume) = view.volumes.get(&group).filter(|volume| has_series(&view, volume)) {
+        if let Some(volume) = view.volumes.get(&group).filter(|volume| has_series(&view, volume))
+            && !engine.metrics.taken_over().contains(&group)
+        {
             gauge(
                 family.encode_family(&[("volume", volume.name.as_str())])?,
                 wait.as_secs(),
             )?;
         }
+    }
+    let help: &str = "1 for each node that answers, but is cut off from the replication network; on the meta leader";
+    let mut family = encoder.encode_descriptor("cairn_node_isolated", help, None, MetricType::Gauge)?;
+    for node in engine.planning.isolated() {
+        gauge(family.encode_family(&[("peer", view.node_name(node))])?, 1)?;
     }
     let help: &str = "For how long the disk or region has left its oldest operation unanswered";
     let mut family = encoder.encode_descriptor("cairn_disk_stalled_seconds", help, None, MetricType::Gauge)?;

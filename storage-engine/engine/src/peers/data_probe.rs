@@ -1,0 +1,62 @@
+//! Both ends of the probe of a data port that is on a network of its own.
+//!
+//! A connection alone proves little: it also succeeds across an MTU mismatch, and with another engine that has the same address. So
+//! the prober sends the id of the node that it means, padded beyond a jumbo frame, and only that node echoes it.
+
+use std::io::{self, ErrorKind};
+
+use cairn_api::ids::NodeId;
+use cairn_catalogue::NodeRecord;
+use cairn_catalogue::vote::ROUND;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::rules;
+
+/// Neither a greeting nor TLS begins so.
+pub(crate) const FIRST_BYTE: u8 = b'?';
+const BYTES: usize = 10 << 10;
+
+fn message(node: NodeId) -> Vec<u8> {
+    let mut bytes: Vec<u8> = [&[FIRST_BYTE], node.to_bytes().as_slice()].concat();
+    bytes.resize(BYTES, 0);
+    bytes
+}
+
+/// Whether the network works within a round. A stopping engine refuses or closes the connection, which shows that it does.
+pub(crate) async fn reaches(node: &NodeRecord) -> bool {
+    let [control, data]: [Option<&str>; 2] =
+        [&node.control_address, &node.data_address].map(|address| Some(address.rsplit_once(':')?.0));
+    if control == data || node.rules < rules::TENANCY {
+        return true;
+    }
+    let exchange = async {
+        let (mut stream, mut bytes): (TcpStream, Vec<u8>) =
+            (TcpStream::connect(&node.data_address).await?, message(node.id));
+        stream.write_all(&bytes).await?;
+        stream.read_exact(&mut bytes).await
+    };
+    let is_closed = |error: io::Error| {
+        matches!(
+            error.kind(),
+            ErrorKind::ConnectionRefused
+                | ErrorKind::ConnectionReset
+                | ErrorKind::BrokenPipe
+                | ErrorKind::UnexpectedEof
+        )
+    };
+    tokio::time::timeout(ROUND, exchange)
+        .await
+        .is_ok_and(|echoed| echoed.err().is_none_or(is_closed))
+}
+
+/// Echoes a probe for this node, and lets one for another time out.
+pub(crate) async fn answer(own: NodeId, mut stream: TcpStream) -> io::Result<()> {
+    let mut bytes: Vec<u8> = vec![0; BYTES];
+    stream.read_exact(&mut bytes).await?;
+    if bytes == message(own) {
+        return stream.write_all(&bytes).await;
+    }
+    let _closed: io::Result<u8> = stream.read_u8().await;
+    Err(io::Error::other("it probes for another node at this address"))
+}

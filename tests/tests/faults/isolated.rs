@@ -1,0 +1,102 @@
+//! A node that answers on the control network, while its replication network fails.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use cairn_tests::metrics::Page;
+use cairn_tests::nbd::{Client, Command};
+use cairn_tests::net::Fabric;
+use cairn_tests::{Binaries, Cluster, ClusterOptions, wait};
+use serde_json::Value;
+
+const PATIENCE: Duration = Duration::from_secs(180);
+const ENGINES: usize = 4;
+/// The engine `d`.
+const CUT: usize = 3;
+
+fn start(fabric: &Arc<Fabric>) -> Result<Cluster> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: ENGINES,
+        fabric: Some(Arc::clone(fabric)),
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
+    for (index, engine) in cluster.engines.iter_mut().enumerate() {
+        let address: String = format!("10.78.0.1{index}");
+        fabric.run(index, "ip", &format!("address add {address}/24 dev eth0"))?;
+        engine.config.data_address = Some(address.parse()?);
+    }
+    cluster.found(options.disk_bytes)?;
+    fabric.run(
+        CUT,
+        "nft",
+        "add table ip second; add chain ip second in { type filter hook input priority 0; }",
+    )?;
+    Ok(cluster)
+}
+
+fn typed(cluster: &Cluster, words: &str) -> Result<Value> {
+    wait::until(words, PATIENCE, || cluster.json(&Vec::from_iter(words.split(' '))))
+}
+
+fn status_says(cluster: &Cluster, words: &str) -> Result<()> {
+    wait::until(words, PATIENCE, || {
+        let text: String = cluster.run(&["status"])?.stdout;
+        text.contains(words).then_some(()).context(text)
+    })
+}
+
+fn await_metric(cluster: &Cluster, name: &str, is_there: bool) -> Result<()> {
+    wait::until(name, PATIENCE, || {
+        let pages: Vec<Page> = cluster
+            .engines
+            .iter()
+            .map(|engine| Page::fetch(engine.config.at(engine.config.metrics)))
+            .collect::<Result<_>>()?;
+        ensure!(
+            pages.iter().any(|page| page.sum(name).is_some()) == is_there,
+            "its presence is not {is_there}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn it_is_reported_gets_no_replicas_and_stalls_no_volume_after_a_failover() -> Result<()> {
+    let fabric: Arc<Fabric> = Arc::new(Fabric::new(ENGINES)?);
+    fabric.enter()?;
+    let cluster: &Cluster = &start(&fabric)?;
+    for name in ["idle", "used"] {
+        typed(cluster, &format!("volume create {name} --size 1MiB --near d"))?;
+    }
+    let mut old: Client = Client::connect(&cluster.engines[CUT].nbd_unix(), "used")?;
+    old.write(0, &[1; 4096])?;
+    status_says(cluster, "All is well")?;
+    // First an MTU mismatch, and then a pulled cable.
+    for packets in ["meta length > 1000 drop", "drop"] {
+        fabric.run(
+            CUT,
+            "nft",
+            &format!("add rule ip second in ip saddr 10.78.0.0/24 {packets}"),
+        )?;
+        await_metric(cluster, "cairn_node_isolated", true)?;
+        status_says(cluster, "Node d answers, but is unreachable on the replication network")?;
+    }
+    old.send(Command::Write, 0, 0, 4096, &[2; 4096])?;
+    status_says(cluster, "is degraded: idle")?;
+    await_metric(cluster, "cairn_volume_stalled_seconds", true)?;
+    for number in 0..ENGINES {
+        let made: Value = typed(cluster, &format!("volume create new{number} --size 1MiB"))?;
+        let replicas: &Vec<Value> = made["replicas"].as_array().context("no replicas")?;
+        ensure!(replicas.iter().all(|replica| replica["node"] != "d"), "{made}");
+    }
+    typed(cluster, "volume detach used --force")?;
+    let mut new: Client = Client::connect(&cluster.engines[0].nbd_unix(), "used")?;
+    new.write(0, &[3; 4096])?;
+    await_metric(cluster, "cairn_volume_stalled_seconds", false)?;
+    fabric.run(CUT, "nft", "flush chain ip second in")?;
+    status_says(cluster, "All is well")?;
+    ensure!(new.read(0, 4096)? == [3; 4096], "the fenced write has landed");
+    Ok(())
+}
