@@ -66,6 +66,7 @@ pub fn is_exceeded(message: &str) -> bool {
 }
 
 /// Names the first of these resources that is of none of the pools.
+#[cfg(feature = "grpc")]
 pub fn unknown_pool<'a>(resources: impl Iterator<Item = &'a String>, pools: &[crate::control::Pool]) -> Option<String> {
     let names: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();
     let unknown: &str = resources
