@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cairn_tests::command::system;
-use cairn_tests::{Tool, wait};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, Tool, wait};
 use serde_json::Value;
 
 use crate::freeze::with_pod;
@@ -15,16 +15,9 @@ use crate::pod::{Pod, write};
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
 /// Newer kernels mount two filesystems with the same id, so a mount does not show that it differs.
-fn stored_id(pod: &Pod<'_>) -> Result<String> {
-    let device: String = Tool::new("findmnt")
-        .args(["-nvo", "SOURCE"])
-        .arg(pod.path())
-        .ok()?
-        .stdout;
-    Ok(Tool::new(system("blkid"))
-        .args(["-p", "-s", "UUID", "-o", "value", device.trim()])
-        .ok()?
-        .stdout)
+fn stored_id(cluster: &Cluster, volume: &str) -> Result<Vec<u8>> {
+    let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), &format!("{volume},access=read"))?;
+    Ok(client.read(64 << 10, 4096)?[0x20..0x30].to_vec())
 }
 
 fn it_is_nearly_full_when_only_its_metadata_is() -> Result<()> {
@@ -82,7 +75,7 @@ fn it_compresses_grows_and_mounts_beside_its_clones() -> Result<()> {
         cluster.json(&["volume", "resize", "data", "--size", "320MiB"])?;
         pod.expand()?;
         ensure!(pod.usage()?.0 == 320 << 20, "it has {:?}", pod.usage());
-        let (source, source_id): (PathBuf, String) = (pod.path(), stored_id(pod)?);
+        let (source, source_id): (PathBuf, Vec<u8>) = (pod.path(), stored_id(cluster, "data")?);
         for (name, mode) in [
             ("writer", Mode::SingleNodeWriter),
             ("reader", Mode::MultiNodeReaderOnly),
@@ -102,7 +95,7 @@ fn it_compresses_grows_and_mounts_beside_its_clones() -> Result<()> {
                 "it has {:?}",
                 clone.usage()
             );
-            ensure!(stored_id(&clone)? != source_id, "it has the id of its source");
+            ensure!(stored_id(cluster, name)? != source_id, "it has the id of its source");
             clone.stop()?;
         }
         // Its volume has the same name, so it finds its usual id mounted, as it would beside a dead device.
