@@ -542,7 +542,8 @@ async fn a_disk_of_another_cluster_is_refused_by_name() {
         .relabel(&bench.disk(1), ClusterId::from_bytes([9; 16]), NodeId::random());
     let error = loop {
         match bench.spawn(1).task.await.unwrap().unwrap_err() {
-            DaemonError::Store(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+            // The tasks of the stopped engine release its database and its port a moment later.
+            DaemonError::Store(_) | DaemonError::Listen { .. } => tokio::time::sleep(Duration::from_millis(50)).await,
             error => break error.to_string(),
         }
     };
