@@ -432,8 +432,17 @@ struct FakeThread {
 }
 
 impl DiskThread for FakeThread {
-    fn set_peer(&self, _disk: DiskId, _address: SocketAddr, _tls: Option<Arc<dyn LinkTls>>) -> bool {
+    fn set_peer(
+        &self,
+        _disk: DiskId,
+        _address: SocketAddr,
+        _tls: Option<Arc<dyn LinkTls>>,
+        _dialling: cairn_reactor::Dialling,
+    ) -> bool {
         true
+    }
+    fn linked_peers(&self) -> Vec<DiskId> {
+        Vec::new()
     }
     fn adopt_peer(&self, _socket: OwnedFd, _from: DiskId, _tls: Option<Box<ServerConnection>>) {}
     fn adopt_stream(&self, _socket: OwnedFd, _session: Box<dyn FrontendSession>, _opening: Opening) {}

@@ -58,6 +58,8 @@ pub struct LinkCounters {
     pub bytes_queued: AtomicU64,
     /// 1 while the outgoing link stands.
     pub up: AtomicU64,
+    /// Whether it stands or is being dialled.
+    pub is_open: AtomicBool,
     /// Times the outgoing link broke after it stood.
     pub breaks: AtomicU64,
 }

@@ -16,6 +16,7 @@ use crate::buffers::BufferPool;
 use crate::counters::Counters;
 use crate::disk::Disk;
 use crate::error::{Failure, HandleError, StartError};
+use crate::links::{Dialling, Target};
 use crate::machine::Machine;
 use crate::mailbox::{Callback, Mailbox, Reply, Request};
 use crate::opening::Opening;
@@ -204,13 +205,11 @@ impl ReactorHandle {
         disk: DiskId,
         address: SocketAddr,
         tls: Option<Arc<dyn LinkTls>>,
+        dialling: Dialling,
     ) -> Result<(), HandleError> {
-        self.shared.mailbox.post(Request::SetPeer { disk, address, tls })
-    }
-
-    /// Forgets a peer and closes the link to it.
-    pub fn remove_peer(&self, disk: DiskId) -> Result<(), HandleError> {
-        self.shared.mailbox.post(Request::RemovePeer(disk))
+        self.shared
+            .mailbox
+            .post(Request::SetPeer(disk, Target { address, tls, dialling }))
     }
 
     /// Receives from a peer's core on a connection that it has dialled, after its greeting has been answered; with `tls` if that was spoken.

@@ -165,13 +165,6 @@ impl Inbounds {
         }
     }
 
-    /// Closes the connection from a peer.
-    pub(crate) fn remove(&mut self, from: DiskId) {
-        if let Some(serial) = self.by_peer.get(&from).copied() {
-            self.close(serial);
-        }
-    }
-
     /// Closes everything.
     pub(crate) fn close_all(&mut self) {
         for serial in self.links.keys().copied().collect::<Vec<_>>() {

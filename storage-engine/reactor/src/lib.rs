@@ -42,6 +42,7 @@ pub use buffers::PAGE_BYTES;
 pub use counters::{Counters, LinkCounters};
 pub use error::{DiskError, Failure, HandleError, StartError};
 pub use handle::{Config, MEMORY_DEFAULT, MEMORY_MAX, MEMORY_MIN, Observer, Reactor, ReactorHandle};
+pub use links::Dialling;
 pub use machine::Machine;
 pub use mailbox::Callback;
 pub use opening::{Opening, Successor};

@@ -1,7 +1,6 @@
 //! Requests from other threads to a reactor: a bounded queue, and an eventfd to wake it.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,8 +10,8 @@ use cairn_core::event::{Command, CommandError, CommandReply, DeviceId};
 use rustls::ServerConnection;
 
 use crate::error::HandleError;
+use crate::links::Target;
 use crate::opening::Opening;
-use crate::tls::LinkTls;
 use crate::wake::Waker;
 
 /// Requests that may wait. A reactor looks every turn, so a full mailbox means a thread that does not get on.
@@ -20,12 +19,7 @@ const MAILBOX_LENGTH_MAX: usize = 4096;
 
 /// What another thread asks of a reactor.
 pub(crate) enum Request {
-    SetPeer {
-        disk: DiskId,
-        address: SocketAddr,
-        tls: Option<Arc<dyn LinkTls>>,
-    },
-    RemovePeer(DiskId),
+    SetPeer(DiskId, Target),
     AdoptPeer {
         socket: OwnedFd,
         from: DiskId,

@@ -275,13 +275,7 @@ impl<'a, M: Machine> Turner<'a, M> {
     fn read_mail(&mut self) {
         for request in self.mailbox.take() {
             match request {
-                Request::SetPeer { disk, address, tls } => {
-                    self.links.set_peer(&mut self.context, disk, address, tls);
-                }
-                Request::RemovePeer(disk) => {
-                    self.links.remove_peer(&mut self.context, disk);
-                    self.inbounds.remove(disk);
-                }
+                Request::SetPeer(disk, target) => self.links.set_peer(&mut self.context, disk, target),
                 Request::AdoptPeer { socket, from, tls } => {
                     self.inbounds.adopt(&mut self.context, socket, from, tls);
                 }

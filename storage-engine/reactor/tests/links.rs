@@ -27,7 +27,7 @@ use cairn_format::peer::{
     GatewayOp, GatewayReply, GatewayRequest, GatewayResult, HELLO_BYTES, Hello, HelloCode, HelloReply, PeerMessage,
     encode,
 };
-use cairn_reactor::ReactorHandle;
+use cairn_reactor::{Dialling, ReactorHandle};
 use common::certified::{Certified, Short};
 use common::{Bench, Fake, accept_links, until};
 
@@ -156,8 +156,12 @@ fn cross(certified: Option<&Certified>) {
     };
     peers.lock().unwrap().push(receiver_id);
     let tls = |from, to| certified.map(|certified| certified.link(from, to, false));
-    receiver.set_peer(sender_id, sender_address, tls("b", "a")).unwrap();
-    sender.set_peer(receiver_id, receiver_address, tls("a", "b")).unwrap();
+    receiver
+        .set_peer(sender_id, sender_address, tls("b", "a"), Dialling::Always)
+        .unwrap();
+    sender
+        .set_peer(receiver_id, receiver_address, tls("a", "b"), Dialling::Always)
+        .unwrap();
     next(
         &sender_events,
         |event| matches!(event, Event::PeerUp(peer) if *peer == receiver_id),
@@ -206,7 +210,9 @@ fn a_link_whose_keys_have_encrypted_enough_is_made_anew() {
     peers.lock().unwrap().push(receiver_id);
     let address = certified.accept("b", receiver.clone());
     let short = Short(certified.link("a", "b", false), 3 << 20);
-    sender.set_peer(receiver_id, address, Some(Arc::new(short))).unwrap();
+    sender
+        .set_peer(receiver_id, address, Some(Arc::new(short)), Dialling::Always)
+        .unwrap();
     for _ in 0..3 {
         next(&sent, |event| matches!(event, Event::PeerUp(_)));
         for _ in 0..3 {
@@ -230,7 +236,7 @@ fn a_peer_that_goes_comes_back_when_it_can_be_dialled_again() {
     let peer = DiskId::random();
     let (sockets, accepted) = mpsc::channel();
     let address = accept_links(move |socket, _| sockets.send(socket).unwrap());
-    sender.set_peer(peer, address, None).unwrap();
+    sender.set_peer(peer, address, None, Dialling::Always).unwrap();
     for _ in 0..3 {
         next(
             &sender_events,
@@ -246,11 +252,6 @@ fn a_peer_that_goes_comes_back_when_it_can_be_dialled_again() {
         &sender_events,
         |event| matches!(event, Event::PeerUp(up) if *up == peer),
     );
-    sender.remove_peer(peer).unwrap();
-    next(
-        &sender_events,
-        |event| matches!(event, Event::PeerDown(down) if *down == peer),
-    );
     sender.stop();
     sender.join().unwrap();
 }
@@ -262,7 +263,12 @@ fn only_the_engine_that_has_the_disk_is_linked_with() {
     let (reactor, _) = bench.start("disk", teller(mpsc::channel().0, Arc::default()));
     let address = certified.accept("b", reactor.clone());
     reactor
-        .set_peer(DiskId::random(), address, Some(certified.link("a", "c", true)))
+        .set_peer(
+            DiskId::random(),
+            address,
+            Some(certified.link("a", "c", true)),
+            Dialling::Always,
+        )
         .unwrap();
     until("the impostor is named", || {
         String::from_utf8_lossy(&log().lock().unwrap()).contains("it is prod/engine/b, not engine c of cluster prod")
@@ -296,14 +302,14 @@ fn an_engine_that_does_not_speak_tls_is_linked_with_plainly_only_where_that_is_a
     });
     let peer = DiskId::random();
     reactor
-        .set_peer(peer, address, Some(certified.link("a", "b", false)))
+        .set_peer(peer, address, Some(certified.link("a", "b", false)), Dialling::Always)
         .unwrap();
     for _ in 0..4 {
         assert_eq!(greeted.recv_timeout(common::PATIENCE).unwrap(), None);
     }
-    reactor.remove_peer(peer).unwrap();
+
     reactor
-        .set_peer(peer, address, Some(certified.link("a", "b", true)))
+        .set_peer(peer, address, Some(certified.link("a", "b", true)), Dialling::Always)
         .unwrap();
     next(&sent, |event| matches!(event, Event::PeerUp(up) if *up == peer));
     // The acceptor tells of a greeting only after it has answered it.
@@ -322,7 +328,7 @@ fn a_refused_greeting_is_logged_with_its_reason() {
     let (sender, _) = bench.start("disk", teller(events, Arc::default()));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     sender
-        .set_peer(DiskId::random(), listener.local_addr().unwrap(), None)
+        .set_peer(DiskId::random(), listener.local_addr().unwrap(), None, Dialling::Always)
         .unwrap();
     let (mut socket, _) = listener.accept().unwrap();
     socket.read_exact(&mut [0; HELLO_BYTES]).unwrap();
@@ -433,7 +439,7 @@ fn a_peer_that_stops_reading_fills_its_own_bound_only() {
     });
     let (stalled_peer, healthy_peer) = (DiskId::random(), DiskId::random());
     for (peer, address) in [(stalled_peer, stalled_address), (healthy_peer, healthy_address)] {
-        reactor.set_peer(peer, address, None).unwrap();
+        reactor.set_peer(peer, address, None, Dialling::Always).unwrap();
         next(&sent, |event| matches!(event, Event::PeerUp(up) if *up == peer));
         peers.lock().unwrap().push(peer);
     }
@@ -464,4 +470,98 @@ fn a_peer_that_stops_reading_fills_its_own_bound_only() {
     assert!(link(healthy_peer).bytes_sent.load(Ordering::Relaxed) >= 200 << 20);
     reactor.stop();
     reactor.join().unwrap();
+}
+
+/// Whether the next news of a link is that it is up.
+fn is_up_next(events: &mpsc::Receiver<Event>) -> bool {
+    matches!(
+        next(events, |event| matches!(event, Event::PeerUp(_) | Event::PeerDown(_))),
+        Event::PeerUp(_)
+    )
+}
+
+#[test]
+fn a_dormant_link_delivers_its_first_messages_in_order_and_is_closed_when_idle() {
+    let (bench, peer): (Bench, DiskId) = (Bench::new(), DiskId::random());
+    let ((events, seen), (arrivals, arrived)) = (mpsc::channel(), mpsc::channel());
+    let (sender, _) = bench.start("a", teller(events, Arc::new(Mutex::new(vec![peer]))));
+    let (receiver, _) = bench.start(
+        "b",
+        Fake(move |_, event: Event, effects: &mut Vec<Effect>| answer_writes(event, effects, &arrivals)),
+    );
+    let (adopting, (dials, dialled)) = (receiver.clone(), mpsc::channel());
+    let address: SocketAddr = accept_links(move |socket, from| {
+        dials.send(()).unwrap();
+        adopting.adopt_peer(socket, from, None).unwrap();
+    });
+    let close_after = |seconds: u64| {
+        sender
+            .set_peer(peer, address, None, Dialling::OnDemand(Duration::from_secs(seconds)))
+            .unwrap();
+    };
+    close_after(3600);
+    assert!(is_up_next(&seen) && sender.counters().links().is_empty());
+    for _ in 0..2 {
+        (0..3).for_each(|byte| propose(&sender, vec![byte; 4096].into()));
+        (0..3).for_each(|byte| assert_eq!(arrived.recv_timeout(common::PATIENCE).unwrap().1, vec![byte; 4096]));
+        assert_eq!(dialled.try_iter().count(), 1);
+        close_after(0);
+        assert_eq!([is_up_next(&seen), is_up_next(&seen)], [false, true]);
+        close_after(3600);
+    }
+    for reactor in [sender, receiver] {
+        reactor.stop();
+        reactor.join().unwrap();
+    }
+}
+
+#[test]
+fn a_dormant_link_that_fails_is_down_and_a_peer_that_has_left_is_forgotten() {
+    let (bench, peer, (events, seen)) = (Bench::new(), DiskId::random(), mpsc::channel());
+    let (sender, _) = bench.start("a", teller(events, Arc::new(Mutex::new(vec![peer]))));
+    let listener: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let set = |dialling: Dialling| {
+        sender
+            .set_peer(peer, listener.local_addr().unwrap(), None, dialling)
+            .unwrap();
+    };
+    set(Dialling::OnDemand(Duration::MAX));
+    propose(&sender, vec![1; 4096].into());
+    drop(listener.accept().unwrap());
+    assert_eq!([is_up_next(&seen), is_up_next(&seen)], [true, false]);
+    let (mut next_attempt, _) = listener.accept().unwrap();
+    set(Dialling::Never);
+    next_attempt.read_to_end(&mut Vec::new()).unwrap();
+    // Nobody answers there, so only a peer that is new again can count as up.
+    set(Dialling::OnDemand(Duration::MAX));
+    assert!(is_up_next(&seen));
+    sender.stop();
+    sender.join().unwrap();
+}
+
+#[test]
+fn a_dormant_link_keeps_its_first_message_across_the_fallback_from_tls() {
+    let (bench, peer, (events, _seen)) = (Bench::new(), DiskId::random(), mpsc::channel());
+    let (sender, _) = bench.start("a", teller(events, Arc::new(Mutex::new(vec![peer]))));
+    let (listener, certified): (TcpListener, Certified) =
+        (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(), Certified::new());
+    sender
+        .set_peer(
+            peer,
+            listener.local_addr().unwrap(),
+            Some(certified.link("a", "b", true)),
+            Dialling::OnDemand(Duration::MAX),
+        )
+        .unwrap();
+    propose(&sender, vec![7; 4096].into());
+    listener.accept().unwrap().0.read_exact(&mut [0; HELLO_BYTES]).unwrap();
+    let (mut plain, _) = listener.accept().unwrap();
+    plain.set_read_timeout(Some(common::PATIENCE)).unwrap();
+    plain.read_exact(&mut [0; HELLO_BYTES]).unwrap();
+    plain.write_all(&HelloReply::new(HelloCode::Accepted).encode()).unwrap();
+    let mut frame: [u8; 4096] = [0; 4096];
+    plain.read_exact(&mut frame).unwrap();
+    assert!(frame.ends_with(&[7; 1024]));
+    sender.stop();
+    sender.join().unwrap();
 }

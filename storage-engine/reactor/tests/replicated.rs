@@ -28,7 +28,7 @@ use cairn_core::config::{CoreConfig, Limits, Timing};
 use cairn_core::event::{Command, CommandReply, GroupSpec, Member};
 use cairn_crypto::{DataKey, VolumeCipher};
 use cairn_reactor::disk::{self, FormatOptions};
-use cairn_reactor::{Config, Opening, Reactor, ReactorHandle};
+use cairn_reactor::{Config, Dialling, Opening, Reactor, ReactorHandle};
 use common::{Bench, HEAD, TinySession, accept_links, request};
 
 const DISK_BYTES: u64 = 256 << 20;
@@ -102,7 +102,7 @@ fn start(paths: &[PathBuf]) -> Trio {
             .zip(&addresses)
             .filter(|(member, _)| member.disk != own.disk)
         {
-            reactor.set_peer(member.disk, *address, None).unwrap();
+            reactor.set_peer(member.disk, *address, None, Dialling::Always).unwrap();
         }
     }
     let cipher = None;

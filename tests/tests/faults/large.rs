@@ -7,12 +7,13 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::ClusterOptions;
 use cairn_tests::engine::Engine;
+use cairn_tests::ledger::Ledger;
 use cairn_tests::load::Load;
 use cairn_tests::metrics::Page;
-use cairn_tests::{Binaries, Cluster, wait};
+use cairn_tests::{Binaries, Cluster, Tool, wait};
 use serde_json::Value;
 
-use crate::scene::{self, GATEWAY, PATIENCE};
+use crate::scene::{self, BLOCKS, GATEWAY, PATIENCE, VOLUME};
 
 const IDLE_VOLUMES: usize = 12;
 
@@ -50,6 +51,21 @@ fn await_hibernation(cluster: &Cluster) -> Result<()> {
     })
 }
 
+/// Established connections to the engines' data ports.
+fn links(cluster: &Cluster) -> Result<usize> {
+    let ports: Vec<String> = cluster
+        .engines
+        .iter()
+        .map(|engine| format!("dst {}", engine.config.at(engine.config.data)))
+        .collect();
+    Ok(Tool::new("ss")
+        .args(["-Htn", "state", "established", &ports.join(" or ")])
+        .ok()?
+        .stdout
+        .lines()
+        .count())
+}
+
 #[test]
 fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
     let options: ClusterOptions = ClusterOptions {
@@ -65,6 +81,12 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
         cluster.engines[index] = Engine::new(binaries, cluster.dir(), cluster.engines[index].config.clone());
     }
     cluster.found(options.disk_bytes)?;
+    // Only the members of the meta group have anything to say to each other so far. A full mesh has 9 * 8 links.
+    let connected: usize = links(&cluster)?;
+    ensure!(
+        previous.is_some() || (2..9 * 8 * 2 / 3).contains(&connected),
+        "{connected} links"
+    );
 
     (0..IDLE_VOLUMES).try_for_each(|number| cluster.create_volume(&format!("idle-{number}"), 16 << 20))?;
     let load: Load = scene::load_through_gateway(&cluster)?;
@@ -85,4 +107,40 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
         scene::settled(&cluster, &[])?;
     }
     scene::read_back(&cluster, GATEWAY, &mut scene::stop_clean(load)?.ledger)
+}
+
+#[test]
+fn a_node_that_shares_no_group_dials_on_demand_and_follows_a_failover() -> Result<()> {
+    let options: ClusterOptions = ClusterOptions {
+        engines: 9,
+        disk_bytes: 256 << 20,
+        ..ClusterOptions::default()
+    };
+    let mut cluster: Cluster = Cluster::start(&Binaries::for_tests()?, &options)?;
+    cluster.create_volume(VOLUME, BLOCKS * 4096)?;
+    scene::settled(&cluster, &[])?;
+    let nodes: Value = cluster.json(&["node", "list"])?;
+    let is_empty = |engine: &Engine| {
+        nodes["nodes"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|node| node["name"] == engine.config.name && node["replicas"] == 0)
+    };
+    let outsider: usize = cluster
+        .engines
+        .iter()
+        .position(is_empty)
+        .with_context(|| format!("no node is empty: {nodes}"))?;
+    let load: Load = Load::start(
+        &cluster.engines[outsider].nbd_tcp(),
+        VOLUME,
+        Ledger::new(1, 0, BLOCKS),
+        scene::plan(),
+    )?;
+    scene::progresses(&load)?;
+    let leader: usize = cluster.leader(VOLUME)?;
+    cluster.engines[leader].kill()?;
+    scene::progresses(&load)?;
+    scene::read_back(&cluster, outsider, &mut scene::stop_clean(load)?.ledger)
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
 use cairn_core::event::{Command, CommandError, CommandReply, Report, SpaceStatus};
-use cairn_reactor::{LinkTls, Opening};
+use cairn_reactor::{Dialling, LinkTls, Opening};
 use rustls::ServerConnection;
 
 pub use set::{DiskSet, DiskState, DiskView};
@@ -164,7 +164,9 @@ pub trait DiskBackend: Send + Sync {
 /// A disk's thread.
 pub trait DiskThread: Send + Sync {
     /// Where the core of `disk` listens, and how a link to it is made safe. Whether it was taken; if not, it is to be said again.
-    fn set_peer(&self, disk: DiskId, address: SocketAddr, tls: Option<Arc<dyn LinkTls>>) -> bool;
+    fn set_peer(&self, disk: DiskId, address: SocketAddr, tls: Option<Arc<dyn LinkTls>>, dialling: Dialling) -> bool;
+    /// The peers that it is connected to, or dials.
+    fn linked_peers(&self) -> Vec<DiskId>;
     /// A connection that the core of `from` dialled, after the hello; with its TLS if it has any.
     fn adopt_peer(&self, socket: OwnedFd, from: DiskId, tls: Option<Box<ServerConnection>>);
     /// A frontend's connection, after its negotiation.

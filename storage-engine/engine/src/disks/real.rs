@@ -16,7 +16,7 @@ use cairn_core::config::{CoreConfig, Limits, ScrubSettings, Timing};
 use cairn_core::event::{Command, Report, SpaceStatus};
 use cairn_format::superblock::Superblock;
 use cairn_reactor::disk::{self, Disk, FormatOptions, Owner};
-use cairn_reactor::{Config, Counters, HandleError, LinkCounters, LinkTls, Opening, Reactor, ReactorHandle};
+use cairn_reactor::{Config, Counters, Dialling, HandleError, LinkCounters, LinkTls, Opening, Reactor, ReactorHandle};
 use rustls::ServerConnection;
 
 use super::space::SpaceWatch;
@@ -197,8 +197,17 @@ impl ReactorThread {
 }
 
 impl DiskThread for ReactorThread {
-    fn set_peer(&self, disk: DiskId, address: SocketAddr, tls: Option<Arc<dyn LinkTls>>) -> bool {
-        self.handle.set_peer(disk, address, tls).is_ok()
+    fn set_peer(&self, disk: DiskId, address: SocketAddr, tls: Option<Arc<dyn LinkTls>>, dialling: Dialling) -> bool {
+        self.handle.set_peer(disk, address, tls, dialling).is_ok()
+    }
+
+    fn linked_peers(&self) -> Vec<DiskId> {
+        self.handle
+            .counters()
+            .links()
+            .into_iter()
+            .filter_map(|(peer, link)| link.is_open.load(Ordering::Relaxed).then_some(peer))
+            .collect()
     }
 
     fn adopt_peer(&self, socket: OwnedFd, from: DiskId, tls: Option<Box<ServerConnection>>) {

@@ -45,11 +45,11 @@ enum Refused {
     },
 }
 
-/// Accepts until the engine drains.
+/// Accepts until it is dropped. While the engine drains, replies to its clients may still need a new link.
 pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
     let mut greetings = Greetings::new(GREETING_MAX);
     let limit = Arc::new(RateLimit::new());
-    while !engine.is_draining() {
+    loop {
         let (stream, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -107,7 +107,7 @@ async fn greet(engine: &Engine, stream: TcpStream) -> Result<(), Refused> {
     let thread = match verdict {
         Ok(thread) => thread,
         // Every engine's cores knock at a recovering disk until it is up.
-        Err(HelloCode::DiskNotReady | HelloCode::ShuttingDown | HelloCode::WantsTls) => return Ok(()),
+        Err(HelloCode::DiskNotReady | HelloCode::WantsTls) => return Ok(()),
         // Disks that were taken away are asked for until the cluster forgets them. Who asks says once that there is none.
         Err(HelloCode::UnknownDisk) => return Ok(()),
         Err(code) => {
@@ -171,9 +171,7 @@ fn judge(engine: &Engine, hello: &Hello, identity: Option<&Identity>) -> Result<
         None if hello.is_fallback && engine.credentials.is_some() => return Err(HelloCode::WantsTls),
         Some(_) | None => {}
     }
-    if engine.is_draining() {
-        return Err(HelloCode::ShuttingDown);
-    }
+
     if hello.from_disk == hello.to_disk {
         return Err(HelloCode::SameDisk);
     }

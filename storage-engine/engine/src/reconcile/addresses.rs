@@ -4,21 +4,27 @@
 //! updated. Engines then ask each other directly, and an address learned that way overrides the catalogue until that node's address changes
 //! there. Dropping the override as soon as a leader is elected would be too early: the leader has not recorded the new addresses yet, so
 //! all engines would return to the old ones and lose the leader again.
+//!
+//! In a large cluster, only disks that share a group stay connected, so that an election never waits for a handshake. Other links
+//! are dialled on demand.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use cairn_api::ids::{DiskId, NodeId};
+use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::Catalogue;
+use cairn_reactor::Dialling;
 
 use super::resolve::{self, Resolver};
 use crate::access::links_to;
-use crate::peers::route;
+use crate::peers::{observe, route};
 use crate::state::Engine;
 
 /// An engine outside the meta group asks so many others at a time. If all asked all, a large cluster could not elect a leader.
 const ASKED_MAX: usize = 8;
+const ON_DEMAND: Dialling = Dialling::OnDemand(Duration::from_secs(300));
 
 /// An address that a node named when it was asked.
 #[derive(Debug)]
@@ -36,13 +42,44 @@ struct Peer {
     node: String,
 }
 
+/// While none of this changes, only a name that leads elsewhere is news.
+struct Inputs {
+    catalogue: Arc<Catalogue>,
+    /// Of each serving disk.
+    partners: BTreeMap<DiskId, BTreeSet<DiskId>>,
+    /// The peers in use, whose names are resolved often.
+    linked: BTreeSet<DiskId>,
+}
+
 /// What the disks' threads were told last.
 #[derive(Default)]
 pub(super) struct PeerBook {
-    /// For each local disk, the address of each peer as it was told.
-    told: BTreeMap<(DiskId, DiskId), (SocketAddr, String)>,
+    /// For each local disk, each peer as it was told.
+    told: BTreeMap<(DiskId, DiskId), (SocketAddr, String, Dialling)>,
+    /// What the last pass went by, if the threads took all of it.
+    published: Option<Inputs>,
     heard: BTreeMap<NodeId, Heard>,
     resolver: Resolver,
+}
+
+/// The disks that share a volume or the meta group with one.
+fn partners(catalogue: &Catalogue, disk: DiskId) -> BTreeSet<DiskId> {
+    let meta: BTreeSet<DiskId> = catalogue
+        .group(GroupId::META)
+        .iter()
+        .flat_map(|group| group.all())
+        .map(|member| member.disk)
+        .collect();
+    let of_volumes = catalogue
+        .volumes
+        .totals()
+        .get(&disk)
+        .into_iter()
+        .flat_map(|load| load.partners.keys());
+    of_volumes
+        .chain(meta.iter().filter(|_| meta.contains(&disk)))
+        .copied()
+        .collect()
 }
 
 impl PeerBook {
@@ -68,22 +105,76 @@ impl PeerBook {
 
     /// Tells each serving disk what it does not know yet.
     pub(super) async fn publish(&mut self, engine: &Engine) {
-        let peers = self.peers(&engine.meta.view());
-        let addresses = peers.values().map(|peer| peer.address.as_str());
-        self.resolver.refresh(addresses).await;
-        for (local, thread) in engine.disks.serving() {
-            for (disk, peer) in &peers {
+        let (catalogue, serving) = (engine.meta.view(), engine.disks.serving());
+        let now: Inputs = Inputs {
+            partners: serving
+                .iter()
+                .map(|(disk, _)| (*disk, partners(&catalogue, *disk)))
+                .collect(),
+            linked: serving
+                .iter()
+                .filter(|_| self.resolver.has_names())
+                .flat_map(|(_, thread)| thread.linked_peers())
+                .collect(),
+            catalogue,
+        };
+        let is_same: bool = self.published.take().is_some_and(|last| {
+            last.catalogue.nodes == now.catalogue.nodes && last.partners == now.partners && last.linked == now.linked
+        });
+        if is_same && !self.resolver.refresh().await {
+            self.published = Some(now);
+            return;
+        }
+        let peers: BTreeMap<DiskId, Peer> = self.peers(&now.catalogue);
+        if !is_same {
+            self.resolver.follow(
+                peers
+                    .iter()
+                    .map(|(disk, peer)| (peer.address.as_str(), now.linked.contains(disk))),
+            );
+            self.resolver.refresh().await;
+        }
+        self.published = self.tell(engine, &now, &peers).then_some(now);
+    }
+
+    /// Returns whether the threads took all the news.
+    fn tell(&mut self, engine: &Engine, now: &Inputs, peers: &BTreeMap<DiskId, Peer>) -> bool {
+        let mut is_complete: bool = true;
+        self.told.retain(|(local, _), _| now.partners.contains_key(local));
+        for (&local, partners) in &now.partners {
+            let Some(thread) = engine.disks.thread_of(local) else {
+                return false;
+            };
+            self.told.retain(|(own, disk), (address, node, _)| {
+                if *own != local || peers.contains_key(disk) {
+                    return true;
+                }
+                let is_told: bool = thread.set_peer(*disk, *address, links_to(engine, node, *address), Dialling::Never);
+                is_complete &= is_told;
+                !is_told
+            });
+            for (disk, peer) in peers.iter().filter(|(disk, _)| **disk != local) {
                 let Some(address) = self.resolver.get(&peer.address) else {
                     continue;
                 };
-                let told = (address, peer.node.clone());
-                let is_news = *disk != local && self.told.get(&(local, *disk)) != Some(&told);
-                if is_news && thread.set_peer(*disk, address, links_to(engine, &peer.node, address)) {
+                let dialling: Dialling = if !observe::is_large(&now.catalogue) || partners.contains(disk) {
+                    Dialling::Always
+                } else {
+                    ON_DEMAND
+                };
+                let told: (SocketAddr, String, Dialling) = (address, peer.node.clone(), dialling);
+                if self.told.get(&(local, *disk)) == Some(&told) {
+                    continue;
+                }
+                if thread.set_peer(*disk, address, links_to(engine, &peer.node, address), dialling) {
                     tracing::debug!(%local, peer = %disk, %address, "a peer's address");
                     self.told.insert((local, *disk), told);
+                } else {
+                    is_complete = false;
                 }
             }
         }
+        is_complete
     }
 
     /// While the meta group has no leader: asks the engines that are known, and the seeds, where they listen now, and
@@ -125,6 +216,7 @@ impl PeerBook {
                     instead_of: node.data_address.clone(),
                 };
                 self.heard.insert(node.id, heard);
+                self.published = None;
             }
         }
     }
@@ -133,7 +225,7 @@ impl PeerBook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_catalogue::samples::{disk, node, sample};
+    use cairn_catalogue::samples::{add_volume, disk, node, sample};
 
     #[test]
     fn what_was_heard_counts_until_the_catalogue_says_something_new() {
@@ -164,5 +256,14 @@ mod tests {
             old,
             "what is old stays forgotten"
         );
+    }
+
+    #[test]
+    fn partners_share_a_volume_or_the_meta_group() {
+        let mut catalogue: Catalogue = sample(9);
+        add_volume(&mut catalogue, "v", 4096, &[1, 7, 8]);
+        assert_eq!(partners(&catalogue, disk(7)), [1, 8].map(disk).into());
+        assert!(partners(&catalogue, disk(1)).is_superset(&[2, 3, 7, 8].map(disk).into()));
+        assert!(partners(&catalogue, disk(9)).is_empty());
     }
 }

@@ -8,6 +8,8 @@ use tokio::net::{TcpStream, lookup_host};
 
 /// How long an answer is good for: peers that moved should be found within seconds, without asking at every look.
 const FRESH: Duration = Duration::from_secs(3);
+/// Names that are not urgent are resolved this far apart on average, or a large cluster would flood its name servers.
+const SPACING: Duration = Duration::from_millis(50);
 /// How long names may take to be resolved.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long one of several addresses may take to be tried.
@@ -35,21 +37,48 @@ struct Addresses {
 
 /// The address at which each peer is dialled.
 #[derive(Default)]
-pub(super) struct Resolver(BTreeMap<String, Addresses>);
+pub(super) struct Resolver {
+    /// Whether each is urgent.
+    names: BTreeMap<String, bool>,
+    answers: BTreeMap<String, Addresses>,
+}
 
 impl Resolver {
-    /// Brings the answers for all of `names` up to date, all at once.
-    pub(super) async fn refresh<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
-        let is_old = |name: &&str| self.0.get(*name).is_none_or(|answer| answer.since.elapsed() >= FRESH);
-        let old: Vec<String> = names
-            .filter(|name| name.parse::<SocketAddr>().is_err())
-            .filter(is_old)
-            .map(str::to_owned)
-            .collect();
-        let asked: Vec<_> = old
+    /// Sets the addresses that are kept resolved, each with whether a change of it is urgent.
+    pub(super) fn follow<'a>(&mut self, addresses: impl Iterator<Item = (&'a str, bool)>) {
+        self.names.clear();
+        for (name, is_urgent) in addresses.filter(|(name, _)| name.parse::<SocketAddr>().is_err()) {
+            *self.names.entry(name.to_owned()).or_default() |= is_urgent;
+        }
+        self.answers.retain(|name, _| self.names.contains_key(name));
+    }
+
+    /// Whether any address is a name.
+    pub(super) fn has_names(&self) -> bool {
+        !self.names.is_empty()
+    }
+
+    fn due(&self, now: Instant) -> Vec<String> {
+        let rarely: Duration = FRESH.max(SPACING * u32::try_from(self.names.len()).unwrap_or(u32::MAX));
+        let is_due = |(name, is_urgent): &(&String, &bool)| {
+            self.answers
+                .get(*name)
+                .is_none_or(|answer| now - answer.since >= if **is_urgent { FRESH } else { rarely })
+        };
+        self.names.iter().filter(is_due).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Resolves the names that are due, all at once. Returns whether one leads elsewhere now.
+    pub(super) async fn refresh(&mut self) -> bool {
+        let mut has_changed: bool = false;
+        let asked: Vec<_> = self
+            .due(Instant::now())
             .into_iter()
             .map(|name| {
-                let known = self.0.get(&name).map(|answer| (answer.all.clone(), answer.chosen));
+                let known = self
+                    .answers
+                    .get(&name)
+                    .map(|answer| (answer.all.clone(), answer.chosen));
                 tokio::spawn(async move {
                     let all = all(&name).await;
                     let chosen = choose(&all, known).await;
@@ -61,14 +90,18 @@ impl Resolver {
             // A name that nobody knows now leads where it led: the peer may still be there.
             if let Ok((name, all, Some(chosen))) = task.await {
                 let since = Instant::now();
-                self.0.insert(name, Addresses { since, all, chosen });
+                has_changed |= self
+                    .answers
+                    .insert(name, Addresses { since, all, chosen })
+                    .is_none_or(|before| before.chosen != chosen);
             }
         }
+        has_changed
     }
 
     /// Where `address` is, as far as is known.
     pub(super) fn get(&self, address: &str) -> Option<SocketAddr> {
-        let known = || self.0.get(address).map(|answer| answer.chosen);
+        let known = || self.answers.get(address).map(|answer| answer.chosen);
         address.parse().ok().or_else(known)
     }
 }
@@ -98,9 +131,12 @@ mod tests {
     #[tokio::test]
     async fn names_are_resolved_and_addresses_are_themselves() {
         let mut resolver = Resolver::default();
-        resolver
-            .refresh(["localhost:7", "127.0.0.9:8", "no-such-host.invalid:9"].into_iter())
-            .await;
+        resolver.follow(
+            ["localhost:7", "127.0.0.9:8", "no-such-host.invalid:9"]
+                .into_iter()
+                .map(|name| (name, true)),
+        );
+        assert!(resolver.refresh().await);
         assert!(
             resolver
                 .get("localhost:7")
@@ -120,5 +156,25 @@ mod tests {
         let all = vec![dead, alive];
         assert_eq!(choose(&all, Some((all.clone(), alive))).await, Some(alive));
         assert_eq!(choose(&[], Some((all, alive))).await, None);
+    }
+
+    #[test]
+    fn of_a_thousand_names_only_urgent_ones_are_resolved_every_few_seconds() {
+        let (mut resolver, since): (Resolver, Instant) = (Resolver::default(), Instant::now());
+        let names: Vec<String> = (0..1000).map(|number| format!("n{number}:7")).collect();
+        let others = names.iter().chain(&names).map(|name| (name.as_str(), false));
+        resolver.follow([("n5:7", true)].into_iter().chain(others));
+        for name in resolver.due(since) {
+            resolver.answers.insert(
+                name,
+                Addresses {
+                    since,
+                    all: Vec::new(),
+                    chosen: ([127, 0, 0, 1], 7).into(),
+                },
+            );
+        }
+        assert_eq!(resolver.due(since + FRESH), ["n5:7"]);
+        assert_eq!(resolver.due(since + Duration::from_secs(50)).len(), 1000);
     }
 }

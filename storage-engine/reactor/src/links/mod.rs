@@ -8,9 +8,10 @@
 //! allows plaintext, the next attempt then uses it, and its greeting is marked as a fallback. This mark is the downgrade protection: a
 //! peer that does support TLS rejects such a greeting, so a lost packet or a connection cut in transit cannot downgrade the link.
 
+mod dialling;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +33,10 @@ use crate::counters::LinkCounters;
 use crate::files::RingFile;
 use crate::operation::{Connecting, Landing, Operation, Receiving, Sending};
 use crate::socket;
-use crate::tls::{Channel, LinkTls};
+use crate::tls::Channel;
+
+pub use dialling::Dialling;
+pub(crate) use dialling::Target;
 
 /// The first pause before dialling again: a restarted engine is found at once.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -64,13 +68,19 @@ pub(crate) struct Links {
     dirty: BTreeSet<DiskId>,
     /// Includes all links that are not up: only those have deadlines.
     pending: BTreeSet<DiskId>,
+    /// Peers that are dialled on demand, and have no link now.
+    dormant: BTreeMap<DiskId, Target>,
+    sweep_at: Timestamp,
 }
 
 struct Link {
     peer: DiskId,
-    address: SocketAddr,
-    tls: Option<Arc<dyn LinkTls>>,
+    target: Target,
     state: State,
+    /// It was dormant, and its first attempt has not ended.
+    is_presumed_up: bool,
+    /// When the last message was queued.
+    used: Timestamp,
     /// What the connection's bytes go through.
     channel: Channel,
     /// What came in answer to the greeting.
@@ -115,63 +125,26 @@ impl Links {
             links: BTreeMap::new(),
             dirty: BTreeSet::new(),
             pending: BTreeSet::new(),
-        }
-    }
-
-    /// Dials a peer from now on, or at another address than before.
-    pub(crate) fn set_peer(
-        &mut self,
-        context: &mut Context,
-        peer: DiskId,
-        address: SocketAddr,
-        tls: Option<Arc<dyn LinkTls>>,
-    ) {
-        if peer == self.identity.disk {
-            tracing::warn!(%peer, "a disk's core does not dial itself");
-            return;
-        }
-        self.pending.insert(peer);
-        if let Some(link) = self.links.get_mut(&peer) {
-            link.tls = tls;
-            if link.address == address {
-                return;
-            }
-            link.address = address;
-            link.fail(context, "its address has changed");
-            link.state = State::Waiting { until: context.now };
-            return;
-        }
-        let link = Link {
-            peer,
-            address,
-            tls,
-            state: State::Waiting { until: context.now },
-            channel: Channel::Plain,
-            answer: Vec::new(),
-            is_fallback: false,
-            backoff: BACKOFF_MIN,
-            is_reported: false,
-            queue: VecDeque::new(),
-            queued_bytes: 0,
-            counters: context.counters.link(peer),
-        };
-        self.links.insert(peer, link);
-    }
-
-    /// Dials a peer no more.
-    pub(crate) fn remove_peer(&mut self, context: &mut Context, peer: DiskId) {
-        if let Some(mut link) = self.links.remove(&peer) {
-            link.fail(context, "the peer was removed");
+            dormant: BTreeMap::new(),
+            sweep_at: Timestamp::from_nanos(0),
         }
     }
 
     /// Queues a message; dropped if the link is down.
     pub(crate) fn send(&mut self, context: &mut Context, to: DiskId, message: PeerMessage) {
-        let Some(link) = self.links.get_mut(&to) else { return };
-        let State::Up { sending, .. } = &link.state else { return };
-        if sending.is_none() {
-            self.dirty.insert(to);
+        let Some(link) = self.links.get_mut(&to) else {
+            if let Some(target) = self.dormant.remove(&to) {
+                self.open(context, to, target, true);
+                self.send(context, to, message);
+            }
+            return;
+        };
+        match link.state {
+            State::Up { sending: None, .. } => _ = self.dirty.insert(to),
+            _ if link.is_up() || link.is_presumed_up => {}
+            _ => return,
         }
+        link.used = context.now;
         link.queued_bytes += message_bytes(&message);
         link.queue.push_back(message);
         link.counters
@@ -195,6 +168,9 @@ impl Links {
 
     /// Dials links whose pause is over and gives up on those that take too long.
     pub(crate) fn on_time(&mut self, context: &mut Context) {
+        if self.sweep_at <= context.now {
+            self.sweep(context);
+        }
         self.pending.retain(|peer| {
             let Some(link) = self.links.get_mut(peer) else {
                 return false;
@@ -241,7 +217,11 @@ impl Links {
             (_, Err(error)) => link.ended(context, &error.to_string()),
             (Operation::Connect(_), Ok(_)) => link.greet(context, identity),
             (Operation::Send(send), Ok(bytes)) => link.sent(context, send, bytes),
-            (Operation::Receive(receiving), Ok(bytes)) => link.received(context, receiving, bytes),
+            (Operation::Receive(receiving), Ok(bytes)) => {
+                link.received(context, receiving, bytes);
+                // Messages may have waited for the greeting.
+                self.dirty.insert(peer);
+            }
             (Operation::Write(_) | Operation::Read(_) | Operation::Wake(_), Ok(_)) => {}
         }
         self.pending.extend((!link.is_up()).then_some(peer));
@@ -258,10 +238,29 @@ impl Links {
             link.fail(context, "this core stops");
         }
         self.links.clear();
+        self.dormant.clear();
     }
 }
 
 impl Link {
+    fn new(context: &Context, peer: DiskId, target: Target, is_presumed_up: bool) -> Self {
+        Self {
+            peer,
+            target,
+            state: State::Waiting { until: context.now },
+            is_presumed_up,
+            used: context.now,
+            channel: Channel::Plain,
+            answer: Vec::new(),
+            is_fallback: false,
+            backoff: BACKOFF_MIN,
+            is_reported: false,
+            queue: VecDeque::new(),
+            queued_bytes: 0,
+            counters: context.counters.link(peer),
+        }
+    }
+
     const fn is_up(&self) -> bool {
         matches!(self.state, State::Up { .. })
     }
@@ -276,7 +275,7 @@ impl Link {
     }
 
     fn dial(&mut self, context: &mut Context) {
-        let descriptor = match socket::for_link(&self.address) {
+        let descriptor = match socket::for_link(&self.target.address) {
             Ok(descriptor) => descriptor,
             Err(error) => return self.fail(context, &error.to_string()),
         };
@@ -284,7 +283,7 @@ impl Link {
         let serial = context.next_serial();
         let connect = Connecting {
             file: Rc::clone(&file),
-            address: SockaddrStorage::from(self.address),
+            address: SockaddrStorage::from(self.target.address),
         };
         context
             .ring
@@ -302,7 +301,13 @@ impl Link {
             return;
         };
         let (serial, file, deadline) = (*serial, Rc::clone(file), *deadline);
-        self.channel = match self.tls.as_ref().filter(|_| !self.is_fallback).map(|tls| tls.begin()) {
+        self.channel = match self
+            .target
+            .tls
+            .as_ref()
+            .filter(|_| !self.is_fallback)
+            .map(|tls| tls.begin())
+        {
             None => Channel::Plain,
             Some(Ok(connection)) => Channel::greeting(connection),
             Some(Err(reason)) => return self.fail(context, &reason),
@@ -393,11 +398,11 @@ impl Link {
     }
 
     fn rise(&mut self, context: &mut Context, serial: Serial, file: Rc<RingFile>) {
-        let bytes_max = self.tls.as_ref().map_or(0, |tls| tls.bytes_max());
+        let bytes_max = self.target.tls.as_ref().map_or(0, |tls| tls.bytes_max());
         if let Err(error) = self.channel.stand(bytes_max) {
             return self.fail(context, &error.to_string());
         }
-        tracing::info!(peer = %self.peer, address = %self.address, "the link to a peer is established");
+        tracing::info!(peer = %self.peer, address = %self.target.address, "the link to a peer is established");
         self.state = State::Up {
             serial,
             file,
@@ -406,7 +411,9 @@ impl Link {
         };
         self.is_reported = false;
         self.counters.up.store(1, Ordering::Relaxed);
-        context.events.push(Event::PeerUp(self.peer));
+        if !std::mem::take(&mut self.is_presumed_up) {
+            context.events.push(Event::PeerUp(self.peer));
+        }
     }
 
     fn refused(&mut self, context: &mut Context, code: HelloCode) {
@@ -485,15 +492,17 @@ impl Link {
         if !self.channel.is_unheard() {
             return self.fail(context, reason);
         }
-        let may_be_plain = self.tls.as_ref().is_some_and(|tls| tls.may_be_plain());
+        let may_be_plain = self.target.tls.as_ref().is_some_and(|tls| tls.may_be_plain());
         if !may_be_plain {
             return self.fail(
                 context,
                 "it does not speak TLS: it has no [tls] section, or is of an earlier release",
             );
         }
+        // Messages that wait for the first attempt wait for its fallback, too.
+        let is_presumed_up: bool = std::mem::take(&mut self.is_presumed_up);
         self.fail(context, reason);
-        self.is_fallback = true;
+        (self.is_fallback, self.is_presumed_up) = (true, is_presumed_up);
     }
 
     /// Drops the connection and what was queued for it, and plans the next attempt.
@@ -501,25 +510,27 @@ impl Link {
         (self.channel, self.is_fallback) = (Channel::Plain, false);
         let until = context.now.after(self.backoff);
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        if std::mem::take(&mut self.is_presumed_up) || self.is_up() {
+            self.drop_queue(context);
+            context.events.push(Event::PeerDown(self.peer));
+        }
         match std::mem::replace(&mut self.state, State::Waiting { until }) {
             State::Waiting { .. } => {}
             State::Connecting { file, .. } | State::Greeting { file, .. } => {
                 file.shutdown();
                 if !self.is_reported {
-                    tracing::info!(peer = %self.peer, address = %self.address, reason, "a peer cannot be reached");
+                    tracing::info!(peer = %self.peer, address = %self.target.address, reason, "a peer cannot be reached");
                 }
                 self.is_reported = true;
             }
             State::Up { file, since, .. } => {
                 file.shutdown();
-                tracing::info!(peer = %self.peer, address = %self.address, reason, "the link to a peer broke");
+                tracing::info!(peer = %self.peer, address = %self.target.address, reason, "the link to a peer broke");
                 if context.now.since(since) >= STEADY_TIME {
                     self.backoff = BACKOFF_MIN;
                 }
                 self.counters.up.store(0, Ordering::Relaxed);
                 self.counters.breaks.fetch_add(1, Ordering::Relaxed);
-                self.drop_queue(context);
-                context.events.push(Event::PeerDown(self.peer));
             }
         }
     }
