@@ -115,7 +115,10 @@ async fn all_engines(asked: &Engines, known: Vec<String>) -> Vec<String> {
     let cluster = asked
         .call("the cluster's engines are not known", async |client| {
             client
-                .get_cluster(GetClusterRequest::default())
+                .get_cluster(GetClusterRequest {
+                    nodes_only: false,
+                    without_volumes: true,
+                })
                 .await
                 .map(Response::into_inner)
         })

@@ -145,15 +145,19 @@ async fn plan(
         ..PlacementRequest::new(replicas, &request.pool)
     };
     let data_bytes: u64 = if turn.is_some() { request.restore_bytes } else { 0 };
-    let (seen, told): (Observation, Vec<observe::Answer>) = match turn {
-        Some(turn) => (with_room_for(&catalogue, &turn.seen, data_bytes), Vec::new()),
-        None => {
-            let told: Vec<observe::Answer> = confirmed(engine, &catalogue, wish, request.near_only).await;
-            (observe::disks(engine, &catalogue, &told), told)
-        }
+    let place = |seen: Observation, told: &[observe::Answer]| {
+        pools::place_new(&catalogue, seen.clone(), wish, request.near_only)
+            .map(|places| (seen, places))
+            .map_err(|status| explained(status, data_bytes, told))
     };
-    let places: Vec<(NodeId, DiskId)> = pools::place_new(&catalogue, seen.clone(), wish, request.near_only)
-        .map_err(|status| explained(status, data_bytes, &told))?;
+    let (seen, places): Placed = if let Some(turn) = turn {
+        place(with_room_for(&catalogue, &turn.seen, data_bytes), &[])?
+    } else if let Some(placed) = place_by_reports(engine, &catalogue, wish, request.near_only).await {
+        placed
+    } else {
+        let told: Vec<observe::Answer> = observe::ask_everyone(engine, &catalogue).await;
+        place(observe::disks(engine, &catalogue, &told), &told)?
+    };
     Ok(Creation::New(Box::new(NewVolume {
         name: request.name.clone(),
         size_bytes: request.size_bytes,
@@ -172,36 +176,36 @@ async fn plan(
     })))
 }
 
-/// What the engines say of their disks. In a large cluster their reports choose the nodes, and only those are asked.
-async fn confirmed(
+/// What was seen of the chosen disks at least, and the choice.
+type Placed = (Observation, Vec<(NodeId, DiskId)>);
+
+/// In a large cluster the engines' reports choose the nodes, and only those are asked to confirm.
+async fn place_by_reports(
     engine: &Arc<Engine>,
     catalogue: &Catalogue,
     wish: PlacementRequest<'_>,
     must_be_near: bool,
-) -> Vec<observe::Answer> {
-    if observe::is_large(catalogue) {
-        let place = |told: &[observe::Answer]| {
-            pools::place_new(catalogue, observe::disks(engine, catalogue, told), wish, must_be_near)
-        };
-        let mut known: BTreeMap<NodeId, Result<api::NodeInfo, String>> = observe::only_reported(engine, catalogue);
-        let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
-        known.extend(
-            observe::ask_some(engine, catalogue, |node| {
-                !known.contains_key(&node) && !unreachable.contains(&node)
-            })
-            .await,
-        );
-        let told: Vec<observe::Answer> = known.into_iter().collect();
-        if let Ok(places) = place(&told) {
-            let answers: Vec<observe::Answer> =
-                observe::ask_some(engine, catalogue, |node| places.iter().any(|(own, _)| *own == node)).await;
-            let seen: Observation = observe::disks(engine, catalogue, &answers);
-            if places.iter().all(|(_, disk)| seen.serves(*disk)) {
-                return told;
-            }
-        }
+) -> Option<Placed> {
+    if !observe::is_large(catalogue) {
+        return None;
     }
-    observe::ask_everyone(engine, catalogue).await
+    let mut known: BTreeMap<NodeId, Result<api::NodeInfo, String>> = observe::only_reported(engine, catalogue);
+    let unreachable: BTreeSet<NodeId> = engine.planning.unreachable();
+    known.extend(
+        observe::ask_some(engine, catalogue, |node| {
+            !known.contains_key(&node) && !unreachable.contains(&node)
+        })
+        .await,
+    );
+    let reported: Observation = observe::disks(engine, catalogue, &Vec::from_iter(known));
+    let places: Vec<(NodeId, DiskId)> = pools::place_new(catalogue, reported, wish, must_be_near).ok()?;
+    let answers: Vec<observe::Answer> =
+        observe::ask_some(engine, catalogue, |node| places.iter().any(|(own, _)| *own == node)).await;
+    let seen: Observation = observe::disks(engine, catalogue, &answers);
+    places
+        .iter()
+        .all(|(_, disk)| seen.serves(*disk))
+        .then_some((seen, places))
 }
 
 /// A refusal for want of disks, with what else bears on it: a backup's data, and disks that hang.

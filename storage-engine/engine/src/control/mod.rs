@@ -185,7 +185,7 @@ impl Control for ControlService {
     }
 
     async fn list_pools(&self, request: Request<api::ListPoolsRequest>) -> Reply<api::ListPoolsReply> {
-        pools::list(&self.engine, request.get_ref()).await.map(Response::new)
+        pools::serve(&self.engine, request).await
     }
 
     async fn detach_volume(&self, request: Request<api::DetachVolumeRequest>) -> Reply<api::DetachVolumeReply> {

@@ -8,7 +8,7 @@ use cairn_api::quota::{BACKUP_SPACE, SNAPSHOT_SPACE, exceeded};
 use cairn_api::reserved::is_for_backup;
 use cairn_catalogue::limits::TOGETHER_MAX;
 use cairn_catalogue::quota::{self, Use};
-use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeRecord};
+use cairn_catalogue::{Catalogue, Quota, TenancyCommand, VolumeKey, VolumeRecord};
 use tonic::Status;
 
 use crate::peers::survey::{self, Survey};
@@ -34,11 +34,25 @@ pub(super) async fn set_quota(
     Ok(api::SetQuotaReply {})
 }
 
+fn has_snapshots(catalogue: &Catalogue, volume: &VolumeRecord) -> bool {
+    !volume.deleting && catalogue.snapshots_of(volume.group).any(snapshot_space::is_tenants)
+}
+
+/// Surveys the volumes whose snapshots count for a tenant, or for any.
+async fn survey_snapshots(engine: &Arc<Engine>, catalogue: &Catalogue, only: Option<&str>) -> Survey {
+    let volumes: Vec<&VolumeRecord> = catalogue
+        .volumes
+        .starting_with(VolumeKey::OfTenant(only.unwrap_or_default().into()))
+        .take_while(|(key, _)| matches!(key, VolumeKey::OfTenant(name) if only.is_none_or(|only| only == &**name)))
+        .map(|(_, volume)| volume)
+        .filter(|volume| has_snapshots(catalogue, volume))
+        .collect();
+    survey::survey_snapshots_of(engine, catalogue, &volumes).await
+}
+
 /// What only the tenant's own snapshots keep on one replica, by the leader's word or else by the last sample.
 fn snapshot_bytes(catalogue: &Catalogue, volume: &VolumeRecord, seen: Option<&Survey>) -> Option<u64> {
-    catalogue
-        .snapshots_of(volume.group)
-        .find(|own| snapshot_space::is_tenants(own) && !volume.deleting)?;
+    has_snapshots(catalogue, volume).then_some(())?;
     let (stored, kept): (u64, u64) = match seen.and_then(|seen| survey::leader_of(volume, seen)) {
         Some((_, status)) => (
             status.allocated_bytes,
@@ -100,17 +114,14 @@ pub(super) async fn list(
     request: api::ListTenantsRequest,
 ) -> Result<api::ListTenantsReply, Status> {
     let catalogue: Arc<Catalogue> = engine.meta.barrier().await?;
+    let only: Option<&str> = Some(request.name.as_str()).filter(|name| !name.is_empty());
     let seen: Option<Survey> = if request.without_space {
         None
     } else {
-        Some(survey::survey_with_snapshots(engine, &catalogue, None).await)
+        Some(survey_snapshots(engine, &catalogue, only).await)
     };
     Ok(api::ListTenantsReply {
-        tenants: describe(
-            &catalogue,
-            Some(request.name.as_str()).filter(|name| !name.is_empty()),
-            seen.as_ref(),
-        ),
+        tenants: describe(&catalogue, only, seen.as_ref()),
     })
 }
 
@@ -130,7 +141,7 @@ pub(super) async fn admit_snapshots(engine: &Arc<Engine>, volumes: &[String], na
         .filter_map(|tenant| Some((tenant, *view.accounts.quotas.get(tenant)?.limits.get(SNAPSHOT_SPACE)?)))
         .collect();
     for (tenant, limit) in limits {
-        let seen: Survey = survey::survey_with_snapshots(engine, &view, None).await;
+        let seen: Survey = survey_snapshots(engine, &view, Some(tenant)).await;
         let used: u64 = describe(&view, Some(tenant), Some(&seen))
             .iter()
             .filter_map(|own| own.used.get(SNAPSHOT_SPACE))

@@ -1,7 +1,7 @@
 //! How an engine outside the meta group stores its copy of the catalogue: whole, followed by deltas until they outweigh it.
 //!
 //! Each delta names the revision that it is for, so whatever is read is the catalogue of some revision. Earlier releases read only
-//! the whole one, which has the present nodes and meta group: enough to fetch the rest. An engine that stops rewrites it.
+//! the whole one, which has the present meta group and its addresses: enough to fetch the rest. An engine that stops rewrites it.
 
 use std::sync::Arc;
 
@@ -17,14 +17,20 @@ pub(super) struct CopyWriter(Option<(Arc<Catalogue>, usize)>);
 impl CopyWriter {
     pub(super) fn write(&mut self, tree: &sled::Tree, copy: &Arc<Catalogue>) -> sled::Result<()> {
         let members = |catalogue: &Catalogue| {
-            catalogue
-                .cluster
-                .as_ref()
-                .map(|cluster| (cluster.members.clone(), cluster.salvages))
+            let cluster = catalogue.cluster.as_ref()?;
+            let nodes = cluster
+                .members
+                .iter()
+                .filter_map(|member| catalogue.nodes.get(&member.node));
+            let addresses: Vec<String> = nodes
+                .flat_map(|node| [&node.control_address, &node.data_address])
+                .cloned()
+                .collect();
+            Some((cluster.members.clone(), cluster.salvages, addresses))
         };
         if let Some((last, left)) = self.0.take()
             && last.applied < copy.applied
-            && (last.generation(), &last.nodes, members(&last)) == (copy.generation(), &copy.nodes, members(copy))
+            && (last.generation(), members(&last)) == (copy.generation(), members(copy))
             && !erases_key(&last, copy)
             && let delta = codec::encode_delta(copy, last.applied, &journal::difference(&last, copy))
             && let Some(left) = left.checked_sub(delta.len())
@@ -99,6 +105,10 @@ mod tests {
             assert!(is_written_whole(&mut catalogue, 100 + usize::from(version)) || version == 1);
         }
         assert!(!is_written_whole(&mut catalogue, 200));
+        catalogue.nodes.update_all(|node| node.drain.is_permitted = true);
+        assert!(!is_written_whole(&mut catalogue, 201));
+        catalogue.nodes.update_all(|node| node.control_address.push('1'));
+        assert!(is_written_whole(&mut catalogue, 202) && !is_written_whole(&mut catalogue, 203));
         // As an earlier release does, which leaves the deltas.
         add_volume(&mut catalogue, "later", 4096, &[1]);
         tree.insert(KEY_WHOLE, codec::encode_catalogue(&catalogue)).unwrap();

@@ -9,7 +9,7 @@ use cairn_catalogue::names::DEFAULT_POOL;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::{self, NoPlace, PlacementRequest};
 use cairn_catalogue::{Catalogue, DiskRecord};
-use tonic::Status;
+use tonic::{Code, Request, Response, Status};
 
 use super::observe::{self, SILENT, healthy_disks};
 use super::{convert, route};
@@ -108,14 +108,43 @@ fn place_with_silent(
     Err(refusal)
 }
 
-/// What each pool has, and how large a volume it could take now.
-pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) -> Result<api::ListPoolsReply, Status> {
+/// Serves `ListPools`: in a large cluster on the meta leader, which has the engines' reports. Any other engine has to ask them all.
+pub(crate) async fn serve(
+    engine: &Arc<Engine>,
+    request: Request<api::ListPoolsRequest>,
+) -> Result<Response<api::ListPoolsReply>, Status> {
+    let asked: api::ListPoolsRequest = request.get_ref().clone();
     route::require_cluster(engine)?;
+    if !observe::is_large(&engine.meta.view()) || !engine.meta.has_leader() {
+        return list(engine, route::catalogue_soon(engine).await?, &asked)
+            .await
+            .map(Response::new);
+    }
+    let leaders = async {
+        on_leader!(engine, request, list_pools, |engine, asked| list(
+            &engine,
+            engine.meta.barrier().await?,
+            &asked
+        ))
+    };
+    match tokio::time::timeout(route::FRESH_PATIENCE, leaders).await {
+        Ok(Err(status)) if status.code() == Code::Unavailable => {}
+        Ok(result) => return result,
+        Err(_) => {}
+    }
+    list(engine, engine.meta.view(), &asked).await.map(Response::new)
+}
+
+/// What each pool has, and how large a volume it could take now.
+async fn list(
+    engine: &Arc<Engine>,
+    catalogue: Arc<Catalogue>,
+    request: &api::ListPoolsRequest,
+) -> Result<api::ListPoolsReply, Status> {
     let replicas = match request.replicas {
         0 => REPLICAS_DEFAULT,
         count => usize::try_from(count).unwrap_or(usize::MAX),
     };
-    let catalogue = route::catalogue_soon(engine).await?;
     let near = Some(&request.near).filter(|near| !near.is_empty());
     let near = convert::nodes_named(&catalogue, near)?;
     let told = observe::reported(engine, &catalogue).await;
@@ -141,7 +170,9 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
         let nodes: BTreeSet<NodeId> = healthy.clone().map(|(node, _)| node).collect();
         let with_room = healthy.clone().filter(|(_, disk)| disk.free_bytes > 0);
         let with_room: BTreeSet<NodeId> = with_room.map(|(node, _)| node).collect();
-        let promised = disks.iter().flat_map(|(_, disk)| catalogue.replicas_on(disk.id));
+        let promised = disks
+            .iter()
+            .filter_map(|(_, disk)| catalogue.volumes.totals().get(&disk.id));
         let sum = |of: fn(&api::Disk) -> u64| healthy.clone().map(|(_, disk)| of(disk)).sum();
         api::Pool {
             name: name.to_owned(),
@@ -150,7 +181,7 @@ pub(crate) async fn list(engine: &Arc<Engine>, request: &api::ListPoolsRequest) 
             nodes: u32::try_from(nodes.len()).unwrap_or(u32::MAX),
             capacity_bytes: sum(|disk| disk.capacity_bytes),
             used_bytes: sum(|disk| disk.used_bytes),
-            promised_bytes: promised.map(|(volume, _)| volume.size_bytes).sum(),
+            promised_bytes: u64::try_from(promised.map(|load| load.promised_bytes).sum::<i128>()).unwrap_or(u64::MAX),
             nodes_with_room: u32::try_from(with_room.len()).unwrap_or(u32::MAX),
             largest_volume_bytes: placement::largest(
                 &catalogue,

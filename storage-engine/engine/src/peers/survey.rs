@@ -277,12 +277,32 @@ pub async fn survey_with_snapshots(
     catalogue: &Catalogue,
     volume: Option<&VolumeRecord>,
 ) -> Survey {
-    let volume_id = volume.map_or(0, |volume| volume.group.get());
+    if let Some(volume) = volume {
+        return survey_snapshots_of(engine, catalogue, &[volume]).await;
+    }
     let question = ReplicaQuestion {
-        volume_id,
+        volume_id: 0,
         with_snapshots: true,
     };
     ask_engines(engine, catalogue, question, |_| true).await
+}
+
+/// The same for some volumes, from the engines that hold them.
+pub(crate) async fn survey_snapshots_of(
+    engine: &Arc<Engine>,
+    catalogue: &Catalogue,
+    volumes: &[&VolumeRecord],
+) -> Survey {
+    let ids: BTreeMap<NodeId, Vec<u64>> = ids_by_node(volumes);
+    let question = |node: NodeId| {
+        Some(api::ListLocalReplicasRequest {
+            // Earlier releases know only this field, and answer with all replicas without it.
+            volume_id: if let [only] = volumes { only.group.get() } else { 0 },
+            volume_ids: ids.get(&node)?.clone(),
+            with_snapshots: true,
+        })
+    };
+    ask_each(engine, catalogue, question).await
 }
 
 /// Asks these nodes for their replicas of one group, which may be the meta group.
@@ -328,12 +348,7 @@ pub(crate) async fn survey_volumes(
     volumes: &[&VolumeRecord],
     is_asked: impl Fn(NodeId, bool) -> bool,
 ) -> Survey {
-    let mut ids: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
-    for volume in volumes {
-        for member in volume.salvageable() {
-            ids.entry(member.node).or_default().push(volume.group.get());
-        }
-    }
+    let ids: BTreeMap<NodeId, Vec<u64>> = ids_by_node(volumes);
     let question = |node: NodeId| {
         let volume_ids: Vec<u64> = ids.get(&node).cloned().unwrap_or_else(|| vec![GroupId::META.get()]);
         is_asked(node, ids.contains_key(&node)).then(|| api::ListLocalReplicasRequest {
@@ -342,6 +357,16 @@ pub(crate) async fn survey_volumes(
         })
     };
     ask_each(engine, catalogue, question).await
+}
+
+fn ids_by_node(volumes: &[&VolumeRecord]) -> BTreeMap<NodeId, Vec<u64>> {
+    let mut ids: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+    for volume in volumes {
+        for member in volume.salvageable() {
+            ids.entry(member.node).or_default().push(volume.group.get());
+        }
+    }
+    ids
 }
 
 /// What the engines are asked.

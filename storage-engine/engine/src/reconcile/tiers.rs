@@ -17,6 +17,8 @@ use crate::peers::traffic::ClusterTraffic;
 use crate::state::Engine;
 
 const PAUSE_S_MAX: u64 = 10;
+/// A pass asks every engine, so the pause grows with a large cluster.
+const NODES_PER_S: u64 = 10;
 /// Volumes on their way to a cold pool at a time.
 const COOLING_MAX: usize = 8;
 
@@ -28,7 +30,10 @@ pub(super) async fn run(engine: &Arc<Engine>) {
         !policy.terms.cold_pool.is_empty() || policy.tier.warm_pool.is_some() || policy.tier.attempts > 0
     };
     while !engine.is_draining() {
-        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        tokio::time::sleep(Duration::from_secs(
+            pause_s.max(engine.meta.view().nodes.len() as u64 / NODES_PER_S),
+        ))
+        .await;
         if engine.meta.is_leader()
             && engine.meta.view().volumes.values().any(is_tiered)
             && let Err(status) = look(engine).await
@@ -67,7 +72,14 @@ async fn look(engine: &Arc<Engine>) -> Result<(), Status> {
             }
             None => {}
         }
-        if volume.policy.tier.attempts > 0
+    }
+    let tried: Vec<&VolumeRecord> = view
+        .visible_volumes()
+        .filter(|volume| !volume.deleting && volume.policy.tier.attempts > 0)
+        .collect();
+    let seen: Survey = survey::survey_volumes(engine, &view, &tried, |_, holds| holds).await;
+    for volume in tried {
+        if (volume.policy.tier.is_falling_asleep || fence_of(volume, &seen).is_some())
             && let Ok(_turn) = engine.planning.sleeping.try_lock()
             && let Err(status) = end_attempts(engine, volume).await
         {
@@ -105,14 +117,17 @@ async fn cool(engine: &Arc<Engine>, view: &Catalogue, mut volumes: Vec<&VolumeRe
     Ok(())
 }
 
+/// The holder that an attempt to sleep has left.
+fn fence_of(volume: &VolumeRecord, seen: &Survey) -> Option<ClientId> {
+    ClientId::of_holder(survey::leader_of(volume, seen)?.1.holder.parse().ok()?).filter(|own| {
+        own.is_called(STANDBY) && own.generation() <= ClientId::standby(volume.policy.tier.attempts).generation()
+    })
+}
+
 /// Makes sure that no attempt so far can succeed, and only then lifts a fence that one of them has left.
 pub(crate) async fn end_attempts(engine: &Arc<Engine>, volume: &VolumeRecord) -> Result<(), Status> {
     let seen: Survey = survey::survey(engine, &engine.meta.view(), Some(volume)).await;
-    let holder: Option<ClientId> =
-        survey::leader_of(volume, &seen).and_then(|(_, status)| ClientId::of_holder(status.holder.parse().ok()?));
-    let fence: Option<ClientId> = holder.filter(|own| {
-        own.is_called(STANDBY) && own.generation() <= ClientId::standby(volume.policy.tier.attempts).generation()
-    });
+    let fence: Option<ClientId> = fence_of(volume, &seen);
     if fence.is_some() || volume.policy.tier.is_falling_asleep {
         // Refused if one has succeeded: that deletes this record.
         engine.meta.execute(&TenancyCommand::Wake(volume.group).into()).await?;

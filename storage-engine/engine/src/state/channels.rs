@@ -16,8 +16,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A peer that answers no ping for so long is gone, although its connection stands.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// The longest message: a catalogue of a hundred thousand volumes.
-pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// The longest message: the status of a hundred thousand volumes.
+pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// A client whose calls are a part of the one that is being answered.
 pub type Client = ControlClient<InterceptedService<Channel, fn(Request<()>) -> Result<Request<()>, Status>>>;
