@@ -167,7 +167,10 @@ impl Engines {
             }
         };
         match tokio::time::timeout(CONNECT_TIME_MAX, connecting).await {
-            Ok(Ok(channel)) => Ok(Client::new(InterceptedService::new(channel, cairn_telemetry::asking))),
+            Ok(Ok(channel)) => Ok(
+                Client::new(InterceptedService::new(channel, cairn_telemetry::asking as fn(_) -> _))
+                    .max_decoding_message_size(cairn_client::ANSWER_BYTES_MAX),
+            ),
             Ok(Err(error)) => Err(root_cause(&error)),
             Err(_) => Err(format!("no connection within {CONNECT_TIME_MAX:?}")),
         }

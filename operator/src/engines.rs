@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodSpec, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
+use tokio::sync::Semaphore;
 use tonic::Response;
 
 use crate::context::Context;
@@ -18,6 +19,10 @@ use crate::pki::pods::{WAIT, mounts_shared_secret};
 
 /// The port of the control API.
 pub(crate) const CONTROL_PORT: u16 = 7400;
+/// Engines that one controller asks at a time. Each takes a descriptor, of which a container may have only 1,024.
+pub(crate) const ASKED_MAX: u16 = 256;
+/// See [`paced`].
+const PAUSE_PER_ENGINE: Duration = Duration::from_millis(5);
 /// The labels of engines' pods.
 pub(crate) const ENGINE_LABELS: &str = "app.kubernetes.io/name=cairn,app.kubernetes.io/component=engine";
 /// The annotation that says which template a pod was made from.
@@ -270,6 +275,18 @@ pub(crate) fn pods(context: &Context) -> Vec<EnginePod> {
     pods
 }
 
+/// Pauses after a reconciliation that covers all nodes. In a large cluster some node always changes, and they would run back to back.
+pub(crate) async fn paced<T>(context: Arc<Context>, reconciliation: impl Future<Output = T>) -> T {
+    let result: T = reconciliation.await;
+    let pause: Duration = pods(&context)
+        .iter()
+        .filter(|pod| pod.running)
+        .map(|_| PAUSE_PER_ENGINE)
+        .sum();
+    tokio::time::sleep(pause).await;
+    result
+}
+
 /// The same from the API server, for decisions that must not rest on a stale watch.
 pub(crate) async fn fresh_pods(context: &Context) -> Result<Vec<EnginePod>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.args.namespace);
@@ -337,7 +354,11 @@ pub(crate) async fn devices(context: &Context, address: &str) -> Result<Vec<cont
 
 /// What each of several engines says of itself; those that do not answer are left out.
 pub(crate) async fn ask_all(context: &Context, addresses: &[String]) -> Vec<(String, NodeInfo)> {
-    let questions = addresses.iter().map(|address| ask(context, address));
+    let turns: Semaphore = Semaphore::new(ASKED_MAX.into());
+    let questions = addresses.iter().map(|address| async {
+        let _turn = turns.acquire().await;
+        ask(context, address).await
+    });
     let answers = join_all(questions).await;
     addresses
         .iter()

@@ -4,13 +4,14 @@
 //! While a relevant engine runs a release without failure votes and drain approvals, there is no [`Health`]. Callers then decide as that
 //! release's operator did, in a module called `legacy` or a function called `earlier`.
 
+use std::pin::pin;
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use cairn_api::control::{self as api, Drain, Health, NodeHealth};
 use cairn_api::labels::EVICTING_HOLDER;
-use cairn_client::{Engines, Failure, Kind};
-use futures::future::select_ok;
+use cairn_client::{Engines, Failure, Kind, joining};
+use futures::future::{Either, select, select_ok};
 use tonic::{Code, Response};
 
 use crate::context::Context;
@@ -173,8 +174,21 @@ impl Heard {
         }
     }
 
-    /// All volumes.
+    /// All volumes, with every change from before the call. Each page of a list waits for unreachable engines, so with many
+    /// volumes it is quicker to wait for the watch.
     pub(crate) async fn volumes(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {
+        let watched = async {
+            tokio::time::sleep(cairn_client::watch::LAG).await;
+            self.watch(context).await
+        };
+        match select(pin!(self.list(context)), pin!(watched)).await {
+            Either::Left((Ok(volumes), _)) | Either::Right((Ok(volumes), _)) => Ok(volumes),
+            Either::Left((Err(_), watched)) => watched.await,
+            Either::Right((Err(_), listed)) => listed.await,
+        }
+    }
+
+    async fn list(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {
         let mut all: Vec<api::Volume> = Vec::new();
         loop {
             let request = api::ListVolumesRequest {
@@ -196,21 +210,37 @@ impl Heard {
         }
     }
 
+    /// The cluster's status, with its volumes from the watch. An earlier release sends them anyway.
+    pub(crate) async fn cluster(&self, context: &Context, engines: &Engines) -> Result<api::ClusterStatus, Failure> {
+        let request = api::GetClusterRequest {
+            nodes_only: false,
+            without_volumes: self.health.is_some(),
+        };
+        let mut cluster: api::ClusterStatus = joining::status(engines, request).await?;
+        if request.without_volumes && cluster.volumes.is_empty() {
+            cluster.volumes = self.watched_volumes(context).await?;
+        }
+        Ok(cluster)
+    }
+
     /// All volumes as of about a second ago, at the cost of those that have changed. They are listed if the engines cannot tell.
     pub(crate) async fn watched_volumes(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {
+        match self.watch(context).await {
+            Err(_) => self.list(context).await,
+            watched => watched,
+        }
+    }
+
+    async fn watch(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {
         let mut watch = context.volumes.lock().await;
         let mut next: Option<api::WatchVolumesRequest> = Some(watch.begin());
         while let Some(request) = next {
             let engines: Engines = context.certificates.engines(self.engines.clone(), QUESTION_TIME_MAX);
-            let Ok(page) = engines
+            let page: Response<api::WatchVolumesReply> = engines
                 .call("volumes cannot be watched", async move |client| {
                     client.watch_volumes(request).await
                 })
-                .await
-            else {
-                drop(watch);
-                return self.volumes(context).await;
-            };
+                .await?;
             next = watch.take(page.into_inner());
         }
         Ok(watch.volumes())

@@ -13,6 +13,7 @@ mod cuts;
 mod freeze;
 mod group;
 mod jobs;
+mod listing;
 mod metadata;
 mod modify;
 mod pages;
@@ -27,7 +28,6 @@ use std::path::PathBuf;
 
 use cairn_api::control as api;
 use cairn_api::units::ByteSize;
-use cairn_client::watch::VolumeWatch;
 use tonic::{Code, Request, Response, Status};
 
 use crate::attach;
@@ -44,17 +44,14 @@ use crate::sector::SECTOR_SIZE;
 use crate::topology;
 use backups::Backups;
 use content::Source;
+use listing::Listing;
 use pages::page;
 use parameters::Parameters;
 use readers::Readers;
 use size::{Range, signed};
 
-/// Without a meta leader there is no watch, but a list.
-const WATCH_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
 /// Attachments to one node that the watch may not show yet.
 const UNSEEN_ATTACHMENTS_MAX: usize = 32;
-/// Volumes in one answer of an engine. Each takes about 600 bytes, and an answer has at most 4 MiB.
-const ANSWER_VOLUMES_MAX: i32 = 2000;
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -63,7 +60,7 @@ pub(crate) struct ControllerService {
     /// How many volumes a node may have at a time; 0 for any number.
     volumes_max: u32,
     readers: Readers,
-    watch: std::sync::Arc<tokio::sync::Mutex<VolumeWatch>>,
+    listing: std::sync::Arc<Listing>,
     backups: Backups,
     has_shared_filesystems: bool,
 }
@@ -73,7 +70,7 @@ impl ControllerService {
     pub(crate) fn new(engines: Engines, volumes_max: u32, backup_targets: PathBuf) -> Self {
         Self {
             backups: Backups::new(&engines, backup_targets),
-            watch: std::sync::Arc::default(),
+            listing: Listing::new(engines.clone()).into(),
             engines,
             volumes_max,
             readers: Readers::default(),
@@ -210,69 +207,11 @@ impl ControllerService {
         })
     }
 
-    /// All volumes, asked for in pages: a cluster may have more than one answer can hold.
-    async fn volumes(&self) -> Result<Vec<api::Volume>, Status> {
-        let (mut all, mut token) = (Vec::new(), String::new());
-        loop {
-            let (page, next) = self.page(&token, ANSWER_VOLUMES_MAX).await?;
-            all.extend(page);
-            if next.is_empty() {
-                return Ok(all);
-            }
-            token = next;
-        }
-    }
-
-    /// All volumes as of about a second ago, at the cost of those that have changed. They are listed if the engines cannot tell.
-    async fn watched(&self) -> Result<Vec<api::Volume>, Status> {
-        let update = async {
-            let mut watch = tokio::time::timeout(WATCH_PATIENCE, self.watch.lock()).await.ok()?;
-            let mut next: Option<api::WatchVolumesRequest> = Some(watch.begin());
-            while let Some(request) = next {
-                let ask =
-                    |mut client: crate::engine::Client, request| async move { client.watch_volumes(request).await };
-                next = watch.take(
-                    tokio::time::timeout(WATCH_PATIENCE, self.engines.call(request, ask))
-                        .await
-                        .ok()?
-                        .ok()?,
-                );
-            }
-            Some(watch.volumes())
-        };
-        match update.await {
-            Some(volumes) => Ok(volumes),
-            None => self.volumes().await,
-        }
-    }
-
-    /// A page of volumes, and the token of the next one.
-    async fn page(&self, token: &str, entries_max: i32) -> Result<(Vec<api::Volume>, String), Status> {
-        let request = api::ListVolumesRequest {
-            restoring: false,
-            after: pages::after(token)?.to_owned(),
-            entries_max: u32::try_from(entries_max).unwrap_or(0),
-        };
-        let list = |mut client: crate::engine::Client, request| async move { client.list_volumes(request).await };
-        let reply = self.engines.call(request, list).await?;
-        // An engine of the release before knows no pages, and answers with all.
-        let (volumes, next) = page(reply.volumes, |volume: &api::Volume| &volume.name, token, entries_max)?;
-        let next = match volumes.last() {
-            Some(last) if reply.more && next.is_empty() => pages::token(&last.name),
-            _ => next,
-        };
-        Ok((volumes, next))
-    }
-
     async fn list(&self, request: &csi::ListVolumesRequest) -> Result<csi::ListVolumesResponse, Status> {
-        let (shown, next_token) = match request.max_entries {
-            0 if request.starting_token.is_empty() => (self.volumes().await?, String::new()),
-            0 => self.page(&request.starting_token, ANSWER_VOLUMES_MAX).await?,
-            entries_max => {
-                self.page(&request.starting_token, entries_max.min(ANSWER_VOLUMES_MAX))
-                    .await?
-            }
-        };
+        let (shown, next_token) = self
+            .listing
+            .requested(&request.starting_token, request.max_entries)
+            .await?;
         let entry = |volume: api::Volume| csi::list_volumes_response::Entry {
             status: Some(csi::list_volumes_response::VolumeStatus {
                 published_node_ids: self.readers.and_writers(&volume.name, volume.attached()),
@@ -293,14 +232,7 @@ impl ControllerService {
         let is_shared: bool = wanted.is_shared_filesystem(&request.volume_context);
         let is_reader = request.readonly | wanted.is_read_only;
         let there = self.engines.volume(id).await?;
-        let request = api::GetClusterRequest {
-            nodes_only: true,
-            without_volumes: true,
-        };
-        let ask = |mut client: crate::engine::Client, request| async move { client.get_cluster(request).await };
-        let cluster = self.engines.call(request, ask).await?;
-        let is_named = |status: &api::NodeStatus| status.spec.as_ref().is_some_and(|spec| spec.name == node);
-        if !cluster.nodes.iter().any(is_named) {
+        if !self.listing.has_node(node).await? {
             return Err(Status::not_found(format!("the cluster has no node '{node}'")));
         }
         if is_shared {
@@ -338,10 +270,10 @@ impl ControllerService {
     async fn check_room(&self, node: &str) -> Result<(), Status> {
         let limit: usize = usize::try_from(self.volumes_max).unwrap_or(usize::MAX);
         let attached = |volumes: Vec<api::Volume>| volumes.iter().filter(|volume| volume.is_attached_to(node)).count();
-        if limit > UNSEEN_ATTACHMENTS_MAX && attached(self.watched().await?) < limit - UNSEEN_ATTACHMENTS_MAX {
+        if limit > UNSEEN_ATTACHMENTS_MAX && attached(self.listing.watched().await?) < limit - UNSEEN_ATTACHMENTS_MAX {
             return Ok(());
         }
-        let count: usize = attached(self.volumes().await?);
+        let count: usize = attached(self.listing.volumes().await?);
         if count < limit {
             return Ok(());
         }
@@ -590,7 +522,7 @@ impl Controller for ControllerService {
         request: Request<csi::ControllerListVolumeHealthRequest>,
     ) -> Result<Response<csi::ControllerListVolumeHealthResponse>, Status> {
         let request = request.get_ref();
-        let volumes = self.watched().await?;
+        let volumes = self.listing.watched().await?;
         let mut conditions: Vec<csi::VolumeHealth> = volumes.iter().map(condition::of).collect();
         conditions.retain(|condition| !condition.health_statuses.is_empty());
         let (entries, next_token) = page(

@@ -109,17 +109,11 @@ async fn status(context: &Context, pods: &[EnginePod], members: Vec<String>) -> 
         return None;
     }
     let heard: Option<Heard> = health::ask(context, pods).await.ok();
-    let watching: Option<&Heard> = heard.as_ref().filter(|heard| heard.health.is_some());
-    let request = cairn_api::control::GetClusterRequest {
-        nodes_only: false,
-        without_volumes: watching.is_some(),
+    let engines: cairn_client::Engines = context.certificates.engines(members, CLUSTER_TIME_MAX);
+    let cluster: ClusterStatus = match &heard {
+        Some(heard) => heard.cluster(context, &engines).await.ok()?,
+        None => joining::cluster(&engines).await.ok()?,
     };
-    let mut cluster: ClusterStatus = joining::status(&context.certificates.engines(members, CLUSTER_TIME_MAX), request)
-        .await
-        .ok()?;
-    if let Some(heard) = watching.filter(|_| cluster.volumes.is_empty()) {
-        cluster.volumes = heard.watched_volumes(context).await.ok()?;
-    }
     Some((cluster, heard))
 }
 

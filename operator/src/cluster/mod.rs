@@ -53,7 +53,11 @@ pub(crate) async fn run(context: Arc<Context>) {
         .watches(Api::<StorageNode>::all(client), watcher::Config::default(), move |_| {
             Some(the_one())
         })
-        .run(reconcile, on_error, context)
+        .run(
+            |object, context| crate::engines::paced(Arc::clone(&context), reconcile(object, context)),
+            on_error,
+            context,
+        )
         .for_each(async |_| ())
         .await;
 }

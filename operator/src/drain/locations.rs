@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cairn_api::control::{ClusterStatus, Health, Volume};
-use cairn_client::joining;
 
 use super::permits::NodeView;
 use crate::context::Context;
@@ -42,7 +41,7 @@ impl Locations {
         if leaving == 0 || (leaving == 1 && health.waiting.is_empty()) {
             *self = Self::default();
         } else if self.read.is_none_or(|read| read.elapsed() >= AGE_MAX) {
-            match joining::cluster(&heard.engines(context)).await {
+            match heard.cluster(context, &heard.engines(context)).await {
                 Ok(cluster) => *self = Self::of(&cluster),
                 Err(error) => tracing::warn!(%error, "the replicas of leaving nodes could not be listed"),
             }

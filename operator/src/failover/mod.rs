@@ -37,6 +37,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// success and after a failure.
 const REPEAT_PAUSE_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// If the volumes take longer to list, a node may have returned meanwhile.
+const DECISION_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The decision that was last carried out for each node, and when it is due again.
 type Repeats = BTreeMap<String, (Decision, Instant)>;
@@ -86,10 +88,20 @@ async fn look(
     if !*leads.borrow() {
         return Ok(PAUSE);
     }
-    let decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes), repeats, Instant::now());
+    let mut decisions: Vec<(String, Decision)> = due(decide::decide(&seen.nodes), repeats, Instant::now());
     let needs_volumes = |decision: &Decision| matches!(decision, Decision::Fence | Decision::Release);
     if decisions.iter().any(|(_, decision)| needs_volumes(decision)) {
-        seen.volumes = seen.heard.volumes(context).await?;
+        let decided: Instant = Instant::now();
+        let volumes: Vec<cairn_api::control::Volume> = seen.heard.volumes(context).await?;
+        if decided.elapsed() > DECISION_AGE_MAX {
+            let Some(again) = watch.look(context, leases).await?.filter(|_| *leads.borrow()) else {
+                return Ok(PAUSE_MIN);
+            };
+            let standing: Vec<(String, Decision)> = decide::decide(&again.nodes);
+            decisions.retain(|decision| standing.contains(decision));
+            seen = again;
+        }
+        seen.volumes = volumes;
     }
     for (node, decision) in decisions {
         let done = match decision {

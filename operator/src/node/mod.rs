@@ -5,12 +5,14 @@
 mod status;
 mod volumes;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_api::control::{Device, NodeInfo};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use kube::api::Api;
 use kube::runtime::controller::{Action, Controller};
@@ -47,6 +49,19 @@ struct Shared {
     volumes: Volumes,
 }
 
+/// What changes in a pool when it claims a device, unlike its use of space.
+type Claims = (Option<i64>, Option<(i64, Option<Condition>)>);
+
+fn claims(pool: &StoragePool) -> Claims {
+    let status = pool.status.as_ref().map(|status| {
+        (
+            status.disks,
+            status.conditions.iter().find(|own| own.type_ == "Claimed").cloned(),
+        )
+    });
+    (pool.metadata.generation, status)
+}
+
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
     let (volumes, keep_volumes) = Volumes::watch(&context);
@@ -54,6 +69,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &context.args.namespace);
     let controller = Controller::new(Api::<StorageNode>::all(client.clone()), watcher::Config::default());
     let shown = controller.store();
+    let claimed: Mutex<BTreeMap<String, Claims>> = Mutex::default();
     let shared = Arc::new(Shared { context, volumes });
     let controller = controller
         .watches(pods, watcher::Config::default().labels(ENGINE_LABELS), |pod: Pod| {
@@ -61,15 +77,28 @@ pub(crate) async fn run(context: Arc<Context>) {
             node.map(|node| ObjectRef::<StorageNode>::new(&node))
         })
         // A pool that claims a device changes what there is to show.
-        .watches(Api::<StoragePool>::all(client), watcher::Config::default(), move |_| {
-            let nodes = shown.state();
-            nodes
-                .iter()
-                .map(|node| ObjectRef::<StorageNode>::new(&node.name_any()))
-                .collect::<Vec<_>>()
-        })
+        .watches(
+            Api::<StoragePool>::all(client),
+            watcher::Config::default(),
+            move |pool| {
+                let now: Claims = claims(&pool);
+                let before: Option<Claims> = claimed
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(pool.name_any(), now.clone());
+                let nodes: Vec<Arc<StorageNode>> = if before == Some(now) { Vec::new() } else { shown.state() };
+                nodes
+                    .iter()
+                    .map(|node| ObjectRef::<StorageNode>::new(&node.name_any()))
+                    .collect::<Vec<_>>()
+            },
+        )
         // The cache hears of a pod from another watch, a moment earlier or later.
-        .with_config(kube::runtime::controller::Config::default().debounce(Duration::from_millis(100)))
+        .with_config(
+            kube::runtime::controller::Config::default()
+                .debounce(Duration::from_millis(100))
+                .concurrency(engines::ASKED_MAX),
+        )
         .run(reconcile, on_error, shared)
         .for_each(async |_| ());
     tokio::join!(controller, keep_volumes);

@@ -74,7 +74,11 @@ pub(crate) async fn run(context: Arc<Context>) {
             watcher::Config::default(),
             move |_| all(&same_pools),
         )
-        .run(reconcile, on_error, context)
+        .run(
+            |object, context| crate::engines::paced(Arc::clone(&context), reconcile(object, context)),
+            on_error,
+            context,
+        )
         .for_each(async |_| ())
         .await;
 }

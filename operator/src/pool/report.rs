@@ -12,6 +12,9 @@ use crate::conditions::{Finding, State, conditions, news, ready};
 use crate::context::{Context, Error, write_status};
 use crate::crds::{StoragePool, StoragePoolStatus};
 
+/// etcd refuses an object of more than 1.5 MiB.
+const LISTED_DISKS_MAX: usize = 4000;
+
 /// Writes the status; returns the pause before the next look.
 pub(super) async fn report(
     context: &Context,
@@ -31,7 +34,7 @@ pub(super) async fn report(
         capacity: ByteSize(pool.capacity_bytes).to_string(),
         used: format!("{}%", pool.used_bytes.saturating_mul(100) / pool.capacity_bytes.max(1)),
         largest_volume: ByteSize(pool.largest_volume_bytes).to_string(),
-        claimed: plan.disks.clone(),
+        claimed: plan.disks.iter().take(LISTED_DISKS_MAX).cloned().collect(),
         conditions: conditions(
             &old.conditions,
             &findings,

@@ -48,6 +48,8 @@ pub(crate) use status::object_name;
 const MANAGER: &str = "cairn-operator-volume";
 /// The pause between two looks: how long a filesystem fills on before its claim is enlarged.
 const PAUSE: Duration = Duration::from_secs(5);
+/// An unchanged volume waits for nothing, and failovers and the webhook run in the same task.
+const VOLUMES_PER_TURN: usize = 100;
 
 /// Runs until it is dropped.
 pub(crate) async fn run(context: Arc<Context>) {
@@ -110,6 +112,9 @@ async fn look(context: &Context, mirrors: &Store<Volume>, claims: impl FnOnce() 
             tracing::warn!(volume = volume.name, %error, "cannot reconcile a volume; retrying");
         }
         names.insert(name);
+        if names.len().is_multiple_of(VOLUMES_PER_TURN) {
+            tokio::task::yield_now().await;
+        }
     }
     for mirror in mirrors
         .state()

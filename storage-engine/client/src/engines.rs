@@ -22,7 +22,7 @@ use crate::waiting::{Silence, Waiting};
 pub type Client = ControlClient<Channel>;
 
 /// The largest answer that is accepted, in bytes: a catalogue of 100,000 volumes with five replicas fits.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+pub const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The longest wait for one connection: on any network worth storing over, a live engine accepts far sooner.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How often a waiting request asks whether its engine is still there; more often if there is little time.

@@ -17,6 +17,6 @@ pub mod watch;
 
 pub use attach::attach_from;
 pub use engines::NO_QUORUM;
-pub use engines::{Client, Engines};
+pub use engines::{ANSWER_BYTES_MAX, Client, Engines};
 pub use failure::{Failure, Kind, exit_code, report};
 pub use waiting::{Pauses, Silence, Waiting};

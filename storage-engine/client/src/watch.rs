@@ -8,6 +8,9 @@ use cairn_api::control::{Volume, WatchVolumesReply, WatchVolumesRequest};
 /// Everything is read again so often, for details whose change nobody reports, such as the name of a client.
 const RESYNC_PAUSE: Duration = Duration::from_secs(600);
 
+/// After so long the engines have reported a change, and an update includes it.
+pub const LAG: Duration = Duration::from_secs(3);
+
 /// See the module. An update that is abandoned changes nothing.
 #[derive(Default, Debug)]
 pub struct VolumeWatch {
@@ -62,9 +65,19 @@ impl VolumeWatch {
     /// All volumes as of the last update, by name.
     #[must_use]
     pub fn volumes(&self) -> Vec<Volume> {
-        let mut volumes: Vec<&Volume> = self.volumes.values().collect();
+        self.page("", usize::MAX)
+    }
+
+    /// The first of those after a name.
+    #[must_use]
+    pub fn page(&self, after: &str, length_max: usize) -> Vec<Volume> {
+        let mut volumes: Vec<&Volume> = self
+            .volumes
+            .values()
+            .filter(|volume| after.is_empty() || volume.name.as_str() > after)
+            .collect();
         volumes.sort_by_key(|volume| &volume.name);
-        volumes.into_iter().cloned().collect()
+        volumes.into_iter().take(length_max).cloned().collect()
     }
 }
 
@@ -103,5 +116,17 @@ mod tests {
         assert_eq!(watch.take(page(9, 1, 6, 0)).map(|next| next.first_volume_id), Some(0));
         watch.take(page(9, 2, 7, 0));
         assert_eq!(ids(&watch), [7]);
+    }
+
+    #[test]
+    fn a_page_continues_after_a_name() {
+        let mut watch: VolumeWatch = VolumeWatch::default();
+        let named = |name: &str| Volume {
+            name: name.to_owned(),
+            ..Volume::default()
+        };
+        watch.volumes.extend((1..).zip(["d", "c", "a", "b"].map(named)));
+        assert_eq!(watch.page("a", 2), ["b", "c"].map(named));
+        assert_eq!(watch.page("c", 2), [named("d")]);
     }
 }

@@ -11,7 +11,7 @@
   (dict "name" "csi-provisioner" "port" 7421 "args" $provisioner)
   (dict "name" "csi-resizer" "port" 7422 "args" (list "--handle-volume-inuse-error=false" "--timeout=60s")) }}
 {{- if .Values.csi.attachRequired }}
-{{- $sidecars = append $sidecars (dict "name" "csi-attacher" "port" 7423 "args" (list "--timeout=60s")) }}
+{{- $sidecars = append $sidecars (dict "name" "csi-attacher" "port" 7423 "args" (list "--timeout=60s" "--max-entries=2000")) }}
 {{- end }}
 {{- if $snapshots }}
 {{- $sidecars = append $sidecars (dict "name" "csi-snapshotter" "port" 7424 "args" (list "--extra-create-metadata" "--timeout=60s" (printf "--feature-gates=CSIVolumeGroupSnapshot=%t" $groups))) }}
