@@ -105,7 +105,7 @@ mod tests {
             assert!(is_written_whole(&mut catalogue, 100 + usize::from(version)) || version == 1);
         }
         assert!(!is_written_whole(&mut catalogue, 200));
-        catalogue.nodes.update_all(|node| node.drain.is_permitted = true);
+        catalogue.nodes.update_all(|node| node.located.rack.push('r'));
         assert!(!is_written_whole(&mut catalogue, 201));
         catalogue.nodes.update_all(|node| node.control_address.push('1'));
         assert!(is_written_whole(&mut catalogue, 202) && !is_written_whole(&mut catalogue, 203));
