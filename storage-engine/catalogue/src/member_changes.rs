@@ -29,8 +29,10 @@ pub enum MoveStep {
     /// A majority knows that the new replica is no member, and nobody else has left. Never stands in the catalogue.
     Withdrawn,
     /// The new replica votes, and a majority knows that those who leave are no members any more. Never stands in the catalogue:
-    /// a move that is settled is gone.
+    /// a move that is settled is gone. Of a departing replica it says that this one is no member any more.
     Settled,
+    /// As `Settled` for a move, but it never ends a departure. A late report can find that its replica is to depart by now.
+    Joined,
 }
 
 impl MoveStep {
@@ -44,6 +46,7 @@ impl MoveStep {
             Self::Withdraw => "withdraw",
             Self::Withdrawn => "withdrawn",
             Self::Settled => "settled",
+            Self::Joined => "joined",
         }
     }
 
@@ -57,6 +60,7 @@ impl MoveStep {
             Self::Settled => 5,
             Self::Withdraw => 6,
             Self::Withdrawn => 7,
+            Self::Joined => 8,
         }
     }
 
@@ -70,6 +74,7 @@ impl MoveStep {
             Self::Withdraw,
             Self::Withdrawn,
             Self::Settled,
+            Self::Joined,
         ];
         all.into_iter().find(|step| step.name() == name)
     }
@@ -84,6 +89,7 @@ impl MoveStep {
             5 => Self::Settled,
             6 => Self::Withdraw,
             7 => Self::Withdrawn,
+            8 => Self::Joined,
             _ => return None,
         })
     }

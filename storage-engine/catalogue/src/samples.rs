@@ -326,6 +326,7 @@ pub fn commands() -> impl Strategy<Value = Vec<Command>> {
         MoveStep::CatchUp,
         MoveStep::Switch,
         MoveStep::Settled,
+        MoveStep::Joined,
     ]);
     let advance = (1_u64..8, 3_u64..24, step).prop_map(|(group, replica, step)| Command::AdvanceMove {
         group: GroupId(group),

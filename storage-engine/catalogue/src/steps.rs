@@ -21,6 +21,10 @@
 //! A newcomer that dies after [`MoveStep::Switch`] is never promoted. Its move can still be marked [`MoveStep::Withdraw`], and then the
 //! group's log decides: a leader that finds the voters unchanged removes the newcomer, and any other finishes the move. Once the newcomer
 //! is removed, no leader takes a step of that move, however stale its catalogue is.
+//!
+//! # Late reports
+//! A report that a replica has joined may arrive after its departure was planned. Taken for the end of that departure, it would have
+//! a voter dropped. So the two ends are different steps: [`MoveStep::Joined`], and [`Catalogue::departure_step`].
 
 use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_core::event::{Command, GroupStatus, Member, MemberChange};
@@ -42,10 +46,8 @@ pub enum Step {
     Report(ReplicaId, MoveStep),
     /// Asks its core for a change of members.
     Change(Box<Command>),
-    /// Tells the catalogue that this replica has come, or gone, if [`is_known`].
-    Settle(ReplicaId),
-    /// Tells the catalogue that this newcomer is withdrawn, or this replica has gone ([`Catalogue::departure_step`]), if [`is_known`].
-    Withdraw(ReplicaId),
+    /// Tells the catalogue that this replica has joined, was withdrawn or has departed, if [`is_known`].
+    Settle(ReplicaId, MoveStep),
 }
 
 /// The next step for a group that is led by the replica of `status`; none while somebody else has to do something first.
@@ -108,10 +110,7 @@ fn next_of_departure(view: &Catalogue, status: &GroupStatus, member: &Member) ->
     if status.membership.member(member.replica).is_some() {
         change(status, MemberChange::Remove(member.replica))
     } else if status.membership.was_removed(member.replica) || is_barred || mutated!(NumberLeftUnused) {
-        match view.departure_step() {
-            MoveStep::Settled => Step::Settle(member.replica),
-            _ => Step::Withdraw(member.replica),
-        }
+        Step::Settle(member.replica, view.departure_step())
     } else {
         change(status, MemberChange::AddLearner(*member))
     }
@@ -134,7 +133,7 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
         return Some(change(status, MemberChange::Remove(failed)));
     }
     if withdraws && members.was_removed(joining) {
-        return Some(Step::Withdraw(joining));
+        return Some(Step::Settle(joining, MoveStep::Withdrawn));
     }
     if withdraws && members.member(joining).is_some() {
         return Some(change(status, MemberChange::Remove(joining)));
@@ -162,7 +161,7 @@ fn next_of_move(view: &Catalogue, group: &Group<'_>, status: &GroupStatus, repli
         return Some(change(status, MemberChange::Remove(lost.replica)));
     }
     Some(match (members.is_voter(joining), leaving.next()) {
-        (true, None) => Step::Settle(joining),
+        (true, None) => Step::Settle(joining, MoveStep::Joined),
         (true, Some(remove)) => change(status, MemberChange::Remove(remove)),
         // The only voter has nobody to hand over to before the promotion.
         (false, Some(remove)) if members.voters.len() > 1 => Step::Change(Box::new(Command::SwapMember {

@@ -71,6 +71,8 @@ fn seeds_that_failed_once_hold() {
         // The leader of a lost meta group reported that a learner of its successor had left.
         27_123_799, // The planner began to balance just after the cluster was judged to be at rest.
         27_123_916,
+        // A late report that a replica had joined ended its departure, and it was dropped while it still voted.
+        681_231_159,
     ] {
         assert_eq!(cairn_sim::control_plane::run(seed, false).err(), None, "seed {seed}");
     }

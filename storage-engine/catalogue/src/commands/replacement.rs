@@ -340,7 +340,7 @@ fn move_on(
             )))
         };
     }
-    if step == MoveStep::Settled {
+    if matches!(step, MoveStep::Settled | MoveStep::Joined) {
         return Ok(member_changes
             .complete(joining, revision)
             .map_or(Moved::Nothing, Moved::Settled));

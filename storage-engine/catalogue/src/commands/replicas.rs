@@ -246,6 +246,32 @@ mod tests {
     }
 
     #[test]
+    fn a_late_report_that_a_replica_has_joined_does_not_end_its_departure() {
+        let mut catalogue: Catalogue = sample(3);
+        let group: GroupId = volume(&mut catalogue, &[1]);
+        run(&mut catalogue, &come(group, &[2, 3])).unwrap();
+        let coming: Vec<ReplicaId> = catalogue.moves().map(|(_, own)| own.joining.replica).collect();
+        let report = |catalogue: &mut Catalogue| {
+            for &joining in &coming {
+                run(
+                    catalogue,
+                    &Command::AdvanceMove {
+                        group,
+                        joining,
+                        step: MoveStep::Joined,
+                        revision: LogIndex(7),
+                    },
+                )
+                .unwrap();
+            }
+        };
+        report(&mut catalogue);
+        run(&mut catalogue, &go(group, &coming)).unwrap();
+        report(&mut catalogue);
+        assert_eq!((catalogue.departing().count(), catalogue.removed().count()), (2, 0));
+    }
+
+    #[test]
     fn what_cannot_be_is_refused_and_says_why() {
         let mut catalogue = sample(4);
         let group = volume(&mut catalogue, &[1]);

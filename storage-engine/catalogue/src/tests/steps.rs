@@ -122,11 +122,15 @@ fn course(mut status: GroupStatus, mut changes: MemberChanges) -> String {
                 assert!(changes.advance(replica, step));
                 step.name().to_owned()
             }
-            Step::Settle(replica) => {
-                assert!(changes.depart(replica, LAST) || changes.complete(replica, LAST).is_some());
+            Step::Settle(replica, MoveStep::Joined) => {
+                assert!(changes.complete(replica, LAST).is_some());
                 "settle".to_owned()
             }
-            Step::Withdraw(replica) => {
+            Step::Settle(replica, MoveStep::Settled) => {
+                assert!(changes.depart(replica, LAST));
+                "settle".to_owned()
+            }
+            Step::Settle(replica, _) => {
                 assert!(changes.withdraw(&members(&[1, 2, 3]), replica, LAST));
                 "withdrawn".to_owned()
             }

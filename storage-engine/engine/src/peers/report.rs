@@ -9,11 +9,11 @@ use cairn_api::ids::NodeId;
 use cairn_api::ids::{GroupId, LogIndex, ReplicaId, SnapshotId};
 use cairn_catalogue::vote::Silences;
 use cairn_catalogue::{
-    Command, Fate, MoveStep, NodeRecord, PlacementCommand, Remains, SalvageCommand, SnapshotCommand, codec,
+    Catalogue, Command, Fate, MoveStep, NodeRecord, PlacementCommand, Remains, SalvageCommand, SnapshotCommand, codec,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
-use super::convert;
+use super::{convert, route, rules};
 use crate::state::Engine;
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -58,16 +58,40 @@ pub(crate) async fn step(
     step: MoveStep,
     revision: LogIndex,
 ) -> Result<(), String> {
-    let request = api::AdvanceSwapRequest {
-        volume_id: group.get(),
-        replica_id: replica.get(),
-        step: step.name().to_owned(),
-        revision: revision.get(),
+    let send = |step: MoveStep| {
+        advance_swap(
+            engine,
+            Request::new(api::AdvanceSwapRequest {
+                volume_id: group.get(),
+                replica_id: replica.get(),
+                step: step.name().to_owned(),
+                revision: revision.get(),
+            }),
+        )
     };
-    match advance_swap(engine, Request::new(request)).await {
-        Ok(_) => Ok(()),
-        Err(status) => Err(format!("not reported: {}", status.message())),
-    }
+    let reply: Reply<api::AdvanceSwapReply> = match send(step).await {
+        // The meta leader is of an earlier release.
+        Err(status) if step == MoveStep::Joined && status.code() == Code::InvalidArgument => {
+            let current: Arc<Catalogue> = route::current_catalogue(engine)
+                .await
+                .map_err(|status| status.message().to_owned())?;
+            if !is_joining(&current, group, replica) {
+                return Ok(());
+            }
+            send(MoveStep::Settled).await
+        }
+        reply => reply,
+    };
+    reply
+        .map(drop)
+        .map_err(|status| format!("not reported: {}", status.message()))
+}
+
+/// Earlier releases know only `Settled`, which would also end the replica's departure if its move is over.
+fn is_joining(current: &Catalogue, group: GroupId, replica: ReplicaId) -> bool {
+    current
+        .member_changes(group)
+        .is_some_and(|changes| changes.move_of(replica).is_some())
 }
 
 /// Tells the meta leader of a replica, wherever the leader is.
@@ -107,11 +131,18 @@ pub(crate) async fn advance_swap(
         request,
         advance_swap,
         |engine, request: api::AdvanceSwapRequest| async move {
-            let step = MoveStep::from_name(&request.step)
+            let mut step: MoveStep = MoveStep::from_name(&request.step)
                 .ok_or_else(|| Status::invalid_argument(format!("unknown step '{}'", request.step)))?;
+            let (group, joining): (GroupId, ReplicaId) = (GroupId(request.volume_id), ReplicaId(request.replica_id));
+            if step == MoveStep::Joined && !rules::are_known(&engine, &engine.meta.view(), rules::JOINED) {
+                if !is_joining(&*engine.meta.barrier().await?, group, joining) {
+                    return Ok(api::AdvanceSwapReply {});
+                }
+                step = MoveStep::Settled;
+            }
             let command = Command::AdvanceMove {
-                group: GroupId(request.volume_id),
-                joining: ReplicaId(request.replica_id),
+                group,
+                joining,
                 step,
                 revision: LogIndex(request.revision),
             };

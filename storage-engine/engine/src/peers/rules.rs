@@ -30,6 +30,8 @@ pub(crate) const SHARING: u32 = 7;
 pub(crate) const UNDO: u32 = 8;
 /// For terms, quotas, usage, cold data, and keys in AWS KMS.
 pub(crate) const TENANCY: u32 = 9;
+/// For the step `Joined` of a move.
+pub(crate) const JOINED: u32 = 9;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///

@@ -105,8 +105,7 @@ async fn advance(
                     _ => return Ok(()),
                 }
             }
-            Some(Step::Settle(replica)) => return settle(engine, view, &status, replica, MoveStep::Settled).await,
-            Some(Step::Withdraw(replica)) => return settle(engine, view, &status, replica, MoveStep::Withdrawn).await,
+            Some(Step::Settle(replica, end)) => return settle(engine, view, &status, replica, end).await,
         }
     }
 }

@@ -325,20 +325,13 @@ impl World {
                     self.note("changes of members asked for", (node, &change));
                     self.cluster.start_command(node, *change);
                 }
-                Some(Step::Settle(replica)) if steps::is_known(&status.membership, revision) => {
-                    self.send(
-                        node,
-                        advance(group.id, replica, MoveStep::Settled, status.membership.revision),
-                    );
+                Some(Step::Settle(replica, end)) if steps::is_known(&status.membership, revision) => {
+                    if end == MoveStep::Withdrawn {
+                        self.note("moves withdrawn, and departures after a salvage", (group.id, replica));
+                    }
+                    self.send(node, advance(group.id, replica, end, status.membership.revision));
                 }
-                Some(Step::Withdraw(replica)) if steps::is_known(&status.membership, revision) => {
-                    self.note("moves withdrawn, and departures after a salvage", (group.id, replica));
-                    self.send(
-                        node,
-                        advance(group.id, replica, MoveStep::Withdrawn, status.membership.revision),
-                    );
-                }
-                Some(Step::Settle(_) | Step::Withdraw(_)) | None => {}
+                Some(Step::Settle(..)) | None => {}
             }
         }
     }
