@@ -115,7 +115,9 @@ pub(crate) async fn serve(
 ) -> Result<Response<api::ListPoolsReply>, Status> {
     let asked: api::ListPoolsRequest = request.get_ref().clone();
     route::require_cluster(engine)?;
-    if !observe::is_large(&engine.meta.view()) || !engine.meta.has_leader() {
+    let is_forwarded: bool = route::was_passed_on(&request);
+    let is_for_leader: bool = is_forwarded || observe::is_large(&engine.meta.view()) && engine.meta.has_leader();
+    if !is_for_leader {
         return list(engine, route::catalogue_soon(engine).await?, &asked)
             .await
             .map(Response::new);
@@ -127,6 +129,9 @@ pub(crate) async fn serve(
             &asked
         ))
     };
+    if is_forwarded {
+        return leaders.await;
+    }
     match tokio::time::timeout(route::FRESH_PATIENCE, leaders).await {
         Ok(Err(status)) if status.code() == Code::Unavailable => {}
         Ok(result) => return result,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, NodeId};
-use cairn_catalogue::Catalogue;
+use cairn_catalogue::{Catalogue, NodeRecord};
 use cairn_reactor::Dialling;
 
 use super::resolve::{self, Resolver};
@@ -177,6 +177,23 @@ impl PeerBook {
         is_complete
     }
 
+    /// A node may also have returned to the catalogue's address.
+    fn hear(&mut self, node: &NodeRecord, address: String) {
+        let before: Option<String> = self.heard.remove(&node.id).map(|heard| heard.address);
+        if *before.as_ref().unwrap_or(&node.data_address) != address {
+            self.published = None;
+        }
+        if address != node.data_address {
+            self.heard.insert(
+                node.id,
+                Heard {
+                    address,
+                    instead_of: node.data_address.clone(),
+                },
+            );
+        }
+    }
+
     /// While the meta group has no leader: asks the engines that are known, and the seeds, where they listen now, and
     /// notes what differs from the catalogue.
     pub(super) async fn listen_around(&mut self, engine: &Arc<Engine>) {
@@ -210,14 +227,7 @@ impl PeerBook {
             let Some(node) = node.filter(|_| info.cluster_id == cluster) else {
                 continue;
             };
-            if info.data_address != node.data_address {
-                let heard = Heard {
-                    address: info.data_address,
-                    instead_of: node.data_address.clone(),
-                };
-                self.heard.insert(node.id, heard);
-                self.published = None;
-            }
+            self.hear(node, info.data_address);
         }
     }
 }
@@ -256,6 +266,10 @@ mod tests {
             old,
             "what is old stays forgotten"
         );
+        for address in ["10.0.0.9:7401", &old] {
+            book.hear(&catalogue.nodes[&node(2)], address.to_owned());
+            assert_eq!(book.peers(&catalogue)[&disk(2)].address, address);
+        }
     }
 
     #[test]

@@ -68,11 +68,14 @@ fn add_nodes(cluster: &Cluster, numbers: Range<usize>) -> Result<()> {
         })
     };
     let file: String = cluster.commands().join("nodes.json").display().to_string();
-    std::fs::write(
-        &file,
-        json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(numbers.clone().map(node))}).to_string(),
-    )?;
-    kubectl(cluster, &["apply", "--server-side", "-f", &file])?;
+    // One command for all would time out on a slow machine.
+    for items in Vec::from_iter(numbers.clone().map(node)).chunks(100) {
+        std::fs::write(
+            &file,
+            json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string(),
+        )?;
+        kubectl(cluster, &["apply", "--server-side", "-f", &file])?;
+    }
     calmly("each node has a StorageNode, and none changes", MINUTE * 30, || {
         let versions = || {
             typed(
