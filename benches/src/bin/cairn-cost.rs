@@ -22,15 +22,37 @@ fn measured(work: &mut dyn FnMut()) {
     std::hint::black_box(());
 }
 
+fn batches(cluster: &mut Instant, depth: usize, ops: impl Iterator<Item = BlockOp>) {
+    for (number, op) in (1_usize..).zip(ops) {
+        cluster.submit(op);
+        if number.is_multiple_of(depth) {
+            cluster.settle();
+            assert_eq!(cluster.take_all(), depth, "all requests succeed");
+        }
+    }
+}
+
 /// Each run goes to the same random blocks, so that reads find data.
 fn requests(cluster: &mut Instant, count: usize, depth: usize, op: impl Fn(u64) -> BlockOp) {
     let mut rng = Rng::new(1);
-    for _ in 0..count / depth {
-        for _ in 0..depth {
-            cluster.submit(op(rng.below(VOLUME_BLOCKS) * 4096));
-        }
-        cluster.settle();
-        assert_eq!(cluster.take_all(), depth, "all requests succeed");
+    batches(cluster, depth, (0..count).map(|_| op(rng.below(VOLUME_BLOCKS) * 4096)));
+}
+
+/// Sequential requests of 1 MiB at queue depth 8, in a cluster of their own.
+fn large_requests(payload: &Payload) {
+    const COUNT: u64 = 128;
+    let write: &dyn Fn(u64) -> BlockOp = &|offset| BlockOp::Write {
+        offset,
+        data: payload.of(1 << 20),
+    };
+    let read: &dyn Fn(u64) -> BlockOp = &|offset| BlockOp::Read {
+        offset,
+        length: 1 << 20,
+    };
+    let mut cluster: Instant = Instant::new();
+    for (name, op) in [("write", write), ("read", read)] {
+        measured(&mut || batches(&mut cluster, 8, (0..COUNT).map(|number| op(number << 20))));
+        println!("{COUNT} {name} 1 MiB, depth 8");
     }
 }
 
@@ -64,4 +86,5 @@ fn main() {
             (0..count).for_each(|_| cluster.tick());
         });
     }
+    large_requests(&payload);
 }
