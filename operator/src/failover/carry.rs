@@ -4,13 +4,16 @@
 
 use std::time::Duration;
 
-use cairn_api::control::DetachVolumeRequest;
+use cairn_api::client::GENERATION_MAX;
+use cairn_api::control::{DetachVolumeRequest, GetVolumeRequest, Volume};
 use cairn_api::labels::DRIVER;
+use cairn_client::{Failure, Kind};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Taint};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
+use tonic::Response;
 
 use super::taint::{TAINT, is_fenced};
 use super::watch::ObservedNodes;
@@ -75,27 +78,17 @@ fn held_by<'a>(seen: &'a ObservedNodes, name: &'a str) -> impl Iterator<Item = S
 /// Takes volumes from a node; returns those for which that failed.
 async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[String]) -> Vec<(String, Error)> {
     let take = async |volume: String| {
-        let mut request = DetachVolumeRequest {
-            name: volume.clone(),
-            force: true,
-            ..DetachVolumeRequest::default()
-        };
-        // The other node of a live migration keeps the volume.
-        if seen
-            .volumes
-            .iter()
-            .any(|known| known.name == volume && !known.shared_with.is_empty())
-        {
-            (request.client, request.generation) = (name.to_owned(), cairn_api::client::GENERATION_MAX);
-        }
         let doing = format!("volume '{volume}' could not be detached from {name}");
         let engines = context.certificates.engines(seen.heard.engines.clone(), FENCE_TIME_MAX);
-        let taken = engines
-            .call(&doing, async move |client| {
-                client.detach_volume(request.clone()).await.map(|_| ())
-            })
-            .await;
-        match taken {
+        let detach = async |request: DetachVolumeRequest| {
+            let reply = engines.call(&doing, async move |client| client.detach_volume(request.clone()).await);
+            Ok(reply.await?.into_inner().epoch)
+        };
+        let request: GetVolumeRequest = GetVolumeRequest { name: volume.clone() };
+        let current = engines.call(&doing, async move |client| {
+            client.get_volume(request.clone()).await.map(Response::into_inner)
+        });
+        match detach_from(name, &volume, detach, current).await {
             Ok(()) => {
                 tracing::info!(node = name, volume, "fenced");
                 None
@@ -104,6 +97,37 @@ async fn take(context: &Context, seen: &ObservedNodes, name: &str, volumes: &[St
         }
     };
     at_once(volumes, take).await
+}
+
+/// Detaches a volume from a node by name: it may have moved since it was listed, or be shared with the other node of a live migration.
+/// `detach` returns the new epoch, or 0 if the client did not have the volume.
+async fn detach_from<F: Future<Output = Result<u64, Failure>>>(
+    node: &str,
+    volume: &str,
+    detach: impl Fn(DetachVolumeRequest) -> F,
+    current: impl Future<Output = Result<Volume, Failure>>,
+) -> Result<(), Failure> {
+    let from = |client: &str, generation: u64| DetachVolumeRequest {
+        name: volume.to_owned(),
+        force: true,
+        client: client.to_owned(),
+        generation,
+    };
+    if detach(from(node, GENERATION_MAX)).await? == 0 {
+        // An unnamed client of the node's engine is listed under the node's name, too. Only a detach without a name reaches it.
+        let current: Volume = current.await?;
+        if current.leader.is_empty() {
+            return Err(Failure::new(
+                Kind::Unavailable,
+                format!("volume '{volume}' has no leader that could name its client"),
+                "",
+            ));
+        }
+        if current.shared_with.is_empty() && current.is_attached_to(node) {
+            detach(from("", 0)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Does something about several volumes at a time: each that has no majority takes all of its time. Returns what came of them.
@@ -248,6 +272,9 @@ fn claims_of(pod: &Pod) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+    use std::future::ready;
+
     use super::*;
 
     #[test]
@@ -311,5 +338,36 @@ mod tests {
             (volume != "7").then_some(volume)
         };
         assert_eq!(at_once(&volumes, wait).await.len(), VOLUMES_AT_ONCE - 1);
+    }
+
+    #[tokio::test]
+    async fn a_volume_that_has_moved_is_not_taken_from_its_new_node() {
+        for (epoch, holder, sharers, wanted) in [
+            (7, "dead", &[][..], &["dead"][..]),
+            (0, "other", &[], &["dead"]),
+            (0, "dead", &["dead", "other"], &["dead"]),
+            (0, "dead", &[], &["dead", ""]),
+        ] {
+            let asked: RefCell<Vec<String>> = RefCell::default();
+            let detach = |request: DetachVolumeRequest| {
+                asked.borrow_mut().push(request.client);
+                ready(Ok(epoch))
+            };
+            let current: Volume = Volume {
+                leader: "other".to_owned(),
+                attached_to: holder.to_owned(),
+                shared_with: sharers.iter().copied().map(str::to_owned).collect(),
+                ..Volume::default()
+            };
+            detach_from("dead", "v", detach, ready(Ok(current))).await.unwrap();
+            assert_eq!(asked.take(), wanted, "epoch {epoch}, held by {holder} and {sharers:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_volume_without_a_leader_does_not_count_as_detached() {
+        let result: Result<(), Failure> =
+            detach_from("dead", "v", |_| ready(Ok(0)), ready(Ok(Volume::default()))).await;
+        assert_eq!(result.unwrap_err().kind, Kind::Unavailable);
     }
 }
