@@ -56,6 +56,12 @@ pub(crate) async fn create(context: &Context, args: &SnapshotCreateArgs) -> Resu
         }
     }
     drop(waiting);
+    if snapshot.state() == SnapshotState::Deleting {
+        return Err(CliError::failed(
+            format!("{what}: it was deleted meanwhile"),
+            "run the command again",
+        ));
+    }
     context.output.show(&SnapshotView::new(&snapshot))
 }
 

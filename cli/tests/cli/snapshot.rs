@@ -145,3 +145,20 @@ journal  both      ready  2000-02-29 12:34:56Z   1 GiB  8 KiB      4 KiB
     assert_eq!(cairn("snapshot create --name all").code, 2, "no volume at all");
     assert_eq!(cairn("snapshot create data").code, 2, "no name");
 }
+
+#[test]
+fn a_snapshot_that_is_deleted_before_it_is_ready_is_an_error() {
+    let fake = with_volume();
+    let line: String = format!("--engine {} snapshot create data --name monday", fake.address);
+    run(&line).ok();
+    fake.state()
+        .snapshots
+        .values_mut()
+        .for_each(|snapshot| snapshot.set_state(cairn_api::control::SnapshotState::Deleting));
+    let ran = run(&line);
+    assert!(
+        ran.code == 1 && ran.stderr.contains("it was deleted meanwhile"),
+        "{}",
+        ran.stderr
+    );
+}

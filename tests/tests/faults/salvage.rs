@@ -293,3 +293,34 @@ fn two_salvages_that_meet_delete_nothing_of_each_other() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_salvage_cancels_an_unfinished_snapshot() -> Result<()> {
+    with_fresh(&scene::options(), |cluster| {
+        cluster.create_volume(VOLUME, 4 << 20)?;
+        // With a down, c has all that is committed.
+        cluster.engines[0].kill()?;
+        stalls::ok(|| {
+            cluster
+                .cairn()
+                .args(["snapshot", "create", VOLUME, "--name", "finished"])
+        })?;
+        cluster.engines[1].kill()?;
+        stalls::ok(|| cluster.cairn().args(["cluster", "salvage", "--yes"]))?;
+        let expect = |wanted: &[&str]| {
+            let listed: Value = cluster.json(&["snapshot", "list", VOLUME])?;
+            let snapshots: &Vec<Value> = listed["snapshots"].as_array().context("no snapshots")?;
+            ensure!(
+                snapshots.iter().map(|snapshot| &snapshot["name"]).eq(wanted),
+                "{listed}"
+            );
+            Ok(())
+        };
+        wait::until("a snapshot waits for the quorum", PATIENCE, || {
+            cluster.run(&["snapshot", "create", VOLUME, "--name", "unfinished", "--timeout", "3s"])?;
+            expect(&["finished", "unfinished"])
+        })?;
+        stalls::ok(|| cluster.cairn().args(["volume", "salvage", VOLUME, "--yes"]))?;
+        wait::until("it is cancelled", PATIENCE, || expect(&["finished"]))
+    })
+}

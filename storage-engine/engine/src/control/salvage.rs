@@ -7,8 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::control as api;
-use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId};
-use cairn_catalogue::{Catalogue, Command, NodeRecord, Remains, SalvageCommand, VolumeRecord, codec, salvage};
+use cairn_api::ids::{DiskId, GroupId, LogIndex, NodeId, ReplicaId, SnapshotId};
+use cairn_catalogue::{
+    Catalogue, Command, NodeRecord, Remains, SalvageCommand, SnapshotCommand, SnapshotKind, SnapshotPhase,
+    SnapshotRecord, VolumeRecord, codec, salvage,
+};
 use cairn_core::event::{Command as CoreCommand, Member, MemberChange, Salvage};
 use tonic::{Request, Status};
 
@@ -47,9 +50,20 @@ pub(super) async fn volume(
     let found: Vec<Remains> = remains::gather(engine, nodes, question).await?.replicas;
     let chosen: &Remains = salvage::choose(&catalogue, volume, &found, from).map_err(Status::failed_precondition)?;
     let survivor: Member = chosen.member;
+    let mut consequences: Vec<String> = salvage::consequences(&catalogue, volume, &found, chosen);
+    consequences.extend(
+        unfinished(&catalogue, group)
+            .filter(|record| !record.hidden)
+            .map(|record| {
+                format!(
+                    "Snapshot '{}' is unfinished, and is cancelled unless the remaining replica has it.",
+                    record.name
+                )
+            }),
+    );
     let reply = api::SalvageReply {
         node: catalogue.node_name(survivor.node),
-        consequences: salvage::consequences(&catalogue, volume, &found, chosen),
+        consequences,
         done: request.confirmed,
     };
     rules::check(engine, rules::SALVAGE).await?;
@@ -60,8 +74,18 @@ pub(super) async fn volume(
         .meta
         .execute(&Command::Salvage(SalvageCommand::Begin { group, survivor }))
         .await?;
+    let mut cancelled: Vec<SnapshotId> = unfinished(&*engine.meta.barrier().await?, group)
+        .map(|record| record.id)
+        .collect();
     let salvaged: Remains = have_salvaged(engine, group, survivor).await?;
-    let snapshots = salvaged.snapshots.iter().map(|(id, ..)| *id).collect();
+    let snapshots: Vec<SnapshotId> = salvaged.snapshots.iter().map(|(id, ..)| *id).collect();
+    cancelled.retain(|snapshot| !snapshots.contains(snapshot));
+    for snapshot in cancelled {
+        engine
+            .meta
+            .execute(&Command::Snapshot(SnapshotCommand::Delete { group, snapshot }))
+            .await?;
+    }
     let complete = SalvageCommand::Complete {
         group,
         revision: salvaged.revision,
@@ -71,6 +95,14 @@ pub(super) async fn volume(
     engine.wake.notify_one();
     tracing::warn!(volume = volume.name, from = reply.node, "a volume is salvaged");
     Ok(reply)
+}
+
+/// The snapshots that a salvage cancels unless the survivor has them. The lost replicas may have taken one, and their late report
+/// would mark it as ready. The snapshot of a revert stays, because the survivor may go on with the revert.
+fn unfinished(catalogue: &Catalogue, group: GroupId) -> impl Iterator<Item = &SnapshotRecord> {
+    catalogue.snapshots_of(group).filter(|record| {
+        record.phase == SnapshotPhase::Creating && !matches!(record.kind, SnapshotKind::BeforeRevert(_))
+    })
 }
 
 /// Has the survivor's engine do what the catalogue has begun.

@@ -58,7 +58,7 @@ pub(super) async fn create(engine: &Arc<Engine>, request: api::CreateSnapshotReq
     .await
 }
 
-/// Commits the request for a snapshot, and waits a little. Fails with `gone` if its record disappears.
+/// Commits the request for a snapshot, and waits a little. Fails with `gone` if it is deleted meanwhile.
 pub(super) async fn make(
     engine: &Arc<Engine>,
     volume: &VolumeRecord,
@@ -72,7 +72,11 @@ pub(super) async fn make(
     let mut asked: Instant = Instant::now();
     loop {
         let view = engine.meta.view();
-        let snapshot = view.snapshots.get(&(volume.group, id)).ok_or_else(|| gone.clone())?;
+        let snapshot = view
+            .snapshots
+            .get(&(volume.group, id))
+            .filter(|snapshot| snapshot.phase != SnapshotPhase::Deleting)
+            .ok_or_else(|| gone.clone())?;
         if snapshot.phase != SnapshotPhase::Creating || Instant::now() >= deadline {
             return Ok(convert::snapshot(&view, volume, snapshot, &BTreeMap::new()));
         }

@@ -73,6 +73,14 @@ impl Task for SnapshotDriver {
 
 /// What is to be done for one volume, in the order of the numbers: a later one spends those before it.
 async fn volume(engine: &Arc<Engine>, view: &Catalogue, disk: DiskId, group: GroupId) -> Result<(), String> {
+    // The salvage would delete a snapshot that it has not found on the survivor.
+    if view
+        .volumes
+        .get(&group)
+        .is_some_and(|volume| volume.member_changes.is_salvaging())
+    {
+        return Err("its salvage is incomplete".to_owned());
+    }
     for snapshot in view.snapshots_of(group) {
         match snapshot.phase {
             // Whoever coordinates those that are made together makes it, and it comes before those with higher numbers.
