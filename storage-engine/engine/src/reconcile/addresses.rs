@@ -3,7 +3,8 @@
 //! Addresses come from the catalogue. If so many nodes have changed address that the meta group has no leader, the catalogue cannot be
 //! updated. Engines then ask each other directly, and an address learned that way overrides the catalogue until that node's address changes
 //! there. Dropping the override as soon as a leader is elected would be too early: the leader has not recorded the new addresses yet, so
-//! all engines would return to the old ones and lose the leader again.
+//! all engines would return to the old ones and lose the leader again. It is checked once a minute, because the node may have
+//! returned to its recorded address, and then the catalogue never changes.
 //!
 //! In a large cluster, only disks that share a group stay connected, so that an election never waits for a handshake. Other links
 //! are dialled on demand.
@@ -16,6 +17,7 @@ use std::time::Duration;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
 use cairn_catalogue::{Catalogue, NodeRecord};
 use cairn_reactor::Dialling;
+use tokio::time::Instant;
 
 use super::resolve::{self, Resolver};
 use crate::access::links_to;
@@ -25,6 +27,8 @@ use crate::state::Engine;
 /// An engine outside the meta group asks so many others at a time. If all asked all, a large cluster could not elect a leader.
 const ASKED_MAX: usize = 8;
 const ON_DEMAND: Dialling = Dialling::OnDemand(Duration::from_secs(300));
+/// Under a meta leader, a node records a new address well within this time.
+const RECHECK_PAUSE: Duration = Duration::from_secs(60);
 
 /// An address that a node named when it was asked.
 #[derive(Debug)]
@@ -51,14 +55,19 @@ struct Inputs {
     linked: BTreeSet<DiskId>,
 }
 
+/// A peer's address, its node, and when it is dialled.
+type Told = (SocketAddr, String, Dialling);
+
 /// What the disks' threads were told last.
 #[derive(Default)]
 pub(super) struct PeerBook {
     /// For each local disk, each peer as it was told.
-    told: BTreeMap<(DiskId, DiskId), (SocketAddr, String, Dialling)>,
+    told: BTreeMap<DiskId, BTreeMap<DiskId, Told>>,
     /// What the last pass went by, if the threads took all of it.
     published: Option<Inputs>,
     heard: BTreeMap<NodeId, Heard>,
+    /// When engines were last asked for their addresses.
+    asked_at: Option<Instant>,
     resolver: Resolver,
 }
 
@@ -140,13 +149,14 @@ impl PeerBook {
     /// Returns whether the threads took all the news.
     fn tell(&mut self, engine: &Engine, now: &Inputs, peers: &BTreeMap<DiskId, Peer>) -> bool {
         let mut is_complete: bool = true;
-        self.told.retain(|(local, _), _| now.partners.contains_key(local));
+        self.told.retain(|local, _| now.partners.contains_key(local));
         for (&local, partners) in &now.partners {
             let Some(thread) = engine.disks.thread_of(local) else {
                 return false;
             };
-            self.told.retain(|(own, disk), (address, node, _)| {
-                if *own != local || peers.contains_key(disk) {
+            let known: &mut BTreeMap<DiskId, Told> = self.told.entry(local).or_default();
+            known.retain(|disk, (address, node, _)| {
+                if peers.contains_key(disk) {
                     return true;
                 }
                 let is_told: bool = thread.set_peer(*disk, *address, links_to(engine, node, *address), Dialling::Never);
@@ -162,19 +172,38 @@ impl PeerBook {
                 } else {
                     ON_DEMAND
                 };
-                let told: (SocketAddr, String, Dialling) = (address, peer.node.clone(), dialling);
-                if self.told.get(&(local, *disk)) == Some(&told) {
+                let told: Told = (address, peer.node.clone(), dialling);
+                if known.get(disk) == Some(&told) {
                     continue;
                 }
                 if thread.set_peer(*disk, address, links_to(engine, &peer.node, address), dialling) {
                     tracing::debug!(%local, peer = %disk, %address, "a peer's address");
-                    self.told.insert((local, *disk), told);
+                    known.insert(*disk, told);
                 } else {
                     is_complete = false;
                 }
             }
         }
         is_complete
+    }
+
+    /// The recorded control addresses of the nodes whose overrides are due to be checked.
+    fn overdue(&self, catalogue: &Catalogue, now: Instant) -> Vec<String> {
+        let is_due: bool = self.asked_at.is_some_and(|at| now.duration_since(at) >= RECHECK_PAUSE);
+        self.heard
+            .keys()
+            .filter(|_| is_due)
+            .filter_map(|node| Some(catalogue.nodes.get(node)?.control_address.clone()))
+            .collect()
+    }
+
+    /// While the meta group has a leader: checks the overrides that still stand.
+    pub(super) async fn recheck(&mut self, engine: &Arc<Engine>) {
+        let view: Arc<Catalogue> = engine.meta.view();
+        let addresses: Vec<String> = self.overdue(&view, Instant::now());
+        if !addresses.is_empty() {
+            self.ask(engine, &view, addresses).await;
+        }
     }
 
     /// A node may also have returned to the catalogue's address.
@@ -216,6 +245,11 @@ impl PeerBook {
             addresses.sort_by_cached_key(|_| uuid::Uuid::new_v4());
             addresses.truncate(ASKED_MAX);
         }
+        self.ask(engine, &view, addresses).await;
+    }
+
+    async fn ask(&mut self, engine: &Arc<Engine>, view: &Catalogue, addresses: Vec<String>) {
+        self.asked_at = Some(Instant::now());
         let probes: Vec<_> = addresses
             .into_iter()
             .map(|address| tokio::spawn(route::probe(Arc::clone(engine), address)))
@@ -279,5 +313,18 @@ mod tests {
         assert_eq!(partners(&catalogue, disk(7)), [1, 8].map(disk).into());
         assert!(partners(&catalogue, disk(1)).is_superset(&[2, 3, 7, 8].map(disk).into()));
         assert!(partners(&catalogue, disk(9)).is_empty());
+    }
+
+    #[test]
+    fn an_override_is_checked_after_a_minute() {
+        let (catalogue, mut book, start): (Catalogue, PeerBook, Instant) =
+            (sample(3), PeerBook::default(), Instant::now());
+        book.hear(&catalogue.nodes[&node(2)], "moved:7401".to_owned());
+        book.asked_at = Some(start);
+        assert!(book.overdue(&catalogue, start + RECHECK_PAUSE / 2).is_empty());
+        assert_eq!(
+            book.overdue(&catalogue, start + RECHECK_PAUSE),
+            [catalogue.nodes[&node(2)].control_address.as_str()]
+        );
     }
 }

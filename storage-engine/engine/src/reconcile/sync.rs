@@ -151,6 +151,7 @@ impl Task {
         engine.meta.publish_leader();
         if engine.meta.has_leader() {
             self.leaderless = 0;
+            self.book.recheck(engine).await;
         } else {
             self.leaderless += 1;
             // Who has moved himself knows that others may have.
