@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_api::control::{self as api, Drain, Health, NodeHealth};
 use cairn_api::labels::EVICTING_HOLDER;
 use cairn_client::{Engines, Failure, Kind, joining};
-use futures::future::{Either, select, select_ok};
+use futures::future::{Either, select_ok};
 use tonic::{Code, Response};
 
 use crate::context::Context;
@@ -181,11 +181,11 @@ impl Heard {
             tokio::time::sleep(cairn_client::watch::LAG).await;
             self.watch(context).await
         };
-        match select(pin!(self.list(context)), pin!(watched)).await {
-            Either::Left((Ok(volumes), _)) | Either::Right((Ok(volumes), _)) => Ok(volumes),
-            Either::Left((Err(_), watched)) => watched.await,
-            Either::Right((Err(_), listed)) => listed.await,
-        }
+        Ok(
+            select_ok([Either::Left(pin!(self.list(context))), Either::Right(pin!(watched))])
+                .await?
+                .0,
+        )
     }
 
     async fn list(&self, context: &Context) -> Result<Vec<api::Volume>, Failure> {

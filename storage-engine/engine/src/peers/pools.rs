@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId};
@@ -9,7 +10,7 @@ use cairn_catalogue::names::DEFAULT_POOL;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::placement::{self, NoPlace, PlacementRequest};
 use cairn_catalogue::{Catalogue, DiskRecord};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::observe::{self, SILENT, healthy_disks};
 use super::{convert, route};
@@ -129,15 +130,8 @@ pub(crate) async fn serve(
             &asked
         ))
     };
-    if is_forwarded {
-        return leaders.await;
-    }
-    match tokio::time::timeout(route::FRESH_PATIENCE, leaders).await {
-        Ok(Err(status)) if status.code() == Code::Unavailable => {}
-        Ok(result) => return result,
-        Err(_) => {}
-    }
-    list(engine, engine.meta.view(), &asked).await.map(Response::new)
+    let timeout: Option<Duration> = (!is_forwarded).then_some(route::FRESH_PATIENCE);
+    route::or_here_after(engine, timeout, leaders, |view, _| list(engine, view, &asked)).await
 }
 
 /// What each pool has, and how large a volume it could take now.

@@ -169,10 +169,20 @@ pub(crate) async fn or_here<A, F: Future<Output = Result<A, Status>>>(
     leaders: impl Future<Output = Result<Response<A>, Status>>,
     here: impl FnOnce(Arc<Catalogue>, String) -> F,
 ) -> Result<Response<A>, Status> {
-    if !is_allowed {
+    or_here_after(engine, is_allowed.then_some(LOOK_PATIENCE), leaders, here).await
+}
+
+/// The same with another timeout. Without one, only the leader answers.
+pub(crate) async fn or_here_after<A, F: Future<Output = Result<A, Status>>>(
+    engine: &Arc<Engine>,
+    timeout: Option<Duration>,
+    leaders: impl Future<Output = Result<Response<A>, Status>>,
+    here: impl FnOnce(Arc<Catalogue>, String) -> F,
+) -> Result<Response<A>, Status> {
+    let Some(timeout) = timeout else {
         return leaders.await;
-    }
-    let status: Status = match tokio::time::timeout(LOOK_PATIENCE, leaders).await {
+    };
+    let status: Status = match tokio::time::timeout(timeout, leaders).await {
         Ok(Err(status)) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => status,
         Ok(result) => return result,
         Err(_) => Status::unavailable("no leader of the meta group answers"),
