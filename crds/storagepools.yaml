@@ -118,7 +118,7 @@ spec:
                   type: string
                 claimed:
                   default: []
-                  description: The pool's disks.
+                  description: The pool's disks, up to 4,000.
                   items:
                     description: A disk of the pool.
                     properties:

@@ -101,7 +101,7 @@ pub(crate) struct StoragePoolStatus {
     /// The largest volume with three replicas that fits now.
     #[serde(default)]
     pub(crate) largest_volume: String,
-    /// The pool's disks.
+    /// The pool's disks, up to 4,000.
     #[serde(default)]
     pub(crate) claimed: Vec<ClaimedDevice>,
     /// Ready: volumes can be created in the pool. Claimed: every selected device is a disk of the pool.
