@@ -53,6 +53,8 @@ struct Row {
     create_ratio_in_sequence: f64,
     /// The former, less what idle engines take in as long. It is a difference of large numbers if idling fills the machine.
     create_cpu_ms_without_idling: f64,
+    /// `create_cpu_ms` of each batch so far.
+    create_cpu_ms_by_batch: Vec<f64>,
     /// The last batch to the first of a [twin](beside_twin), for clusters that get one.
     create_ratio: Option<f64>,
     /// These two need an engine outside the meta group.
@@ -82,6 +84,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "idle_memory_mib": worst(|row| (row.engines == 3).then_some(row.idle.memory_mib_max)),
         "change_bytes": worst(|row| row.change_bytes),
         "create_ratio": worst(|row| row.create_ratio).or_else(|| worst(|row| Some(row.create_ratio_in_sequence))),
+        "engines_with_twin": Vec::from_iter(largest.clone().filter_map(|row| row.create_ratio.and(Some(row.engines)))),
         "create_ratio_in_sequence": worst(|row| Some(row.create_ratio_in_sequence)),
     });
     println!("{summary:#}");
@@ -124,6 +127,7 @@ fn measure(binaries: &Binaries, engines: u8, options: &Options, rows: &mut Vec<R
             create_cpu_ms_without_idling: last.cpu_ms - last.elapsed_ms * idle.core_percent_sum / 100.0,
             idle,
             create_cpu_ms: last.cpu_ms,
+            create_cpu_ms_by_batch: batches.iter().map(|batch| batch.cpu_ms).collect(),
             create_ratio_in_sequence: last.cpu_ms / batches[0].cpu_ms,
             create_ratio,
             change_bytes,
