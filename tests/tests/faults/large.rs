@@ -1,6 +1,6 @@
 //! A cluster so large that its meta leader relies on reports: idle volumes, load, failovers and a rebuild.
 //!
-//! If `CAIRN_PREVIOUS_BIN_DIR` names the programs of an earlier release, every other engine is of that release.
+//! If `CAIRN_PREVIOUS_BIN_DIR` names the programs of an earlier release, every third engine is of that release.
 
 use std::path::Path;
 
@@ -38,15 +38,37 @@ fn await_health(cluster: &Cluster, count: usize, dead: &str) -> Result<()> {
     })
 }
 
-/// Waits until only the meta group and the volume under load are awake.
-fn await_hibernation(cluster: &Cluster) -> Result<()> {
+/// Waits until only the meta group, the volume under load and the volumes with a replica on an `earlier` engine are awake.
+fn await_hibernation(cluster: &Cluster, earlier: &[String]) -> Result<()> {
+    let listed: Value = cluster.json(&["volume", "list"])?;
+    let (mut expected, mut hibernating): (f64, usize) = (0.0, 0);
+    for volume in listed["volumes"].as_array().context("no volumes")? {
+        let replicas: &Vec<Value> = volume["replicas"].as_array().context("no replicas")?;
+        let current: usize = replicas
+            .iter()
+            .filter(|replica| earlier.iter().all(|name| replica["node"] != *name))
+            .count();
+        if current < replicas.len() || volume["name"] == VOLUME {
+            expected += current as f64;
+        } else {
+            hibernating += 1;
+        }
+    }
+    ensure!(hibernating > 0, "no volume can hibernate: {listed}");
     wait::until("the idle volumes hibernate", PATIENCE, || {
         let mut awake: f64 = 0.0;
-        for engine in cluster.engines.iter().filter(|engine| engine.pid().is_ok()) {
+        for engine in cluster
+            .engines
+            .iter()
+            .filter(|engine| engine.pid().is_ok() && !earlier.contains(&engine.config.name))
+        {
             let page: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
             awake += page.sum("cairn_disk_awake_replicas").context("no such metric")?;
         }
-        ensure!((3.0..=5.0 + 3.0).contains(&awake), "{awake} replicas are awake");
+        ensure!(
+            (expected..=expected + 5.0).contains(&awake),
+            "{awake} replicas are awake"
+        );
         Ok(())
     })
 }
@@ -77,7 +99,9 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
     let previous: Option<Binaries> = std::env::var_os("CAIRN_PREVIOUS_BIN_DIR")
         .map(|dir| Binaries::in_dir(Path::new(&dir)))
         .transpose()?;
-    for (index, binaries) in (1..options.engines).step_by(2).zip(previous.iter().cycle()) {
+    let mut earlier: Vec<String> = Vec::new();
+    for (index, binaries) in (1..options.engines).step_by(3).zip(previous.iter().cycle()) {
+        earlier.push(cluster.engines[index].config.name.clone());
         cluster.engines[index] = Engine::new(binaries, cluster.dir(), cluster.engines[index].config.clone());
     }
     cluster.found(options.disk_bytes)?;
@@ -93,10 +117,7 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
     cluster.cairn().args(["volume", "delete", "idle-0"]).ok()?;
     for victim in [0, scene::other_leader(&cluster, &load)?.max(1)] {
         let name: String = cluster.engines[victim].config.name.clone();
-        // A group does not hibernate with a replica of an earlier release.
-        previous
-            .as_ref()
-            .map_or_else(|| await_hibernation(&cluster), |_| Ok(()))?;
+        await_hibernation(&cluster, &earlier)?;
         cluster.engines[victim].kill()?;
         await_health(&cluster, IDLE_VOLUMES, &name)?;
         scene::progresses(&load)?;
