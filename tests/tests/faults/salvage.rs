@@ -317,6 +317,9 @@ fn a_salvage_cancels_an_unfinished_snapshot() -> Result<()> {
             Ok(())
         };
         wait::until("a snapshot waits for the quorum", PATIENCE, || {
+            // A leader would append the snapshot to its log, and keep it.
+            let volume: Value = cluster.volume(VOLUME)?;
+            ensure!(volume["leader"] != "c", "{volume}");
             cluster.run(&["snapshot", "create", VOLUME, "--name", "unfinished", "--timeout", "3s"])?;
             expect(&["finished", "unfinished"])
         })?;
