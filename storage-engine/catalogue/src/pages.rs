@@ -1,49 +1,154 @@
-//! An ordered map whose copies share their pages. A copy is free, a change copies one page and the list of pages, and comparing
-//! two copies skips the pages that they still share.
+//! An ordered map whose copies share their pages: a copy-on-write B+ tree. A copy is free, a change copies one page of each level,
+//! and comparing two copies skips the pages that they still share.
+//!
+//! A branch lists each child under exactly that child's first key. All leaves are at the same depth, and only the root may be empty.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
-use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::{fmt, iter, ptr};
 
-/// Small in tests, so that pages split there.
-const PAGE_ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 128 };
+/// Copying a page takes a cache miss for each pointer in it. Smaller still in tests, so that trees grow deep there.
+const PAGE_ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 32 };
 
-/// Never empty.
-type Page<E> = Arc<Vec<E>>;
-
-/// How a page holds an entry. Large ones are shared by an [`Arc`]. Small ones are held as they are, because copying a page of
-/// pointers takes a cache miss for each.
-pub trait Entry<K, V>: Borrow<(K, V)> + From<(K, V)> + Clone {
-    /// Its key and value.
-    fn pair(&self) -> &(K, V) {
-        self.borrow()
-    }
-}
-
-impl<K, V> Entry<K, V> for Arc<(K, V)> {}
-impl<K: Clone, V: Clone> Entry<K, V> for (K, V) {}
-
-/// See the module.
 #[derive(Clone)]
-pub struct Pages<K, V, E = Arc<(K, V)>> {
-    list: Arc<Vec<Page<E>>>,
-    len: usize,
-    entries: PhantomData<(K, V)>,
+enum Page<K, H> {
+    Leaf(Vec<(K, H)>),
+    Branch(Vec<(K, Arc<Self>)>),
 }
 
-impl<K, V, E> Default for Pages<K, V, E> {
-    fn default() -> Self {
-        Self {
-            list: Arc::default(),
-            len: 0,
-            entries: PhantomData,
+/// The child that a key belongs in.
+fn child_for<K: Ord, T>(children: &[(K, T)], key: &K) -> usize {
+    children.partition_point(|(first, _)| first <= key).saturating_sub(1)
+}
+
+/// Where a key is in a leaf, or would be.
+fn search<K: Ord, H>(entries: &[(K, H)], key: &K) -> Result<usize, usize> {
+    entries.binary_search_by(|(own, _)| own.cmp(key))
+}
+
+/// The upper half of an overfull page.
+fn split<T>(entries: &mut Vec<T>) -> Option<Vec<T>> {
+    (entries.len() > PAGE_ENTRIES_MAX).then(|| entries.split_off(entries.len() / 2))
+}
+
+impl<K: Ord + Clone, H: Clone> Page<K, H> {
+    const fn len(&self) -> usize {
+        match self {
+            Self::Leaf(entries) => entries.len(),
+            Self::Branch(children) => children.len(),
+        }
+    }
+
+    /// Panics if the page is empty.
+    fn first_key(&self) -> &K {
+        match self {
+            Self::Leaf(entries) => &entries[0].0,
+            Self::Branch(children) => &children[0].0,
+        }
+    }
+
+    fn into_child(self: Arc<Self>) -> (K, Arc<Self>) {
+        (self.first_key().clone(), self)
+    }
+
+    /// The leaf that a key belongs in, or the first one.
+    fn leaf(&self, key: Option<&K>) -> &[(K, H)] {
+        match self {
+            Self::Leaf(entries) => entries,
+            Self::Branch(children) => children[key.map_or(0, |key| child_for(children, key))].1.leaf(key),
+        }
+    }
+
+    /// The leaf after the one that has this key.
+    fn leaf_after(&self, key: &K) -> Option<&[(K, H)]> {
+        let Self::Branch(children) = self else { return None };
+        let at: usize = child_for(children, key);
+        children[at]
+            .1
+            .leaf_after(key)
+            .or_else(|| Some(children.get(at + 1)?.1.leaf(None)))
+    }
+
+    /// Returns the page's upper half if it has split.
+    fn insert(&mut self, key: K, value: H) -> Option<Self> {
+        match self {
+            Self::Leaf(entries) => {
+                match search(entries, &key) {
+                    Ok(at) => entries[at] = (key, value),
+                    Err(at) => entries.insert(at, (key, value)),
+                }
+                split(entries).map(Self::Leaf)
+            }
+            Self::Branch(children) => {
+                let at: usize = child_for(children, &key);
+                if key < children[at].0 {
+                    children[at].0 = key.clone();
+                }
+                let upper: Self = Arc::make_mut(&mut children[at].1).insert(key, value)?;
+                children.insert(at + 1, Arc::new(upper).into_child());
+                split(children).map(Self::Branch)
+            }
+        }
+    }
+
+    fn remove(&mut self, key: &K) {
+        let children: &mut Vec<(K, Arc<Self>)> = match self {
+            Self::Leaf(entries) => return search(entries, key).map_or((), |at| drop(entries.remove(at))),
+            Self::Branch(children) => children,
+        };
+        let at: usize = child_for(children, key);
+        Arc::make_mut(&mut children[at].1).remove(key);
+        if children[at].1.len() == 0 {
+            children.remove(at);
+            return;
+        }
+        children[at].0 = children[at].1.first_key().clone();
+        if at > 0 && children[at - 1].1.len() + children[at].1.len() <= PAGE_ENTRIES_MAX / 2 {
+            let upper: Self = Arc::unwrap_or_clone(children.remove(at).1);
+            match (Arc::make_mut(&mut children[at - 1].1), upper) {
+                (Self::Leaf(lower), Self::Leaf(upper)) => lower.extend(upper),
+                (Self::Branch(lower), Self::Branch(upper)) => lower.extend(upper),
+                _ => unreachable!("all leaves are at the same depth"),
+            }
+        }
+    }
+
+    /// Pushes the page's parts, so that the first is on top.
+    fn unfold<'a>(&'a self, stack: &mut Vec<(&'a K, Part<'a, K, H>)>) {
+        match self {
+            Self::Leaf(entries) => stack.extend(entries.iter().rev().map(|(key, value)| (key, Part::Value(value)))),
+            Self::Branch(children) => stack.extend(children.iter().rev().map(|(key, page)| (key, Part::Page(page)))),
         }
     }
 }
 
-impl<K: Ord, V, E: Entry<K, V>> Pages<K, V, E> {
+/// What is still to be compared.
+enum Part<'a, K, H> {
+    Page(&'a Page<K, H>),
+    Value(&'a H),
+}
+
+/// See the module. `H` holds a value: an [`Arc`] shares a large one, and a small one can hold itself.
+#[derive(Clone)]
+pub struct Pages<K, V, H = Arc<V>> {
+    root: Arc<Page<K, H>>,
+    len: usize,
+    values: PhantomData<V>,
+}
+
+impl<K, V, H> Default for Pages<K, V, H> {
+    fn default() -> Self {
+        Self {
+            root: Arc::new(Page::Leaf(Vec::new())),
+            len: 0,
+            values: PhantomData,
+        }
+    }
+}
+
+impl<K: Ord + Clone, V, H: Borrow<V> + Clone> Pages<K, V, H> {
     /// The number of entries.
     pub const fn len(&self) -> usize {
         self.len
@@ -54,159 +159,139 @@ impl<K: Ord, V, E: Entry<K, V>> Pages<K, V, E> {
         self.len == 0
     }
 
-    /// The page that a key belongs in, and where it is or would be there.
-    fn locate(&self, key: &K) -> (usize, Result<usize, usize>) {
-        let page: usize = self
-            .list
-            .partition_point(|page| page[0].pair().0 <= *key)
-            .saturating_sub(1);
-        (
-            page,
-            self.list
-                .get(page)
-                .map_or(Err(0), |page| page.binary_search_by(|entry| entry.pair().0.cmp(key))),
-        )
-    }
-
     /// The value of a key.
     pub fn get(&self, key: &K) -> Option<&V> {
-        let (page, found) = self.locate(key);
-        found.ok().map(|at| &self.list[page][at].pair().1)
+        let leaf: &[(K, H)] = self.root.leaf(Some(key));
+        search(leaf, key).ok().map(|at| leaf[at].1.borrow())
     }
 
     /// Whether the key has a value.
     pub fn contains_key(&self, key: &K) -> bool {
-        self.locate(key).1.is_ok()
+        self.get(key).is_some()
     }
 
     /// All entries, in order.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
-        self.list
-            .iter()
-            .flat_map(|page| page.iter())
-            .map(|entry| (&entry.pair().0, &entry.pair().1))
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> + Clone {
+        self.walk(self.root.leaf(None), 0)
     }
 
     /// All keys, in order.
-    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
+    pub fn keys(&self) -> impl Iterator<Item = &K> + Clone {
         self.iter().map(|(key, _)| key)
     }
 
     /// All values, in the order of their keys.
-    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+    pub fn values(&self) -> impl Iterator<Item = &V> + Clone {
         self.iter().map(|(_, value)| value)
     }
 
     /// The entries from a key on.
-    pub fn starting_at<'a>(&'a self, first: &K) -> impl Iterator<Item = (&'a K, &'a V)> + Clone + use<'a, K, V, E> {
-        let (page, Ok(at) | Err(at)) = self.locate(first);
-        self.list[page..]
-            .iter()
-            .flat_map(|page| page.iter())
-            .skip(at)
-            .map(|entry| (&entry.pair().0, &entry.pair().1))
+    pub fn starting_at<'a>(&'a self, first: &K) -> impl Iterator<Item = (&'a K, &'a V)> + Clone + use<'a, K, V, H> {
+        let leaf: &[(K, H)] = self.root.leaf(Some(first));
+        let (Ok(at) | Err(at)) = search(leaf, first);
+        self.walk(leaf, at)
     }
 
-    pub(crate) fn insert(&mut self, key: K, value: V) {
-        let (number, found) = self.locate(&key);
-        let list: &mut Vec<Page<E>> = Arc::make_mut(&mut self.list);
-        if list.is_empty() {
-            list.push(Page::default());
-        }
-        let page: &mut Vec<E> = Arc::make_mut(&mut list[number]);
-        match found {
-            Ok(at) => page[at] = E::from((key, value)),
-            Err(at) => page.insert(at, E::from((key, value))),
-        }
-        self.len += usize::from(found.is_err());
-        if page.len() > PAGE_ENTRIES_MAX {
-            let upper: Page<E> = Arc::new(page.split_off(page.len() / 2));
-            list.insert(number + 1, upper);
+    fn walk<'a>(&'a self, mut leaf: &'a [(K, H)], mut at: usize) -> impl Iterator<Item = (&'a K, &'a V)> + Clone {
+        iter::from_fn(move || {
+            if at == leaf.len() {
+                (leaf, at) = (self.root.leaf_after(&leaf.last()?.0)?, 0);
+            }
+            let (key, value): &(K, H) = &leaf[at];
+            at += 1;
+            Some((key, value.borrow()))
+        })
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V)
+    where
+        H: From<V>,
+    {
+        self.len += usize::from(!self.contains_key(&key));
+        if let Some(upper) = Arc::make_mut(&mut self.root).insert(key, value.into()) {
+            self.root = Arc::new(Page::Branch(vec![
+                Arc::clone(&self.root).into_child(),
+                Arc::new(upper).into_child(),
+            ]));
         }
     }
 
     pub(crate) fn remove(&mut self, key: &K) {
-        let (number, Ok(at)) = self.locate(key) else { return };
-        let list: &mut Vec<Page<E>> = Arc::make_mut(&mut self.list);
-        Arc::make_mut(&mut list[number]).remove(at);
+        if !self.contains_key(key) {
+            return;
+        }
         self.len -= 1;
-        if list[number].is_empty() {
-            list.remove(number);
-        } else if number > 0 && list[number - 1].len() + list[number].len() <= PAGE_ENTRIES_MAX / 2 {
-            let rest: Page<E> = list.remove(number);
-            Arc::make_mut(&mut list[number - 1]).extend(rest.iter().cloned());
+        Arc::make_mut(&mut self.root).remove(key);
+        while let Page::Branch(children) = &*self.root
+            && let [(_, only)] = children.as_slice()
+        {
+            self.root = Arc::clone(only);
         }
     }
 }
 
-impl<K: Ord + Clone, V: PartialEq, E: Entry<K, V>> Pages<K, V, E> {
+impl<K: Ord + Clone, V: PartialEq, H: Borrow<V> + Clone> Pages<K, V, H> {
     /// The keys whose values differ, or that only one of the two has, in order.
     pub fn difference(&self, other: &Self) -> Vec<K> {
-        let lists: [&[Page<E>]; 2] = [&self.list, &other.list];
-        let mut places: [(usize, usize); 2] = [(0, 0); 2];
-        let mut keys: Vec<K> = Vec::new();
-        if Arc::ptr_eq(&self.list, &other.list) {
-            return keys;
+        let [mut own, mut theirs]: [Vec<(&K, Part<'_, K, H>)>; 2] = Default::default();
+        if !Arc::ptr_eq(&self.root, &other.root) {
+            self.root.unfold(&mut own);
+            other.root.unfold(&mut theirs);
         }
+        let mut keys: Vec<K> = Vec::new();
         loop {
-            let (own, theirs) = (lists[0].get(places[0].0), lists[1].get(places[1].0));
-            if places[0].1 == places[1].1 && own.zip(theirs).is_some_and(|(own, theirs)| Arc::ptr_eq(own, theirs)) {
-                places = [(places[0].0 + 1, 0), (places[1].0 + 1, 0)];
-                continue;
-            }
-            let (key, steps): (Option<&K>, [bool; 2]) = match (
-                own.map(|page| page[places[0].1].pair()),
-                theirs.map(|page| page[places[1].1].pair()),
-            ) {
-                (None, None) => return keys,
-                (Some(own), None) => (Some(&own.0), [true, false]),
-                (None, Some(theirs)) => (Some(&theirs.0), [false, true]),
-                (Some(own), Some(theirs)) if std::ptr::eq(own, theirs) => (None, [true, true]),
-                (Some(own), Some(theirs)) => match own.0.cmp(&theirs.0) {
-                    Ordering::Less => (Some(&own.0), [true, false]),
-                    Ordering::Greater => (Some(&theirs.0), [false, true]),
-                    Ordering::Equal => ((own.1 != theirs.1).then_some(&own.0), [true, true]),
-                },
+            let order: Ordering = match (own.last(), theirs.last()) {
+                (Some((one, _)), Some((two, _))) => one.cmp(two),
+                _ => Ordering::Equal,
             };
-            keys.extend(key.cloned());
-            for side in (0..2).filter(|side| steps[*side]) {
-                let (page, at) = places[side];
-                places[side] = if at + 1 < lists[side][page].len() {
-                    (page, at + 1)
-                } else {
-                    (page + 1, 0)
-                };
+            match (own.pop_if(|_| order.is_le()), theirs.pop_if(|_| order.is_ge())) {
+                (None, None) => return keys,
+                (Some((key, Part::Value(_))), None) | (None, Some((key, Part::Value(_)))) => keys.push(key.clone()),
+                (Some((key, Part::Value(one))), Some((_, Part::Value(two)))) => {
+                    let (one, two): (&V, &V) = (one.borrow(), two.borrow());
+                    keys.extend((!ptr::eq(one, two) && one != two).then(|| key.clone()));
+                }
+                (Some((_, Part::Page(one))), Some((_, Part::Page(two)))) if ptr::eq(one, two) => {}
+                (one, two) => {
+                    for (part, stack) in [(one, &mut own), (two, &mut theirs)] {
+                        match part {
+                            Some((_, Part::Page(page))) => page.unfold(stack),
+                            value => stack.extend(value),
+                        }
+                    }
+                }
             }
         }
     }
 }
 
-impl<K: Ord + Clone, V: PartialEq, E: Entry<K, V>> PartialEq for Pages<K, V, E> {
+impl<K: Ord + Clone, V: PartialEq, H: Borrow<V> + Clone> PartialEq for Pages<K, V, H> {
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.difference(other).is_empty()
     }
 }
 
-impl<K: Ord + Clone, V: Eq, E: Entry<K, V>> Eq for Pages<K, V, E> {}
+impl<K: Ord + Clone, V: Eq, H: Borrow<V> + Clone> Eq for Pages<K, V, H> {}
 
-impl<K: Ord + fmt::Debug, V: fmt::Debug, E: Entry<K, V>> fmt::Debug for Pages<K, V, E> {
+impl<K: Ord + Clone + fmt::Debug, V: fmt::Debug, H: Borrow<V> + Clone> fmt::Debug for Pages<K, V, H> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl<K: Ord, V, E: Entry<K, V>> std::ops::Index<&K> for Pages<K, V, E> {
+impl<K: Ord + Clone, V, H: Borrow<V> + Clone> std::ops::Index<&K> for Pages<K, V, H> {
     type Output = V;
 
     /// Panics if the key is missing.
     fn index(&self, key: &K) -> &V {
-        let (page, found) = self.locate(key);
-        &self.list[page][found.unwrap_or(usize::MAX)].pair().1
+        let leaf: &[(K, H)] = self.root.leaf(Some(key));
+        leaf[search(leaf, key).unwrap_or(usize::MAX)].1.borrow()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
@@ -215,9 +300,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn copies_behave_like_plain_maps(steps in prop::collection::vec((0..40_u8, prop::option::of(0..3_u8)), 0..120)) {
+        fn copies_behave_like_plain_maps(steps in prop::collection::vec((0..80_u8, prop::option::of(0..3_u8)), 0..300)) {
             let mut versions: Vec<(Pages<u8, u8>, BTreeMap<u8, u8>)> = vec![Default::default()];
-            for (key, value) in steps {
+            // At the end all keys are removed, so that the tree also shrinks.
+            let removals: Vec<(u8, Option<u8>)> = steps.iter().map(|(key, _)| (*key, None)).collect();
+            for (key, value) in steps.into_iter().chain(removals) {
                 let (mut pages, mut plain) = versions[versions.len() - 1].clone();
                 if let Some(value) = value {
                     pages.insert(key, value);
@@ -230,10 +317,54 @@ mod tests {
                 prop_assert!(pages.starting_at(&key).eq(plain.range(key..)));
                 let (old_pages, old_plain) = &versions[versions.len().saturating_sub(1 + usize::from(key))];
                 prop_assert!(old_pages.iter().eq(old_plain));
-                let expected: Vec<u8> = (0..40).filter(|key| plain.get(key) != old_plain.get(key)).collect();
+                let expected: Vec<u8> = (0..80).filter(|key| plain.get(key) != old_plain.get(key)).collect();
                 prop_assert_eq!(pages.difference(old_pages), expected);
                 versions.push((pages, plain));
             }
+        }
+    }
+
+    thread_local! {
+        static STEPS: Cell<u32> = const { Cell::new(0) };
+    }
+
+    /// Counts how often it is copied or compared.
+    #[derive(PartialEq, Eq, Debug)]
+    struct Counted(u32);
+
+    impl Clone for Counted {
+        fn clone(&self) -> Self {
+            STEPS.set(STEPS.get() + 1);
+            Self(self.0)
+        }
+    }
+
+    impl Ord for Counted {
+        fn cmp(&self, other: &Self) -> Ordering {
+            STEPS.set(STEPS.get() + 1);
+            self.0.cmp(&other.0)
+        }
+    }
+
+    impl PartialOrd for Counted {
+        fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+            Some(self.cmp(other))
+        }
+    }
+
+    #[test]
+    fn changing_a_copy_and_comparing_it_take_logarithmic_time() {
+        let mut pages: Pages<Counted, ()> = Pages::default();
+        for number in 0..4096_u32 {
+            let (before, key): (Pages<Counted, ()>, u32) = (pages.clone(), number.reverse_bits());
+            STEPS.set(0);
+            pages.insert(Counted(key), ());
+            assert_eq!(pages.difference(&before), [Counted(key)]);
+            assert!(
+                STEPS.get() <= 25 * (number + 2).ilog2(),
+                "{} steps among {number}",
+                STEPS.get()
+            );
         }
     }
 }

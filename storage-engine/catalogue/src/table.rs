@@ -21,7 +21,7 @@ pub trait Record: Clone {
     fn count(&self, _totals: &mut Self::Totals, _times: i8) {}
 }
 
-type Set<T> = Pages<T, (), (T, ())>;
+type Set<T> = Pages<T, (), ()>;
 
 /// See the module. It is read like a map.
 #[derive(Clone, PartialEq, Eq, Debug)]
