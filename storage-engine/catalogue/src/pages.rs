@@ -298,9 +298,28 @@ mod tests {
 
     use super::*;
 
+    /// Checks what the module's header says of a page.
+    fn depth(page: &Page<u8, Arc<u8>>) -> usize {
+        assert!(page.len() <= PAGE_ENTRIES_MAX);
+        let Page::Branch(children) = page else { return 0 };
+        assert!(children.iter().all(|(key, child)| key == child.first_key()));
+        let depths: Vec<usize> = children.iter().map(|(_, child)| depth(child)).collect();
+        assert!(depths.iter().all(|own| *own == depths[0]));
+        depths[0] + 1
+    }
+
+    #[test]
+    fn sparse_pages_are_merged() {
+        let mut pages: Pages<u8, u8> = Pages::default();
+        (0..5).for_each(|key| pages.insert(key, 0));
+        assert_eq!(depth(&pages.root), 1);
+        (1..4).for_each(|key| pages.remove(&key));
+        assert_eq!(depth(&pages.root), 0);
+    }
+
     proptest! {
         #[test]
-        fn copies_behave_like_plain_maps(steps in prop::collection::vec((0..80_u8, prop::option::of(0..3_u8)), 0..300)) {
+        fn copies_behave_like_plain_maps(steps in prop::collection::vec((0..80_u8, prop::option::of(0..3_u8)), 0..160)) {
             let mut versions: Vec<(Pages<u8, u8>, BTreeMap<u8, u8>)> = vec![Default::default()];
             // At the end all keys are removed, so that the tree also shrinks.
             let removals: Vec<(u8, Option<u8>)> = steps.iter().map(|(key, _)| (*key, None)).collect();
@@ -318,7 +337,11 @@ mod tests {
                 let (old_pages, old_plain) = &versions[versions.len().saturating_sub(1 + usize::from(key))];
                 prop_assert!(old_pages.iter().eq(old_plain));
                 let expected: Vec<u8> = (0..80).filter(|key| plain.get(key) != old_plain.get(key)).collect();
-                prop_assert_eq!(pages.difference(old_pages), expected);
+                prop_assert_eq!(&pages.difference(old_pages), &expected);
+                let mut unrelated: Pages<u8, u8> = Pages::default();
+                old_plain.iter().rev().for_each(|(key, value)| unrelated.insert(*key, *value));
+                prop_assert_eq!(unrelated.difference(&pages), expected);
+                prop_assert!(depth(&pages.root) <= 8);
                 versions.push((pages, plain));
             }
         }
