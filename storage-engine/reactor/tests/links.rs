@@ -529,8 +529,9 @@ fn a_dormant_link_that_fails_is_down_and_a_peer_that_has_left_is_forgotten() {
     propose(&sender, vec![1; 4096].into());
     drop(listener.accept().unwrap());
     assert_eq!([is_up_next(&seen), is_up_next(&seen)], [true, false]);
-    let _next_attempt = listener.accept().unwrap();
+    let (mut next_attempt, _) = listener.accept().unwrap();
     set(Dialling::Never);
+    next_attempt.read_to_end(&mut Vec::new()).unwrap();
     until("the link is closed", || {
         !sender.counters().links()[0].1.is_open.load(Ordering::Relaxed)
     });

@@ -66,7 +66,9 @@ fn await_hibernation(cluster: &Cluster, earlier: &[String]) -> Result<()> {
             let page: Page = Page::fetch(engine.config.at(engine.config.metrics))?;
             awake += page.sum("cairn_disk_awake_replicas").context("no such metric")?;
         }
-        ensure!((1.0..=expected + 5.0).contains(&awake), "{awake} replicas are awake");
+        // Earlier engines are not counted, and may hold replicas of the volume under load.
+        let least: f64 = if earlier.is_empty() { 3.0 } else { 1.0 };
+        ensure!((least..=expected + 5.0).contains(&awake), "{awake} replicas are awake");
         Ok(())
     })
 }
