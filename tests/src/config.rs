@@ -140,7 +140,7 @@ impl Config {
         writeln!(out, "name = {:?}", self.name)?;
         writeln!(out, "data_dir = {:?}", self.data_dir)?;
         out.write_str(&self.settings)?;
-        if !self.address.is_loopback() {
+        if !self.address.is_loopback() && !self.settings.contains("allow_insecure_network") {
             writeln!(out, "allow_insecure_network = true")?;
         }
         if let Some(seconds) = self.lost_after_s {

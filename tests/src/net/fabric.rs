@@ -113,6 +113,12 @@ impl Fabric {
         self.hub.enter()
     }
 
+    /// Runs `work` on a new thread in an engine's namespace. Its sockets and the programs that it starts are there too.
+    pub fn within<T: Send>(&self, engine: usize, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let inside = || self.engines[engine].enter().and_then(|()| work());
+        std::thread::scope(|scope| scope.spawn(inside).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
     /// Makes the network as bad as this, no better and no worse.
     pub fn set(&self, weather: &Weather) -> Result<()> {
         let mut present = self.weather.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
