@@ -9,6 +9,8 @@
 //! the round with the median p50 latency is reported. The JSON has all rounds.
 //!
 //! Disks are [`fresh`] or [`aged`].
+//!
+//! With a [`profile`], it measures replication on capped links and disks instead.
 
 mod aged;
 mod data;
@@ -20,6 +22,7 @@ mod overlap;
 mod own;
 mod peers;
 mod plot;
+mod profile;
 mod report;
 mod workload;
 
@@ -34,6 +37,7 @@ use cairn_tests::{Binaries, Tool, procfs};
 use clap::{Args, ValueEnum};
 
 use halt_poll::{HaltPoll, Wanted};
+use profile::Profile;
 use report::{Row, System};
 use workload::Schedule;
 
@@ -44,21 +48,29 @@ const REGION_BYTES: u64 = 1 << 30;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  cargo xtask bench\n  cargo xtask bench --seconds 20 --json bench.json\n  cargo xtask bench \
-                    --halt-poll-us 200\n  cargo xtask bench --peers\n  cargo xtask bench --suite data --section limits --json data.json",
+                    --halt-poll-us 200\n  cargo xtask bench --peers\n  cargo xtask bench --suite data --section limits --json data.json\n  \
+                    cargo xtask bench --profile lan --json lan.json\n  cargo xtask bench --profile lan --section trial --before DIR",
     after_long_help = data::help()
 )]
 pub(crate) struct Options {
     /// What is measured: `raw` compares Cairn with the raw disk, `data` measures what the functions of a volume cost.
     #[arg(long, value_enum, default_value_t = Suite::Raw)]
     suite: Suite,
-    /// Of the suite `data`, only this section; may be given more than once.
+    /// Instead of a suite, measures replication with TLS under the caps of this hardware. The sections are bulk, neighbour, restart,
+    /// rebuild and busy-rebuild, and, only if it is named, trial.
+    #[arg(long, value_enum, conflicts_with_all = ["suite", "disk_mib", "state", "age_percent", "docs", "seconds", "rounds", "load"])]
+    profile: Option<Profile>,
+    /// With a profile, measures the programs in this folder instead of building a release.
+    #[arg(long, value_name = "DIR", requires = "profile")]
+    bin_dir: Option<PathBuf>,
+    /// Of the suite `data` or a profile, only this section; may be given more than once.
     #[arg(long, value_name = "NAME")]
     section: Vec<String>,
     /// The size of each disk in MiB, instead of what a section takes (up to 4 GiB), or of the fresh disks of the suite `raw` (at least 2048).
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(256..=1 << 20))]
     disk_mib: Option<u64>,
     /// Measures other projects' storage, too: Ceph, installed from Debian's packages, and Longhorn's engine, built from its Go module.
-    #[arg(long, conflicts_with = "section")]
+    #[arg(long)]
     peers: bool,
     /// Of the suite `raw`, only disks in this state. [default: fresh, and with --peers both]
     #[arg(long, value_enum, conflicts_with_all = ["section", "docs"])]
@@ -66,13 +78,14 @@ pub(crate) struct Options {
     /// The share of their volumes that Ceph and Longhorn are aged with, in random 4 KiB writes. At most 25, because small OSDs run out of space.
     #[arg(long, value_name = "PERCENT", default_value_t = 10, requires = "peers", value_parser = clap::value_parser!(u64).range(1..=25))]
     age_percent: u64,
-    /// Of the suite `raw`, also measures the `cairn-engine` and `cairn` in this folder, as the system `before`.
+    /// Of the suite `raw`, also measures the `cairn-engine` and `cairn` in this folder, as the system `before`. With a profile,
+    /// followers run these programs; in its trial, all engines do until the rolling restart upgrades them.
     #[arg(long, value_name = "DIR")]
     before: Option<PathBuf>,
     /// Writes the pages below `docs/` that are made of what is measured: with `--peers`, or of sections of the suite `data`.
     #[arg(long)]
     docs: bool,
-    /// Writes the figures to this file as JSON: an array of rows, or for the suite `data` an object of its sections.
+    /// Writes the figures to this file as JSON: an array of rows, or an object for the suite `data` and for a profile.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// The longest that one measurement takes. In the suite `raw`, workloads that only read take half of it, rounded up.
@@ -127,6 +140,9 @@ enum Suite {
 
 /// Measures everything and prints the table.
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if let Some(profile) = options.profile {
+        return profile::run(profile, options);
+    }
     if options.suite == Suite::Data {
         ensure!(
             !options.peers,
@@ -138,7 +154,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     ensure!(
         options.section.is_empty(),
-        "--section is for --suite data: the suite raw has no sections"
+        "--section is for --suite data and --profile: the suite raw has no sections"
     );
     ensure!(
         options.disk_mib.is_none_or(|mib| mib << 20 >= 2 * REGION_BYTES),
@@ -183,6 +199,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     drop(halt_poll);
     fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))
+}
+
+/// The root below which PostgreSQL is installed, or else unpacked.
+fn postgres_root() -> Result<PathBuf> {
+    if Path::new("/usr/lib/postgresql").exists() {
+        return Ok("/".into());
+    }
+    apt::unpack_all("postgresql", &["postgresql"])
 }
 
 /// A file of random bytes, written before the measurement so that no block of it is still to be allocated.

@@ -10,6 +10,7 @@ use cairn_tests::{Cluster, ClusterOptions, Tool};
 use serde_json::{Value, json};
 
 use super::{Report, Stage};
+use crate::bench::postgres_root;
 
 const MINUTE_US: i64 = 60_000_000;
 /// One transaction of each of pgbench's clients is unfinished at any instant.
@@ -18,11 +19,7 @@ const CLIENTS: usize = 4;
 /// A cluster, and where PostgreSQL is.
 pub(super) fn prepare(stage: &Stage, name: &str) -> Result<(Cluster, PathBuf)> {
     apt::ensure(&[apt::LIBNBD])?;
-    let root: PathBuf = if PathBuf::from("/usr/lib/postgresql").exists() {
-        "/".into()
-    } else {
-        apt::unpack_all("postgresql", &["postgresql"])?
-    };
+    let root: PathBuf = postgres_root()?;
     let options: ClusterOptions = ClusterOptions {
         disk_bytes: 1 << 30,
         dir: Some(stage.dir.join(name)),

@@ -1,29 +1,34 @@
-//! Longhorn's engine, built from its Go module: a controller and three replicas on loopback, each in its own directory.
+//! Longhorn's engine, built from its Go module: a controller and three replicas, each in its own directory.
 //!
 //! fio does not support the protocol of the controller's socket, so [`super::socket`] generates the load. In
 //! production, an iSCSI target sits in between.
 
 use std::fs;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_support::apt::{self, GCC, LIBQCOW, ZLIB};
 use cairn_support::{progress, root, target_dir};
 use cairn_tests::fio::Figures;
-use cairn_tests::ports;
+use cairn_tests::{Tool, ports};
 
 use super::server::Server;
 use super::socket::Client;
-use super::{Load, Peer, REPLICAS};
+use super::{Hosts, Load, Peer, REPLICAS, Recovering, VICTIM};
 use crate::bench::REGION_BYTES;
 use crate::bench::report::System;
 
 /// The module, as `benches/system/longhorn/go.mod` pins it.
 const PACKAGE: &str = "github.com/longhorn/longhorn-engine";
+/// How far behind its first port a replica has its agent for rebuilds.
+const SYNC_PORT_OFFSET: u16 = 2;
 
 /// A volume.
 pub(in crate::bench) struct Longhorn {
+    layout: Layout,
     controller: Server,
     replicas: Vec<Server>,
     socket: PathBuf,
@@ -55,68 +60,127 @@ pub(super) fn program() -> Result<PathBuf> {
     Ok(path)
 }
 
-impl Longhorn {
-    /// Starts a volume.
-    pub(in crate::bench) fn start(dir: &Path) -> Result<Self> {
-        let program = program()?.display().to_string();
-        fs::create_dir_all(dir)?;
-        let volume = format!("cairn-bench-{}", std::process::id());
-        let (mut replicas, mut addresses) = (Vec::new(), Vec::new());
-        for number in 0..REPLICAS {
-            // Data and synchronisation use the ports behind this one.
-            let (data, address) = (
-                dir.join(format!("replica.{number}")),
-                format!("127.0.0.1:{}", free_ports()?),
-            );
-            fs::create_dir_all(&data)?;
-            let size = REGION_BYTES.to_string();
-            let words = [
-                &program,
-                "--volume-name",
-                &volume,
-                "replica",
-                "--listen",
-                &address,
-                "--size",
-                &size,
-                "--sync-agent=false",
-                "--disableRevCounter",
-                &data.display().to_string(),
-            ];
-            let mut replica = Server::start(dir, &format!("replica.{number}"), words)?;
-            replica.wait_until(|| Ok(std::net::TcpStream::connect(&address)?))?;
-            replicas.push(replica);
-            addresses.push(address);
-        }
-        let mut words = [
-            &program,
-            "--volume-name",
-            &volume,
-            "controller",
-            "--listen",
-            &format!("127.0.0.1:{}", free_ports()?),
-            "--size",
-            &REGION_BYTES.to_string(),
-            "--current-size",
-            &REGION_BYTES.to_string(),
-            "--frontend",
-            "socket",
+/// What the servers of a volume are started with.
+struct Layout {
+    hosts: Hosts,
+    dir: PathBuf,
+    program: String,
+    volume: String,
+    controller: SocketAddr,
+    /// For each node and the spare. Data and synchronisation use the ports behind this one.
+    replicas: Vec<SocketAddr>,
+}
+
+impl Layout {
+    fn url(&self, node: usize) -> String {
+        format!("tcp://{}", self.replicas[node])
+    }
+
+    fn start_replica(&self, node: usize) -> Result<Server> {
+        let name: String = format!("replica.{node}");
+        fs::create_dir_all(self.dir.join(&name))?;
+        let words: [&str; 8] = [
+            &self.program,
+            &format!("--volume-name={}", self.volume),
+            "replica",
+            &format!("--listen={}", self.replicas[node]),
+            &format!("--size={REGION_BYTES}"),
+            &format!("--sync-agent={}", self.hosts.has_spare()),
             "--disableRevCounter",
-        ]
-        .map(str::to_owned)
-        .to_vec();
-        for address in &addresses {
-            words.extend(["--replica".to_owned(), format!("tcp://{address}")]);
+            &self.dir.join(&name).display().to_string(),
+        ];
+        let mut replica: Server = self.hosts.start(node, &self.dir, &name, &words)?;
+        let address: SocketAddr = self.replicas[node];
+        replica.wait_until(|| Ok(TcpStream::connect(address)?))?;
+        if self.hosts.has_spare() {
+            replica.wait_until(|| Ok(TcpStream::connect((address.ip(), address.port() + SYNC_PORT_OFFSET))?))?;
         }
-        words.push(volume.clone());
-        let socket = Path::new("/var/run").join(format!("longhorn-{volume}.sock"));
-        let mut controller = Server::start(dir, "controller", words)?;
+        Ok(replica)
+    }
+
+    fn start_controller(&self) -> Result<Server> {
+        let mut words: Vec<String> = vec![
+            self.program.clone(),
+            format!("--volume-name={}", self.volume),
+            "controller".to_owned(),
+            format!("--listen={}", self.controller),
+            "--frontend=socket".to_owned(),
+            "--disableRevCounter".to_owned(),
+        ];
+        words.extend(size_flags());
+        words.extend((0..REPLICAS).map(|node| format!("--replica={}", self.url(node))));
+        words.push(self.volume.clone());
+        self.hosts.start(0, &self.dir, "controller", &words)
+    }
+
+    /// A command for the controller.
+    fn command(&self, name: &str) -> Tool {
+        Tool::new(&self.program).args([
+            "--url",
+            &self.controller.to_string(),
+            "--volume-name",
+            &self.volume,
+            name,
+        ])
+    }
+}
+
+fn size_flags() -> [String; 2] {
+    ["size", "current-size"].map(|flag| format!("--{flag}={REGION_BYTES}"))
+}
+
+impl Longhorn {
+    /// Starts a volume on loopback.
+    pub(in crate::bench) fn start(dir: &Path) -> Result<Self> {
+        Self::start_on(Hosts::Loopback, dir)
+    }
+
+    /// The same on these hosts.
+    pub(in crate::bench) fn start_on(hosts: Hosts, dir: &Path) -> Result<Self> {
+        let address = |node: usize| free_ports().map(|port| SocketAddr::new(hosts.address(node), port));
+        let layout: Layout = Layout {
+            dir: dir.to_owned(),
+            program: program()?.display().to_string(),
+            volume: format!("cairn-bench-{}", std::process::id()),
+            controller: address(0)?,
+            replicas: (0..=REPLICAS).map(address).collect::<Result<_>>()?,
+            hosts,
+        };
+        let replicas: Vec<Server> = (0..REPLICAS)
+            .map(|node| layout.start_replica(node))
+            .collect::<Result<_>>()?;
+        let socket: PathBuf = Path::new("/var/run").join(format!("longhorn-{}.sock", layout.volume));
+        let mut controller: Server = layout.start_controller()?;
         controller.wait_until(|| Client::connect(&socket))?;
         Ok(Self {
+            layout,
             controller,
             replicas,
             socket,
         })
+    }
+}
+
+impl Recovering for Longhorn {
+    fn kill(&mut self) -> Result<()> {
+        self.replicas.truncate(VICTIM);
+        self.layout
+            .command("rm-replica")
+            .arg(self.layout.url(VICTIM))
+            .ok()
+            .map(drop)
+    }
+
+    fn recover(&mut self, node: usize, limit: Duration) -> Result<()> {
+        self.replicas.push(self.layout.start_replica(node)?);
+        let add: Tool = self.layout.command("add-replica").arg("--fast-sync").args(size_flags());
+        add.arg(self.layout.url(node)).timeout(limit).ok()?;
+        let listed: String = self.layout.command("ls-replica").ok()?.stdout;
+        ensure!(
+            listed.matches(" RW ").count() == REPLICAS,
+            "not all replicas are in use: {listed}"
+        );
+        Ok(())
     }
 }
 

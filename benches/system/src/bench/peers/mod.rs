@@ -6,6 +6,7 @@
 //! kernels, and never flushes.
 
 mod ceph;
+mod hosts;
 mod longhorn;
 mod page;
 mod server;
@@ -28,6 +29,7 @@ use super::workload::{Schedule, Workload};
 use server::Stopped;
 
 pub(super) use ceph::Ceph;
+pub(super) use hosts::Hosts;
 pub(super) use longhorn::Longhorn;
 pub(super) use page::write as write_page;
 
@@ -50,6 +52,17 @@ pub(super) trait Peer: Sync {
     fn processes(&self) -> Result<Vec<u32>>;
     /// A server that keeps a replica, and that clients can do without.
     fn replica(&self) -> Option<u32>;
+}
+
+/// The node whose replica [`Recovering::kill`] ends.
+pub(super) const VICTIM: usize = REPLICAS - 1;
+
+/// A system on [`Hosts::Fabric`], which can lose a replica and get it back.
+pub(super) trait Recovering: Peer {
+    /// Kills the server on [`VICTIM`], and tells the system that it is down.
+    fn kill(&mut self) -> Result<()>;
+    /// Starts the server on `node`, which is the victim or the spare, and waits until it has all data.
+    fn recover(&mut self, node: usize, limit: Duration) -> Result<()>;
 }
 
 /// Installs Ceph and builds Longhorn, if they are missing.

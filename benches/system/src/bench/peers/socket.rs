@@ -47,7 +47,8 @@ impl Client {
             hasher.write_u64(number);
             hasher.finish() % blocks
         };
-        let data = vec![0x5a; usize::try_from(load.block_bytes)?];
+        // A rebuild skips blocks that are equal, so loads with different seeds write different bytes.
+        let data = vec![load.seed.to_le_bytes()[0] | 0x80; usize::try_from(load.block_bytes)?];
         let mut place = data.clone();
         let began_unix_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
         let start = Instant::now();
