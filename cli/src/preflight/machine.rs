@@ -6,13 +6,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use cairn_api::units::ByteSize;
+use cairn_client::sysfs::{self, KernelDevice, Places};
 use cairn_format::superblock::DEVICE_BYTES_MIN;
 
 use super::version;
 use crate::views::Check;
 
 const HOST: &str = "/proc/1/root";
-const DEVICES: &str = "/sys/class/block";
 
 /// A file's text; empty if it cannot be read.
 type Files<'a> = &'a dyn Fn(&str) -> String;
@@ -45,7 +45,7 @@ pub(super) fn checks(kubelet_dir: Option<&Path>) -> Vec<Check> {
         drivers(&read),
         processors(&read),
         memory(&read),
-        disks(),
+        disks(&host_places()),
         clock,
         selinux(&read),
     ];
@@ -124,57 +124,54 @@ fn selinux(read: Files<'_>) -> Check {
     )
 }
 
-/// The size of a device that holds nothing and that nobody has. An engine looks closer before it takes one.
-fn empty_device(devices: &str, name: &str) -> std::io::Result<Option<ByteSize>> {
-    let node: PathBuf = Path::new("/dev").join(name);
-    let bytes: u64 = read(&format!("{devices}/{name}/size")).parse().unwrap_or(0) * 512;
-    if bytes < DEVICE_BYTES_MIN
-        || ["ram", "zram", "nbd", "ublk", "rbd", "drbd", "sr"]
-            .iter()
-            .any(|kind| name.starts_with(kind))
-    {
-        return Ok(None);
-    }
-    fs::File::open(&node)?;
-    let is_empty: bool = matches!(cairn_reactor::disk::recognise(&node), Ok(None))
+/// Whether a device contains nothing and is unused. An engine looks closer before it takes one.
+fn is_empty(node: &Path) -> std::io::Result<bool> {
+    fs::File::open(node)?;
+    Ok(matches!(cairn_reactor::disk::recognise(node), Ok(None))
         && OpenOptions::new()
             .read(true)
             .custom_flags(nix::libc::O_EXCL)
-            .open(&node)
-            .is_ok();
-    Ok(is_empty.then_some(ByteSize(bytes)))
+            .open(node)
+            .is_ok())
 }
 
-fn disks() -> Check {
-    let (mut empty, mut is_denied): (Vec<String>, bool) = (Vec::new(), false);
-    // The host's list, which is what an engine is given. Only root may look there.
-    let of_host: String = format!("{HOST}{DEVICES}");
-    let devices: &str = if Path::new(&of_host).is_dir() {
-        &of_host
+/// The host's devices, which are what an engine is given. Only root may look there.
+fn host_places() -> Places {
+    let (sys, own): (PathBuf, Places) = (Path::new(HOST).join("sys"), Places::default());
+    if sys.join("block").is_dir() {
+        Places { sys, ..own }
     } else {
-        DEVICES
-    };
-    for entry in fs::read_dir(devices).into_iter().flatten().flatten() {
-        let name: String = entry.file_name().to_string_lossy().into_owned();
-        match empty_device(devices, &name) {
-            Ok(size) => empty.extend(size.map(|size| format!("{name} ({size})"))),
-            Err(error) => is_denied |= error.kind() == ErrorKind::PermissionDenied,
+        own
+    }
+}
+
+fn disks(places: &Places) -> Check {
+    let (mut empty, mut by_name, mut is_denied): (Vec<String>, Vec<String>, bool) = Default::default();
+    let mut devices: Vec<KernelDevice> = sysfs::list(places).unwrap_or_default();
+    devices.retain(|device| device.size_bytes >= DEVICE_BYTES_MIN && device.partitions.is_empty() && !device.read_only);
+    for device in devices {
+        let title: String = format!("{} ({})", device.name, ByteSize(device.size_bytes));
+        match (is_empty(&places.node(&device.name)), device.why_only_by_name()) {
+            (Ok(true), None) => empty.push(title),
+            (Ok(true), Some(why)) => by_name.push(format!("{title} {why}")),
+            (Ok(false), _) => {}
+            (Err(error), _) => is_denied |= error.kind() == ErrorKind::PermissionDenied,
         }
     }
-    empty.sort();
-    Check::new(
-        "disks",
-        if empty.is_empty() {
-            "no empty one found".to_owned()
-        } else {
-            format!("empty: {}", empty.join(", "))
-        },
-    )
-    .warn_if(is_denied, "run this as root: devices could not be read")
-    .warn_if(
-        empty.is_empty(),
-        "attach an empty disk, unless the node is only to use volumes of others",
-    )
+    let mut found: String = if empty.is_empty() {
+        "no empty one found".to_owned()
+    } else {
+        format!("empty: {}", empty.join(", "))
+    };
+    if !by_name.is_empty() {
+        found += &format!("; claimed only by name: {}", by_name.join(", "));
+    }
+    Check::new("disks", found)
+        .warn_if(is_denied, "run this as root: devices could not be read")
+        .warn_if(
+            empty.is_empty(),
+            "attach an empty disk, unless the node is only to use volumes of others",
+        )
 }
 
 fn kubelet(dir: &Path) -> Check {
@@ -246,5 +243,28 @@ mod tests {
     fn the_innermost_mount_decides() {
         let mounts: &str = "1 0 8:1 / / rw shared:1 - ext4\n2 1 8:2 / /var rw - xfs";
         assert!(is_shared(mounts, Path::new("/variable")) && !is_shared(mounts, Path::new("/var/lib")));
+    }
+
+    #[test]
+    fn a_blank_partition_is_no_empty_disk() {
+        // On a disk: tmpfs has no direct I/O on all kernels.
+        let root: tempfile::TempDir = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let places: Places = Places {
+            sys: root.path().to_owned(),
+            dev: root.path().to_owned(),
+            ..Places::default()
+        };
+        let add = |folder: &str, name: &str| {
+            let folder: PathBuf = places.sys.join(folder).join(name);
+            fs::create_dir_all(&folder).unwrap();
+            fs::write(folder.join("size"), "2097152").unwrap();
+            fs::File::create(places.node(name)).unwrap().set_len(1 << 30).unwrap();
+            folder
+        };
+        add("block", "sda");
+        fs::write(add("block/sda", "sda1").join("partition"), "1").unwrap();
+        assert_eq!(disks(&places).result, Warning);
+        add("block", "sdb");
+        assert_eq!(disks(&places).result, Ok);
     }
 }

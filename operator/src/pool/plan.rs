@@ -103,8 +103,8 @@ fn judge<'a>(claim: bool, selector: &Selector, node: &str, device: &'a DeviceSta
     }
     match (device.usable, selector.names(device), claim) {
         (true, true, _) => Judgement::Claim { named: true },
-        (true, false, true) if device.claimable => Judgement::Claim { named: false },
-        (true, false, true) => Judgement::Doubtful(&device.reason),
+        (true, false, _) if !device.claimable => Judgement::Doubtful(&device.reason),
+        (true, false, true) => Judgement::Claim { named: false },
         (true, false, false) => Judgement::Candidate,
         (false, true, _) if !device.removed => Judgement::Blocked(&device.reason),
         (false, ..) => Judgement::Other(&device.reason),
@@ -197,6 +197,8 @@ mod tests {
             (0, vec!["/dev/x of a (1 GiB): is volume v".to_owned()])
         );
         assert!(plan_of(&["/dev/x"]).claims[0].named);
+        let preview: Plan = plan("default", false, &Selector::new(&DeviceSelector::default()), &nodes);
+        assert_eq!((preview.candidates.len(), preview.doubtful.len()), (0, 1));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The client library that the command line, the CSI driver and the operator share: calls to engines with failover and one deadline, and
-//! cluster bootstrap.
+//! The client library that the command line, the CSI driver and the operator share: calls to engines with failover and one deadline,
+//! cluster bootstrap, and the list of a machine's block devices.
 #![forbid(unsafe_code)]
 
 mod attach;
@@ -11,6 +11,7 @@ pub mod nbd;
 pub mod problems;
 pub mod regions;
 pub mod revert;
+pub mod sysfs;
 pub mod tunnel;
 mod waiting;
 pub mod watch;

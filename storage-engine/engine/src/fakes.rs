@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Term};
+use cairn_client::sysfs::Places;
 use cairn_core::event::{
     Command, CommandError, CommandReply, GroupSpec, GroupStatus, HistoryStatus, Member, MemberChange, RecoverySummary,
     Report, Role, ScrubStatus,
@@ -21,7 +22,6 @@ use crate::config::DiskConfig;
 use crate::disks::{
     CommandCallback, CommandResult, DiskBackend, DiskError, DiskLabel, DiskObserver, DiskStats, DiskThread,
 };
-use crate::sysfs::Places;
 
 const SIZE_BYTES: u64 = 8 << 30;
 

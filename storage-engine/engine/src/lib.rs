@@ -5,7 +5,7 @@
 //!
 //! | modules | what they are |
 //! |---|---|
-//! | `clock`, `files`, `ram`, `sockets`, [`sysfs`], [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
+//! | `clock`, `files`, `ram`, `sockets`, [`audit`], [`metrics`], [`keys`], [`config`] | what needs no disk and no cluster |
 //! | [`relay`] | a separate process that serves the engine's clients while it restarts |
 //! | [`disks`] | a thread with a core for each disk |
 //! | [`meta`], [`identity`], [`devices`] | the catalogue's group and store; the engine's identity; device discovery |
@@ -45,7 +45,6 @@ pub mod reconcile;
 pub mod relay;
 mod sockets;
 pub mod state;
-pub mod sysfs;
 
 #[cfg(test)]
 mod fakes;

@@ -110,7 +110,7 @@ const OPERATOR_ROWS: Rows = &[
 const ENGINE: &str = "storage-engine/engine/src";
 const ENGINE_ROWS: Rows = &[
     &["file_worker"],
-    &["audit", "clock", "files", "metrics", "ram", "sockets", "sysfs"],
+    &["audit", "clock", "files", "metrics", "ram", "sockets"],
     &["keys"],
     &["config"],
     &["args", "disks", "limits", "logs", "relay"],

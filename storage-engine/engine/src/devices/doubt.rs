@@ -14,10 +14,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use cairn_client::sysfs::{KernelDevice, Places, text};
 use tokio::time::Instant;
-
-use crate::sysfs::Places;
-use crate::sysfs::{KernelDevice, text};
 
 /// How long a device has to have been there, blank. A pod's volume is used or formatted sooner, also where a node attaches many.
 const SETTLED: Duration = Duration::from_secs(300);
@@ -80,8 +78,8 @@ impl Sights {
         now: Instant,
     ) -> Option<String> {
         let (seen_for, always) = self.note(known, is_blank, now);
-        if let Some(reason) = &known.made_for {
-            return Some(reason.clone());
+        if let Some(reason) = known.why_only_by_name() {
+            return Some(reason);
         }
         let before = if always { Age::of(places, node) } else { Age::Unknown };
         let blank_for = match before {

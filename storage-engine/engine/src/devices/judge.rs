@@ -6,12 +6,11 @@ use std::path::Path;
 
 use cairn_api::ids::DiskId;
 use cairn_api::units::ByteSize;
+use cairn_client::sysfs::{KernelDevice, Places, names, text};
 use cairn_format::superblock::DEVICE_BYTES_MIN;
 
 use crate::disks::{DiskBackend, DiskLabel};
 use crate::identity::Identity;
-use crate::sysfs::Places;
-use crate::sysfs::{KernelDevice, names, text};
 
 /// What this engine has, for telling its own disks from others.
 #[derive(Clone, Debug)]

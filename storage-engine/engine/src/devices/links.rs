@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::sysfs::names;
+use cairn_client::sysfs::names;
 
 /// Folders below `/dev` with names that udev makes, the best first. Only those in the first belong to the device itself; the
 /// others change with what is on it, or with its place.

@@ -1,4 +1,4 @@
-//! Discovery of this machine's block devices: the list ([`crate::sysfs`]), their other names ([`links`]), and whether each may become a
+//! Discovery of this machine's block devices: the list ([`cairn_client::sysfs`]), their other names ([`links`]), and whether each may become a
 //! disk, or why not ([`judge`]).
 //!
 //! A device that is in use or contains data is never reported as usable. Neither is one that cannot be checked, and the reason says what

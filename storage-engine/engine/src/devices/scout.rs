@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_client::sysfs::{self, Places};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -12,8 +13,6 @@ use super::doubt::Sights;
 use super::judge::{DeviceCheck, Own, judge};
 use super::links::{Links, lasting};
 use crate::disks::DiskBackend;
-use crate::sysfs;
-use crate::sysfs::Places;
 
 /// How long a device may take to show its first blocks. One that is broken may take minutes.
 const PATIENCE: Duration = Duration::from_secs(5);

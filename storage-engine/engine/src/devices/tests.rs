@@ -8,15 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::ids::{ClusterId, NodeId};
+use cairn_client::sysfs::Places;
 
 use super::judge::Own;
 use super::{Device, Scout};
 use crate::disks::DiskBackend;
 use crate::disks::real::Reactors;
 use crate::identity::Identity;
-use crate::sysfs::Places;
 
 const SIZE_BYTES: u64 = 64 << 20;
+/// Enough to be claimed without being named.
+const LARGE_BYTES: u64 = 1 << 30;
 
 struct Machine {
     // On a disk: tmpfs has no direct I/O on all kernels.
@@ -233,10 +235,42 @@ async fn whose_a_cairn_disk_is_decides() {
 }
 
 #[tokio::test]
+async fn blank_partitions_arrays_and_small_devices_are_claimed_only_by_name() {
+    let machine: Machine = Machine::new();
+    for name in ["md0", "sda", "sda/sda1"] {
+        machine.device(name, "8:0", LARGE_BYTES);
+    }
+    for name in ["sda/sda2", "sdb"] {
+        machine.device(name, "8:0", SIZE_BYTES);
+    }
+    for file in ["md0/md/level", "sda/sda1/partition", "sda/sda2/partition"] {
+        machine.write(&format!("sys/block/{file}"), "1\n");
+    }
+    Reactors::new(false, Duration::ZERO)
+        .format(&machine.at("dev/sda2"), None)
+        .unwrap();
+    let found: Vec<Device> = machine.look(&nobody()).await;
+    let usable: Vec<(&str, Option<&str>)> = found
+        .iter()
+        .filter(|device| device.problem.is_none())
+        .map(|device| (device.name.as_str(), device.doubt.as_deref()))
+        .collect();
+    assert_eq!(
+        usable,
+        [
+            ("md0", Some("is a RAID array")),
+            ("sda1", Some("is a partition of sda")),
+            ("sda2", None),
+            ("sdb", Some("is smaller than 256 MiB")),
+        ]
+    );
+}
+
+#[tokio::test]
 async fn a_blank_device_may_be_somebody_s_if_it_has_just_come_or_is_made_for_volumes() {
     let machine = Machine::new();
     for name in ["sda", "rbd0", "drbd1", "zd16", "dm-0", "dm-1", "nvme1n1"] {
-        machine.device(name, "8:0", SIZE_BYTES);
+        machine.device(name, "8:0", LARGE_BYTES);
     }
     machine.write("sys/block/dm-0/dm/uuid", "LVM-x\n");
     machine.write("sys/block/dm-1/dm/uuid", "mpath-36\n");

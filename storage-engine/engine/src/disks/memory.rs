@@ -7,11 +7,12 @@ use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use cairn_api::ids::DiskId;
+use cairn_client::sysfs;
 use serde::{Deserialize, Serialize};
 
 use super::{DiskBackend, DiskSet};
 use crate::config::{DISKS_MAX, usual_disk};
-use crate::{files, sysfs};
+use crate::files;
 
 const FILE: &str = "disks.toml";
 /// The version of `disks.toml`; a file of a later version is refused.

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use cairn_api::block::FrontendSession;
 use cairn_api::ids::{ClusterId, DiskId, GroupId, NodeId};
+use cairn_client::sysfs::Places;
 use cairn_core::event::{Command, CommandError, CommandReply, Report, SpaceStatus};
 use cairn_reactor::{Dialling, LinkTls, Opening};
 use rustls::ServerConnection;
@@ -26,7 +27,6 @@ pub use space::Fullness;
 
 use crate::config::DiskConfig;
 use crate::ram;
-use crate::sysfs::Places;
 
 /// A disk that leaves an operation unanswered for so long is reported, gets no replicas, and counts as missing.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);

@@ -1,8 +1,10 @@
-//! What the kernel says of its block devices, in `/sys/block`.
+//! What the kernel says of its block devices, in `/sys/block`. Engines and `cairn preflight` judge devices by this one list.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use cairn_api::units::ByteSize;
 
 /// Devices that are never disks: memory, what is read with a laser or a floppy's head, flash without a controller, and network
 /// block devices, which are volumes of ours.
@@ -13,6 +15,8 @@ const VOLUMES: [&str; 3] = ["csi.cairn.storage", "/kubernetes.io/", "/volumeDevi
 const VOLUME_FILE: &str = "cairn-";
 /// Devices that stand for something elsewhere, or that a driver makes for each volume.
 const MADE: [&str; 3] = ["rbd", "drbd", "zd"];
+/// A smaller device is more likely a boot area, a configuration drive or a firmware's scratch space than a disk for data.
+const UNNAMED_BYTES_MIN: u64 = 256 << 20;
 /// `/sys` counts in sectors of this size, whatever the device's own are.
 const SECTOR_BYTES: u64 = 512;
 /// Devices may stand on devices that stand on devices; no sane stack is deeper.
@@ -31,7 +35,7 @@ pub struct Places {
 
 impl Places {
     /// The node of the device that the kernel calls `name`. It writes a slash in a name as an exclamation mark.
-    pub(crate) fn node(&self, name: &str) -> PathBuf {
+    pub fn node(&self, name: &str) -> PathBuf {
         self.dev.join(name.replace('!', "/"))
     }
 }
@@ -54,17 +58,22 @@ pub fn nodes(places: &Places) -> Vec<PathBuf> {
 
 /// A device as the kernel tells of it.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct KernelDevice {
+pub struct KernelDevice {
     /// Its name.
     pub name: String,
     /// Its folder below `/sys`.
     pub folder: PathBuf,
     /// `major:minor`
     pub number: String,
+    /// Its size.
     pub size_bytes: u64,
+    /// Whether the kernel refuses writes to it.
     pub read_only: bool,
+    /// Whether it has platters.
     pub rotational: bool,
+    /// Its model, or the file behind a loop device.
     pub model: String,
+    /// Its serial number, if it has one.
     pub serial: String,
     /// The file behind a loop device.
     pub backing: Option<String>,
@@ -78,8 +87,17 @@ pub(crate) struct KernelDevice {
     pub made_for: Option<String>,
 }
 
+impl KernelDevice {
+    /// Why it is claimed only if a user names it, however long it has been blank.
+    pub fn why_only_by_name(&self) -> Option<String> {
+        self.made_for.clone().or_else(|| {
+            (self.size_bytes < UNNAMED_BYTES_MIN).then(|| format!("is smaller than {}", ByteSize(UNNAMED_BYTES_MIN)))
+        })
+    }
+}
+
 /// The text of a small file, without what surrounds it; empty if there is none.
-pub(crate) fn text(path: &Path) -> String {
+pub fn text(path: &Path) -> String {
     let text = fs::read(path).unwrap_or_default();
     String::from_utf8_lossy(&text)
         .trim_matches(|c: char| c.is_whitespace() || c == '\0')
@@ -87,7 +105,7 @@ pub(crate) fn text(path: &Path) -> String {
 }
 
 /// The names in a folder, in order; none if it cannot be read.
-pub(crate) fn names(folder: &Path) -> Vec<String> {
+pub fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
@@ -97,7 +115,7 @@ pub(crate) fn names(folder: &Path) -> Vec<String> {
 }
 
 /// All devices that could be disks, each followed by its partitions.
-pub(crate) fn list(places: &Places) -> std::io::Result<Vec<KernelDevice>> {
+pub fn list(places: &Places) -> std::io::Result<Vec<KernelDevice>> {
     let block = places.sys.join("block");
     fs::read_dir(&block)?;
     let mut found = Vec::new();
@@ -148,7 +166,7 @@ fn is_volume(places: &Places, name: &str, depth: usize) -> bool {
 }
 
 /// The devices that loop devices stand on, by their numbers, each with the loop device's name. `below` asks one of them.
-pub(crate) fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<String>) -> BTreeMap<String, String> {
+pub fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<String>) -> BTreeMap<String, String> {
     let block = places.sys.join("block");
     let loops = names(&block).into_iter().filter(|name| has_number(name, "loop"));
     loops
@@ -161,6 +179,9 @@ pub(crate) fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<Strin
 fn made_for(name: &str, folder: &Path) -> Option<String> {
     if MADE.iter().any(|prefix| has_number(name, prefix)) {
         return Some("belongs to another storage system".to_owned());
+    }
+    if folder.join("md").exists() {
+        return Some("is a RAID array".to_owned());
     }
     let kind = text(&folder.join("dm/uuid"));
     // Several paths to one disk are the disk.
@@ -203,6 +224,10 @@ fn known(name: &str, folder: &Path, whole: Option<&KernelDevice>) -> KernelDevic
         partitions: Vec::new(),
         loop_on_it: None,
         sequence: whole.map_or_else(|| of("diskseq"), |whole| whole.sequence.clone()),
-        made_for: whole.map_or_else(|| made_for(name, folder), |whole| whole.made_for.clone()),
+        // A blank partition is not free: systems with A/B updates keep one for their next version.
+        made_for: whole.map_or_else(
+            || made_for(name, folder),
+            |whole| Some(format!("is a partition of {}", whole.name)),
+        ),
     }
 }
