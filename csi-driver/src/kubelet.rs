@@ -58,6 +58,47 @@ fn check_below(root: &Path, kubelet: &Path) -> Result<(), String> {
     ))
 }
 
+/// Checks that the node would see a mount at `path`.
+///
+/// The plugin's container shares only `kubelet` with the node, and the kubelet creates the parent of each path that it names. So a parent
+/// that is missing elsewhere exists on the node alone: a mount would stay in the container, and the pod would write to the node's root disk.
+/// `path` itself is not examined, because a dead mount there would block.
+///
+/// # Errors
+/// `FAILED_PRECONDITION`, with the setting to correct.
+pub(crate) fn check_visible(kubelet: &Path, path: &Path) -> Result<(), Status> {
+    let parent: &Path = path.parent().unwrap_or(path);
+    let existing: Option<PathBuf> = parent.ancestors().find_map(|folder| folder.canonicalize().ok());
+    let is_shared: bool = existing
+        .zip(kubelet.canonicalize().ok())
+        .is_some_and(|(existing, shared)| existing.starts_with(shared));
+    if is_shared || parent.is_dir() {
+        return Ok(());
+    }
+    let root: String = root_of(path)
+        .map(|root| format!(", {}", root.display()))
+        .unwrap_or_default();
+    Err(Status::failed_precondition(format!(
+        "the node would not see a mount at {}, because the plugin shares only {} with it: set the chart's kubeletDir (--kubelet-dir) to the kubelet's --root-dir{root}",
+        path.display(),
+        kubelet.display()
+    )))
+}
+
+/// The directory of the kubelet that has named this staging or target path.
+fn root_of(path: &Path) -> Option<&Path> {
+    path.ancestors().find_map(|folder| {
+        if folder.ends_with("plugins/kubernetes.io/csi") {
+            folder.ancestors().nth(3)
+        } else {
+            folder
+                .ancestors()
+                .nth(4)
+                .filter(|_| folder.ends_with("volumes/kubernetes.io~csi"))
+        }
+    })
+}
+
 /// Removes a socket that a driver has left which was killed, and makes the folder for a new one.
 pub(crate) fn make_room(socket: &Path) -> std::io::Result<()> {
     if let Some(parent) = socket.parent() {
@@ -83,5 +124,28 @@ mod tests {
         assert!(told.contains("one does in /var/lib/k0s/kubelet: set"), "{told}");
         fs::create_dir_all(root.path().join("var/lib/kubelet/pods")).unwrap();
         assert_eq!(check_below(root.path(), usual), Ok(()));
+    }
+
+    #[test]
+    fn a_path_that_only_the_node_has_is_refused_with_the_right_directory() {
+        let root: tempfile::TempDir = tempfile::tempdir().unwrap();
+        let (shared, other): (PathBuf, PathBuf) = (root.path().join("kubelet"), root.path().join("kubelet-data"));
+        fs::create_dir(&shared).unwrap();
+        for below in [
+            "plugins/kubernetes.io/csi/csi.cairn.storage/0a1b/globalmount",
+            "plugins/kubernetes.io/csi/volumeDevices/staging/pv",
+            "plugins/kubernetes.io/csi/volumeDevices/publish/pv/uid",
+            "pods/uid/volumes/kubernetes.io~csi/pv/mount",
+        ] {
+            check_visible(&shared, &shared.join(below)).unwrap();
+            let path: PathBuf = other.join(below);
+            let refusal: Status = check_visible(&shared, &path).unwrap_err();
+            assert!(refusal.message().ends_with(other.to_str().unwrap()), "{refusal}");
+            // A plugin outside a container sees what its caller has created.
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            check_visible(&shared, &path).unwrap();
+        }
+        std::os::unix::fs::symlink(&other, shared.join("pods")).unwrap();
+        check_visible(&shared, &shared.join("pods/uid/mount")).unwrap_err();
     }
 }

@@ -150,14 +150,19 @@ async fn run_controller(settings: settings::Controller) -> Result<()> {
     }
 }
 
-async fn run_node(settings: settings::Node) -> Result<()> {
-    kubelet::check(&settings.kubelet_dir).map_err(|reason| anyhow!(reason))?;
-    let kind = Kind::choose(settings.device).map_err(|reason| anyhow!(reason))?;
+fn require_host_pid() -> Result<()> {
     if std::process::id() == 1 {
         bail!(
             "the pod lacks `hostPID: true`: without it, stopping this pod would disconnect the volumes of all pods on this node"
         );
     }
+    Ok(())
+}
+
+async fn run_node(settings: settings::Node) -> Result<()> {
+    kubelet::check(&settings.kubelet_dir).map_err(|reason| anyhow!(reason))?;
+    let kind = Kind::choose(settings.device).map_err(|reason| anyhow!(reason))?;
+    require_host_pid()?;
     tracing::info!(node = %settings.name, devices = %kind, engines = ?settings.engines, "node");
     let engines = Engines::new(&settings.engines, PATIENCE);
     let dir = kubelet::plugin_dir(&settings.kubelet_dir);
@@ -175,6 +180,7 @@ async fn run_node(settings: settings::Node) -> Result<()> {
     let mut service = |dir: &Path, devices: Devices| {
         let node: NodeService = NodeService::new(
             &settings.name,
+            settings.kubelet_dir.clone(),
             engines.clone(),
             devices,
             dir.join("inline"),

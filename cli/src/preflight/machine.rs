@@ -190,6 +190,10 @@ fn kubelet(dir: &Path) -> Check {
             !is_shared(&read("/proc/1/mountinfo"), &dir),
             "mounts below it do not propagate: mount --make-rshared /",
         )
+        .warn_if(
+            on_host.is_symlink(),
+            "the given directory is a link: the chart's kubeletDir must be exactly the kubelet's --root-dir",
+        )
 }
 
 fn is_shared(mountinfo: &str, dir: &Path) -> bool {

@@ -26,6 +26,7 @@ use crate::controller::size::signed;
 use crate::device::Devices;
 use crate::engine::Engines;
 use crate::identity;
+use crate::kubelet;
 use crate::names;
 use crate::protocol::csi;
 use crate::protocol::csi::node_get_storage_health_response::StorageBackendHealth;
@@ -44,6 +45,7 @@ const ROUND: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(crate) struct NodeService {
     name: String,
+    kubelet_dir: PathBuf,
     engines: Engines,
     devices: Arc<Devices>,
     busy: Busy,
@@ -59,10 +61,18 @@ pub(crate) struct NodeService {
 impl NodeService {
     /// The node `name`, whose volumes are used through `engines`. Volumes that live with their pod are mounted below `inline`, and made
     /// if `has_inline`.
-    pub(crate) fn new(name: &str, engines: Engines, devices: Devices, inline: PathBuf, has_inline: bool) -> Self {
+    pub(crate) fn new(
+        name: &str,
+        kubelet_dir: PathBuf,
+        engines: Engines,
+        devices: Devices,
+        inline: PathBuf,
+        has_inline: bool,
+    ) -> Self {
         let devices = Arc::new(devices);
         Self {
             name: name.to_owned(),
+            kubelet_dir,
             inline: Inline::new(inline, engines.clone(), Arc::clone(&devices)),
             has_inline,
             volumes_max: 0,
@@ -183,6 +193,7 @@ impl Node for NodeService {
         let mut wanted = Use::read(request.volume_capability.as_ref())?;
         wanted.is_read_only |= request.publish_context.get(ACCESS).is_some_and(|access| access == READ);
         let (id, devices) = (volume_id(&request.volume_id)?, Arc::clone(&self.devices));
+        kubelet::check_visible(&self.kubelet_dir, &staging)?;
         if wanted.is_shared_filesystem(&request.volume_context) {
             let shares: Arc<Shares> = self.shares.clone().ok_or_else(sharing_disabled)?;
             self.busy
@@ -232,6 +243,7 @@ impl Node for NodeService {
         let target = path("target path", &request.target_path)?;
         let mut wanted = Use::read(request.volume_capability.as_ref())?;
         wanted.is_read_only |= request.readonly;
+        kubelet::check_visible(&self.kubelet_dir, &target)?;
         if ephemeral::is_asked_for(&request.volume_context) {
             let id = volume_id(&request.volume_id)?;
             let (inline, volume) = (self.inline()?.clone(), id.clone());

@@ -3,11 +3,13 @@
 
 use std::collections::HashMap;
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::{Cluster, Node, stalls, wait};
 
+use crate::kubelet::Kubelet;
 use crate::pod::{Pod, with_node, write};
 use crate::protocol::csi::volume_capability::access_mode::Mode;
 
@@ -142,5 +144,30 @@ fn a_pod_s_own_volume_that_it_never_had_goes_with_the_pod() -> Result<()> {
             ensure!(cluster.volume("own").is_err(), "it is there still");
             Ok(())
         })
+    })
+}
+
+#[test]
+fn nothing_is_mounted_where_the_node_would_not_see_it() -> Result<()> {
+    with_node(|cluster, node| {
+        cluster.create_volume("data", 16 * MIB)?;
+        let unshared: PathBuf = cluster.dir().join("unshared");
+        for (filesystem, is_inline) in [("ext4", false), ("", false), ("ext4", true)] {
+            let driver: String = format!("unix:{}", node.socket().display());
+            let mut kubelet: Kubelet = Kubelet::new(driver, &unshared, "data", filesystem)?;
+            if is_inline {
+                kubelet
+                    .context
+                    .insert("csi.storage.k8s.io/ephemeral".to_owned(), "true".to_owned());
+            }
+            let refusal: String = format!("{:#}", kubelet.start().err().context("it was mounted")?);
+            ensure!(
+                refusal.contains("FailedPrecondition") && refusal.contains("kubeletDir"),
+                "{refusal}"
+            );
+            ensure!(!unshared.exists() && node.keeper("data").is_none(), "something is left");
+            kubelet.stop()?;
+        }
+        Ok(())
     })
 }
