@@ -556,7 +556,7 @@ pub struct VolumeOrigin {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreRequest {
-    /// the first request has only this and the next field
+    /// the first request has only this, exclusive and generation
     #[prost(uint64, tag = "1")]
     pub volume_id: u64,
     /// ALREADY_EXISTS while another call with this is open
@@ -574,6 +574,10 @@ pub struct RestoreRequest {
     /// for chunks that clients need, a second at most
     #[prost(bool, tag = "6")]
     pub wait: bool,
+    /// Volume.generation when the worker's progress began. ABORTED if the volume is in another one: a salvage may have lost what was brought.
+    /// Required once the volume was salvaged.
+    #[prost(uint32, optional, tag = "7")]
+    pub generation: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -811,6 +815,9 @@ pub struct Volume {
     /// its id before it first slept; 0 if it never has
     #[prost(uint64, tag = "101")]
     pub first_volume_id: u64,
+    /// how often it was salvaged
+    #[prost(uint32, tag = "102")]
+    pub generation: u32,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]

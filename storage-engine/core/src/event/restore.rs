@@ -17,8 +17,13 @@ pub enum RestoreStep {
     Supply(Vec<Supplied>),
     /// The backup has lost this chunk: reads of what is missing there fail, for some seconds.
     Lost(u64),
-    /// All data below this block has been supplied: what is still missing there is zeros.
-    Complete(Lba),
+    /// All data below a block has been supplied: what is still missing there is zeros.
+    Complete {
+        /// That block.
+        below: Lba,
+        /// The volume's generation in which all of that data was supplied. Any other refuses the step.
+        generation: u8,
+    },
 }
 
 /// Blocks of a backup, at most as many as an entry has.

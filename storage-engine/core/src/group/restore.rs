@@ -11,6 +11,10 @@
 //! An unapplied entry may yet be fenced and leave its blocks missing, so the worker is told to retry if one overlaps. The entries of
 //! one request are consecutive and share an epoch: if the last has taken effect, all have.
 //!
+//! # Salvage
+//! A salvage may lose supplied blocks, which are then missing again. Completing their range would turn them into zeros, so that step
+//! counts only in the generation in which they were supplied.
+//!
 //! # Snapshots
 //! A snapshot taken before a block arrived would never contain it. So the control plane takes none until the volume is fully restored.
 
@@ -31,7 +35,7 @@ use super::members::header_of;
 use crate::disk::base::{Shown, ShownContent};
 use crate::disk::postponed::Postponed;
 use crate::disk::{Origin, Shared};
-use crate::event::{CHUNK_BLOCKS, Command, CommandId, CommandReply, RestoreStep, Supplied};
+use crate::event::{CHUNK_BLOCKS, Command, CommandError, CommandId, CommandReply, RestoreStep, Supplied};
 use crate::map::{MapRun, Missing};
 use crate::time::Timestamp;
 
@@ -100,7 +104,11 @@ impl Group {
                 self.demand.lost.insert(*chunk, shared.now.after(LOST_TIME));
                 shared.reply(group, origin, GatewayResult::Done);
             }
-            RestoreStep::Complete(below) => {
+            RestoreStep::Complete { generation, .. } if *generation != self.membership.generation() => {
+                let reason: String = format!("group {group} was salvaged during its restore");
+                shared.end_command(id, Err(CommandError::Refused(reason)));
+            }
+            RestoreStep::Complete { below, .. } => {
                 let left: Range<u64> = self.map.base_range();
                 match below.0.min(left.end).saturating_sub(left.start) {
                     0 => shared.reply(group, origin, GatewayResult::Done),

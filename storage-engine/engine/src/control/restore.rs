@@ -9,7 +9,8 @@ use cairn_api::control as api;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_catalogue::{Catalogue, Source, VolumeRecord};
-use cairn_core::event::{Command, CommandError, CommandReply, RestoreStep, Supplied};
+use cairn_core::event::{Command, CommandError, CommandReply, Member, RestoreStep, Supplied};
+use cairn_core::membership::generation_of;
 use cairn_crypto::VolumeCipher;
 use cairn_format::entry::{ENTRY_BLOCKS_MAX, LBA_END_MAX};
 use tokio::sync::mpsc;
@@ -86,8 +87,11 @@ pub(super) async fn open(
             _ => Status::unavailable("this engine has not heard of it yet"),
         })?;
     let no_leader = || Status::unavailable(format!("volume '{}' has no leader", volume.name));
-    let (leader, _) =
-        survey::leader_of(volume, &survey::survey(engine, &catalogue, Some(volume)).await).ok_or_else(no_leader)?;
+    let (leader, generation): (Member, u8) =
+        survey::leader_of(volume, &survey::survey(engine, &catalogue, Some(volume)).await)
+            .map(|(leader, status)| (leader, generation_of(status.epoch)))
+            .ok_or_else(no_leader)?;
+    check_generation(first.generation, generation)?;
     if leader.node != engine.node() {
         let node = catalogue
             .nodes
@@ -116,6 +120,7 @@ pub(super) async fn open(
     };
     let session = Arc::new(Session {
         group,
+        generation,
         thread: engine.disks.thread_of(leader.disk).ok_or_else(no_leader)?,
         cipher,
     });
@@ -132,6 +137,17 @@ pub(super) async fn open(
     Ok(Box::pin(ReceiverStream::new(replies)))
 }
 
+/// A worker's progress counts only in the generation in which it was made. The core checks again when a range is completed.
+fn check_generation(of_worker: Option<u32>, of_leader: u8) -> Result<(), Status> {
+    match of_worker {
+        _ if of_worker.unwrap_or(0) == u32::from(of_leader) => Ok(()),
+        Some(_) => Err(Status::aborted("it was salvaged, so its restore starts over")),
+        None => Err(Status::failed_precondition(
+            "it was salvaged, and an earlier release cannot restore it safely: upgrade this worker and all engines",
+        )),
+    }
+}
+
 async fn next(requests: &mut Streaming<api::RestoreRequest>) -> Result<api::RestoreRequest, Status> {
     timeout(SILENCE_MAX, requests.message())
         .await
@@ -141,6 +157,7 @@ async fn next(requests: &mut Streaming<api::RestoreRequest>) -> Result<api::Rest
 
 struct Session {
     group: GroupId,
+    generation: u8,
     thread: Arc<dyn DiskThread>,
     cipher: Option<Arc<VolumeCipher>>,
 }
@@ -162,7 +179,11 @@ impl Session {
             self.ask(RestoreStep::Lost(chunk)).await?;
         }
         if request.complete_blocks > 0 {
-            self.ask(RestoreStep::Complete(Lba(request.complete_blocks))).await?;
+            self.ask(RestoreStep::Complete {
+                below: Lba(request.complete_blocks),
+                generation: self.generation,
+            })
+            .await?;
         }
         let begun = Instant::now();
         while request.wait
@@ -219,5 +240,18 @@ impl Session {
                 result => return result.map_err(|error| Status::unavailable(error.to_string())),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn a_worker_of_an_earlier_release_restores_only_what_was_never_salvaged() {
+        check_generation(None, 0).unwrap();
+        assert_eq!(check_generation(None, 1).unwrap_err().code(), Code::FailedPrecondition);
     }
 }

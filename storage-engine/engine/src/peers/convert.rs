@@ -176,6 +176,7 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         terms: terms_message(volume.policy.terms.clone()),
         warm_pool: volume.policy.tier.warm_pool.clone().unwrap_or_default(),
         asleep: volume.policy.tier.is_asleep,
+        generation: volume.member_changes.generation().into(),
         first_volume_id: volume.policy.tier.first_group.unwrap_or(0),
         bin_s: volume.policy.protection.bin_s,
         recovery_points: volume.policy.protection.points == Some(true),

@@ -183,7 +183,10 @@ fn what_is_fetched_never_replaces_what_was_written_or_trimmed() {
             world.check(blocks);
             world.ask(&supply(chunk, false));
             if chunk % 8 == 7 {
-                world.ask(&RestoreStep::Complete(Lba((chunk + 1) * CHUNK_BLOCKS)));
+                world.ask(&RestoreStep::Complete {
+                    below: Lba((chunk + 1) * CHUNK_BLOCKS),
+                    generation: 0,
+                });
             }
         }
         (0..10).for_each(|_| world.race());
@@ -242,4 +245,20 @@ fn what_is_missing_is_never_taken_for_zeros() {
             "nobody asks again for a client that is gone"
         );
     }
+}
+
+#[test]
+fn progress_of_another_generation_makes_no_zeros() {
+    let mut world: World = World::new(1);
+    world.ask(&supply(0, false));
+    let leader: usize = world.cluster.await_leader(VOLUME, Duration::from_secs(30));
+    let step: RestoreStep = RestoreStep::Complete {
+        below: Lba(BLOCKS),
+        generation: 1,
+    };
+    world
+        .cluster
+        .command(leader, Command::Restore(VOLUME, step))
+        .unwrap_err();
+    world.check(60..80);
 }

@@ -2,6 +2,8 @@
 //!
 //! Only the sequential copy feeds the digest, and the restore completes only if that matches the manifest's. Its checkpoint is stored in a
 //! label of the volume. To bound its memory, a process copies one volume at a time, and fetches on demand for at most three at a time.
+//!
+//! A salvage may lose what was restored. So a checkpoint and a link are bound to the volume's generation, and the copy starts over in a new one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, Mutex, TryLockError};
@@ -13,6 +15,7 @@ use cairn_api::control as api;
 use cairn_backup_core::format::{BLOCK_BYTES, Id, Manifest, Run};
 use cairn_backup_core::restore::{Checkpoint, Sink};
 use cairn_backup_core::{Error, Hold, Index, Repository, Result};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::link::Link;
@@ -34,6 +37,27 @@ const REST_MAX: Duration = Duration::from_secs(3600);
 static COPYING: Mutex<()> = Mutex::new(());
 static FETCHING: Semaphore = Semaphore::const_new(3);
 static INDEX: LazyLock<Index> = LazyLock::new(Index::default);
+
+/// The label's value: the hold, the volume's id, the checkpoint, and the volume's generation. Earlier releases read it only without the last.
+#[derive(Serialize, Deserialize)]
+struct Noted(
+    Id,
+    u64,
+    Checkpoint,
+    #[serde(default, skip_serializing_if = "is_zero")] u32,
+);
+
+const fn is_zero(generation: &u32) -> bool {
+    *generation == 0
+}
+
+impl Noted {
+    /// The checkpoint that is valid for this volume. A late worker may have labelled the successor of its own.
+    fn read(volume: &api::Volume, hold: Id) -> Option<Checkpoint> {
+        let Self(held, volume_id, checkpoint, generation) = serde_json::from_str(volume.labels.get(PROGRESS)?).ok()?;
+        ((held, volume_id, generation) == (hold, volume.volume_id, volume.generation)).then_some(checkpoint)
+    }
+}
 
 /// What becomes of clients' reads when copying meets damage.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,7 +104,10 @@ impl Cluster {
         // A link says that a volume is gone only if it is for good.
         if filled.is_ok()
             || (matches!(filled, Err(Error::NotFound(_)))
-                && matches!(Link::new(self, volume, false).wait(), Err(Error::NotFound(_))))
+                && matches!(
+                    Link::new(self, volume, volume.generation, false).wait(),
+                    Err(Error::NotFound(_))
+                ))
         {
             release(repository, &job.hold);
         }
@@ -103,10 +130,10 @@ impl Job<'_> {
     fn run(&self, progress: Progress<'_>) -> Result<()> {
         let title: String = format!("restoring {}", self.volume.name);
         let progress = |done: u64| progress(&title, done, self.manifest.data_bytes());
-        while let Some(checkpoint) = self.checkpoint()? {
+        while let Some((generation, checkpoint)) = self.checkpoint()? {
             progress(checkpoint.bytes);
-            match self.work(&progress) {
-                Ok(()) => self.await_whole()?,
+            match self.work(generation, &progress) {
+                Ok(()) => self.await_whole(generation)?,
                 Err(Error::Conflict(_)) => thread::sleep(STANDBY_PAUSE),
                 failed => return failed,
             }
@@ -114,8 +141,8 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// `None` once the volume is whole.
-    fn checkpoint(&self) -> Result<Option<Checkpoint>> {
+    /// The volume's generation, and how far it was restored in that. `None` once the volume is whole.
+    fn checkpoint(&self) -> Result<Option<(u32, Checkpoint)>> {
         let now: api::Volume = self.cluster.volume(&self.volume.name)?;
         if now.volume_id != self.volume.volume_id {
             return Err(Error::NotFound(format!(
@@ -123,13 +150,7 @@ impl Job<'_> {
                 now.name
             )));
         }
-        // A late worker may have labelled the successor of its volume.
-        let noted: Option<(Id, u64, Checkpoint)> = now
-            .labels
-            .get(PROGRESS)
-            .and_then(|label| serde_json::from_str(label).ok());
-        let noted = noted.filter(|(hold, volume, _)| (*hold, *volume) == (self.hold.id, now.volume_id));
-        Ok((!is_whole(&now)).then(|| noted.map(|(.., checkpoint)| checkpoint).unwrap_or_default()))
+        Ok((!is_whole(&now)).then(|| (now.generation, Noted::read(&now, self.hold.id).unwrap_or_default())))
     }
 
     fn note(&self, label: String) -> Result<()> {
@@ -145,8 +166,10 @@ impl Job<'_> {
             .map(drop)
     }
 
-    fn await_whole(&self) -> Result<()> {
+    /// Also returns after a salvage, which may have undone the last step.
+    fn await_whole(&self, generation: u32) -> Result<()> {
         self.cluster.persist(|| match self.checkpoint()? {
+            Some((now, _)) if now != generation => Ok(()),
             Some(_) => Err(Error::Unavailable(format!(
                 "no engine has reported that volume '{}' is fully restored",
                 self.volume.name
@@ -155,8 +178,8 @@ impl Job<'_> {
         })
     }
 
-    fn work(&self, progress: &dyn Fn(u64)) -> Result<()> {
-        let mut link = Link::new(self.cluster, self.volume, true);
+    fn work(&self, generation: u32, progress: &dyn Fn(u64)) -> Result<()> {
+        let mut link = Link::new(self.cluster, self.volume, generation, true);
         link.wait()?;
         self.is_over.store(false, Ordering::SeqCst);
         // The result of the thread that ends first.
@@ -236,10 +259,13 @@ impl Job<'_> {
     }
 
     fn copy(&self, progress: &dyn Fn(u64)) -> Result<()> {
-        let Some(from) = self.checkpoint()? else { return Ok(()) };
-        let link = Link::new(self.cluster, self.volume, false);
+        let Some((generation, from)) = self.checkpoint()? else {
+            return Ok(());
+        };
+        let link = Link::new(self.cluster, self.volume, generation, false);
         let mut writer = Writer {
             job: self,
+            generation,
             link,
             batch: Vec::new(),
             batch_bytes: 0,
@@ -254,6 +280,7 @@ impl Job<'_> {
 
 struct Writer<'a> {
     job: &'a Job<'a>,
+    generation: u32,
     link: Link<'a>,
     batch: Vec<(Run, Bytes)>,
     batch_bytes: usize,
@@ -304,11 +331,38 @@ impl Sink for Writer<'_> {
         )?;
         match self
             .job
-            .note(serde_json::json!([hold.id, volume.volume_id, checkpoint]).to_string())
+            .note(serde_json::json!(Noted(hold.id, volume.volume_id, checkpoint, self.generation)).to_string())
         {
             // The volume has too many labels. Only a restore that is interrupted misses this one, and begins again.
             Err(Error::Invalid(_)) => Ok(()),
             noted => noted,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_counts_only_in_its_generation() {
+        let (hold, checkpoint): (Id, Checkpoint) = (Id(Default::default()), Checkpoint::default());
+        let counts = |label: &Value| {
+            [0, 1, 2].map(|generation: u32| {
+                let volume: api::Volume = api::Volume {
+                    volume_id: 7,
+                    generation,
+                    labels: [(PROGRESS.to_owned(), label.to_string())].into(),
+                    ..Default::default()
+                };
+                Noted::read(&volume, hold).is_some()
+            })
+        };
+        let released: Value = json!([hold, 7, checkpoint]);
+        assert_eq!(json!(Noted(hold, 7, checkpoint, 0)), released);
+        assert_eq!(counts(&released), [true, false, false]);
+        assert_eq!(counts(&json!(Noted(hold, 7, checkpoint, 1))), [false, true, false]);
     }
 }

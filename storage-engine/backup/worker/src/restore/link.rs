@@ -22,6 +22,7 @@ type Call = (mpsc::UnboundedSender<api::RestoreRequest>, Streaming<api::RestoreR
 pub(super) struct Link<'a> {
     cluster: &'a Cluster,
     volume: &'a api::Volume,
+    generation: u32,
     is_exclusive: bool,
     call: Option<Call>,
     /// What has had no reply.
@@ -29,11 +30,17 @@ pub(super) struct Link<'a> {
 }
 
 impl<'a> Link<'a> {
-    /// An exclusive one fails with [`Error::Conflict`] while another worker has one.
-    pub(super) const fn new(cluster: &'a Cluster, volume: &'a api::Volume, is_exclusive: bool) -> Self {
+    /// It fails with [`Error::Conflict`] once the volume is in another generation; an exclusive one also while another worker has one.
+    pub(super) const fn new(
+        cluster: &'a Cluster,
+        volume: &'a api::Volume,
+        generation: u32,
+        is_exclusive: bool,
+    ) -> Self {
         Self {
             cluster,
             volume,
+            generation,
             is_exclusive,
             call: None,
             sent: Vec::new(),
@@ -103,6 +110,7 @@ impl<'a> Link<'a> {
         let first = api::RestoreRequest {
             volume_id: self.volume.volume_id,
             exclusive: self.is_exclusive,
+            generation: Some(self.generation),
             ..Default::default()
         };
         self.cluster.call_once(doing, async |client| {
