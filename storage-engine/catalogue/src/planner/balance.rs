@@ -125,7 +125,7 @@ impl Planner {
 }
 
 /// The members that may move.
-fn movable(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>) -> Vec<Member> {
+pub(super) fn movable(catalogue: &Catalogue, seen: &Observation, group: &Group<'_>) -> Vec<Member> {
     let followed: Option<NodeId> = super::follow::user(catalogue, seen, group);
     let near: Option<Member> = seen
         .leader(group)
@@ -183,6 +183,7 @@ fn level<'a>(targets: &mut Targets<'a>, mut groups: Vec<Group<'a>>) -> Vec<Propo
     let mut proposals: Vec<Proposal> = Vec::new();
     for group in &groups {
         let weight: i128 = loads.weight(group);
+        let stored_bytes: u64 = targets.seen.stored_bytes(group);
         let mut members: Vec<Member> = movable(targets.catalogue, targets.seen, group);
         members.sort_by_key(|member| Reverse(loads.fill(member.disk, 0)));
         for member in &members {
@@ -194,7 +195,10 @@ fn level<'a>(targets: &mut Targets<'a>, mut groups: Vec<Group<'a>>) -> Vec<Propo
                 .take_while(|to| loads.is_worth_moving(member.disk, *to, 0));
             let better = emptier
                 .filter(|to| loads.is_worth_moving(member.disk, *to, weight) && shared(to) <= shared(&member.disk));
-            let better: BTreeSet<DiskId> = better.collect();
+            let is_relief: bool = targets.would_fill(member.disk, 0);
+            let better: BTreeSet<DiskId> = better
+                .filter(|to| is_relief || !targets.would_fill(*to, stored_bytes))
+                .collect();
             if !better.is_empty()
                 && let Ok(Some((command, to))) =
                     targets.begin(group, member, targets.pool(group), |own| better.contains(&own.disk.id))

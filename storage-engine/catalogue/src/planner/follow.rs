@@ -46,6 +46,7 @@ fn begin<'a>(targets: &mut Targets<'a>, group: &Group<'a>, node: NodeId) -> Opti
         let disks: BTreeSet<DiskId> = there
             .filter(|own| own.shared(&beside) <= shared)
             .map(|own| own.disk.id)
+            .filter(|disk| !targets.would_fill(*disk, targets.seen.stored_bytes(group)))
             .collect();
         Some(
             targets
@@ -77,6 +78,7 @@ impl Followers {
                 && !self.moved.contains_key(&group.id)
                 && group.volume.is_some_and(|volume| volume.policy.home.is_none())
                 && seen.is_whole(&group)
+                && !targets.moving.contains(&group.id)
                 && needs::of_group(targets, &group).is_empty()
             {
                 proposals.extend(begin(targets, &group, node).map(|command| (command, "the volume follows its user")));

@@ -8,6 +8,7 @@
 //! | `needs` | which replicas must move, the most urgent first |
 //! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
 //! | `cancel` | which moves are cancelled |
+//! | `filling` | which replicas leave a disk that is filling up |
 //! | `follow` | when a replica moves to the node that uses its volume |
 //! | `balance` | which replicas should move for balance, once none must |
 //! | `permits` | whether a node may go offline (drain approval) |
@@ -23,6 +24,7 @@ mod balance;
 mod cancel;
 mod counts;
 mod explain;
+mod filling;
 mod follow;
 mod forecast;
 mod laggards;
@@ -51,8 +53,9 @@ use crate::records::NodeRecord;
 
 /// The pause between two plans when the last one found nothing to do: each needs a word on every replica.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
-/// The pause while a member of the meta group is behind or silent: its spread is checked only when none is.
-const META_PAUSE: Duration = Duration::from_secs(5);
+/// The pause while a member of the meta group is behind or silent: its spread is checked only when none is. Also while a move off a
+/// filling disk is postponed.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// How patient the planner is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -114,6 +117,7 @@ pub struct Planner {
     nodes: crate::table::Table<NodeRecord>,
     /// Volumes that follow their users.
     followers: follow::Followers,
+    filling: filling::FillingDisks,
 }
 
 impl Planner {
@@ -134,6 +138,9 @@ impl Planner {
     pub fn watch(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         let mut proposals: Vec<Proposal> = self.watch_disks(catalogue, seen, now);
         proposals.extend(self.expire_requests(catalogue, now));
+        if self.filling.watch(catalogue, seen, now) {
+            self.plan_soon();
+        }
         let is_drained = catalogue
             .present_nodes()
             .any(|node| node.drain.is_requested() && !node.drain.retires());
@@ -169,6 +176,7 @@ impl Planner {
         self.findings.balance_resumes_at = None;
         let mut proposals: Vec<Proposal> = known_to_all(seen, counts::complete_records(catalogue));
         proposals.extend(self.plan_needs(&mut targets, now));
+        proposals.extend(self.filling.plan(&mut targets));
         proposals.extend(self.followers.plan(&mut targets, self.settings, now));
         let is_steady = self
             .settings
@@ -181,7 +189,11 @@ impl Planner {
         let is_idle = proposals.is_empty() && catalogue.groups().all(|group| !group.changes.is_under_way());
         self.findings.is_at_rest = may_balance && is_idle;
         let is_meta_whole: bool = catalogue.group(GroupId::META).is_none_or(|meta| seen.is_whole(&meta));
-        let longest: Duration = if is_meta_whole { IDLE_PAUSE } else { META_PAUSE };
+        let longest: Duration = if is_meta_whole && !self.filling.is_postponed {
+            IDLE_PAUSE
+        } else {
+            RETRY_PAUSE
+        };
         let pause: Duration = [self.settings.balance_after, self.settings.follow_after]
             .into_iter()
             .flatten()

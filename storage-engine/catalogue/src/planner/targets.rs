@@ -4,7 +4,7 @@
 //! stay degraded than to fill the disks that other volumes depend on. Data that unfinished work has
 //! yet to write counts as written (`room`), but a rebuild does not yield to a clone or a restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_api::units::ByteSize;
@@ -21,6 +21,8 @@ use crate::records::VolumeRecord;
 
 /// So much of a disk's capacity stays free of moves, as a divisor.
 const RESERVE: u64 = 10;
+/// From so much of its capacity on, replicas move off a disk.
+pub(super) const FILLING_PERCENT: u64 = 80;
 /// Moves into a disk at a time, and out of one. More would only share what the disk can do.
 const MOVES_MAX: usize = 2;
 /// Small moves wait for round trips, not for the disk: so many run at a time,
@@ -54,6 +56,8 @@ pub(super) struct Targets<'a> {
     pub(super) owed: Owed,
     /// In a forecast, the disks that each group would be on by now.
     pub(super) foreseen: BTreeMap<GroupId, Vec<DiskId>>,
+    /// The groups that this plan gives a new replica.
+    pub(super) moving: BTreeSet<GroupId>,
     incoming: BTreeMap<DiskId, Traffic>,
     /// By the disks of leaders, from which newcomers are filled.
     outgoing: BTreeMap<DiskId, Traffic>,
@@ -67,6 +71,7 @@ impl<'a> Targets<'a> {
             layout: Layout::new(catalogue, seen),
             owed: Owed::new(catalogue, seen),
             foreseen: BTreeMap::new(),
+            moving: BTreeSet::new(),
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
         };
@@ -252,6 +257,20 @@ impl<'a> Targets<'a> {
         own.free_bytes.saturating_sub(reserve + owed_bytes)
     }
 
+    /// What the disk has free once all unfinished work is done.
+    pub(super) fn free_bytes(&self, disk: DiskId) -> u64 {
+        self.layout
+            .disks
+            .get(&disk)
+            .map_or(0, |own| own.free_bytes.saturating_sub(self.owed.all(disk)))
+    }
+
+    /// Whether the disk reaches [`FILLING_PERCENT`] with that work and so many more bytes.
+    pub(super) fn would_fill(&self, disk: DiskId, bytes: u64) -> bool {
+        let capacity_bytes: u64 = self.seen.capacities.get(&disk).copied().unwrap_or(0);
+        self.free_bytes(disk).saturating_sub(bytes) <= capacity_bytes / 100 * (100 - FILLING_PERCENT)
+    }
+
     /// The best of [`Self::candidates`], however busy it is.
     pub(super) fn best(
         &self,
@@ -344,5 +363,6 @@ impl<'a> Targets<'a> {
             .add(to, &beside, group.volume.map_or(0, |volume| volume.size_bytes));
         self.owed.add(self.catalogue, self.seen, group, to);
         self.count_traffic(group, to);
+        self.moving.insert(group.id);
     }
 }

@@ -4,12 +4,13 @@
 mod admission;
 mod balance;
 mod departures;
+mod filling;
 mod losses;
 mod permits;
 mod promises;
 mod terms;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_api::ids::{GroupId, LogIndex, NodeId, ReplicaId};
@@ -31,6 +32,8 @@ struct Scene {
     void: BTreeSet<ReplicaId>,
     /// What each volume holds.
     stored_bytes: u64,
+    /// Volumes that hold another amount, which also counts against their disks' free space.
+    written: BTreeMap<GroupId, u64>,
     /// The node that uses all volumes.
     user: Option<NodeId>,
 }
@@ -56,6 +59,7 @@ impl Scene {
             void: BTreeSet::new(),
             user: None,
             stored_bytes: 0,
+            written: BTreeMap::new(),
         }
     }
 
@@ -173,7 +177,7 @@ impl Scene {
                     ReplicaReport {
                         role,
                         holder: self.user,
-                        stored_bytes: self.stored_bytes,
+                        stored_bytes: self.written.get(&group.id).copied().unwrap_or(self.stored_bytes),
                         allocated_bytes: if group.volume.is_some_and(|volume| volume.origin.is_none()) {
                             self.stored_bytes
                         } else {
@@ -183,6 +187,13 @@ impl Scene {
                     },
                 );
             }
+        }
+        for (disk, free_bytes) in seen.nodes.iter_mut().flat_map(|node| &mut node.disks).flatten() {
+            *free_bytes -= self
+                .catalogue
+                .replicas_on(*disk)
+                .filter_map(|(volume, _)| self.written.get(&volume.group))
+                .sum::<u64>();
         }
         seen
     }
