@@ -32,6 +32,7 @@ use crate::kubelet;
 use crate::loops;
 use crate::names;
 use crate::programs;
+use crate::read_ahead;
 use crate::sector::SectorSize;
 
 /// How long a volume is waited for that a living node has not let go. The kubelet asks for two minutes, and then again.
@@ -284,7 +285,7 @@ impl Devices {
         let saved = plan.save(&dir);
         saved.map_err(|error| Status::internal(format!("{}: {error}", dir.display())))?;
         crash::point("planned");
-        self.start(volume).await
+        self.start(volume).await.inspect(|device| read_ahead::set(&device.path))
     }
 
     /// Starts a keeper for the volume's plan, and waits until it serves.

@@ -30,6 +30,7 @@ mod node;
 mod points;
 mod programs;
 mod protocol;
+mod read_ahead;
 mod registration;
 mod sector;
 mod settings;

@@ -27,6 +27,7 @@ pub(super) async fn over(device: &Path) -> Result<PathBuf, Status> {
     let sectors: String = format!("--sector-size={}", sector_bytes.trim());
     let options = ["--find", "--show", "--read-only", "--direct-io=on", &sectors];
     let made = programs::run("losetup", &[&options[..], &[&*path]].concat()).await?;
+    crate::read_ahead::set(Path::new(made.trim()));
     Ok(PathBuf::from(made.trim()))
 }
 

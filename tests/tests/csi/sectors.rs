@@ -18,13 +18,15 @@ use crate::protocol::csi::volume_content_source::{SnapshotSource, Type, VolumeSo
 
 /// Two blocks.
 const SECTORS: u8 = 16;
+/// 2 MiB, whatever the sector size.
+const READ_AHEAD_SECTORS: &str = "4096";
 
 #[repr(align(4096))]
 struct Sector([u8; 512]);
 
-fn sector_size(device: &Path) -> Result<String> {
+fn blockdev(query: &str, device: &Path) -> Result<String> {
     Ok(Tool::new("blockdev")
-        .arg("--getss")
+        .arg(query)
         .arg(device)
         .ok()?
         .stdout
@@ -79,7 +81,8 @@ fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
             let mut pod = Pod::new(node, name, "")?;
             pod.context = create(name, asked, None)?;
             pod.start()?;
-            ensure!(sector_size(&pod.path())? == expected, "{name}");
+            ensure!(blockdev("--getss", &pod.path())? == expected, "{name}");
+            ensure!(blockdev("--getra", &pod.path())? == READ_AHEAD_SECTORS, "{name}");
             ensure!(write_at_once(&pod.path()).is_ok() == asked.is_some(), "{name}");
             pod.stop()?;
         }
@@ -103,7 +106,8 @@ fn small_sectors_are_written_at_once_and_copies_keep_them() -> Result<()> {
             pod.context = create(name, None, Some(source))?;
             pod.reads = true;
             pod.start()?;
-            ensure!(sector_size(&pod.path())? == "512", "{name}");
+            ensure!(blockdev("--getss", &pod.path())? == "512", "{name}");
+            ensure!(blockdev("--getra", &pod.path())? == READ_AHEAD_SECTORS, "{name}");
             ensure!(fs::read(pod.path())?.starts_with(&written), "{name} lacks a sector");
             pod.stop()?;
         }

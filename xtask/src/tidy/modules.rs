@@ -143,7 +143,17 @@ const CLI_ROWS: Rows = &[
 const CSI_DRIVER: &str = "csi-driver/src";
 const CSI_DRIVER_ROWS: Rows = &[
     &[
-        "btrfs", "calls", "crash", "engine", "kind", "loops", "names", "programs", "protocol", "sector",
+        "btrfs",
+        "calls",
+        "crash",
+        "engine",
+        "kind",
+        "loops",
+        "names",
+        "programs",
+        "protocol",
+        "read_ahead",
+        "sector",
     ],
     &["capability"],
     &["attach", "condition", "identity", "points", "settings", "topology"],
