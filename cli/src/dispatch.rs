@@ -115,6 +115,7 @@ async fn run_cluster(context: &Context, global: &GlobalArgs, command: &ClusterCo
         ClusterCommand::Init(args) => cluster::init(context, global, args).await,
         ClusterCommand::Add(args) => add::add(context, args).await,
         ClusterCommand::Remove(args) => cluster::remove(context, args).await,
+        ClusterCommand::Rebuilds(args) => cluster::rebuilds(context, args).await,
         ClusterCommand::Salvage(args) => salvage::cluster(context, args).await,
         ClusterCommand::Status => cluster::status(context).await,
     }

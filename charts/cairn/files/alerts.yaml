@@ -82,6 +82,11 @@ groups:
         for: "10m"
         labels: {"severity":"warning"}
         annotations: {"description":"Node {{ $labels.instance }}. `cairn runbook CatalogueUnwritten` says what to do.","summary":"An engine cannot write the catalogue to its data directory."}
+      - alert: "CairnRebuildsPaused"
+        expr: "max(cairn_rebuilds_paused) == 1"
+        for: "30m"
+        labels: {"severity":"warning"}
+        annotations: {"description":"The whole cluster. `cairn runbook RebuildsPaused` says what to do.","summary":"Rebuilds are paused: lost replicas are not replaced, and no replica moves."}
       - alert: "CairnAvailabilityBudgetBurn"
         expr: "(1 - avg_over_time(((count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[1h:30s]) > 0.0144 and 1 - avg_over_time(((count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[5m:30s]) > 0.0144) or (sum_over_time((1 - (count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[6h:1m]) / 360 > 0.006 and 1 - avg_over_time(((count(group by (volume) (cairn_volume_replicas_away) unless on (volume) cairn_volume_stalled_seconds) or vector(0)) / (count(group by (volume) (cairn_volume_info)) or absent(cairn_volumes) * (max(last_over_time(cairn_volumes[1h])) > 0)))[30m:30s]) > 0.006)"
         for: "10m"

@@ -1,8 +1,9 @@
 //! `cairn cluster …`.
 
+use cairn_api::units::ByteSize;
 use clap::{Args, Subcommand};
 
-use super::parse_engine;
+use super::{parse_engine, parse_size};
 
 /// What can be done with a cluster.
 #[derive(Subcommand, Debug)]
@@ -33,6 +34,17 @@ pub enum ClusterCommand {
   cairn cluster remove node4
   cairn disk list                                    show the rebuild progress")]
     Remove(RemoveArgs),
+    /// Show, limit or pause rebuilds
+    ///
+    /// Without options, the command shows the setting, and each running rebuild with its rate and time left. The setting
+    /// applies to the whole cluster, also to replica moves, and outlasts restarts. It never holds back a replica that
+    /// its volume's quorum needs. `cairn status` warns for as long as rebuilds are paused.
+    #[command(after_help = "Examples:
+  cairn cluster rebuilds
+  cairn cluster rebuilds --rate 50MiB
+  cairn cluster rebuilds --pause
+  cairn cluster rebuilds --resume --unlimited")]
+    Rebuilds(RebuildsArgs),
     /// Restart the meta group after it has permanently lost its quorum
     ///
     /// A last resort. The catalogue is rebuilt from the most recent copy on the remaining engines, and from their disks.
@@ -65,6 +77,23 @@ pub struct RemoveArgs {
     /// Remove it although volumes have no quorum without it
     #[arg(long)]
     pub force: bool,
+}
+
+/// Arguments of `cairn cluster rebuilds`.
+#[derive(Args, Debug, Clone)]
+pub struct RebuildsArgs {
+    /// Bytes per second that each disk or region may receive; at least 1MiB
+    #[arg(long, value_parser = parse_size, conflicts_with = "unlimited")]
+    pub rate: Option<ByteSize>,
+    /// Remove the limit
+    #[arg(long)]
+    pub unlimited: bool,
+    /// Pause rebuilds and moves until --resume
+    #[arg(long, conflicts_with = "resume")]
+    pub pause: bool,
+    /// End a pause; the limit stays
+    #[arg(long)]
+    pub resume: bool,
 }
 
 /// Arguments of `cairn cluster add`.

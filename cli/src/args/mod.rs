@@ -24,7 +24,7 @@ pub use access::{
 };
 pub use backup::{BackupCommand, BackupCreateArgs, IdentityKind, RestoreArgs, StoreKind, TargetAddArgs, TargetCommand};
 pub use branch::BranchArgs;
-pub use cluster::{AddArgs, ClusterCommand, ClusterSalvageArgs, InitArgs, RemoveArgs};
+pub use cluster::{AddArgs, ClusterCommand, ClusterSalvageArgs, InitArgs, RebuildsArgs, RemoveArgs};
 pub use copy::{CopyArgs, CopyCommand, CopyPath, CopySettingsArgs, CopyWorkerArgs};
 pub use dev::{BASE_PORT_DEFAULT, DISK_SIZE_DEFAULT, DevArgs, ENGINES_DEFAULT};
 pub use disk::{

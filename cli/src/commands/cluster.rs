@@ -1,14 +1,15 @@
 //! `cairn cluster …`.
 
 use cairn_api::control;
+use cairn_client::joining;
 use tonic::Response;
 
 use super::init;
-use crate::args::{GlobalArgs, InitArgs, RemoveArgs};
+use crate::args::{GlobalArgs, InitArgs, RebuildsArgs, RemoveArgs};
 use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::health::look::ClusterState;
-use crate::views::{ClusterStatusView, FindingView, RemovedView, ReplacementView};
+use crate::views::{ClusterStatusView, ClusterView, FindingView, RebuildsView, RemovedView, ReplacementView};
 
 /// `cairn cluster remove`.
 pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), CliError> {
@@ -41,10 +42,45 @@ pub(crate) async fn remove(context: &Context, args: &RemoveArgs) -> Result<(), C
     })
 }
 
+/// `cairn cluster rebuilds`.
+pub(crate) async fn rebuilds(context: &Context, args: &RebuildsArgs) -> Result<(), CliError> {
+    let request: control::SetRebuildsRequest = control::SetRebuildsRequest {
+        bytes_per_s: args.rate.map(|rate| rate.0).or(args.unlimited.then_some(0)),
+        paused: (args.pause || args.resume).then_some(args.pause),
+    };
+    let settings: Option<control::RebuildSettings> = if request == control::SetRebuildsRequest::default() {
+        let asked: control::GetHealthRequest = control::GetHealthRequest { without_leader: true };
+        let health: Response<control::Health> = context
+            .engines
+            .call("cannot show rebuilds", async |client| client.get_health(asked).await)
+            .await?;
+        health.into_inner().rebuilds
+    } else {
+        let set: Response<control::RebuildSettings> = context
+            .engines
+            .call("cannot change rebuilds", async |client| {
+                client.set_rebuilds(request).await
+            })
+            .await?;
+        Some(set.into_inner())
+    };
+    let cluster: ClusterView = ClusterView::new(&joining::cluster(&context.engines).await?);
+    context.output.show(&RebuildsView::new(settings, &cluster))
+}
+
 /// `cairn cluster status`.
 pub(crate) async fn status(context: &Context) -> Result<(), CliError> {
-    let ClusterState { cluster, problems, .. } = ClusterState::take(&context.engines).await?;
-    context.output.show(&ClusterStatusView { cluster, problems })
+    let ClusterState {
+        cluster,
+        problems,
+        health,
+        ..
+    } = ClusterState::take(&context.engines).await?;
+    context.output.show(&ClusterStatusView {
+        rebuilds: RebuildsView::new(health.rebuilds, &cluster),
+        cluster,
+        problems,
+    })
 }
 
 /// `cairn cluster init`. A cluster is for ever, so its members are never guessed: they must be named.

@@ -8,15 +8,21 @@ use crate::context::Context;
 use crate::error::{CliError, Kind};
 use crate::health::look::ClusterState;
 use crate::output::Output;
-use crate::views::{AlertsView, ChangeListView, ClaimNames, RunbookListView, StatusView, count};
+use crate::views::{AlertsView, ChangeListView, ClaimNames, RebuildsView, RunbookListView, StatusView, count};
 
 /// `cairn status`.
 pub(crate) async fn status(context: &Context) -> Result<(), CliError> {
-    let ClusterState { cluster, problems, .. } = ClusterState::take(&context.engines).await?;
+    let ClusterState {
+        cluster,
+        problems,
+        health,
+        ..
+    } = ClusterState::take(&context.engines).await?;
     let found: usize = problems.len();
     context.output.show(&StatusView {
         nodes: cluster.nodes.iter().filter(|node| !node.gone).count(),
         volumes: cluster.volumes.len(),
+        rebuilds: RebuildsView::new(health.rebuilds, &cluster),
         cluster_name: cluster.cluster_name,
         problems,
     })?;

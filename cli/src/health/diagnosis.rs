@@ -60,9 +60,7 @@ pub(crate) fn problems(look: &ClusterState) -> Vec<ProblemView> {
         let sentence: &str = "The meta group has no leader: volumes cannot be created or deleted until it has a quorum";
         found.add("NoMajority", sentence.to_owned(), &[]);
     }
-    if !look.health.outage.is_empty() {
-        found.add("Outage", format!("Rebuilds are postponed: {}", look.health.outage), &[]);
-    }
+    rebuilds(&mut found, look);
     for node in look.cluster.nodes.iter().filter(|node| !node.gone) {
         if !node.reachable {
             found.add("EngineSilent", silence(look, node), &[]);
@@ -138,6 +136,16 @@ fn has_lost_lease(volume: &VolumeView) -> bool {
             .labels
             .get(COPY_LEASE)
             .is_some_and(|lease| volume.labels.get(COPY_LEASE_OVER) != Some(lease))
+}
+
+fn rebuilds(found: &mut Found, look: &ClusterState) {
+    if !look.health.outage.is_empty() {
+        found.add("Outage", format!("Rebuilds are postponed: {}", look.health.outage), &[]);
+    }
+    if look.health.rebuilds.is_some_and(|rebuilds| rebuilds.paused) {
+        let sentence: &str = "Rebuilds are paused: lost replicas are not replaced, and no replica moves";
+        found.add("RebuildsPaused", sentence.to_owned(), &[]);
+    }
 }
 
 fn salvages(found: &mut Found, look: &ClusterState) {

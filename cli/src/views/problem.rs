@@ -4,7 +4,7 @@ use cairn_client::problems::{Runbook, Severity};
 use serde::Serialize;
 
 use super::table::{Column, layout};
-use super::{ClusterView, View, count};
+use super::{ClusterView, RebuildsView, View, count};
 
 /// Something that is wrong now.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
@@ -38,15 +38,18 @@ pub struct ClusterStatusView {
     /// The cluster.
     #[serde(flatten)]
     pub cluster: ClusterView,
+    /// Their limit, and those that run.
+    pub rebuilds: RebuildsView,
     /// The most urgent first.
     pub problems: Vec<ProblemView>,
 }
 
 impl View for ClusterStatusView {
     fn table(&self) -> String {
+        let head: String = self.cluster.table() + &self.rebuilds.paragraph();
         match self.problems.is_empty() {
-            true => self.cluster.table(),
-            false => format!("{}\n\n{}", self.cluster.table(), lines(&self.problems)),
+            true => head,
+            false => format!("{head}\n\n{}", lines(&self.problems)),
         }
     }
 }
@@ -60,6 +63,8 @@ pub struct StatusView {
     pub nodes: usize,
     /// And volumes.
     pub volumes: usize,
+    /// Their limit, and those that run.
+    pub rebuilds: RebuildsView,
     /// The most urgent first.
     pub problems: Vec<ProblemView>,
 }
@@ -72,9 +77,10 @@ impl View for StatusView {
             count(self.nodes, "node"),
             count(self.volumes, "volume")
         );
+        let rebuilds: String = self.rebuilds.paragraph();
         match self.problems.is_empty() {
-            true => format!("{head} All is well."),
-            false => format!("{head}\n\n{}", lines(&self.problems)),
+            true => format!("{head} All is well.{rebuilds}"),
+            false => format!("{head}{rebuilds}\n\n{}", lines(&self.problems)),
         }
     }
 }

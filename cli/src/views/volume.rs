@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::key::EncryptionView;
 use super::replica_state::ReplicaState;
 use super::table::{Column, layout, properties};
-use super::{View, non_empty, or_nothing, printable, size};
+use super::{RebuildView, View, non_empty, or_nothing, printable, size};
 
 /// Node names by node id.
 pub type NodeNames = BTreeMap<String, String>;
@@ -48,6 +48,9 @@ pub struct VolumeView {
     /// The clients of a shared attachment, the writer first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_with: Vec<String>,
+    /// Its replicas that are being rebuilt or moved, or that catch up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rebuilds: Vec<RebuildView>,
     /// Its iSCSI name, if it is exported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub iscsi_target: Option<String>,
@@ -249,6 +252,7 @@ impl VolumeView {
             bin_s: volume.bin_s,
             recovery_points: volume.recovery_points,
             terms: super::TermsView::new(volume),
+            rebuilds: RebuildView::all(volume),
             shared_with: volume.shared_with.clone(),
             iscsi_target: non_empty(&volume.iscsi_target),
             epoch: volume

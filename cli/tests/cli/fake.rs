@@ -188,6 +188,10 @@ impl Control for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn set_rebuilds(&self, _: Request<SetRebuildsRequest>) -> Answer<RebuildSettings> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn move_volume(&self, _: Request<MoveVolumeRequest>) -> Answer<Volume> {
         Err(Status::unimplemented(""))
     }

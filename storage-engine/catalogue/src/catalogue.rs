@@ -15,6 +15,7 @@ use crate::indices::{SnapshotKey, VolumeKey};
 use crate::member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 use crate::mutation::mutated;
 use crate::names::DEFAULT_POOL;
+use crate::rebuilds::RebuildSettings;
 use crate::records::{Cluster, DiskRecord, NodeRecord, ReplicaRecord, SnapshotPhase, SnapshotRecord, VolumeRecord};
 use crate::table::Table;
 use crate::undo::{Binned, Item};
@@ -351,6 +352,14 @@ impl Catalogue {
     pub fn descends_from(&self, ancestor: u64) -> bool {
         let mut earlier = self.cluster.iter().flat_map(|cluster| &cluster.unaccounted);
         self.generation() == ancestor || earlier.any(|first| generation::of(first.get()) == ancestor)
+    }
+
+    /// The limit on rebuilds.
+    pub fn rebuilds(&self) -> RebuildSettings {
+        self.cluster
+            .as_ref()
+            .map(|cluster| cluster.rebuilds)
+            .unwrap_or_default()
     }
 
     /// Whether the two are from different salvages, neither of which knew of the other.

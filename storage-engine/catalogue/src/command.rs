@@ -321,6 +321,13 @@ pub enum MaintenanceCommand {
         /// The pool.
         pool: String,
     },
+    /// Limits, pauses or resumes rebuilds; what is absent stays as it is. It needs version 10 of the rules.
+    SetRebuilds {
+        /// 0 lifts the limit.
+        bytes_per_s: Option<u64>,
+        /// Whether they stand still.
+        is_paused: Option<bool>,
+    },
     /// Gives the meta group more members, or fewer.
     SetMetaMembers {
         /// A node and a disk of it, for each that comes.

@@ -11,8 +11,8 @@ use crate::command::{Command, MaintenanceCommand, PlacementCommand, SalvageComma
 use crate::commands::volumes::RequestedVolume;
 use crate::commands::{
     bin, cancellation, clones, corrections, deletion, departures, drains, encryption, group_snapshots, history,
-    lost_disks, moves, nodes, policy, replacement, replicas, salvage, settings, sharing, snapshots, terms, tiers,
-    usage, volumes,
+    lost_disks, moves, nodes, policy, rebuilds, replacement, replicas, salvage, settings, sharing, snapshots, terms,
+    tiers, usage, volumes,
 };
 use crate::quota;
 use crate::undo::{SnapshotKind, UndoCommand};
@@ -121,6 +121,9 @@ fn decide_on_maintenance(catalogue: &Catalogue, command: &MaintenanceCommand) ->
         MaintenanceCommand::LocateNode { node, domain } => nodes::locate(catalogue, *node, domain),
         MaintenanceCommand::SetPolicy { group, change } => policy::set(catalogue, *group, change),
         MaintenanceCommand::EndPoolMove { group, pool } => policy::end_pool_move(catalogue, *group, pool),
+        MaintenanceCommand::SetRebuilds { bytes_per_s, is_paused } => {
+            rebuilds::set(catalogue, *bytes_per_s, *is_paused)
+        }
         MaintenanceCommand::SetMetaMembers { coming, going } => replicas::set_meta(catalogue, coming, going),
     }
 }

@@ -54,6 +54,7 @@ pub mod planner;
 mod policy;
 mod quorum;
 pub mod quota;
+mod rebuilds;
 mod records;
 mod remains;
 pub mod salvage;
@@ -81,6 +82,7 @@ pub use indices::{DiskLoad, SnapshotKey, VolumeKey};
 pub use member_changes::{MemberChanges, MoveStep, Replacement, ReplicaMove};
 pub use pages::Pages;
 pub use policy::{Domain, Drain, DrainRequest, PolicyChange, VolumePolicy};
+pub use rebuilds::{RebuildProgress, RebuildSettings};
 pub use records::{
     CloneOrigin, Cluster, DiskRecord, NodeRecord, ReplicaRecord, ServiceKind, SnapshotPhase, SnapshotRecord, Together,
     VolumePhase, VolumeRecord, WrappedKey,

@@ -7,6 +7,7 @@ use cairn_api::units::BLOCK_BYTES;
 use cairn_core::event::{GroupStatus, Member, Role};
 
 use crate::group::Group;
+use crate::rebuilds::RebuildProgress;
 use crate::vote::Verdict;
 
 /// How far a voter's log may end behind what is committed for it to count as up to date: what is on its way to a follower that keeps up.
@@ -57,12 +58,31 @@ pub struct ReplicaReport {
     pub holder: Option<NodeId>,
     /// On the leader, the members that are silent or behind. Only it sees all of them at one instant.
     pub lagging: Vec<ReplicaId>,
+    /// On the leader, the members that catch up, with what they lack of its log.
+    pub backlogs: Vec<(ReplicaId, RebuildProgress)>,
+    /// On the leader, whether it delays writes so that a rebuild converges.
+    pub is_slowing_writes: bool,
+    /// What it still lacks of the state that it is receiving.
+    pub state_left_bytes: Option<u64>,
 }
 
 impl ReplicaReport {
     /// Orders by the last entry first, because each round of a transfer counts its blocks from 0.
     pub fn progress(last: u64, staged_blocks: Option<u64>) -> u128 {
         u128::from(last) << u64::BITS | u128::from(staged_blocks.unwrap_or(0))
+    }
+
+    /// How far this replica is, if its leader is bringing it up to date.
+    pub fn rebuild(&self, id: ReplicaId, leader: &Self) -> Option<RebuildProgress> {
+        let (_, log): &(ReplicaId, RebuildProgress) = leader.backlogs.iter().find(|(replica, _)| *replica == id)?;
+        let left_bytes: u64 = match self.state_left_bytes {
+            Some(state_bytes) => state_bytes + log.left_bytes,
+            // Its state transfer may not have begun yet.
+            None => log
+                .left_bytes
+                .max(leader.stored_bytes.saturating_sub(self.stored_bytes)),
+        };
+        Some(RebuildProgress { left_bytes, ..*log })
     }
 
     /// From what its core says.
@@ -88,6 +108,11 @@ impl ReplicaReport {
                 status.catch_up.map(|catch_up| catch_up.staged_blocks),
             ),
             holder: Some(status.holder).filter(|holder| !holder.is_nil()),
+            backlogs: Vec::new(),
+            is_slowing_writes: false,
+            state_left_bytes: status
+                .catch_up
+                .map(|own| own.blocks.saturating_sub(own.staged_blocks) * BLOCK_BYTES),
             lagging: status
                 .matched
                 .iter()

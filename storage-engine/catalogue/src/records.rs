@@ -11,6 +11,7 @@ use cairn_core::event::{self, Base, GroupSpec, Member};
 use crate::former::FormerNode;
 use crate::member_changes::MemberChanges;
 use crate::policy::{Domain, Drain, VolumePolicy};
+use crate::rebuilds::RebuildSettings;
 use crate::sharing::Sharing;
 use crate::undo::{Binned, SnapshotKind};
 
@@ -39,6 +40,8 @@ pub struct Cluster {
     pub former_nodes: Vec<FormerNode>,
     /// Disks that are being emptied for their removal.
     pub leaving_disks: BTreeSet<DiskId>,
+    /// The limit on rebuilds.
+    pub rebuilds: RebuildSettings,
 }
 
 /// An engine.

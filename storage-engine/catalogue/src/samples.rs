@@ -196,7 +196,7 @@ fn losses() -> impl Strategy<Value = Command> {
 /// Drains, policies, and moves that are called off.
 fn maintenance() -> impl Strategy<Value = Command> {
     let word = prop::sample::select(vec!["", "a", "b"]).prop_map(str::to_owned);
-    let parts = (0..7, 1_u8..6, 1_u64..5, 1_u64..16, word, any::<bool>());
+    let parts = (0..8, 1_u8..6, 1_u64..5, 1_u64..16, word, any::<bool>());
     parts.prop_map(|(kind, number, group, replica, word, flag)| {
         let (node, group, replica) = (node(number), GroupId(group), ReplicaId(replica));
         Command::from(match kind {
@@ -233,6 +233,10 @@ fn maintenance() -> impl Strategy<Value = Command> {
                 },
             },
             5 => MaintenanceCommand::EndPoolMove { group, pool: word },
+            6 => MaintenanceCommand::SetRebuilds {
+                bytes_per_s: (number > 1).then(|| u64::from(number - 2) << 19),
+                is_paused: (!word.is_empty()).then_some(flag),
+            },
             _ => MaintenanceCommand::SetMetaMembers {
                 coming: Vec::from_iter(flag.then_some((node, disk(number)))),
                 going: Vec::from_iter((!flag).then_some(replica)),

@@ -170,6 +170,9 @@ impl Trial {
             "KeyTokenEnds",
         ])?;
         self.quota()?;
+        self.cluster.json(&["cluster", "rebuilds", "--pause"])?;
+        self.fires(&["RebuildsPaused"], |_| Ok(()))?;
+        self.cluster.json(&["cluster", "rebuilds", "--resume"])?;
         self.await_tokens()?;
         vault.renew_no_more();
         let issue = self.cluster.cairn().args([

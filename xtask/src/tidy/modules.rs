@@ -41,6 +41,7 @@ const CATALOGUE_ROWS: Rows = &[
         "mutation",
         "names",
         "policy",
+        "rebuilds",
         "remains",
         "sharing",
     ],
@@ -60,7 +61,7 @@ const CATALOGUE_ROWS: Rows = &[
 /// Within the catalogue, what each command does.
 const COMMANDS: &str = "storage-engine/catalogue/src/commands";
 const COMMANDS_ROWS: Rows = &[
-    &["encryption", "nodes", "settings"],
+    &["encryption", "nodes", "rebuilds", "settings"],
     &["deletion", "drains", "policy", "sharing", "terms", "usage"],
     &["salvage", "snapshots"],
     &["bin", "clones", "group_snapshots", "history"],

@@ -51,7 +51,8 @@ pub struct NodeInfo {
     pub access: ::prost::alloc::string::String,
     /// Of the catalogue that it knows: 1 with names of nodes that have dots, and nodes without disks; 2 with volumes whose number of replicas
     /// changes, and that are deleted while their snapshots stay; 3 with disks that are given up because they are gone; 4 with drains,
-    /// zones, policies of volumes, and a log that is cut; 5 with restores; 6 with stored pools and replica counts.
+    /// zones, policies of volumes, and a log that is cut; 5 with restores; 6 with stored pools and replica counts;
+    /// 10 with limits on rebuilds.
     #[prost(uint32, tag = "71")]
     pub rules: u32,
     /// by its configuration
@@ -713,6 +714,41 @@ pub struct ReplicaStatus {
     pub reverted_bytes: u64,
     #[prost(string, tag = "123")]
     pub revert_obstacle: ::prost::alloc::string::String,
+    /// on the leader: members that catch up
+    #[prost(message, repeated, tag = "124")]
+    pub backlogs: ::prost::alloc::vec::Vec<Backlog>,
+    /// on the leader: it delays writes so that a rebuild converges
+    #[prost(bool, tag = "125")]
+    pub slowing_writes: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Backlog {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    /// that it is sent
+    #[prost(uint64, tag = "2")]
+    pub bytes_per_s: u64,
+    /// of the log that it lacks; during a state transfer, what follows the state
+    #[prost(uint64, tag = "3")]
+    pub log_bytes: u64,
+}
+/// A replica that is being rebuilt or moved, or that catches up.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rebuild {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub bytes_per_s: u64,
+    /// an estimate
+    #[prost(uint64, tag = "4")]
+    pub left_bytes: u64,
+    /// at that rate, without further writes; absent while nothing is sent
+    #[prost(uint64, optional, tag = "5")]
+    pub left_s: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -818,6 +854,11 @@ pub struct Volume {
     /// how often it was salvaged
     #[prost(uint32, tag = "102")]
     pub generation: u32,
+    #[prost(message, repeated, tag = "103")]
+    pub rebuilds: ::prost::alloc::vec::Vec<Rebuild>,
+    /// so that one of those converges
+    #[prost(bool, tag = "104")]
+    pub writes_slowed: bool,
 }
 /// All volumes, or a page of them by name: those after `after`, at most so many.
 #[derive(serde::Serialize)]
@@ -1630,6 +1671,9 @@ pub struct Health {
     /// volumes whose salvage was begun and is not complete
     #[prost(string, repeated, tag = "10")]
     pub salvaging: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// absent from earlier releases
+    #[prost(message, optional, tag = "11")]
+    pub rebuilds: ::core::option::Option<RebuildSettings>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1742,6 +1786,24 @@ pub struct LocateNodeRequest {
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateNodeReply {}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetRebuildsRequest {
+    /// at least 1 MiB; 0 lifts the limit
+    #[prost(uint64, optional, tag = "1")]
+    pub bytes_per_s: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "2")]
+    pub paused: ::core::option::Option<bool>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebuildSettings {
+    /// that each disk or region receives at most; 0 for no limit
+    #[prost(uint64, tag = "1")]
+    pub bytes_per_s: u64,
+    #[prost(bool, tag = "2")]
+    pub paused: bool,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveVolumeRequest {
@@ -4246,6 +4308,31 @@ pub mod control_client {
                 .insert(GrpcMethod::new("cairn.control.v1.Control", "LocateNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Limits, pauses or resumes the rebuilds of the whole cluster; what is absent stays as it is.
+        pub async fn set_rebuilds(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetRebuildsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RebuildSettings>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/cairn.control.v1.Control/SetRebuilds",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("cairn.control.v1.Control", "SetRebuilds"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Moves a volume to another pool, or one of its replicas to another node, while it is used; returns at once.
         pub async fn move_volume(
             &mut self,
@@ -5343,6 +5430,11 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::LocateNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateNodeReply>, tonic::Status>;
+        /// Limits, pauses or resumes the rebuilds of the whole cluster; what is absent stays as it is.
+        async fn set_rebuilds(
+            &self,
+            request: tonic::Request<super::SetRebuildsRequest>,
+        ) -> std::result::Result<tonic::Response<super::RebuildSettings>, tonic::Status>;
         /// Moves a volume to another pool, or one of its replicas to another node, while it is used; returns at once.
         async fn move_volume(
             &self,
@@ -8050,6 +8142,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LocateNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/cairn.control.v1.Control/SetRebuilds" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetRebuildsSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::SetRebuildsRequest>
+                    for SetRebuildsSvc<T> {
+                        type Response = super::RebuildSettings;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetRebuildsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::set_rebuilds(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetRebuildsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -45,6 +45,9 @@ pub(super) fn command_to_wire(command: MaintenanceCommand) -> wire::Maintenance 
             group: group.get(),
             pool,
         }),
+        MaintenanceCommand::SetRebuilds { bytes_per_s, is_paused } => {
+            Kind::SetRebuilds(wire::SetRebuilds { bytes_per_s, is_paused })
+        }
         MaintenanceCommand::SetMetaMembers { coming, going } => {
             Kind::SetMetaMembers(set_to_wire(GroupId::META, coming, going))
         }
@@ -79,6 +82,9 @@ pub(super) fn command_from_wire(message: wire::Maintenance) -> Result<Maintenanc
             group: GroupId(end.group),
             pool: end.pool,
         },
+        Kind::SetRebuilds(wire::SetRebuilds { bytes_per_s, is_paused }) => {
+            MaintenanceCommand::SetRebuilds { bytes_per_s, is_paused }
+        }
         Kind::SetMetaMembers(set) => MaintenanceCommand::SetMetaMembers {
             coming: collect(set.coming, |place| place_from_wire(&place))?,
             going: set.going.into_iter().map(ReplicaId).collect(),

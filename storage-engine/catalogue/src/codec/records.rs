@@ -1,5 +1,7 @@
 //! Protobuf encoding of the catalogue's records, and of a complete catalogue.
 
+use std::num::NonZeroU64;
+
 use cairn_api::ids::{DiskId, GroupId, LogIndex, ReplicaId, SnapshotId};
 use prost::Message;
 
@@ -13,6 +15,7 @@ use crate::former::FormerNode;
 use crate::member_changes::{MemberChanges, Replacement, ReplicaMove};
 use crate::names::{DEFAULT_POOL, pool_or_default};
 use crate::policy::Drain;
+use crate::rebuilds::RebuildSettings;
 use crate::records::{CloneOrigin, Cluster, DiskRecord, NodeRecord, ReplicaRecord, VolumeRecord};
 
 fn origin_to_wire(origin: CloneOrigin) -> wire::Origin {
@@ -257,6 +260,8 @@ fn cluster_to_wire(cluster: &Cluster) -> wire::Cluster {
         next_replica: cluster.next_replica.get(),
         next_snapshot: cluster.next_snapshot.get(),
         salvages: cluster.salvages,
+        rebuild_bytes_per_s: cluster.rebuilds.bytes_per_s.map_or(0, NonZeroU64::get),
+        are_rebuilds_paused: cluster.rebuilds.is_paused,
         unaccounted: cluster.unaccounted.iter().map(|group| group.get()).collect(),
         former_nodes: cluster.former_nodes.iter().map(former_to_wire).collect(),
         leaving_disks: cluster
@@ -277,6 +282,10 @@ fn cluster_from_wire(cluster: wire::Cluster) -> Result<Cluster, CodecError> {
         next_replica: ReplicaId(cluster.next_replica),
         next_snapshot: SnapshotId(cluster.next_snapshot),
         salvages: cluster.salvages,
+        rebuilds: RebuildSettings {
+            bytes_per_s: NonZeroU64::new(cluster.rebuild_bytes_per_s),
+            is_paused: cluster.are_rebuilds_paused,
+        },
         unaccounted: cluster.unaccounted.into_iter().map(GroupId).collect(),
         former_nodes: collect(cluster.former_nodes, former_from_wire)?,
         leaving_disks: collect(cluster.leaving_disks, |disk| disk_id(&disk))?

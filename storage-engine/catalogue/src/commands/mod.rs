@@ -38,6 +38,7 @@ pub(crate) mod lost_disks;
 pub(crate) mod moves;
 pub(crate) mod nodes;
 pub(crate) mod policy;
+pub(crate) mod rebuilds;
 pub(crate) mod replacement;
 pub(crate) mod replicas;
 pub(crate) mod salvage;

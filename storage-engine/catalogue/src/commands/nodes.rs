@@ -11,6 +11,7 @@ use crate::limits::{DISKS_PER_NODE_MAX, NODES_MAX};
 use crate::member_changes::MemberChanges;
 use crate::names::{DOMAIN_RULE, NODE_RULE, is_domain_name, is_node_name};
 use crate::policy::Domain;
+use crate::rebuilds::RebuildSettings;
 use crate::records::{Cluster, NodeRecord};
 
 pub(crate) fn found(
@@ -48,6 +49,7 @@ pub(crate) fn found(
         .next();
     changes.push(Change::Cluster(Cluster {
         salvages: 0,
+        rebuilds: RebuildSettings::default(),
         unaccounted: Vec::new(),
         former_nodes: Vec::new(),
         leaving_disks: BTreeSet::new(),

@@ -7,13 +7,14 @@ use cairn_api::units::ByteSize;
 use cairn_core::event::Member;
 
 use super::targets::Targets;
-use super::{Planner, admission, counts, forecast, needs};
+use super::{PAUSED, Planner, admission, counts, forecast, needs};
 use crate::catalogue::Catalogue;
 use crate::group::Group;
 use crate::layout::Candidate;
 use crate::member_changes::Replacement;
-use crate::observation::Observation;
+use crate::observation::{CATCHING_UP, Observation};
 use crate::quorum;
+use crate::rebuilds::RebuildProgress;
 
 /// Why a group is as it is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,6 +25,36 @@ pub struct Explanation {
     pub plan: String,
     /// What a write waits for.
     pub writes: String,
+}
+
+impl Explanation {
+    /// Adds how far the group's rebuilds are, what limits them, and what they cost its writers.
+    fn add_rebuilds(&mut self, catalogue: &Catalogue, seen: &Observation, group: &Group<'_>) {
+        let Some((_, leader)) = seen.leader(group) else { return };
+        for member in group.all() {
+            let progress: Option<RebuildProgress> = seen
+                .replicas
+                .get(&member.replica)
+                .and_then(|own| own.rebuild(member.replica, leader));
+            if let Some(progress) = progress {
+                self.plan += &format!("; the rebuild on {} has {progress}", catalogue.node_name(member.node));
+            }
+        }
+        if group.coming().next().is_some()
+            || group
+                .all()
+                .any(|member| seen.trouble(group, member) == Some(CATCHING_UP))
+        {
+            if catalogue.rebuilds().is_paused {
+                self.plan += &format!("; {PAUSED}");
+            } else if let Some(rate) = catalogue.rebuilds().bytes_per_s {
+                self.plan += &format!("; rebuilds are limited to {}/s per disk", ByteSize(rate.get()));
+            }
+        }
+        if leader.is_slowing_writes {
+            self.writes += "; they are being slowed so that a rebuild can finish";
+        }
+    }
 }
 
 /// What would be without some nodes.
@@ -70,7 +101,7 @@ impl Planner {
             .filter(|member| seen.trouble(group, member).is_none());
         let counting: Vec<String> = counting.map(|member| catalogue.node_name(member.node)).collect();
         let needed: usize = group.members.len() / 2 + 1;
-        Explanation {
+        let mut explanation: Explanation = Explanation {
             replicas: group.members.iter().map(replica).collect(),
             plan: self.intention(&targets, group),
             writes: match counting.len().checked_sub(needed) {
@@ -81,10 +112,15 @@ impl Planner {
                 Some(0) => format!("need {}; no further replica may fail", counting.join(" and ")),
                 Some(_) => format!("need the fastest {needed} of {}", counting.join(", ")),
             },
-        }
+        };
+        explanation.add_rebuilds(catalogue, seen, group);
+        explanation
     }
 
     fn about_laggard(&self, catalogue: &Catalogue, group: &Group<'_>) -> Option<String> {
+        if catalogue.rebuilds().is_paused {
+            return None;
+        }
         group.members.iter().find_map(|member| {
             Some(format!(
                 "the replica on {0} {1}; if it stays so, rebuild it elsewhere with `cairn volume move {2} --from {0}`",

@@ -57,6 +57,9 @@ const IDLE_PAUSE: Duration = Duration::from_secs(60);
 /// filling disk is postponed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
+/// Why no replica arrives anywhere.
+const PAUSED: &str = "rebuilds are paused until you run `cairn cluster rebuilds --resume`";
+
 /// How patient the planner is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Settings {
@@ -177,12 +180,16 @@ impl Planner {
         let mut proposals: Vec<Proposal> = known_to_all(seen, counts::complete_records(catalogue));
         proposals.extend(self.plan_needs(&mut targets, now));
         proposals.extend(self.filling.plan(&mut targets));
-        proposals.extend(self.followers.plan(&mut targets, self.settings, now));
+        // An optional move that stands still would only keep its volume from being cloned.
+        let is_paused: bool = catalogue.rebuilds().is_paused;
+        if !is_paused {
+            proposals.extend(self.followers.plan(&mut targets, self.settings, now));
+        }
         let is_steady = self
             .settings
             .balance_after
             .is_some_and(|after| now >= self.steady.1 + after);
-        let may_balance = is_steady && proposals.is_empty() && seen.outdated.is_empty();
+        let may_balance = is_steady && !is_paused && proposals.is_empty() && seen.outdated.is_empty();
         if may_balance {
             proposals = self.plan_balance(&mut targets, now);
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use cairn_api::ids::NodeId;
 
-use super::{Planner, Proposal};
+use super::{PAUSED, Planner, Proposal};
 use crate::catalogue::Catalogue;
 use crate::command::{Command, MaintenanceCommand};
 use crate::group::Group;
@@ -57,11 +57,16 @@ impl Planner {
             .iter()
             .filter(|group| retires || group.members.len() == 1)
             .collect();
+        let paused: String = if catalogue.rebuilds().is_paused {
+            format!("; {PAUSED}")
+        } else {
+            String::new()
+        };
         if let Some(group) = first.first() {
             let stuck: Option<&String> = first.iter().find_map(|group| self.findings.waiting.get(&group.id));
             return Permit::Withheld(stuck.cloned().unwrap_or_else(|| {
                 format!(
-                    "replicas move away from {} first: {} left, such as that of {}",
+                    "replicas move away from {} first: {} left, such as that of {}{paused}",
                     node.name,
                     first.len(),
                     catalogue.group_name(group.id)
@@ -76,7 +81,9 @@ impl Planner {
             .iter()
             .find_map(|group| quorum::loss(catalogue, seen, group, &without))
         {
-            return Permit::Withheld(format!("{loss}; it may stop when the others are back and up to date"));
+            return Permit::Withheld(format!(
+                "{loss}; it may stop when the others are back and up to date{paused}"
+            ));
         }
         if !node.drain.is_permitted {
             self.handing_over.remove(&node.id);

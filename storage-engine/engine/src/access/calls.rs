@@ -22,7 +22,7 @@ pub(crate) const RESTORE: &str = "RestoreVolume";
 pub(crate) const STREAMS: [&str; 3] = ["ForwardIscsi", "OpenNbd", RESTORE];
 
 /// All of them, by name.
-pub(crate) const CALLS: [(&str, Nature); 86] = [
+pub(crate) const CALLS: [(&str, Nature); 87] = [
     ("AddDisk", Changes(&[Operator])),
     ("AdvanceSwap", Internal),
     ("AttachVolume", Changes(&[CsiController, CsiNode])),
@@ -98,6 +98,7 @@ pub(crate) const CALLS: [(&str, Nature); 86] = [
     ("SalvageVolume", Changes(&[])),
     ("ScrubDisk", Changes(&[])),
     ("SetQuota", Changes(&[Operator])),
+    ("SetRebuilds", Changes(&[])),
     ("SetReplicas", Changes(&[Operator, CsiController])),
     ("SetTerms", Changes(&[Operator, CsiController])),
     ("ShareVolume", Changes(&[CsiController, CsiNode])),

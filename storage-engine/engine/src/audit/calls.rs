@@ -38,6 +38,7 @@ pub(super) fn asked(call: &str, message: &[u8]) -> Option<Value> {
         "ProtectVolume" => told::<api::ProtectVolumeRequest>(message),
         "ReportBackups" => told::<api::ReportBackupsRequest>(message),
         "SetQuota" => told::<api::SetQuotaRequest>(message),
+        "SetRebuilds" => told::<api::SetRebuildsRequest>(message),
         "SetTerms" => told::<api::SetTermsRequest>(message),
         "SleepVolume" => told::<api::SleepVolumeRequest>(message),
         "WakeVolume" => told::<api::GetVolumeRequest>(message),

@@ -100,6 +100,7 @@ async fn describe(engine: &Engine, catalogue: &Catalogue) -> api::Health {
     api::Health {
         former_nodes: convert::former_nodes(catalogue),
         no_leader: String::new(),
+        rebuilds: Some(convert::rebuild_settings(catalogue.rebuilds())),
         salvaging: catalogue
             .groups_with(VolumeKey::Unsettled)
             .filter(|group| group.changes.is_salvaging())

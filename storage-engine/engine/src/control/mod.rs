@@ -20,6 +20,7 @@ pub(crate) mod iscsi;
 mod moves;
 mod new_volume;
 mod points;
+mod rebuilds;
 mod removal;
 mod replacements;
 mod replicas;
@@ -415,6 +416,12 @@ impl Control for ControlService {
     async fn locate_node(&self, request: Request<api::LocateNodeRequest>) -> Reply<api::LocateNodeReply> {
         on_leader!(&self.engine, request, locate_node, |engine, request| {
             drains::locate(&engine, request)
+        })
+    }
+
+    async fn set_rebuilds(&self, request: Request<api::SetRebuildsRequest>) -> Reply<api::RebuildSettings> {
+        on_leader!(&self.engine, request, set_rebuilds, |engine, request| {
+            rebuilds::set(&engine, request)
         })
     }
 

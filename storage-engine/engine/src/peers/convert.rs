@@ -9,8 +9,8 @@ use cairn_catalogue::Terms;
 use cairn_catalogue::names::pool_or_default;
 use cairn_catalogue::observation::{ReplicaReport, ReplicaRole};
 use cairn_catalogue::{
-    Catalogue, DiskRecord, Domain, FormerNode, MoveStep, NodeRecord, Replacement, SnapshotKind, SnapshotPhase,
-    SnapshotRecord, VolumePhase, VolumeRecord, WrappedKey, codec,
+    Catalogue, DiskRecord, Domain, FormerNode, MoveStep, NodeRecord, RebuildProgress, RebuildSettings, Replacement,
+    SnapshotKind, SnapshotPhase, SnapshotRecord, VolumePhase, VolumeRecord, WrappedKey, codec,
 };
 use cairn_core::event::{GroupStatus, Member, Role};
 use cairn_core::map::SnapshotSpace;
@@ -118,6 +118,13 @@ pub(crate) fn limits_message(limits: &VolumeLimits) -> api::VolumeLimits {
     }
 }
 
+pub(crate) fn rebuild_settings(settings: RebuildSettings) -> api::RebuildSettings {
+    api::RebuildSettings {
+        bytes_per_s: settings.bytes_per_s.map_or(0, u64::from),
+        paused: settings.is_paused,
+    }
+}
+
 /// A volume as the catalogue has it; the live fields are left empty.
 pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
     let (state, health) = match volume.phase() {
@@ -153,6 +160,8 @@ pub fn volume(catalogue: &Catalogue, volume: &VolumeRecord) -> api::Volume {
         attached_to: String::new(),
         health: health.to_owned(),
         served_bytes: 0,
+        rebuilds: Vec::new(),
+        writes_slowed: false,
         revision: 0,
         limits: Some(limits_message(&volume.limits)),
         encryption: volume.encryption.as_ref().map(encryption),
@@ -343,6 +352,7 @@ pub fn snapshot_space(space: &SnapshotSpace) -> api::SnapshotSpace {
 /// A local replica's state.
 pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
     let bytes = |blocks: u64| blocks.saturating_mul(cairn_api::units::BLOCK_BYTES);
+    let report: ReplicaReport = ReplicaReport::of(status);
     api::ReplicaStatus {
         role: role(status).to_owned(),
         term: status.term.get(),
@@ -377,17 +387,32 @@ pub fn replica_status(status: &GroupStatus) -> api::ReplicaStatus {
         latest_start_point: status.history.latest_start.map_or(0, |point| point.id().get()),
         reverted_bytes: status.history.reverted_to.map_or(0, |lba| bytes(lba.0)),
         revert_obstacle: status.history.obstacle.unwrap_or_default().to_owned(),
-        lagging_replica_ids: ReplicaReport::of(status)
-            .lagging
-            .into_iter()
-            .map(ReplicaId::get)
+        backlogs: report
+            .backlogs
+            .iter()
+            .map(|(replica, log)| api::Backlog {
+                replica_id: replica.get(),
+                bytes_per_s: log.bytes_per_s,
+                log_bytes: log.left_bytes,
+            })
             .collect(),
+        slowing_writes: report.is_slowing_writes,
+        lagging_replica_ids: report.lagging.into_iter().map(ReplicaId::get).collect(),
         behind_replica_ids: status.behind.iter().map(|replica| replica.get()).collect(),
     }
 }
 
 /// What the planner needs of a replica's state.
 pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
+    let backlog = |own: &api::Backlog| {
+        (
+            ReplicaId(own.replica_id),
+            RebuildProgress {
+                bytes_per_s: own.bytes_per_s,
+                left_bytes: own.log_bytes,
+            },
+        )
+    };
     ReplicaReport {
         role: match status.role.as_str() {
             "leader" => ReplicaRole::Leader(status.term),
@@ -401,6 +426,11 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         lacks_room: status.lacking_bytes > 0,
         progress: ReplicaReport::progress(status.last, status.catch_up.map(|catch_up| catch_up.staged_blocks)),
         holder: status.holder.parse().ok(),
+        backlogs: status.backlogs.iter().map(backlog).collect(),
+        is_slowing_writes: status.slowing_writes,
+        state_left_bytes: status
+            .catch_up
+            .map(|own| own.estimated_blocks.saturating_sub(own.staged_blocks) * cairn_api::units::BLOCK_BYTES),
         lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),
     }
 }

@@ -32,6 +32,8 @@ pub(crate) const UNDO: u32 = 8;
 pub(crate) const TENANCY: u32 = 9;
 /// For the step `Joined` of a move.
 pub(crate) const JOINED: u32 = 9;
+/// For limited and paused rebuilds.
+pub(crate) const REBUILDS: u32 = 10;
 
 /// Whether every member of the meta group knows `rules`. Of one that is gone nobody asks: it is removed, and whoever took its place knows them.
 ///

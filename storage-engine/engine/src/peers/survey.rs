@@ -9,7 +9,7 @@ use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_catalogue::VolumeKey;
 use cairn_catalogue::observation::BEHIND_MAX;
-use cairn_catalogue::{Catalogue, ReplicaRecord, VolumePhase, VolumeRecord, generation};
+use cairn_catalogue::{Catalogue, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tonic::{Response, Status};
 
@@ -488,6 +488,8 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
     if let Some((member, status)) = &leader {
         message.leader = catalogue.node_name(member.node);
         message.served_bytes = status.size_bytes;
+        message.rebuilds = rebuilds(&message, status);
+        message.writes_slowed = status.slowing_writes;
         if let Some(origin) = message.origin.as_mut().filter(|origin| !origin.whole) {
             origin.filled_bytes = status.filled_bytes.min(origin.size_bytes);
         }
@@ -533,6 +535,30 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         .to_owned();
     }
     message
+}
+
+/// The replicas that the leader is bringing up to date.
+fn rebuilds(volume: &api::Volume, leader: &api::ReplicaStatus) -> Vec<api::Rebuild> {
+    let rebuild = |replica: &api::Replica| {
+        let progress: RebuildProgress = convert::replica_report(replica.status.as_ref()?)
+            .rebuild(ReplicaId(replica.replica_id), &convert::replica_report(leader))?;
+        Some(api::Rebuild {
+            replica_id: replica.replica_id,
+            node: replica.node.clone(),
+            bytes_per_s: progress.bytes_per_s,
+            left_bytes: progress.left_bytes,
+            left_s: progress.left_s(),
+        })
+    };
+    if leader.backlogs.is_empty() {
+        return Vec::new();
+    }
+    volume
+        .replicas
+        .iter()
+        .chain(&volume.joining)
+        .filter_map(rebuild)
+        .collect()
 }
 
 /// The name of the node or the client that has a volume; the number of a client that nobody knows who was asked.

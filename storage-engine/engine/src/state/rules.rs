@@ -7,7 +7,7 @@ use cairn_api::control as api;
 use cairn_catalogue::NodeRecord;
 
 /// What this engine knows.
-pub(crate) const NEWEST: u32 = 9;
+pub(crate) const NEWEST: u32 = 10;
 
 /// What engines have said of themselves, by id. One that is away now knows them still: versions only rise.
 #[derive(Debug, Default)]

@@ -366,7 +366,7 @@ pub struct MoveReplica {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Maintenance {
-    #[prost(oneof = "maintenance::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "maintenance::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<maintenance::Kind>,
 }
 /// Nested message and enum types in `Maintenance`.
@@ -387,6 +387,8 @@ pub mod maintenance {
         SetMetaMembers(super::SetReplicas),
         #[prost(message, tag = "7")]
         EndPoolMove(super::EndPoolMove),
+        #[prost(message, tag = "8")]
+        SetRebuilds(super::SetRebuilds),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -504,6 +506,14 @@ pub struct GrantPermit {
     pub node: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub beside: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+/// What is absent stays as it is.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetRebuilds {
+    #[prost(uint64, optional, tag = "1")]
+    pub bytes_per_s: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "2")]
+    pub is_paused: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateNode {
@@ -878,6 +888,10 @@ pub struct Cluster {
     pub former_nodes: ::prost::alloc::vec::Vec<FormerNode>,
     #[prost(bytes = "vec", repeated, tag = "44")]
     pub leaving_disks: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    #[prost(uint64, tag = "45")]
+    pub rebuild_bytes_per_s: u64,
+    #[prost(bool, tag = "46")]
+    pub are_rebuilds_paused: bool,
 }
 /// A whole catalogue: as engines outside the meta group are sent it, and keep it over a restart.
 #[derive(Clone, PartialEq, ::prost::Message)]

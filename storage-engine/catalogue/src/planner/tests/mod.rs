@@ -8,6 +8,7 @@ mod filling;
 mod losses;
 mod permits;
 mod promises;
+mod rebuilds;
 mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};

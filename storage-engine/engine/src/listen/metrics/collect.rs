@@ -399,8 +399,13 @@ fn keys(engine: &Engine, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
 }
 
 /// What the catalogue holds.
-fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 4] {
+fn held(view: &Catalogue) -> [(&'static str, &'static str, u64); 5] {
     [
+        (
+            "cairn_rebuilds_paused",
+            "1 while an administrator has paused the cluster's rebuilds",
+            u64::from(view.rebuilds().is_paused),
+        ),
         (
             "cairn_volumes",
             "Volumes in the catalogue",

@@ -1,0 +1,152 @@
+//! The cluster's limit on rebuilds, and the rebuilds that are running.
+
+use std::cmp::Reverse;
+
+use cairn_api::control;
+use cairn_api::units::ByteSize;
+use serde::Serialize;
+
+use super::table::{Column, layout};
+use super::{ClusterView, View, claim_of, or_nothing, span};
+
+/// Rebuilds that a status lists.
+const LISTED_MAX: usize = 10;
+
+/// A replica that is being rebuilt or moved, or that catches up.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct RebuildView {
+    /// Its volume's name.
+    pub volume: String,
+    /// NAMESPACE/NAME of the volume's PVC.
+    pub claim: Option<String>,
+    /// The node that receives it.
+    pub node: String,
+    /// What it is sent.
+    pub bytes_per_s: u64,
+    /// An estimate of what it lacks.
+    pub left_bytes: u64,
+    /// The time left at that rate; absent while nothing is sent.
+    pub left_s: Option<u64>,
+    /// Whether the volume's writes are delayed so that it can finish.
+    pub writes_slowed: bool,
+}
+
+impl RebuildView {
+    pub(super) fn all(volume: &control::Volume) -> Vec<Self> {
+        let view = |rebuild: &control::Rebuild| Self {
+            volume: volume.name.clone(),
+            claim: claim_of(volume),
+            node: rebuild.node.clone(),
+            bytes_per_s: rebuild.bytes_per_s,
+            left_bytes: rebuild.left_bytes,
+            left_s: rebuild.left_s,
+            writes_slowed: volume.writes_slowed,
+        };
+        volume.rebuilds.iter().map(view).collect()
+    }
+
+    fn row(&self) -> Vec<String> {
+        vec![
+            self.claim.as_ref().unwrap_or(&self.volume).clone(),
+            self.node.clone(),
+            format!("{}/s", ByteSize(self.bytes_per_s)),
+            ByteSize(self.left_bytes).to_string(),
+            or_nothing(self.left_s.map(span).as_deref()),
+            or_nothing(self.writes_slowed.then_some("slowed")),
+        ]
+    }
+}
+
+/// See the module.
+#[derive(Serialize, Debug)]
+pub struct RebuildsView {
+    /// Whether an administrator has paused them.
+    pub paused: bool,
+    /// What each disk or region receives at most.
+    pub bytes_per_s_max: Option<u64>,
+    /// Those that slow writers first, then the largest.
+    pub running: Vec<RebuildView>,
+}
+
+impl RebuildsView {
+    /// Engines of earlier releases have no `settings`.
+    pub fn new(settings: Option<control::RebuildSettings>, cluster: &ClusterView) -> Self {
+        let settings: control::RebuildSettings = settings.unwrap_or_default();
+        let mut running: Vec<RebuildView> = cluster
+            .volumes
+            .iter()
+            .flat_map(|volume| &volume.rebuilds)
+            .cloned()
+            .collect();
+        running.sort_by_key(|rebuild| Reverse((rebuild.writes_slowed, rebuild.left_bytes)));
+        Self {
+            paused: settings.paused,
+            bytes_per_s_max: Some(settings.bytes_per_s).filter(|rate| *rate > 0),
+            running,
+        }
+    }
+
+    /// What a status appends; empty unless there is a limit or a rebuild. A pause is among its problems.
+    pub(super) fn paragraph(&self) -> String {
+        if self.bytes_per_s_max.is_none() && self.running.is_empty() {
+            return String::new();
+        }
+        format!("\n\n{}", self.text(LISTED_MAX))
+    }
+
+    fn text(&self, rows_max: usize) -> String {
+        let limit: String = self.bytes_per_s_max.map_or_else(
+            || "not limited".to_owned(),
+            |rate| format!("limited to {}/s per disk", ByteSize(rate)),
+        );
+        let pause: &str = if self.paused { "paused, and otherwise " } else { "" };
+        let mut text: String = format!("Rebuilds are {pause}{limit}.");
+        if !self.running.is_empty() {
+            text.push('\n');
+            text += &layout(
+                &["VOLUME", "NODE", "RATE", "LEFT", "TIME LEFT", "WRITES"].map(Column::Words),
+                self.running.iter().take(rows_max).map(RebuildView::row).collect(),
+            );
+        }
+        if self.running.len() > rows_max {
+            text += &format!("\n`cairn cluster rebuilds` lists all {}.", self.running.len());
+        }
+        text
+    }
+}
+
+impl View for RebuildsView {
+    fn table(&self) -> String {
+        self.text(usize::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_shows_rate_time_left_and_slowed_writers() {
+        let mut status: control::ClusterStatus = control::ClusterStatus::default();
+        assert_eq!(RebuildsView::new(None, &ClusterView::new(&status)).paragraph(), "");
+        status.volumes.push(control::Volume {
+            name: "data".to_owned(),
+            writes_slowed: true,
+            rebuilds: vec![control::Rebuild {
+                replica_id: 9,
+                node: "c".to_owned(),
+                bytes_per_s: 10 << 20,
+                left_bytes: 3 << 30,
+                left_s: Some(308),
+            }],
+            ..Default::default()
+        });
+        let text: String = RebuildsView::new(None, &ClusterView::new(&status)).paragraph();
+        assert!(
+            Vec::from_iter(text.split_whitespace())
+                .join(" ")
+                .ends_with("data c 10 MiB/s 3 GiB 5m slowed"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,64 @@
+//! Limited and paused rebuilds, and what is said of their progress.
+
+use cairn_api::ids::{GroupId, ReplicaId};
+
+use super::{GIB, Scene};
+use crate::observation::{Observation, ReplicaReport};
+use crate::planner::Explanation;
+use crate::samples::run;
+use crate::{Command, Group, MaintenanceCommand, RebuildProgress};
+
+fn set(bytes_per_s: Option<u64>, is_paused: Option<bool>) -> Command {
+    MaintenanceCommand::SetRebuilds { bytes_per_s, is_paused }.into()
+}
+
+fn explain(scene: &Scene) -> Explanation {
+    let group: Group<'_> = scene.catalogue.group(GroupId(2)).unwrap();
+    let (mut seen, behind): (Observation, ReplicaId) = (scene.seen(), group.members[2].replica);
+    seen.replicas.get_mut(&behind).unwrap().state_left_bytes = Some(2 * GIB);
+    let leader: &mut ReplicaReport = seen.replicas.get_mut(&group.members[0].replica).unwrap();
+    leader.lagging.push(behind);
+    leader.backlogs.push((
+        behind,
+        RebuildProgress {
+            bytes_per_s: 10 << 20,
+            left_bytes: GIB,
+        },
+    ));
+    leader.is_slowing_writes = true;
+    scene.planner.explain(&scene.catalogue, &seen, &group)
+}
+
+#[test]
+fn a_rebuild_is_explained_with_its_rate_its_limit_and_its_cost() {
+    let mut scene: Scene = Scene::new(3, &[&[1, 2, 3]]);
+    let Explanation { plan, writes, .. } = explain(&scene);
+    assert!(
+        plan.ends_with("on n3 has 3 GiB left, about 5 min at 10 MiB/s"),
+        "{plan}"
+    );
+    assert!(writes.contains("slowed"), "{writes}");
+    run(&mut scene.catalogue, &set(Some(4096), None)).unwrap_err();
+    for (command, end) in [
+        (set(None, Some(true)), "--resume`"),
+        (set(Some(20 << 20), None), "--resume`"),
+        (set(None, Some(false)), "limited to 20 MiB/s per disk"),
+        (set(Some(0), None), "at 10 MiB/s"),
+    ] {
+        scene.run(command);
+        assert!(explain(&scene).plan.ends_with(end), "{end}");
+    }
+}
+
+#[test]
+fn rebalancing_waits_for_the_end_of_a_pause() {
+    let mut scene: Scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
+    scene.stored_bytes = GIB;
+    scene.made();
+    scene.settle();
+    for is_paused in [true, false] {
+        scene.run(set(None, Some(is_paused)));
+        scene.look(3600);
+        assert_eq!(scene.planner.findings().balance_moves == 0, is_paused);
+    }
+}
