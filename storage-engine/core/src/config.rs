@@ -79,9 +79,10 @@ impl Timing {
 /// Bounds on what a core holds.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes queued to one peer beyond which appends to it are dropped: it is then probed and catches up from the log,
-    /// so that a slow follower costs memory up to here and no write's time.
+    /// Bytes queued to one peer beyond which all payload for it waits. A third of this is the usual window of a sender.
     pub link_bytes_max: usize,
+    /// The windows that this disk grants to its peers, together.
+    pub receive_bytes_max: usize,
     /// Bytes queued at the disk beyond which new writes are asked to come again.
     pub log_bytes_max: u64,
     /// Entry headers of one group kept in memory once they are applied; older ones are read back from the log.
@@ -96,6 +97,8 @@ pub struct Limits {
     /// Applied entries of one group that stay in its Raft log; who needs older ones is given the volume's state instead. 0 for
     /// all there ever were.
     pub log_kept_max: u64,
+    /// A leader keeps more entries for a voter that lacks them, up to so much payload, as far as the disk's log has them.
+    pub log_lacked_bytes_max: u64,
     /// Bytes a second that the replicas of this disk receive of such states; 0 for as many as come.
     pub catch_up_rate: u64,
     /// Bytes a second that clones led on this disk copy from their bases; 0 for as many as there are.
@@ -175,14 +178,16 @@ impl Default for ScrubSettings {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            link_bytes_max: 16 << 20,
+            link_bytes_max: 48 << 20,
+            receive_bytes_max: 32 << 20,
             log_bytes_max: 64 << 20,
             headers_kept_max: 4096,
             is_fair: true,
             move_leadership: true,
             scrub: ScrubSettings::default(),
             log_kept_max: LOG_KEPT_MAX,
-            catch_up_rate: CATCH_UP_RATE,
+            log_lacked_bytes_max: 16 << 30,
+            catch_up_rate: 0,
             flatten_rate: FLATTEN_RATE,
             space: SpaceSettings::default(),
             ordering: OrderingSettings::default(),
@@ -196,8 +201,6 @@ impl Default for Limits {
 /// Entries kept of a log, unless set otherwise: a follower that restarts finds what it missed in a minute of 1,000 writes a
 /// second.
 pub const LOG_KEPT_MAX: u64 = 65_536;
-/// Bytes a second of received states, unless set otherwise: a tenth of what a network of ten gigabits carries.
-pub const CATCH_UP_RATE: u64 = 128 << 20;
 /// Bytes a second that clones copy, unless set otherwise: a terabyte in nine hours, with little of what a disk can do.
 pub const FLATTEN_RATE: u64 = 32 << 20;
 /// How long writes wait on a full disk, unless set otherwise: long enough for a trim that is on its way, short enough for a person or a

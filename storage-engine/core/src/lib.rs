@@ -26,9 +26,11 @@ mod ring;
 pub mod time;
 
 pub use disk::base::BASES_MAX;
+pub use disk::grants::GRANTS;
 pub use disk::latency::STALLED_AFTER;
 pub use disk::message_bytes;
 pub use disk::repair::WRITE_BACKS_MAX;
+pub use disk::send_queue::{SEND_BYTES_MAX, SendQueue};
 pub use group::{BASE as LOG_BASE, SNAPSHOTS_MAX};
 pub use in_flight::Load;
 pub use machine::{Core, LeaseStatus};

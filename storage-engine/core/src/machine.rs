@@ -2,6 +2,7 @@
 
 mod commands;
 mod dirty;
+mod links;
 mod lost;
 mod stalls;
 mod ticks;
@@ -16,6 +17,7 @@ use cairn_format::peer::{GatewayReply, GatewayRequest, GatewayResult, PeerMessag
 use crate::config::CoreConfig;
 use crate::disk::base::MapRead;
 use crate::disk::beats::DISKS;
+use crate::disk::grants::GRANTS;
 use crate::disk::lookups::Lookup;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::Consumer;
@@ -417,20 +419,15 @@ impl Running {
             Event::Tick if self.opening.is_some() => {}
             Event::Tick => self.tick(),
             Event::Peer { from, messages } => {
+                self.shared
+                    .note_payload(from, messages.iter().map(PeerMessage::payload_bytes).sum());
                 for message in messages {
                     self.peer_message(from, message);
                 }
             }
             Event::PeerUp(disk) => self.peer_up(disk),
             Event::PeerDown(disk) => self.peer_down(disk),
-            Event::PeerDrained { to, bytes } => {
-                self.shared.links.drained(to, bytes);
-                for number in std::mem::take(&mut self.shared.holding) {
-                    if let Some(group) = self.groups.get_mut(&number) {
-                        group.drained(&mut self.shared, to);
-                    }
-                }
-            }
+            Event::PeerDrained { to, bytes } => self.shared.links.drained(to, bytes),
             Event::Written { io, result } => self.written(io, result),
             Event::Read { io, result } => self.read(io, result),
             Event::OpenDevice {
@@ -479,10 +476,10 @@ impl Running {
         match message {
             PeerMessage::Raft(wire) => {
                 let Some(group) = self.groups.get_mut(&wire.group) else {
-                    return if wire.group == DISKS {
-                        self.take_beat(from, &wire);
-                    } else {
-                        self.call_to_lost(&wire);
+                    return match wire.group {
+                        DISKS => self.take_beat(from, &wire),
+                        GRANTS => self.shared.take_grant(from, &wire),
+                        _ => self.call_to_lost(&wire),
                     };
                 };
                 self.dirty.insert(wire.group);
@@ -594,12 +591,14 @@ impl Running {
             self.tick_groups();
             self.continue_hand_over();
             self.tick_lost();
+            self.tick_links();
             self.shared.tick_repairs();
             let groups = &self.groups;
             self.shared
                 .catch_up
                 .retain(|group| groups.get(&group).is_some_and(Group::is_receiving));
             self.shared.log.vouch();
+            self.shared.log.fit_frames_to(self.shared.latency.flush_time());
             self.space.tick(&mut self.shared);
             self.shared.ledger.writers.tick(self.shared.now);
             self.shared.ledger.waiters.tick(self.shared.now);
@@ -622,27 +621,6 @@ impl Running {
         }
         for number in waiting {
             self.gateways.get_mut(&number).map(&mut tick);
-        }
-    }
-
-    fn peer_up(&mut self, disk: DiskId) {
-        self.shared.links.connected(disk);
-        self.shared.beats.begin_session(disk, self.shared.config.seed);
-        for gateway in self.gateways.values_mut() {
-            gateway.link_up(&mut self.shared);
-        }
-    }
-
-    fn peer_down(&mut self, disk: DiskId) {
-        self.shared.links.lost(disk);
-        for (number, group) in &mut self.groups {
-            if let Some(replica) = group.replica_on(disk) {
-                group.unreachable(replica);
-                self.dirty.insert(*number);
-            }
-        }
-        for gateway in self.gateways.values_mut() {
-            gateway.link_lost(&mut self.shared, disk);
         }
     }
 
@@ -727,6 +705,14 @@ impl Running {
             shared.pager.pages_read += 1;
             return;
         }
+        self.group_read(number, purpose, result);
+    }
+
+    fn group_read(&mut self, number: GroupId, purpose: ReadPurpose, result: Result<bytes::Bytes, DiskFault>) {
+        let shared: &mut Shared = &mut self.shared;
+        let Some(group) = self.groups.get_mut(&number) else {
+            return;
+        };
         self.dirty.insert(number);
         match purpose {
             ReadPurpose::Direct { .. }
@@ -751,8 +737,10 @@ impl Running {
                 }
             }
             ReadPurpose::Fetch { fetch, frame, .. } => group.fetch_read(shared, fetch, frame, result),
-            ReadPurpose::Outbox { entry, .. } => group.outbox_read(shared, entry, result),
-            ReadPurpose::CatchUp { row, .. } => group.catch_up_read(shared, row, result),
+            ReadPurpose::Outbox {
+                to, serial, entries, ..
+            } => group.outbox_read(shared, to, serial, &entries, &result),
+            ReadPurpose::CatchUp { serial, rows, .. } => group.catch_up_read(shared, serial, &rows, &result),
             ReadPurpose::External { index, .. } => group.external_read(shared, index, result),
             ReadPurpose::Uncommitted { serial, index, .. } => group.uncommitted_read(shared, serial, index, result),
             ReadPurpose::RepairProbe { job, place, .. } => shared.probed(job, place, result),
@@ -819,6 +807,9 @@ impl Running {
             if !self.flattener.is_idle() && self.dirty.is_empty() && self.opening.is_none() {
                 self.dirty
                     .extend(self.flattener.step(&mut self.shared, &mut self.groups));
+            }
+            if self.dirty.is_empty() && self.shared.links.is_any_contended() {
+                self.give_turns();
             }
             if self.dirty.is_empty() {
                 break;

@@ -335,6 +335,24 @@ mutations! {
     UnalignedInClear, "unaligned-in-clear":
         "Unaligned writes to an encrypted volume are sent and stored as they are.";
         caught by "the search for what clients have written in all messages and writes to disks".
+    FullWindowDrops, "full-window-drops":
+        "An append that does not fit its link's window is dropped, and its follower counts as unreachable.";
+        caught by "counting the bytes that are sent for each byte stored, on a capped link".
+    PayloadNotRetained, "payload-not-retained":
+        "A leader releases durable payload although a follower still waits for its window.";
+        caught by "counting the bytes that a leader reads while its clients only write".
+    GatewayIgnoresWindow, "gateway-ignores-window":
+        "A gateway sends every request at once.";
+        caught by "the length of a link's queue, with bulk writers on a node without a replica".
+    WritersNeverSlowed, "writers-never-slowed":
+        "A volume is written at full speed although a replica cannot catch up at that speed.";
+        caught by "counting the bytes that a rebuild takes under saturating writes".
+    SkipsTrimmedLeaf, "skips-trimmed-leaf":
+        "A state transfer takes a leaf without new births for unchanged, although slots of it were trimmed.";
+        caught by "comparing the replicas, after a trim in a full leaf while a follower was offline".
+    ScrubIgnoresClients, "scrub-ignores-clients":
+        "A scrub keeps its rate whatever its reads cost.";
+        caught by "a database's IOPS on hard disks, before and during a scrub".
 }
 
 #[cfg(test)]

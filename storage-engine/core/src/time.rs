@@ -31,6 +31,15 @@ impl Timestamp {
         }
     }
 
+    /// The point `duration` earlier, saturating.
+    #[must_use]
+    pub fn before(self, duration: Duration) -> Self {
+        Self::from_nanos(
+            self.nanos
+                .saturating_sub(duration.as_nanos().try_into().unwrap_or(u64::MAX)),
+        )
+    }
+
     /// Time since `earlier`; zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.nanos.saturating_sub(earlier.nanos))

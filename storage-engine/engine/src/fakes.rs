@@ -281,6 +281,8 @@ impl State {
                     is_discarded: false,
                     is_disk_busy: false,
                     behind: Vec::new(),
+                    backlogs: Vec::new(),
+                    is_slowing_writes: false,
                     silent: Vec::new(),
                     spec,
                 }

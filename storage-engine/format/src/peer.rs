@@ -16,6 +16,7 @@ mod encode;
 mod header;
 mod hello;
 mod repair;
+mod stream;
 
 pub use catch_up::{
     CatchUpOffer, CatchUpOutcome, CatchUpReply, CatchUpRequest, REPLY_PORTIONS_BYTES_MAX, REPLY_PORTIONS_MAX,
@@ -27,6 +28,7 @@ pub use encode::{EncodedFrame, body_bytes_estimate, encode};
 pub use header::{FrameHeader, decode_header};
 pub use hello::{HELLO_BYTES, HELLO_REPLY_BYTES, Hello, HelloCode, HelloReply};
 pub use repair::{FoundBlock, RepairRefusal, RepairReply, RepairRequest, RepairSource, WantedBlock};
+pub use stream::{KEPT_MAX, KeptSlots, SlotMask, StreamGrant, StreamPart, Urgency};
 
 /// The version of the peer wire that this build speaks; a peer of another version is refused in the greeting.
 pub const WIRE_VERSION: u16 = 4;

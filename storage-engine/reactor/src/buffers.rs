@@ -33,6 +33,8 @@ const RESERVE_DIVISOR: usize = 4;
 pub(crate) enum BufferPurpose {
     /// A frontend's payload: refused while only the reserve is left.
     Frontend,
+    /// The same, of a connection with little in flight: it may take half of the reserve, so that bulk writers do not keep it waiting.
+    LightFrontend,
     /// A peer's payload: refused when the budget is used up.
     Peer,
     /// What the core asked for, which is bounded by the core: never refused.
@@ -150,6 +152,7 @@ impl BufferPool {
         let limit = match purpose {
             BufferPurpose::Core => return true,
             BufferPurpose::Peer => budget,
+            BufferPurpose::LightFrontend => budget - budget / RESERVE_DIVISOR / 2,
             BufferPurpose::Frontend => budget - budget / RESERVE_DIVISOR,
         };
         let used = self.used_bytes();
@@ -347,6 +350,7 @@ mod tests {
         assert_eq!(frontends.len(), 24, "three quarters of arena and heap together");
         assert!(counters.heap_bytes_used.load(Ordering::Relaxed) > 0);
         let mut peers = Vec::new();
+        assert!(pool.allocate(65_536, BufferPurpose::LightFrontend).is_some());
         while let Some(buffer) = pool.allocate(65_536, BufferPurpose::Peer) {
             peers.push(buffer);
         }

@@ -40,6 +40,8 @@ use crate::socket;
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
 /// Bytes of requests in flight on one connection beyond which nothing more is received. A single request may be larger.
 const IN_FLIGHT_BYTES_MAX: u64 = 16 << 20;
+/// Up to so much in flight, a connection is no bulk writer.
+const LIGHT_BYTES_MAX: u64 = 256 << 10;
 /// The most protocol bytes one receive takes: enough for hundreds of requests without payload.
 const PROTOCOL_BYTES_MAX: usize = 16 << 10;
 /// Bytes received behind what the session wants next: a few small writes, or hundreds of reads.
@@ -211,8 +213,11 @@ impl Streams {
     /// At the end of a turn: sends what is to be sent, starts the receives that may go on, closes what is finished.
     pub(crate) fn flush(&mut self, context: &mut Context) {
         let mut due = std::mem::take(&mut self.dirty);
-        due.append(&mut self.starved);
-        for device in due {
+        // Memory goes first to the connection that has the least of it.
+        let mut starved: Vec<DeviceId> = Vec::from_iter(std::mem::take(&mut self.starved));
+        starved.sort_by_key(|device| self.streams.get(device).map(|stream| stream.in_flight_bytes));
+        starved.iter().for_each(|device| _ = due.remove(device));
+        for device in starved.into_iter().chain(due) {
             let Some(stream) = self.streams.get_mut(&device) else {
                 continue;
             };
@@ -483,7 +488,13 @@ impl Stream {
             Want::Nothing | Want::Bytes(0) => return false,
             Want::Bytes(length) => receiving.landings.push(self.protocol_landing(length)),
             Want::Payload { length, then } => {
-                let Some(buffer) = context.pool.allocate(length, BufferPurpose::Frontend) else {
+                let is_light: bool = self.in_flight_bytes + length as u64 <= LIGHT_BYTES_MAX;
+                let purpose: BufferPurpose = if is_light {
+                    BufferPurpose::LightFrontend
+                } else {
+                    BufferPurpose::Frontend
+                };
+                let Some(buffer) = context.pool.allocate(length, purpose) else {
                     return false;
                 };
                 receiving.landings.push(Landing::Pooled(buffer));

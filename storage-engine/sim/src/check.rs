@@ -43,6 +43,8 @@ pub enum Check {
     Error,
     /// What clients wrote to an encrypted volume leaves no core as it is.
     Plaintext,
+    /// Hardware is used well: little is sent or read twice, and nothing fails over without a fault.
+    Efficiency,
     /// The core, the log or raft-rs panicked.
     Panic,
 }
@@ -57,7 +59,7 @@ pub struct Violation {
 }
 
 impl Check {
-    const WORDS: [(&'static str, Self); 14] = [
+    const WORDS: [(&'static str, Self); 15] = [
         ("[history] ", Self::History),
         ("[content] ", Self::Content),
         ("[durable] ", Self::Durable),
@@ -72,6 +74,7 @@ impl Check {
         ("[disk] ", Self::Disk),
         ("[error] ", Self::Error),
         ("[plaintext] ", Self::Plaintext),
+        ("[efficiency] ", Self::Efficiency),
     ];
 }
 

@@ -14,6 +14,7 @@
 pub mod aged;
 pub mod atlas;
 pub mod campaign;
+pub mod capped;
 pub mod check;
 pub mod cluster;
 pub mod control_plane;

@@ -4,21 +4,28 @@
 //! delay. A blocked link (a one-way or two-way partition) retains the socket's contents, and its connection breaks after a while. Those
 //! messages are then lost, except for a prefix that may already be in the receiver's buffers. That prefix arrives late, even after
 //! messages of a newer connection. A paused receiver stops draining its socket.
+//!
+//! With a network card, the links of a node share its bandwidth: it takes a slice from each socket in turn, and a parcel's delay begins
+//! when its last byte has left.
 
 use std::collections::VecDeque;
 
+use cairn_core::{SEND_BYTES_MAX, SendQueue, message_bytes};
+use cairn_format::peer::PeerMessage;
 use cairn_history::rng::Rng;
 
-use crate::wire::Packet;
+use crate::wire::{self, Packet};
 
 /// What fits between the two ends: two socket buffers.
 const SOCKET_BYTES_MAX: usize = 512 << 10;
+/// The same behind a network card, where only the card is to limit throughput.
+const CARD_SOCKET_BYTES_MAX: usize = 4 << 20;
+/// What a card sends of one link at a time.
+const SLICE_BYTES: usize = 64 << 10;
 
 /// A frame under way.
 pub struct Parcel {
     pub packet: Packet,
-    /// What it counts for in the core's bound.
-    pub accounted: usize,
     pub arrives_at: u64,
 }
 
@@ -36,7 +43,14 @@ pub struct Link {
     pub has_garbled: bool,
     /// Counts connections, so that what belongs to an older one is told apart.
     pub generation: u64,
-    queue: VecDeque<Parcel>,
+    /// All bytes that have entered the socket.
+    pub bytes_sent: u64,
+    queue: SendQueue,
+    /// As the core counts them.
+    queued_bytes: usize,
+    /// In the socket, with what the card still has to send of each.
+    unsent: VecDeque<(Packet, usize)>,
+    unsent_bytes: usize,
     socket: VecDeque<Parcel>,
     socket_bytes: usize,
     last_arrival: u64,
@@ -45,38 +59,70 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn send(&mut self, packet: Packet, accounted: usize) {
-        self.queue.push_back(Parcel {
-            packet,
-            accounted,
-            arrives_at: 0,
-        });
+    pub fn send(&mut self, message: PeerMessage) {
+        self.queued_bytes += message_bytes(&message);
+        self.queue.push(message);
     }
 
-    /// Moves parcels from the queue into the socket. Returns what the driver's queue shrank by, and the arrival of each.
-    pub fn pump(&mut self, now: u64, latency: (u64, u64), rng: &mut Rng) -> (usize, Vec<u64>) {
-        let mut drained = 0;
-        let mut arrivals = Vec::new();
-        while let Some(next) = self.queue.front() {
-            if self.socket_bytes > 0 && self.socket_bytes + next.packet.len() > SOCKET_BYTES_MAX {
+    /// Moves messages from the queue into the socket. Returns what the driver's queue shrank by.
+    pub fn pump(&mut self, has_card: bool) -> usize {
+        let before: usize = self.queued_bytes;
+        while let Some(bytes) = self.queue.peek().map(message_bytes) {
+            let fits: bool = if has_card {
+                self.unsent_bytes < SEND_BYTES_MAX && self.socket_bytes < CARD_SOCKET_BYTES_MAX
+            } else {
+                self.socket_bytes == 0 || self.socket_bytes + bytes <= SOCKET_BYTES_MAX
+            };
+            if !fits {
                 break;
             }
-            let Some(mut parcel) = self.queue.pop_front() else {
+            let packet: Packet = wire::encode(&self.queue.pop().unwrap());
+            let length: usize = packet.len();
+            self.queued_bytes -= bytes;
+            self.socket_bytes += length;
+            self.unsent_bytes += length;
+            self.bytes_sent += length as u64;
+            self.unsent.push_back((packet, length));
+        }
+        before - self.queued_bytes
+    }
+
+    pub const fn has_unsent(&self) -> bool {
+        self.unsent_bytes > 0
+    }
+
+    /// Sends a slice through a card of this rate, or everything without one. Returns when the card is free again, and the arrivals.
+    pub fn transmit(
+        &mut self,
+        mut now: u64,
+        card_bytes_per_s: Option<u64>,
+        latency: (u64, u64),
+        rng: &mut Rng,
+    ) -> (u64, Vec<u64>) {
+        let (mut left, mut arrivals): (usize, Vec<u64>) =
+            (card_bytes_per_s.map_or(usize::MAX, |_| SLICE_BYTES), Vec::new());
+        while let Some((packet, unsent)) = self.unsent.pop_front() {
+            let bytes: usize = unsent.min(left);
+            left -= bytes;
+            self.unsent_bytes -= bytes;
+            now += card_bytes_per_s.map_or(0, |rate| bytes as u64 * 1_000_000_000 / rate);
+            if bytes < unsent {
+                self.unsent.push_front((packet, unsent - bytes));
                 break;
-            };
-            // A gigabyte a second beside the latency.
-            let mut delay = rng.between(latency.0, latency.1) + parcel.packet.len() as u64;
+            }
+            // Without a card, a gigabyte a second beside the latency.
+            let mut delay: u64 = rng.between(latency.0, latency.1) + card_bytes_per_s.map_or(bytes as u64, |_| 0);
             if let Some((from, to)) = self.clog {
                 delay += rng.between(from, to);
             }
-            parcel.arrives_at = self.last_arrival.max(now + delay);
-            self.last_arrival = parcel.arrives_at;
-            arrivals.push(parcel.arrives_at);
-            drained += parcel.accounted;
-            self.socket_bytes += parcel.packet.len();
-            self.socket.push_back(parcel);
+            self.last_arrival = self.last_arrival.max(now + delay);
+            arrivals.push(self.last_arrival);
+            self.socket.push_back(Parcel {
+                packet,
+                arrives_at: self.last_arrival,
+            });
         }
-        (drained, arrivals)
+        (now, arrivals)
     }
 
     /// The next parcel, if it has arrived.
@@ -91,16 +137,11 @@ impl Link {
 
     /// What the driver still holds.
     pub fn queued_bytes(&self) -> usize {
-        self.queue.iter().map(|parcel| parcel.accounted).sum()
-    }
-
-    /// Parcels in the queue and in the socket.
-    pub fn parcels(&self) -> usize {
-        self.queue.len() + self.socket.len()
+        self.queued_bytes
     }
 
     pub fn has_parcels(&self) -> bool {
-        !self.socket.is_empty() || !self.queue.is_empty()
+        self.socket_bytes > 0 || !self.queue.is_empty()
     }
 
     /// Breaks the connection. Returns the bytes dropped from the driver's queue, and the parcels that the receiver's
@@ -111,7 +152,8 @@ impl Link {
         self.stuck_since = None;
         self.last_arrival = 0;
         self.socket_bytes = 0;
-        let dropped = self.queue.drain(..).map(|parcel| parcel.accounted).sum();
+        (self.queue, self.unsent, self.unsent_bytes) = (SendQueue::default(), VecDeque::new(), 0);
+        let dropped: usize = std::mem::take(&mut self.queued_bytes);
         let kept = if rng.chance(50) {
             rng.pick(self.socket.len() + 1)
         } else {

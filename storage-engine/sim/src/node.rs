@@ -12,6 +12,7 @@ use cairn_core::event::{CommandError, CommandId, CommandReply, DeviceId, Event, 
 use cairn_core::time::Timestamp;
 
 use super::disk::SimDisk;
+use super::disk::timing::DiskQueue;
 
 /// A monotonic clock of its own: starts anywhere, runs a little fast or slow, may jump ahead and never goes back.
 #[derive(Clone, Copy, Debug)]
@@ -59,8 +60,10 @@ pub struct Node {
     pub paused_until: u64,
     /// Requests that have waited for their volumes' limits, and for how many nanoseconds in all.
     pub throttled: (u64, u64),
-    /// When its disk will have moved all that it was asked for, if moving bytes takes time.
-    pub disk_busy_until: u64,
+    pub disk_queue: DiskQueue,
+    pub is_card_busy: bool,
+    /// How often one of its replicas has become leader.
+    pub elections_won: u64,
     /// No write of its disk ends before.
     pub stalled_until: u64,
     /// No read does.
@@ -103,7 +106,9 @@ impl Node {
             timer_at: None,
             paused_until: 0,
             throttled: (0, 0),
-            disk_busy_until: 0,
+            disk_queue: DiskQueue::default(),
+            is_card_busy: false,
+            elections_won: 0,
             stalled_until: 0,
             reads_stalled_until: 0,
             slowdown: 1,

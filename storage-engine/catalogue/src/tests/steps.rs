@@ -65,6 +65,8 @@ fn leader(voters: &[u8], learners: &[u8], silent: &[u64]) -> GroupStatus {
         is_discarded: false,
         is_disk_busy: false,
         behind: Vec::new(),
+        backlogs: Vec::new(),
+        is_slowing_writes: false,
     }
 }
 

@@ -136,7 +136,7 @@ impl Beats {
     }
 }
 
-const fn blank(kind: RaftKind, session: u64) -> RaftMessage {
+pub(super) const fn blank(kind: RaftKind, session: u64) -> RaftMessage {
     RaftMessage {
         group: DISKS,
         kind,

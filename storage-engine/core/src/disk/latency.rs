@@ -4,7 +4,8 @@
 //! therefore grows with the length of the queue.
 //!
 //! - The **wait** is for how long one operation has been the oldest of its direction. On a busy disk the oldest operation changes all
-//!   the time, however long each one has queued. A disk is *stalled* when the wait reaches [`STALLED_AFTER`], and *hung* at
+//!   the time, however long each one has queued. Nor does an operation wait while older ones of the other direction complete.
+//!   A disk is *stalled* when the wait reaches [`STALLED_AFTER`], and *hung* at
 //!   [`HUNG_AFTER`].
 //! - The **service time** is the time with any operation outstanding, divided by the work that was completed in it. It depends on the mix:
 //!   where flushes are slow, a disk that mostly reads seems far faster than an equal one that only writes. So a disk offers itself as a
@@ -94,6 +95,9 @@ pub(crate) struct Latency {
     write_service: Service,
     /// The service time at which the disk gave up leadership, and until when that counts.
     slowness: Option<(Duration, Timestamp)>,
+    /// What the last small write to the idle disk took, and such a write that is in flight.
+    flush_time: Duration,
+    flush_sample: Option<IoId>,
 }
 
 impl Latency {
@@ -120,6 +124,7 @@ impl Latency {
     fn begin(&mut self, is_write: bool, io: IoId, work: u64, now: Timestamp) {
         if self.reads.work.is_empty() && self.writes.work.is_empty() {
             self.service.counted_to = now;
+            self.flush_sample = (is_write && work == 1).then_some(io);
         }
         if is_write && self.writes.work.is_empty() {
             self.write_service.counted_to = now;
@@ -141,6 +146,13 @@ impl Latency {
         if was_oldest {
             let wait: Duration = now.since(std::mem::replace(&mut outstanding.oldest_since, now));
             self.waits[0] = self.waits[0].max(wait);
+            if self.flush_sample == Some(io) {
+                self.flush_time = wait;
+            }
+            let other: &mut Outstanding = self.direction(!is_write);
+            if wait < STALLED_AFTER && other.work.first() > Some(io.0) {
+                other.oldest_since = now;
+            }
         }
         self.service.ended(work, now);
         if is_write {
@@ -159,6 +171,11 @@ impl Latency {
         self.slowness.take_if(|(then, until)| {
             now >= *until && (present < *then / 4 || now.since(*until) >= SLOWNESS_REMEMBERED_MAX)
         });
+    }
+
+    /// What a durable write costs whatever its length.
+    pub(crate) const fn flush_time(&self) -> Duration {
+        self.flush_time
     }
 
     /// The wait, now.
@@ -221,6 +238,14 @@ mod tests {
         }
         assert_eq!(latency.recent_wait(at(4999)), Duration::from_millis(1));
         assert_eq!(latency.worst_service_time(), Duration::from_millis(1));
+    }
+
+    #[test]
+    fn a_write_behind_a_long_queue_of_reads_is_no_stall() {
+        let mut latency: Latency = Latency::default();
+        (0..=500).for_each(|io| latency.begin(io == 500, IoId(io), 1, at(0)));
+        (0..500).for_each(|io| latency.ended(false, IoId(io), at(6 * io)));
+        assert!(!latency.is_stalled(at(3000)) && latency.is_stalled(at(4000)));
     }
 
     #[test]

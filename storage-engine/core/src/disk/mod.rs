@@ -5,13 +5,17 @@ pub(crate) mod base;
 pub(crate) mod beats;
 pub(crate) mod disorder;
 pub(crate) mod fitness;
+pub(crate) mod grants;
+pub(crate) mod joint_read;
 pub(crate) mod latency;
+pub(crate) mod links;
 pub(crate) mod lookups;
 pub(crate) mod pager;
 pub(crate) mod postponed;
 pub(crate) mod reading;
 mod recent_misses;
 pub(crate) mod repair;
+pub(crate) mod send_queue;
 pub(crate) mod space;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,7 +23,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_format::peer::{
     BACKGROUND_REQUEST, GatewayReply, GatewayRequest, GatewayResult, PeerMessage, body_bytes_estimate,
 };
@@ -28,7 +32,9 @@ use crate::config::CoreConfig;
 use crate::disk::background::BackgroundReads;
 use crate::disk::base::MapRead;
 use crate::disk::disorder::Disorder;
+use crate::disk::joint_read::JointPlaces;
 use crate::disk::latency::Latency;
+use crate::disk::links::Links;
 use crate::disk::lookups::Lookup;
 use crate::disk::pager::{PageRead, Pager};
 use crate::disk::postponed::PostponedQueue;
@@ -100,10 +106,19 @@ pub(crate) enum ReadPurpose {
         fetch: u64,
         frame: FrameRead,
     },
-    /// The payload of an old entry, for a follower.
-    Outbox { group: GroupId, entry: HeldEntry },
-    /// Data for a replica that is given the state at a mark.
-    CatchUp { group: GroupId, row: StateRow },
+    /// The payload of old entries, for the append of this number to a follower.
+    Outbox {
+        group: GroupId,
+        to: ReplicaId,
+        serial: u64,
+        entries: JointPlaces,
+    },
+    /// Data for a replica that is given the state at a mark, by the number of the answer.
+    CatchUp {
+        group: GroupId,
+        serial: u64,
+        rows: JointPlaces,
+    },
     /// The payload of a command, for the external state machine.
     External { group: GroupId, index: u64 },
     /// The payload of an entry that is written anew, by the number of the attempt.
@@ -188,13 +203,6 @@ impl IoNumbers {
     }
 }
 
-/// The links to other cores.
-#[derive(Debug, Default)]
-pub(crate) struct Links {
-    /// Peers that are up, with the bytes queued to each.
-    up: BTreeMap<DiskId, usize>,
-}
-
 impl ReadPurpose {
     /// Whose blocks it is about; `None` for those of all groups.
     pub(crate) fn group(&self) -> Option<GroupId> {
@@ -218,34 +226,6 @@ impl ReadPurpose {
     }
 }
 
-impl Links {
-    pub(crate) fn is_up(&self, disk: DiskId) -> bool {
-        self.up.contains_key(&disk)
-    }
-
-    pub(crate) fn queued_bytes(&self, disk: DiskId) -> usize {
-        self.up.get(&disk).copied().unwrap_or(0)
-    }
-
-    pub(crate) fn queued_bytes_in_all(&self) -> usize {
-        self.up.values().sum()
-    }
-
-    pub(crate) fn connected(&mut self, disk: DiskId) {
-        self.up.insert(disk, 0);
-    }
-
-    pub(crate) fn lost(&mut self, disk: DiskId) {
-        self.up.remove(&disk);
-    }
-
-    pub(crate) fn drained(&mut self, disk: DiskId, bytes: usize) {
-        if let Some(queued) = self.up.get_mut(&disk) {
-            *queued = queued.saturating_sub(bytes);
-        }
-    }
-}
-
 /// What the maps take of the disk and of memory.
 pub(crate) struct MapFootprint {
     pub(crate) pager: Pager,
@@ -263,9 +243,7 @@ pub(crate) struct Shared {
     pub(crate) segments: Segments,
     /// Groups whose replicas cannot keep up because the disk is full.
     pub(crate) starved: BTreeSet<GroupId>,
-    /// No turn walks over all volumes. These may hold messages back until a link has room,
-    pub(crate) holding: BTreeSet<GroupId>,
-    /// and the gateways of these may have a deadline before the next tick.
+    /// No turn walks over all volumes. The gateways of these may have a deadline before the next tick.
     pub(crate) waiting_gateways: BTreeSet<GroupId>,
     pub(crate) ledger: Ledger,
     /// Somebody needs what a checkpoint would free.
@@ -279,6 +257,12 @@ pub(crate) struct Shared {
     /// What is worth being put in order.
     pub(crate) disorder: Disorder,
     pub(crate) links: Links,
+    grants: grants::Grants,
+    /// Durable payload that leaders keep in memory for followers that wait for a window.
+    pub(crate) retained_bytes: usize,
+    /// The nodes in this core's zone.
+    pub(crate) zone: BTreeSet<NodeId>,
+    pub(crate) are_rebuilds_paused: bool,
     pub(crate) beats: beats::Beats,
     /// Bytes that are being read for each peer's gateways: they are queued to it next.
     reading_for: BTreeMap<DiskId, usize>,
@@ -344,10 +328,13 @@ impl Shared {
             cold_segment: None,
             disorder: Disorder::default(),
             links: Links::default(),
+            grants: grants::Grants::default(),
+            retained_bytes: 0,
+            zone: BTreeSet::new(),
+            are_rebuilds_paused: false,
             beats: beats::Beats::default(),
             reading_for: BTreeMap::new(),
             reads: Ring::new(),
-            holding: BTreeSet::new(),
             waiting_gateways: BTreeSet::new(),
             reading: Reading::new(is_fair),
             background: BackgroundReads::default(),
@@ -449,10 +436,10 @@ impl Shared {
 
     /// Queues a message to another core; false if its link is down.
     pub(crate) fn send(&mut self, to: DiskId, message: PeerMessage) -> bool {
-        let Some(queued) = self.links.up.get_mut(&to) else {
+        let Some(link) = self.links.up.get_mut(&to) else {
             return false;
         };
-        *queued += message_bytes(&message);
+        link.queued_bytes += message_bytes(&message);
         self.effects.push(Effect::Send { to, message });
         true
     }

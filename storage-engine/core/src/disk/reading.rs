@@ -1,11 +1,13 @@
-//! The scheduler of client reads: limits how much is in flight on the disk, and queues the rest fairly by group.
+//! The read scheduler: limits what is in flight on the disk, and queues the rest fairly by group.
 //!
-//! A disk serves requests in its own order, and favours whoever has the most in flight. So it is given only a limited amount of client
-//! reads at a time: enough to keep any disk busy, but few enough that one more block is read within a few milliseconds. The others wait
-//! here, in the order that [`crate::fair`] chooses. Internal reads (old entries for a follower, repairs, scrubbing) have their own
-//! limits and bypass this queue.
+//! A disk serves requests in its own order, and favours whoever has the most in flight. So it is given only a limited amount of reads at
+//! a time: enough to keep it busy, but few enough that another read or a write does not wait long. The limit is in bytes, and in a queue
+//! depth that follows the measured latency, because a disk that seeks takes seconds for 4 MiB of single blocks. The others wait here, in
+//! the order that [`crate::fair`] chooses. Reads for a replica that catches up have a lane beside that of the volume's clients. Repairs
+//! and scrubbing have their own limits and bypass this queue.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use cairn_api::ids::GroupId;
 use cairn_api::units::BLOCK_BYTES;
@@ -19,6 +21,17 @@ use crate::time::Timestamp;
 
 /// Bytes that the disk is asked for at once for clients, unless one read is longer: four of the longest.
 const READ_BYTES_MAX: u64 = 4 << 20;
+/// The queue depth shrinks by one with each read that takes longer, and grows by one with each faster read while others wait.
+const LATENCY_TARGET: Duration = Duration::from_millis(50);
+/// A hard disk serves the least within the target, and the most saturates an SSD.
+const DEPTH_MIN: usize = 8;
+const DEPTH_AT_START: usize = 64;
+const DEPTH_MAX: usize = 256;
+
+/// The lane of the reads for a group's lagging replicas. No group has such a number.
+const fn replica_lane(group: GroupId) -> GroupId {
+    GroupId(!group.0)
+}
 
 /// A read that waits for its turn.
 #[derive(Debug)]
@@ -28,12 +41,19 @@ struct Waiting {
     purpose: ReadPurpose,
 }
 
-/// Clients' reads of a disk.
+impl Waiting {
+    const fn is_for_client(&self) -> bool {
+        !matches!(self.purpose, ReadPurpose::Outbox { .. } | ReadPurpose::CatchUp { .. })
+    }
+}
+
+/// The scheduled reads of a disk.
 #[derive(Debug)]
 pub(crate) struct Reading {
     waiting: FairQueue<Waiting>,
-    /// Length of each that the disk was asked for, and when.
-    under_way: Ring<(u32, Timestamp)>,
+    /// Length of each that the disk was asked for, whether a client waits for it, and since when.
+    under_way: Ring<(u32, bool, Timestamp)>,
+    depth: usize,
     bytes: u64,
 }
 
@@ -42,8 +62,13 @@ impl Reading {
         Self {
             waiting: FairQueue::new(!is_fair),
             under_way: Ring::new(),
+            depth: DEPTH_AT_START,
             bytes: 0,
         }
+    }
+
+    fn admits(&self, length: u32) -> bool {
+        self.bytes == 0 || (self.bytes + u64::from(length) <= READ_BYTES_MAX && self.under_way.len() < self.depth)
     }
 
     /// Reads that wait.
@@ -59,31 +84,45 @@ impl Reading {
 
     /// The group is gone; nobody waits for what it wanted to read. What the disk was asked for still comes.
     pub(crate) fn forget(&mut self, group: GroupId) {
-        self.waiting
-            .forget(group, |waiting| waiting.purpose.group() == Some(group));
+        for lane in [group, replica_lane(group)] {
+            self.waiting
+                .forget(lane, |waiting| waiting.purpose.group() == Some(group));
+        }
     }
 }
 
 impl Shared {
-    /// Starts a read for a client, now or when it is its group's turn.
-    pub(crate) fn read_for_client(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
+    /// Starts a read, now or when it is its group's turn.
+    pub(crate) fn read_in_turn(&mut self, offset: u64, length: u32, purpose: ReadPurpose) {
         let waiting = Waiting {
             offset,
             length,
             purpose,
         };
-        if self.reading.waiting.is_empty() && self.reading.bytes + u64::from(length) <= READ_BYTES_MAX {
+        if self.reading.waiting.is_empty() && self.reading.admits(length) {
             return self.start_read(waiting);
         }
         let group = waiting.purpose.group().unwrap_or_default();
-        self.reading.waiting.push(group, waiting, u64::from(length), true);
+        let lane: GroupId = if waiting.is_for_client() {
+            group
+        } else {
+            replica_lane(group)
+        };
+        self.reading.waiting.push(lane, waiting, u64::from(length), true);
         self.start_reads();
     }
 
     /// A read has ended; whether it was a client's or not.
     pub(crate) fn read_ended_on_disk(&mut self, io: IoId) {
-        if let Some((length, since)) = self.reading.under_way.remove(io.0) {
-            self.throttle.served(Kind::Read, since, self.now);
+        if let Some((length, is_for_client, since)) = self.reading.under_way.remove(io.0) {
+            if is_for_client {
+                self.throttle.served(Kind::Read, since, self.now);
+            }
+            if self.now > since.after(LATENCY_TARGET) {
+                self.reading.depth = (self.reading.depth - 1).max(DEPTH_MIN);
+            } else if !self.reading.waiting.is_empty() && self.reading.under_way.len() + 1 >= self.reading.depth {
+                self.reading.depth = (self.reading.depth + 1).min(DEPTH_MAX);
+            }
             self.reading.bytes -= u64::from(length);
             self.start_reads();
         } else {
@@ -93,8 +132,8 @@ impl Shared {
 
     fn start_reads(&mut self) {
         while let Some(next) = self.reading.waiting.peek() {
-            let bytes = u64::from(next.length);
-            if self.reading.bytes > 0 && self.reading.bytes + bytes > READ_BYTES_MAX {
+            let length: u32 = next.length;
+            if !self.reading.admits(length) {
                 return;
             }
             let Some(next) = self.reading.waiting.pop() else { return };
@@ -102,16 +141,10 @@ impl Shared {
         }
     }
 
-    fn start_read(
-        &mut self,
-        Waiting {
-            offset,
-            length,
-            purpose,
-        }: Waiting,
-    ) {
-        self.read(offset, length, purpose);
-        self.reading.under_way.insert(self.io.last().0, (length, self.now));
-        self.reading.bytes += u64::from(length);
+    fn start_read(&mut self, read: Waiting) {
+        let begun: (u32, bool, Timestamp) = (read.length, read.is_for_client(), self.now);
+        self.read(read.offset, read.length, read.purpose);
+        self.reading.under_way.insert(self.io.last().0, begun);
+        self.reading.bytes += u64::from(read.length);
     }
 }

@@ -9,11 +9,13 @@ mod decryption;
 mod handing;
 mod history;
 mod hold;
+mod rebuild;
 mod report;
 mod restore;
 mod row;
 mod space;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +36,7 @@ pub(crate) use self::handing::term_of;
 pub use self::handing::{Handing, Writer};
 pub use self::history::{HistoryStatus, HistoryStep};
 pub use self::hold::{HOLD_TIME_MAX, HoldRequest, HoldStep};
+pub use self::rebuild::{Backlog, RebuildLimit};
 pub use self::report::{RecoverySummary, Report, Stage};
 pub use self::restore::{CHUNK_BLOCKS, RestoreStep, Supplied};
 pub use self::row::{Row, Rows};
@@ -249,6 +252,10 @@ pub enum Command {
     /// Whether to leave leading to other disks wherever one can take over. The disk serves and votes as before, and leads where nobody else
     /// does. Replies at once, and holds until the core ends.
     AvoidLeading(bool),
+    /// Limit or pause rebuilds. Replies at once, and holds until the core ends.
+    LimitRebuilds(RebuildLimit),
+    /// The nodes in this core's zone, where its gateways want their volumes to be led. Replies at once, and holds until the core ends.
+    SetZone(BTreeSet<NodeId>),
     /// Change `Limits::map_bytes_max`. Replies at once; later turns evict any excess. Refused if the old or the new value is 0.
     SetMapMemory(u64),
     /// The state of every local group.
@@ -428,8 +435,12 @@ pub struct GroupStatus {
     pub lacking_blocks: u64,
     /// Whether any volume of the disk was read or written in the last second. Reads of snapshots do not count.
     pub is_disk_busy: bool,
-    /// On the leader, voters that answer and have stayed behind for long.
+    /// On the leader, voters that are not up to date: they have not caught up since they were offline, or have lagged for long.
     pub behind: Vec<ReplicaId>,
+    /// On the leader, the members that are catching up.
+    pub backlogs: Vec<Backlog>,
+    /// On the leader, whether writes are being delayed so that one of them can.
+    pub is_slowing_writes: bool,
     /// On the leader, voters that have not answered within an election time-out, or whose disks are stalled.
     pub silent: Vec<ReplicaId>,
 }

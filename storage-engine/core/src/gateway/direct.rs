@@ -73,7 +73,7 @@ impl Gateway {
             Located::InPage(leaf, place, slots) => {
                 let lookup: Lookup = shared.pager.bypass(leaf.page_key(self.spec.group), place, &slots)?;
                 let ReadRange { offset, length } = lookup.range();
-                shared.read_for_client(offset, length, ReadPurpose::Lookup { lookup, request });
+                shared.read_in_turn(offset, length, ReadPurpose::Lookup { lookup, request });
                 Crcs::new()
             }
         };
@@ -125,7 +125,7 @@ impl Gateway {
         let group: GroupId = self.spec.group;
         let reads = runs.into_iter().enumerate().map(|(run, (first, crcs))| {
             let length: u32 = crcs.iter().map(|_| BLOCK_SIZE).sum();
-            shared.read_for_client(
+            shared.read_in_turn(
                 first.0 * BLOCK_BYTES,
                 length,
                 ReadPurpose::DirectRun { group, request, run },
@@ -228,5 +228,5 @@ fn locate(shared: &Shared, group: &Group, offset: u64, length: u32, page: Option
 }
 
 fn read_blocks(shared: &mut Shared, group: GroupId, request: u64, first: DiskBlock, length: u32) {
-    shared.read_for_client(first.0 * BLOCK_BYTES, length, ReadPurpose::Direct { group, request });
+    shared.read_in_turn(first.0 * BLOCK_BYTES, length, ReadPurpose::Direct { group, request });
 }

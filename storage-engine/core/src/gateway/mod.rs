@@ -43,6 +43,7 @@ mod ranges;
 mod retry;
 mod route;
 mod takeover;
+mod window;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -173,9 +174,8 @@ pub(crate) struct Gateway {
     part_last: u64,
     /// Parts that are to be sent.
     unsent: Ring<()>,
-    /// The part that a request number stands for.
-    requests: Ring<u64>,
-    /// By numbers of requests, too.
+    requests: window::Requests,
+    /// By numbers of requests.
     direct: Ring<direct::DirectRead>,
     /// The runs of those direct reads that have several.
     scattered: Ring<Vec<direct::RunRead>>,
@@ -208,7 +208,7 @@ impl Gateway {
             unsent: Ring::new(),
             direct: Ring::new(),
             scattered: Ring::new(),
-            requests: Ring::new(),
+            requests: window::Requests::default(),
             // A gateway made anew must not take the replies to its predecessor's requests for its own.
             request_last: shared.now.as_nanos(),
             locks: RangeLocks::default(),
@@ -581,7 +581,7 @@ impl Gateway {
             self.probe_reply(shared, &reply.result);
         } else if self.attachment.is_reply(reply.request) {
             self.attachment_reply(shared, reply.request, reply.result);
-        } else if let Some(part) = self.requests.remove(reply.request) {
+        } else if let Some(part) = self.requests.answered(reply.request, shared.now) {
             self.part_reply(shared, part, reply.result);
         }
         self.pump(shared);

@@ -28,7 +28,7 @@ const PROBE_AFTER: Duration = Duration::from_millis(500);
 /// Followers stop naming a dead leader within this time, and a link that has merely broken is back.
 const UNREACHED_AFTER: Duration = Duration::from_millis(1500);
 /// How often the time for a request doubles.
-const DOUBLINGS_MAX: u32 = 4;
+pub(super) const DOUBLINGS_MAX: u32 = 4;
 
 /// See the module.
 #[derive(Debug, Default)]

@@ -8,7 +8,9 @@ use cairn_format::peer::{GatewayOp, GatewayRequest, GatewayResult, PeerMessage};
 use smallvec::SmallVec;
 
 use super::plan::RequestPiece;
+use super::probe::DOUBLINGS_MAX;
 use super::retry::RETRY_PAUSE;
+use super::window::Payload;
 use super::{Gateway, NO_REPLY, PartKind, SentRequest, local_voter};
 use crate::disk::Shared;
 use crate::event::{Handing, Member};
@@ -36,6 +38,8 @@ pub(super) struct Route {
     /// Nothing is sent before.
     not_before: Timestamp,
     preferred_at: Option<Timestamp>,
+    /// How often leadership was asked into this zone.
+    zone_requests: u32,
     kept_alive_at: Timestamp,
     /// When it was last logged that another leader is looked for.
     told_at: Option<Timestamp>,
@@ -43,7 +47,7 @@ pub(super) struct Route {
 
 impl Gateway {
     /// Sends whatever can be sent.
-    pub(super) fn pump(&mut self, shared: &mut Shared) {
+    pub(crate) fn pump(&mut self, shared: &mut Shared) {
         self.send_parts(shared);
         if self.background.is_active() {
             self.send_background(shared);
@@ -80,13 +84,18 @@ impl Gateway {
             })
             .collect();
         for part in ready {
+            let Some(to) = self.target(shared) else { break };
             let Some(state) = self.parts.get(part) else { continue };
+            let payload: Payload = Payload::of(&state.piece);
+            if !self.has_window(shared, to.disk, payload, state.put_off.is_some()) {
+                continue;
+            }
             let op = operation_for(&state.piece, epoch.unwrap_or_default());
-            let Some(sent) = self.send(shared, op) else {
+            let Some(sent) = self.send_to(shared, to, op, 0) else {
                 break;
             };
             self.unsent.remove(part);
-            self.requests.insert(sent.request, part);
+            self.requests.insert(sent.request, part, payload);
             if let Some(state) = self.parts.get_mut(part) {
                 state.sent = Some(sent);
             }
@@ -299,12 +308,20 @@ impl Gateway {
         let now = shared.now;
         let timeout: Duration = self.probe.request_timeout(shared);
         let leader = self.route.leader;
+        // No request to a local leader is lost, and sending it again would only add to the load that delays it.
+        let is_only_busy: bool = self.is_led_here() && !shared.latency.is_stalled(now);
+        let part_timeout: Duration = if is_only_busy {
+            shared.config.timing.request_timeout * (1 << DOUBLINGS_MAX)
+        } else {
+            timeout
+        };
+        let advanced_at: Timestamp = self.requests.advanced_at;
         let is_late = |sent: &SentRequest| {
             let age = now.since(sent.at);
-            age > timeout || (age > GUESS_TIMEOUT && leader != Some(sent.to))
+            now.since(sent.at.max(advanced_at)) > part_timeout || (age > GUESS_TIMEOUT && leader != Some(sent.to))
         };
         let is_elsewhere: bool = !self.is_led_here();
-        self.give_up_direct_reads(shared, if is_elsewhere { GUESS_TIMEOUT } else { timeout });
+        self.give_up_direct_reads(shared, if is_elsewhere { GUESS_TIMEOUT } else { part_timeout });
         if self.parts.values().any(|part| part.sent.as_ref().is_some_and(is_late)) {
             let known = self.route.leader.filter(|leader| {
                 self.parts
@@ -341,7 +358,9 @@ impl Gateway {
 
     /// Asks the leader to hand over to the local replica: reads then cross no network, and writes one hop less.
     pub(super) fn prefer_local_leader(&mut self, shared: &mut Shared) {
-        let Some(local) = self.local else { return };
+        let Some(local) = self.local else {
+            return self.prefer_own_zone(shared);
+        };
         let is_elsewhere = self.route.leader.is_some_and(|leader| leader != local);
         let is_due = self
             .route
@@ -354,6 +373,27 @@ impl Gateway {
         }
         self.route.preferred_at = Some(shared.now);
         self.tell(shared, GatewayOp::TransferLeader { to: local });
+    }
+
+    /// Without a local replica, asks for a leader in this zone: reads then cross no zone, and writes one less. The pauses grow, because
+    /// the gateway cannot see why that replica may keep handing leadership back.
+    fn prefer_own_zone(&mut self, shared: &mut Shared) {
+        let pause: Duration = PREFER_PAUSE * (1 << self.route.zone_requests.saturating_sub(1).min(DOUBLINGS_MAX));
+        let is_due: bool = self
+            .route
+            .preferred_at
+            .is_none_or(|at| self.attachment.epoch().is_some() && shared.now.since(at) >= pause);
+        if !(is_due && shared.config.limits.move_leadership && self.route.leader.is_some() && self.serves_volume()) {
+            return;
+        }
+        let mut near = self.voters.iter().filter(|voter| shared.zone.contains(&voter.node));
+        if !near.clone().any(|voter| self.is_leader(voter.replica))
+            && let Some(&Member { replica, .. }) = near.find(|voter| shared.links.is_up(voter.disk))
+        {
+            self.route.preferred_at = Some(shared.now);
+            self.route.zone_requests = self.route.zone_requests.saturating_add(1);
+            self.tell(shared, GatewayOp::TransferLeader { to: replica });
+        }
     }
 
     /// Sends what wants no reply.

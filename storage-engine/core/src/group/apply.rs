@@ -322,7 +322,7 @@ impl Group {
                 }
                 outcome
             }
-            ApplyOutcome::Members(change) => self.apply_members(entry.index, &change),
+            ApplyOutcome::Members(change) => self.apply_members(shared, entry.index, &change),
             ApplyOutcome::Snapshot(_) => {
                 // After a restart without a quorum, nobody could tell this replica that the snapshot is committed.
                 self.remember(shared);

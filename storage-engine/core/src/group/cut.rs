@@ -76,7 +76,6 @@ impl Group {
             snapshot_last: SnapshotId(0),
             snapshots: Vec::new(),
         });
-        self.outboxes.values_mut().for_each(|outbox| outbox.void_to(index));
         tracing::info!(%group, %behind, "the log is cut");
         Ok(())
     }

@@ -77,6 +77,8 @@ struct Heard {
     /// Since when it has been answering from there, behind and without capacity.
     waits_since: Timestamp,
     behind: Option<Behind>,
+    /// It is new, was offline or needed a state, and has not kept up since.
+    is_catching_up: bool,
 }
 
 /// A replica does not keep up.
@@ -103,6 +105,8 @@ pub(super) struct Rooms {
     sent: VecDeque<SentBlocks>,
     /// Blocks that were proposed in all.
     blocks: u64,
+    /// Unless this is set, no follower is catching up.
+    may_catch_up: bool,
 }
 
 impl Rooms {
@@ -115,6 +119,10 @@ impl Rooms {
             .filter(|heard| now.since(heard.at) < KEEPS_UP_WITHIN)
             .map_or(now, |heard| heard.waits_since);
         let behind = before.and_then(|heard| heard.behind);
+        let has_kept_up = |behind: Behind| matched >= behind.target && now.since(behind.since) <= KEEPS_UP_WITHIN;
+        let is_catching_up: bool = matched < committed
+            && before.is_none_or(|heard| heard.is_catching_up || now.since(heard.at) > KEEPS_UP_WITHIN)
+            && !behind.is_some_and(has_kept_up);
         let behind = match behind {
             Some(behind) if matched < behind.target => Some(behind),
             _ => (matched < committed).then_some(Behind {
@@ -128,8 +136,48 @@ impl Rooms {
             matched,
             waits_since,
             behind,
+            is_catching_up,
         };
+        self.may_catch_up |= is_catching_up;
         self.heard.insert(from, heard);
+    }
+
+    /// A follower misses entries from now on. It is up to date again once it has reached, within [`KEEPS_UP_WITHIN`], the commit index
+    /// that the leader had at one of its later responses.
+    pub(super) fn note_absence(&mut self, replica: ReplicaId) {
+        if let Some(heard) = self.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) {
+            (heard.is_catching_up, self.may_catch_up) = (true, true);
+            heard
+                .behind
+                .take_if(|behind| heard.at.since(behind.since) <= KEEPS_UP_WITHIN);
+        }
+    }
+
+    pub(super) fn is_any_catching_up(&mut self) -> bool {
+        self.may_catch_up = self.may_catch_up && self.heard.values().any(|heard| heard.is_catching_up);
+        self.may_catch_up
+    }
+
+    /// The followers that have not caught up since they were absent.
+    pub(super) fn catching_up(&self, committed: u64) -> impl Iterator<Item = ReplicaId> {
+        let lagging = self
+            .heard
+            .iter()
+            .filter(move |(_, heard)| heard.is_catching_up && heard.matched < committed);
+        lagging.map(|(replica, _)| *replica)
+    }
+
+    /// Whether a follower can store so much without garbage collection, as far as it has said.
+    pub(super) fn has_free_bytes(&self, replica: ReplicaId, bytes: u64) -> bool {
+        self.heard
+            .get(&replica)
+            .is_none_or(|heard| heard.room.free_blocks >= bytes / BLOCK_BYTES)
+    }
+
+    /// The payload of so many entries, if they are like the last ones.
+    pub(super) fn estimated_bytes(&self, entries: u64) -> u64 {
+        let mean = |first: &SentBlocks| (self.blocks - first.before) * BLOCK_BYTES / self.sent.len() as u64;
+        entries.saturating_mul(self.sent.front().map_or(BLOCK_BYTES, mean))
     }
 
     /// An entry with payload was proposed.
@@ -140,11 +188,6 @@ impl Rooms {
         let before = self.blocks;
         self.sent.push_back(SentBlocks { index, before });
         self.blocks += blocks;
-    }
-
-    /// Blocks that were proposed since this replica leads.
-    pub(super) const fn proposed_blocks(&self) -> u64 {
-        self.blocks
     }
 
     /// Blocks that were proposed and that a follower with this last index has not confirmed.
@@ -331,11 +374,15 @@ impl Group {
             .map_or(0, |lack| if lack.is_told { lack.blocks } else { 0 })
     }
 
-    /// Members that answer and have stayed behind for long, as the leader sees it.
+    /// The voters that are not up to date, as the leader sees it. Health, drains and upgrades all go by this.
     pub(super) fn staying_behind(&self, now: Timestamp) -> Vec<ReplicaId> {
         let is_late = |replica: &ReplicaId| {
             let since = self.rooms.behind_since(*replica, now);
             since.is_some_and(|since| now.since(since) >= TOLD_AFTER)
+                || self
+                    .rooms
+                    .catching_up(self.node.raft.raft_log.committed)
+                    .any(|other| other == *replica)
         };
         self.other_voters()
             .filter(|replica| self.is_leader() && is_late(replica))

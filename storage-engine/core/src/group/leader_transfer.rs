@@ -29,7 +29,7 @@ use cairn_format::peer::{RaftKind, RaftMessage};
 use raft::INVALID_ID;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Group, MESSAGES_IN_FLIGHT_MAX};
+use super::{BASE, Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::Shared;
 use crate::disk::fitness::Fitness;
 use crate::disk::latency::STALLED_AFTER;
@@ -45,6 +45,9 @@ const SERVICE_TIME_RATIO: u32 = 10;
 const SERVICE_TIME_MIN: Duration = Duration::from_millis(2);
 /// A stalled replica lets so many election time-outs pass before it campaigns.
 const CAMPAIGNS_SKIPPED: u32 = 2;
+
+/// What a successor or a new voter may lack: 70 ms at 1 Gbit/s.
+const CLOSE_BYTES_MAX: usize = 8 << 20;
 
 /// What a leader knows of who would take over, since it leads.
 #[derive(Default)]
@@ -116,8 +119,20 @@ impl Group {
             })
     }
 
-    fn is_close(&self, replica: ReplicaId) -> bool {
-        self.matched(replica) + MESSAGES_IN_FLIGHT_MAX as u64 >= self.node.store().last()
+    /// Whether a member lacks so little of what is committed that writes would hardly wait for it.
+    pub(super) fn is_close(&self, replica: ReplicaId) -> bool {
+        let (matched, committed): (u64, u64) = (self.matched(replica), self.node.raft.raft_log.committed);
+        let bytes = |index: u64| Some(self.entry_bytes(index, &self.node.store().get(index)?.header));
+        let is_in_log: bool = matched.max(BASE) >= self.node.store().truncated();
+        is_in_log
+            && matched + MESSAGES_IN_FLIGHT_MAX as u64 >= committed
+            && (matched + 1..=committed).filter_map(bytes).sum::<usize>() <= CLOSE_BYTES_MAX
+    }
+
+    /// Whether a voter would keep leadership, as far as its heartbeats tell.
+    pub(super) fn would_lead(&self, shared: &Shared, voter: ReplicaId) -> bool {
+        let slow: Duration = (shared.latency.worst_service_time() * SERVICE_TIME_RATIO).max(SERVICE_TIME_MIN);
+        self.is_fit(shared, voter, |other| !other.avoids && other.service_time < slow)
     }
 
     /// Whether a voter is live, and its disk is as asked.

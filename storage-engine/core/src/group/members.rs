@@ -66,8 +66,8 @@ use cairn_format::entry::EntryHeader;
 use cairn_format::member::{Member, MemberChange};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
 
+use super::Group;
 use super::apply::ApplyOutcome;
-use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::{Origin, Shared};
 use crate::event::{CommandError, CommandId, CommandReply};
 use crate::log::Ticket;
@@ -287,7 +287,7 @@ impl Group {
         }
         let matched = self.matched(replica);
         let last = self.node.raft.raft_log.last_index();
-        if matched + (MESSAGES_IN_FLIGHT_MAX as u64) < last {
+        if !self.is_close(replica) {
             return Err(format!(
                 "replica {replica} has not caught up: it holds entries up to {matched} of {last}; ask again"
             ));
@@ -337,7 +337,7 @@ impl Group {
     }
 
     /// Applies a change, here and in raft-rs.
-    pub(super) fn apply_members(&mut self, index: u64, change: &MemberChange) -> ApplyOutcome {
+    pub(super) fn apply_members(&mut self, shared: &mut Shared, index: u64, change: &MemberChange) -> ApplyOutcome {
         let before: Vec<ReplicaId> = self.membership.all().map(|member| member.replica).collect();
         if !self.membership.apply(LogIndex(index), change) {
             tracing::warn!(group = %self.spec.group, index, ?change, "a change of members has no effect");
@@ -365,7 +365,7 @@ impl Group {
         self.strangers
             .retain(|stranger, _| *stranger > self.membership.replica_last);
         if self.member(replica).is_none() {
-            self.outboxes.remove(&replica);
+            self.forget_followers(shared, Some(replica));
             self.rooms.forget(replica);
         }
         if self.is_leader() && !self.membership.is_voter(self.replica) {

@@ -12,6 +12,7 @@ mod cut;
 mod demand;
 mod early_ack;
 mod external;
+mod fetch;
 mod flatten;
 mod follower_read;
 mod free_space;
@@ -31,13 +32,16 @@ mod read;
 mod repair;
 mod request;
 mod restore;
+mod retained;
 mod revert;
 mod salvage;
 mod snapshot;
+mod status;
 mod storage;
 mod swap;
 mod table;
 mod uncommitted;
+mod window;
 mod zeros;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -52,8 +56,7 @@ use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 
 use crate::disk::{Origin, Room, Shared};
-use crate::event::{CommandError, CommandId, GroupSpec, GroupStatus, Member, Report, Role, Stage};
-use crate::in_flight::Load;
+use crate::event::{CommandError, CommandId, GroupSpec, Member, Report, Stage};
 use crate::log::{Record, Ticket};
 use crate::map::{BlockMap, Maps};
 use crate::membership::Membership;
@@ -71,11 +74,9 @@ pub use snapshot::SNAPSHOTS_MAX;
 pub use storage::BASE;
 pub(crate) use storage::{BASE_ENTRY, GroupLog, Location, LogEntry};
 
-/// Headers and overhead of one append message, in bytes as raft-rs counts them: at four bytes a block this is at most
-/// about 3 MiB of payload, which fits a peer frame.
+/// Headers and overhead of one append, in bytes as raft-rs counts them. Its payload decides how it is sent ([`window`]).
 const MESSAGE_HEADER_BYTES_MAX: u64 = 3 << 10;
-/// Appends under way to one follower, beyond which Raft waits for its answers: many turns' worth for one that keeps up, and
-/// a bound on what is read ahead for one that does not.
+/// Appends in flight to one follower, beyond which raft-rs batches entries until it answers.
 const MESSAGES_IN_FLIGHT_MAX: usize = 256;
 /// Entries that wait to be applied, because leaves of the map are evicted, beyond which a follower takes no more: its leader sends them again.
 const UNAPPLIED_MAX: usize = 8192;
@@ -173,7 +174,7 @@ pub(crate) struct Group {
     receiver: Option<catch_up::Receiver>,
     serving: catch_up::Serving,
     leading: catch_up::Leading,
-    feeding: catch_up::Feeding,
+    convergence: catch_up::Convergence,
     /// States that it has begun to receive since it started.
     states_begun: u32,
     /// A state that was received and that raft-rs has taken, until its next ready.
@@ -205,8 +206,10 @@ pub(crate) struct Group {
     persists: VecDeque<Persist>,
     lease: lease::Lease,
     reads: read::Reads,
-    outboxes: BTreeMap<ReplicaId, outbox::Outbox>,
-    fetches: BTreeMap<u64, outbox::Fetch>,
+    followers: window::Followers,
+    retained: retained::Retained,
+    fetches: BTreeMap<u64, fetch::Fetch>,
+    /// Numbers the reads for followers: of headers, and of payload.
     fetch_last: u64,
     uncommitted: uncommitted::Uncommitted,
     external: external::External,
@@ -350,7 +353,7 @@ impl Group {
             receiver: None,
             serving: catch_up::Serving::default(),
             leading: catch_up::Leading::default(),
-            feeding: catch_up::Feeding::default(),
+            convergence: catch_up::Convergence::default(),
             states_begun: 0,
             restoring: None,
             installing: None,
@@ -372,7 +375,8 @@ impl Group {
             persists: VecDeque::new(),
             lease: lease::Lease::default(),
             reads: read::Reads::default(),
-            outboxes: BTreeMap::new(),
+            followers: window::Followers::default(),
+            retained: VecDeque::new(),
             fetches: BTreeMap::new(),
             fetch_last: 0,
             uncommitted: uncommitted::Uncommitted::default(),
@@ -523,6 +527,10 @@ impl Group {
             return;
         }
         self.wake_for_message(shared, &wire);
+        if wire.kind == RaftKind::TimeoutNow {
+            // Its promotion may have been committed by a message of this turn, and raft-rs does not campaign before that is applied.
+            self.drive(shared);
+        }
         if !self.accepts(shared, &wire) || self.take_reach_message(shared, &wire) {
             return;
         }
@@ -545,6 +553,10 @@ impl Group {
                 let (index, term) = (entry.index, entry.term);
                 self.stage(shared, EntryId { index, term }, payload);
             }
+        }
+        let is_response: bool = matches!(kind, RaftKind::AppendResponse | RaftKind::HeartbeatResponse);
+        if is_response && term == self.term() && self.is_leader() {
+            return self.step_response(shared, &wire, message);
         }
         if let Err(error) = self.node.step(message) {
             tracing::debug!(group = %self.spec.group, ?kind, %error, "message not taken");
@@ -662,8 +674,8 @@ impl Group {
             self.finish_salvage(shared);
         }
         self.try_install(shared);
-        self.serve_waiting(shared);
-        self.feed_learners(shared);
+        self.serve_streams(shared);
+        self.admit_delayed_writes(shared);
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             let (number, term): (u64, u64) = (ready.number(), self.term());
@@ -703,7 +715,7 @@ impl Group {
             self.apply(shared, committed);
             self.persist_revision(shared);
             self.note_read_states(shared, read_states);
-            self.feed_learners(shared);
+            self.prefer_state(shared);
             self.await_persist(
                 shared,
                 Persist {
@@ -719,6 +731,8 @@ impl Group {
         }
         self.acknowledge_committed(shared);
         self.unstage(shared);
+        self.pace_followers(shared);
+        self.release_retained(shared);
         self.truncate_log(shared);
         self.serve_lagging(shared);
         self.start_fetches(shared);
@@ -798,7 +812,7 @@ impl Group {
             if is_write && self.membership.is_voter(self.replica) {
                 shared.throttle.served(Kind::Append, persist.since, shared.now);
             }
-            self.node.mut_store().release_payload(entries.clone());
+            self.release_or_retain(shared, entries.clone());
             if mutated!(shared.seeded, AcksBeforeMajority) {
                 self.acknowledge_unsafely(shared, entries);
             }
@@ -845,13 +859,12 @@ impl Group {
             self.measured_to = self.node.store().last();
             self.rooms.clear();
             self.admission.zeros = zeros::Unapplied::default();
-            self.feeding.begin();
             self.succession = leader_transfer::Succession::default();
         }
         if !known.is_local && self.known.is_local {
             self.abandon_reads(shared);
             self.abandon_proposals(shared);
-            self.outboxes.clear();
+            self.stop_replicating(shared);
             self.history = revert::History::default();
             self.drop_mark();
         }
@@ -878,6 +891,14 @@ impl Group {
         self.abandon_reads(shared);
         self.forget_gathering(shared);
         self.abandon_proposals(shared);
+        self.stop_replicating(shared);
+    }
+
+    /// Gives back what a leader has taken of its disk's windows and memory.
+    fn stop_replicating(&mut self, shared: &mut Shared) {
+        self.forget_followers(shared, None);
+        self.refuse_delayed_writes(shared);
+        while self.release_oldest_retained(shared) {}
     }
 
     /// Whether the leader, as known here, has changed since this was last asked.
@@ -885,19 +906,22 @@ impl Group {
         std::mem::take(&mut self.leader_changed)
     }
 
-    /// The link to a peer broke or its queue is full: Raft probes it until it answers.
-    pub(crate) fn unreachable(&mut self, replica: ReplicaId) {
-        self.node.report_unreachable(replica.get());
-    }
-
-    /// Sends a message of raft-rs: a leader's with its stamp, a follower's with the stamp it answers and its room.
-    fn send(&mut self, shared: &mut Shared, mut message: Message) {
+    /// Sends a message of raft-rs.
+    fn send(&mut self, shared: &mut Shared, message: Message) {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             return self.send_offer(shared, &message);
         }
-        let Some(mut wire) = message::to_wire(self.spec.group, &mut message) else {
-            return;
-        };
+        match self.stamped(shared, message) {
+            Some(wire) if wire.kind == RaftKind::Append => self.send_append(shared, wire),
+            Some(wire) => _ = self.send_wire(shared, wire),
+            None => {}
+        }
+    }
+
+    /// The wire form of a message: a leader's with its stamp, a follower's with the stamp it answers and its room.
+    #[inline(always)]
+    fn stamped(&mut self, shared: &Shared, mut message: Message) -> Option<RaftMessage> {
+        let mut wire: RaftMessage = message::to_wire(self.spec.group, &mut message)?;
         match wire.kind {
             RaftKind::Append | RaftKind::Heartbeat => {
                 wire.stamp_ns = shared.now.as_nanos();
@@ -916,11 +940,7 @@ impl Group {
             RaftKind::TimeoutNow => self.lease.revoke(shared.seeded),
             _ => {}
         }
-        if wire.kind == RaftKind::Append && !wire.entries.is_empty() {
-            self.send_append(shared, wire);
-        } else {
-            self.send_wire(shared, wire);
-        }
+        Some(wire)
     }
 
     fn send_wire(&mut self, shared: &mut Shared, wire: RaftMessage) -> bool {
@@ -928,64 +948,11 @@ impl Group {
         let Some(disk) = self.address(to) else {
             return false;
         };
-        let is_full = !wire.entries.is_empty() && shared.is_link_full(disk);
-        let sent = !is_full && shared.send(disk, PeerMessage::Raft(wire));
+        let sent = shared.send(disk, PeerMessage::Raft(wire));
         if !sent {
-            self.unreachable(to);
+            self.unreachable(shared, to);
         }
         sent
-    }
-
-    /// The state of the replica, for people.
-    pub(crate) fn status(&self, shared: &Shared) -> GroupStatus {
-        let others = self.membership.all().filter(|member| member.replica != self.replica);
-        let matched = |member: &Member| (member.replica, LogIndex(self.matched(member.replica)));
-        GroupStatus {
-            spec: self.spec.clone(),
-            membership: self.membership.clone(),
-            durable_revision: self.durable_revision,
-            replica: self.replica,
-            role: match self.node.raft.state {
-                StateRole::Leader => Role::Leader,
-                StateRole::Follower => Role::Follower,
-                StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
-            },
-            leader: self.leader(),
-            term: Term(self.term()),
-            committed: LogIndex(self.node.raft.raft_log.committed),
-            applied: LogIndex(self.applied),
-            last: LogIndex(self.node.raft.raft_log.last_index()),
-            last_term: Term(self.node.raft.raft_log.last_term()),
-            is_discarded: self.floor.is_some(),
-            epoch: self.epoch,
-            holder: self.holder,
-            size_blocks: self.map.size_blocks(),
-            base: self.map.base(),
-            filled_blocks: self.map.filled_blocks(),
-            space: self.map.space(),
-            snapshots: self.named_snapshots(),
-            history: self.history_status(),
-            damage: shared.repairs.counts(self.spec.group),
-            first: LogIndex(self.node.store().truncated() + 1),
-            mark: self.mark_state().map(|state| state.index),
-            catch_up: self.transfer_status(),
-            lacking_blocks: self.lacking_blocks(),
-            is_disk_busy: shared.throttle.are_volumes_used(shared.now),
-            behind: self.staying_behind(shared.now),
-            silent: self.silent(shared),
-            matched: if self.is_leader() {
-                others.map(matched).collect()
-            } else {
-                Vec::new()
-            },
-        }
-    }
-
-    /// Adds what is under way here.
-    pub(crate) fn add_load(&self, load: &mut Load) {
-        load.proposals += self.proposals.len();
-        load.held_messages += self.outboxes.values().map(outbox::Outbox::held).sum::<usize>();
-        load.payload_bytes += self.node.store().payload_bytes();
     }
 
     /// Where the volume's blocks are.

@@ -200,12 +200,7 @@ impl Group {
     pub(crate) fn relocate(&mut self, named: &Named, new: u64, live: Option<&LiveBlocks>) -> Result<bool, Missing> {
         let (lba, old): (u64, u64) = (named.lba, named.block);
         if self.is_external() {
-            let is_moved = self.node.mut_store().relocate(lba, old, new);
-            if is_moved {
-                let outboxes = self.outboxes.values_mut();
-                outboxes.for_each(|outbox| outbox.relocate(lba, old, new));
-            }
-            return Ok(is_moved);
+            return Ok(self.node.mut_store().relocate(lba, old, new));
         }
         let (lba, old, new): (Lba, DiskBlock, DiskBlock) = (Lba(lba), DiskBlock(old), DiskBlock(new));
         match named.known(live) {

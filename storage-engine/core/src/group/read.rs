@@ -21,6 +21,7 @@ use super::flatten::FillPlan;
 use super::follower_read::Completeness;
 use super::revert::WriteBack;
 use crate::disk::base::{self, MapRead, Query, Shown, ShownContent};
+use crate::disk::joint_read::{JointRead, PiecePlace, join_reads, slice_of};
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::RepairOutcome;
@@ -70,26 +71,6 @@ enum Reader {
     /// This replica, to fill the clone.
     Filling(FillPlan),
     Reverting(WriteBack),
-}
-
-/// Blocks between two pieces that are read with them. A disk transfers as many in the time that another read costs its processor.
-const GAP_BLOCKS_MAX: u64 = 8;
-/// The most blocks that one read of several pieces takes.
-const TOGETHER_BLOCKS_MAX: u64 = (1 << 20) / BLOCK_BYTES;
-
-/// Where a piece lies on the disk.
-#[derive(Clone, Copy)]
-struct PiecePlace {
-    piece: usize,
-    run: DiskRun,
-}
-
-/// One read of the disk, for some places that follow one another.
-#[derive(PartialEq, Eq, Debug)]
-struct JointRead {
-    places: Range<usize>,
-    /// The disk's.
-    blocks: Range<u64>,
 }
 
 /// A read whose blocks are on their way from the disk.
@@ -454,7 +435,7 @@ impl Group {
             if is_background {
                 shared.read_in_background(blocks.start * BLOCK_BYTES, length, purpose);
             } else {
-                shared.read_for_client(blocks.start * BLOCK_BYTES, length, purpose);
+                shared.read_in_turn(blocks.start * BLOCK_BYTES, length, purpose);
             }
         }
         count
@@ -608,36 +589,6 @@ fn blocks_of(query: Query) -> Option<Range<u64>> {
     }
 }
 
-/// The reads for places in the order of the disk. None is of two segments: whether one may be used again depends on what is read there.
-fn join_reads(places: &[PiecePlace], segment_of: impl Fn(u64) -> u32) -> Vec<JointRead> {
-    let mut reads: Vec<JointRead> = Vec::with_capacity(places.len());
-    for (number, place) in places.iter().enumerate() {
-        let blocks = place.run.blocks();
-        match reads.last_mut() {
-            Some(last)
-                if blocks.start <= last.blocks.end + GAP_BLOCKS_MAX
-                    && blocks.end - last.blocks.start <= TOGETHER_BLOCKS_MAX
-                    && segment_of(blocks.start) == segment_of(last.blocks.start) =>
-            {
-                last.places.end += 1;
-                last.blocks.end = blocks.end;
-            }
-            _ => reads.push(JointRead {
-                places: number..number + 1,
-                blocks,
-            }),
-        }
-    }
-    reads
-}
-
-/// Blocks of what was read.
-#[allow(clippy::cast_possible_truncation, reason = "it is in memory")]
-fn slice_of(data: &Bytes, skipped: u64, blocks: u64) -> Bytes {
-    let begin = (skipped * BLOCK_BYTES) as usize;
-    data.slice(begin..begin + (blocks * BLOCK_BYTES) as usize)
-}
-
 /// Adds a stretch to the extents of a status; whether there is room for more.
 fn note_extent(extents: &mut Vec<StatusExtent>, shown: &Shown<'_>, extents_max: u32) -> bool {
     let allocation = match shown.content {
@@ -652,29 +603,4 @@ fn note_extent(extents: &mut Vec<StatusExtent>, shown: &Shown<'_>, extents_max: 
         _ => extents.push(StatusExtent { length, allocation }),
     }
     true
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pieces_near_each_other_are_read_together_but_never_across_segments() {
-        let runs = [(10, 2), (20, 1), (30, 1), (95, 4), (100, 1), (108, 250), (359, 1)];
-        let places = (0..).zip(runs).map(|(piece, (block, count))| PiecePlace {
-            piece,
-            run: DiskRun::new(block, count),
-        });
-        let places: Vec<PiecePlace> = places.collect();
-        let reads = join_reads(&places, |block| u32::from(block >= 100));
-        let reads: Vec<_> = reads.into_iter().map(|read| (read.places, read.blocks)).collect();
-        let expected = [
-            (0..2, 10..21),
-            (2..3, 30..31),
-            (3..4, 95..99),
-            (4..5, 100..101),
-            (5..7, 108..360),
-        ];
-        assert_eq!(reads, expected);
-    }
 }

@@ -71,7 +71,7 @@ impl Group {
                 lba,
                 block_crcs,
                 payload,
-            } => self.write(shared, origin, &EntryHeader::Write { epoch, lba, block_crcs }, payload),
+            } => self.write_or_delay(shared, origin, EntryHeader::Write { epoch, lba, block_crcs }, payload),
             GatewayOp::Zero {
                 epoch,
                 lba,
@@ -124,7 +124,13 @@ impl Group {
         // Leadership follows the writer: a reader elsewhere does not pull it away from a live holder.
         let is_holder = self.member(to).is_some_and(|member| member.node == self.holder);
         let is_holder = is_holder || self.holder_at == Some(origin.unasked());
-        if (is_holder || self.holder.is_nil() || !self.is_holder_alive(shared)) && !self.reach.is_pinned(shared.now) {
+        // A gateway knows whether its own disk should lead, but not whether another one in its zone should.
+        let is_own_disk: bool = matches!(origin, Origin::Peer(disk, _) if self.address(to) == Some(disk));
+        let is_able: bool = is_own_disk || self.would_lead(shared, to);
+        if is_able
+            && (is_holder || self.holder.is_nil() || !self.is_holder_alive(shared))
+            && !self.reach.is_pinned(shared.now)
+        {
             self.transfer(shared, to);
         }
         shared.reply(self.spec.group, origin, GatewayResult::Done);
@@ -175,7 +181,7 @@ impl Group {
         Ok(())
     }
 
-    fn write(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
+    pub(super) fn write(&mut self, shared: &mut Shared, origin: Origin, header: &EntryHeader, payload: Bytes) {
         let epoch: Epoch = header.epoch().unwrap_or_default();
         if !self.may_propose(shared, origin) {
             return;
@@ -249,6 +255,7 @@ impl Group {
             let entry: EntryId = self.last_proposed();
             self.rooms
                 .proposed(entry.index.get(), payload.len() as u64 / BLOCK_BYTES);
+            self.convergence.written(shared, payload.len() as u64);
             self.stage(shared, entry, payload);
         }
         true

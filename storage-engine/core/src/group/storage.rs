@@ -135,17 +135,16 @@ impl GroupLog {
         true
     }
 
-    /// Entries that are not applied were written anew: these places count from here on. Gives the index of each with payload, and the disk's
-    /// blocks where that was and is.
-    pub(crate) fn replace_places(&mut self, places: impl Iterator<Item = (u64, Location)>) -> Vec<(u64, u64, u64)> {
-        let (mut moved, mut first) = (Vec::new(), None);
+    /// Entries that are not applied were written anew: these places count from here on.
+    pub(crate) fn replace_places(&mut self, places: impl Iterator<Item = (u64, Location)>) {
+        let mut first: Option<u64> = None;
         for (index, new) in places {
             first.get_or_insert(index);
-            if let Some(old) = self.get_mut(index).and_then(|entry| entry.location.replace(new)) {
-                moved.push((index, old.payload_block, new.payload_block));
+            if let Some(entry) = self.get_mut(index) {
+                entry.location = Some(new);
             }
         }
-        let Some(first) = first else { return moved };
+        let Some(first) = first else { return };
         pop_from(&mut self.frames, first);
         for index in first..=self.last() {
             let Some(location) = self.get(index).and_then(|entry| entry.location) else {
@@ -153,8 +152,6 @@ impl GroupLog {
             };
             self.note_frame(index, location.frame_offset);
         }
-        moved.retain(|(_, old, _)| *old != 0);
-        moved
     }
 
     /// The frame of the first entry behind `index`; `None` if it is not on its way to the disk yet.

@@ -118,9 +118,6 @@ impl Group {
             return;
         }
         self.node.mut_store().truncate_front(index);
-        for outbox in self.outboxes.values_mut() {
-            outbox.void_to(index);
-        }
     }
 
     pub(crate) fn map_mut(&mut self) -> &mut BlockMap {

@@ -284,11 +284,7 @@ impl Group {
         }
         // What was applied meanwhile is where its map says.
         let copies = (over.first..).zip(over.places);
-        let moved = store.replace_places(copies.filter(|(index, _)| *index > self.applied));
-        for (index, old, new) in moved {
-            let outboxes = self.outboxes.values_mut();
-            outboxes.for_each(|outbox| outbox.relocate(index, old, new));
-        }
+        store.replace_places(copies.filter(|(index, _)| *index > self.applied));
         shared.wants_checkpoint |= shared.log.free_segments_count() <= shared.ledger.low();
     }
 }

@@ -10,8 +10,8 @@ use super::Running;
 use crate::disk::pager::Unseen;
 use crate::disk::postponed::Postponed;
 use crate::disk::{Origin, ReadPurpose, Shared};
-use crate::event::HistoryStep;
 use crate::event::{ChangesRequest, Command, CommandError, CommandId, CommandReply, GroupSpec, Handing, Report};
+use crate::event::{HistoryStep, RebuildLimit};
 use crate::gateway::Gateway;
 use crate::group::{BASE, Group, Recovered};
 use crate::log::{Record, Ticket};
@@ -202,6 +202,21 @@ impl Running {
             Command::TakeActive => CommandReply::Active(self.shared.beats.take_active()),
             Command::AvoidLeading(avoids) => {
                 self.shared.avoids_leading = *avoids;
+                CommandReply::Done
+            }
+            Command::LimitRebuilds(limit) => {
+                self.shared.are_rebuilds_paused = *limit == RebuildLimit::Paused;
+                let rate: u64 = match limit {
+                    RebuildLimit::BytesPerSecond(rate) => rate.get(),
+                    RebuildLimit::Unlimited | RebuildLimit::Paused => 0,
+                };
+                if std::mem::replace(&mut self.shared.config.limits.catch_up_rate, rate) != rate {
+                    self.shared.catch_up.forgive(self.shared.now);
+                }
+                CommandReply::Done
+            }
+            Command::SetZone(nodes) => {
+                self.shared.zone.clone_from(nodes);
                 CommandReply::Done
             }
             Command::Space => CommandReply::Space(self.shared.space_status()),

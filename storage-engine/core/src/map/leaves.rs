@@ -216,6 +216,16 @@ impl Leaves {
         })
     }
 
+    /// Whether a leaf is known to have data in every slot. It need not be here.
+    pub(super) fn is_full(&self, number: u64) -> bool {
+        self.kept.get(&number).is_some_and(|kept| {
+            kept.leaf
+                .as_deref()
+                .map_or(kept.stored.summary, Leaf::summary)
+                .is_full()
+        })
+    }
+
     /// Where the page is of one that is evicted.
     pub(super) fn evicted(&self, number: u64) -> Option<PagePlace> {
         Some(self.kept.get(&number).filter(|kept| kept.leaf.is_none())?.stored.page)

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairn_api::ids::LogIndex;
+use cairn_format::peer::SlotMask;
 use cairn_format::portion::{Row, RowContent};
 
 use super::chain::NOW;
@@ -81,13 +82,15 @@ impl Moves {
 }
 
 impl BlockMap {
-    /// Stages the addresses up to `end` that are next, as far as they are in the leaves of `number`, which must be in memory. `rows` are
-    /// all that the state has there. Tells `born` of the blocks that the map gains, and returns the cost in slots.
+    /// Stages the addresses up to `end` that are next, as far as they are in the leaves of `number`, which must be in memory. `rows` and
+    /// the `kept` slots of the head are all that the state has there after `have`.
+    /// Tells `born` of the blocks that the map gains, and returns the cost in slots.
     pub(crate) fn stage_leaf(
         &mut self,
         number: u64,
         end: u64,
         rows: &[StagedRow],
+        kept: Option<&SlotMask>,
         born: impl FnMut(DiskRun),
     ) -> Result<u64, Mismatch> {
         let (have, from): (u64, u64) = self
@@ -95,6 +98,9 @@ impl BlockMap {
             .map(|own| (own.have.get(), own.staged.end))
             .ok_or(Mismatch)?;
         let mut cells: Vec<Cell<'_>> = rows.iter().map(|row| row.cell(number)).collect();
+        if let Some(kept) = kept {
+            self.add_kept(number, have, slots_of(number, &(from..end)), kept, &mut cells)?;
+        }
         let has_data = |cell: &&Cell<'_>| !matches!(cell.piece.content, Content::Zero | Content::Trimmed);
         let blocks: usize = cells.iter().filter(has_data).map(|cell| cell.piece.slots).sum();
         cells.extend(self.cells(number, slots_of(number, &(from..end))));
@@ -109,6 +115,52 @@ impl BlockMap {
             .iter_mut()
             .for_each(|transfer| transfer.staged_blocks += blocks as u64);
         Ok(cost)
+    }
+
+    /// Adds a cell of the state for each run of kept slots. Each must be a slot of the replica's own head.
+    fn add_kept<'a>(
+        &'a self,
+        number: u64,
+        have: u64,
+        slots: Range<usize>,
+        kept: &SlotMask,
+        cells: &mut Vec<Cell<'a>>,
+    ) -> Result<(), Mismatch> {
+        let mut found: usize = 0;
+        for own in self
+            .cells(number, slots)
+            .filter(|cell| cell.time == NOW && self.is_of_own_state(number, have, cell))
+        {
+            let Range { mut start, end }: Range<usize> = own.piece.range();
+            while start < end {
+                let slots: usize = (start..end).take_while(|slot| kept.contains(*slot)).count();
+                if slots > 0 {
+                    let content: Content<'a> = part_of(own.piece.content, start - own.piece.start, slots);
+                    cells.push(Cell {
+                        piece: Piece {
+                            start,
+                            slots,
+                            content,
+                            ..own.piece
+                        },
+                        time: NOW,
+                        is_own: false,
+                    });
+                }
+                (found, start) = (found + slots, start + slots + 1);
+            }
+        }
+        if found == kept.count() { Ok(()) } else { Err(Mismatch) }
+    }
+
+    /// Passes over the leaves of `number`, of whose head the state keeps every slot, if the directory agrees. Returns the cost in slots.
+    pub(crate) fn skip_unchanged(&mut self, number: u64) -> Option<u64> {
+        if !self.is_unchanged(number, self.transfer()?.have, self.filled_blocks()) {
+            return None;
+        }
+        self.skip_to((number + 1) * LEAF_SLOTS);
+        self.transfer.as_mut()?.staged_blocks += LEAF_SLOTS;
+        Some(LEAF_COST)
     }
 
     /// Undoes all that was staged in the leaves of `number`, which must be in memory. Returns the cost in slots.

@@ -19,6 +19,7 @@ use super::leaf::{Content, LEAF_SLOTS, Leaf, Piece};
 use super::relocate::{block_in, relocate_in};
 use super::volume::{BaseState, leaves_of, place, slots_of};
 use super::{BlockMap, DiskBlock};
+use crate::mutation::mutated;
 
 /// What keeps the state at an index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,6 +80,15 @@ impl BlockMap {
         let head = self.head.leaves.numbers(number..u64::MAX).next();
         let delta = self.deltas.next_leaf(0, number, u64::MAX);
         head.into_iter().chain(delta).min()
+    }
+
+    /// Whether the directory shows that no entry after `have` has changed the leaves of this number, and that no block there was filled
+    /// from a base beyond `filled_blocks`. A trim leaves no birth, so only a full leaf can show that.
+    pub(crate) fn is_unchanged(&self, number: u64, have: LogIndex, filled_blocks: u64) -> bool {
+        (self.head.leaves.is_full(number) || mutated!(self.seeded, SkipsTrimmedLeaf))
+            && self.head.leaves.is_born_by(number, have.get())
+            && self.deltas.holders(number, have.get()).next().is_none()
+            && slots_of(number, &(filled_blocks..self.filled_blocks())).is_empty()
     }
 
     /// What the state at `mark` has in these slots of a leaf, by owner, and for each in the order of the addresses.

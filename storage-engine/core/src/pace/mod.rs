@@ -18,6 +18,10 @@ use cairn_api::ids::GroupId;
 
 use crate::time::Timestamp;
 
+/// The depth of the token bucket. It covers the time from a grant to its reply, which would otherwise add to each pause.
+/// A longer silence earns nothing.
+const BURST: Duration = Duration::from_millis(50);
+
 /// When the next portion may be asked for, and who waits for it.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
@@ -56,10 +60,21 @@ impl Pace {
         self.receiving.retain(|group, _| is_receiving(*group));
     }
 
+    /// How many states are being received, or 1.
+    pub(crate) fn receivers(&self) -> u64 {
+        self.receiving.len().max(1) as u64
+    }
+
+    /// The rate has changed: what came at the old one is not paid for any longer.
+    pub(crate) const fn forgive(&mut self, now: Timestamp) {
+        self.ready = now;
+    }
+
     /// So many bytes came; `rate` bytes a second may, or as many as will if it is 0.
     pub(crate) fn came(&mut self, now: Timestamp, bytes: u64, rate: u64) {
         if let Some(nanos) = bytes.saturating_mul(1_000_000_000).checked_div(rate) {
-            self.ready = self.ready.max(now).after(Duration::from_nanos(nanos));
+            let from: Timestamp = if now.since(self.ready) > BURST { now } else { self.ready };
+            self.ready = from.after(Duration::from_nanos(nanos));
         }
     }
 
@@ -91,7 +106,7 @@ mod tests {
         let mut pace = Pace::default();
         pace.came(at(1000), 1 << 20, 1 << 20);
         assert!(!pace.may_go_on(at(1999)) && pace.may_go_on(at(2000)));
-        pace.came(at(1500), 1 << 20, 1 << 20);
+        pace.came(at(2040), 1 << 20, 1 << 20);
         assert!(!pace.may_go_on(at(2999)) && pace.may_go_on(at(3000)));
     }
 

@@ -110,7 +110,7 @@ impl Throttle {
         now < self.idle_from
     }
 
-    const fn rate(&self) -> u64 {
+    pub(crate) const fn rate(&self) -> u64 {
         RATE_MIN + self.rate_gained
     }
 

@@ -153,6 +153,8 @@ impl DiskBackend for Reactors {
                 flatten_rate: config.flatten_rate.0,
                 map_bytes_max,
                 full_wait: self.full_wait,
+                // A quarter of the buffers, of which the heap has as many again. State transfers and small writes may add to it.
+                receive_bytes_max: usize::try_from(config.memory.0 / 2).unwrap_or(usize::MAX),
                 asks_to_open: true,
                 ..Limits::default()
             },

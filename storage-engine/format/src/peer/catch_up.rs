@@ -5,7 +5,11 @@ use cairn_api::ids::{GroupId, LogIndex, ReplicaId, Term};
 use cairn_api::units::{BLOCK_SIZE, Lba};
 
 use super::decode::{Decoder, damaged};
-use super::encode::{Encoder, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST};
+use super::encode::{
+    Encoder, MESSAGE_CATCH_UP_OFFER, MESSAGE_CATCH_UP_REPLY, MESSAGE_CATCH_UP_REQUEST, MESSAGE_STREAM_REPLY,
+    MESSAGE_STREAM_REQUEST,
+};
+use super::stream::{StreamGrant, StreamPart};
 use crate::entry::LBA_END_MAX;
 use crate::error::FormatError;
 use crate::portion::Portion;
@@ -48,6 +52,8 @@ pub struct CatchUpRequest {
     pub filled_blocks: u64,
     /// From this block of the volume on.
     pub at: Lba,
+    /// Without it, the request is for one reply.
+    pub stream: Option<StreamGrant>,
 }
 
 /// What comes of a request.
@@ -73,8 +79,10 @@ pub struct CatchUpReply {
     pub mark: LogIndex,
     /// As in the request.
     pub have: LogIndex,
-    /// As in the request.
+    /// As in the request, or where the previous reply of the stream ended.
     pub at: Lba,
+    /// Present if the request had a grant.
+    pub stream: Option<StreamPart>,
     /// What comes of it.
     pub outcome: CatchUpOutcome,
 }
@@ -86,7 +94,9 @@ impl CatchUpOffer {
 }
 
 impl CatchUpRequest {
-    pub(super) const BODY_BYTES: usize = 1 + 6 * 8;
+    pub(super) fn body_bytes(&self) -> usize {
+        1 + 6 * 8 + self.stream.map_or(0, |_| StreamGrant::BODY_BYTES)
+    }
 }
 
 impl CatchUpReply {
@@ -97,7 +107,7 @@ impl CatchUpReply {
                 portions.iter().map(|(portion, _)| portion.encoded_len()).sum::<usize>()
             }
         };
-        1 + 4 * 8 + 1 + 8 + 2 + portions
+        1 + 4 * 8 + 1 + 8 + 2 + portions + self.stream.as_ref().map_or(0, StreamPart::body_bytes)
     }
 
     pub(super) fn payload_bytes(&self) -> usize {
@@ -119,7 +129,11 @@ impl Encoder {
 
     pub(super) fn catch_up_request(&mut self, request: &CatchUpRequest) {
         assert!(request.at.0 < LBA_END_MAX, "a block within the largest volume");
-        self.body.put_u8(MESSAGE_CATCH_UP_REQUEST);
+        self.body.put_u8(
+            request
+                .stream
+                .map_or(MESSAGE_CATCH_UP_REQUEST, |_| MESSAGE_STREAM_REQUEST),
+        );
         for field in [
             request.group.0,
             request.mark.0,
@@ -130,12 +144,23 @@ impl Encoder {
         ] {
             self.body.put_u64_le(field);
         }
+        if let Some(grant) = &request.stream {
+            self.stream_grant(grant);
+        }
     }
 
     pub(super) fn catch_up_reply(&mut self, reply: &CatchUpReply) {
-        self.body.put_u8(MESSAGE_CATCH_UP_REPLY);
+        self.body.put_u8(
+            reply
+                .stream
+                .as_ref()
+                .map_or(MESSAGE_CATCH_UP_REPLY, |_| MESSAGE_STREAM_REPLY),
+        );
         for field in [reply.group.0, reply.mark.0, reply.have.0, reply.at.0] {
             self.body.put_u64_le(field);
+        }
+        if let Some(part) = &reply.stream {
+            self.stream_part(part);
         }
         match &reply.outcome {
             CatchUpOutcome::Gone => self.body.put_u8(1),
@@ -177,7 +202,7 @@ impl Decoder<'_> {
         })
     }
 
-    pub(super) fn catch_up_request(&mut self) -> Result<CatchUpRequest, FormatError> {
+    pub(super) fn catch_up_request(&mut self, is_streamed: bool) -> Result<CatchUpRequest, FormatError> {
         Ok(CatchUpRequest {
             group: GroupId(self.reader.u64("group")?),
             mark: LogIndex(self.reader.u64("mark")?),
@@ -185,14 +210,16 @@ impl Decoder<'_> {
             have: LogIndex(self.reader.u64("index at hand")?),
             filled_blocks: self.reader.u64("blocks filled")?,
             at: self.block()?,
+            stream: is_streamed.then(|| self.stream_grant()).transpose()?,
         })
     }
 
-    pub(super) fn catch_up_reply(&mut self) -> Result<CatchUpReply, FormatError> {
+    pub(super) fn catch_up_reply(&mut self, is_streamed: bool) -> Result<CatchUpReply, FormatError> {
         let group = GroupId(self.reader.u64("group")?);
         let mark = LogIndex(self.reader.u64("mark")?);
         let have = LogIndex(self.reader.u64("index at hand")?);
         let at = self.block()?;
+        let stream: Option<StreamPart> = is_streamed.then(|| self.stream_part()).transpose()?;
         let outcome = match self.reader.u8("outcome")? {
             1 => CatchUpOutcome::Gone,
             2 => self.portions(at)?,
@@ -203,6 +230,7 @@ impl Decoder<'_> {
             mark,
             have,
             at,
+            stream,
             outcome,
         })
     }

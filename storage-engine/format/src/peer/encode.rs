@@ -6,9 +6,8 @@ use cairn_api::units::BLOCK_SIZE;
 
 use super::header::FrameHeader;
 use super::{
-    AttachMode, BODY_BYTES_MAX, BlockPiece, CONTEXT_BYTES_MAX, CatchUpRequest, GatewayOp, GatewayReply, GatewayRequest,
-    GatewayResult, HEADER_BYTES, PAYLOAD_BYTES_MAX, PeerEntry, PeerMessage, RaftKind, RaftMessage, STATUS_EXTENTS_MAX,
-    TEXT_BYTES_MAX,
+    AttachMode, BODY_BYTES_MAX, BlockPiece, CONTEXT_BYTES_MAX, GatewayOp, GatewayReply, GatewayRequest, GatewayResult,
+    HEADER_BYTES, PAYLOAD_BYTES_MAX, PeerEntry, PeerMessage, RaftKind, RaftMessage, STATUS_EXTENTS_MAX, TEXT_BYTES_MAX,
 };
 use crate::checksum::crc32c;
 use crate::entry::{BlockCrcs, ENTRY_BLOCKS_MAX, HEADER_BYTES_MAX};
@@ -23,6 +22,8 @@ pub(super) const MESSAGE_REPAIR_REPLY: u8 = 5;
 pub(super) const MESSAGE_CATCH_UP_OFFER: u8 = 15;
 pub(super) const MESSAGE_CATCH_UP_REQUEST: u8 = 16;
 pub(super) const MESSAGE_CATCH_UP_REPLY: u8 = 17;
+pub(super) const MESSAGE_STREAM_REQUEST: u8 = 18;
+pub(super) const MESSAGE_STREAM_REPLY: u8 = 19;
 /// A Raft message's fields in front of its context and entries, the message's kind byte included.
 pub(super) const RAFT_FIXED_BYTES: usize = 102;
 /// An entry's fields in front of its header.
@@ -74,7 +75,7 @@ pub fn body_bytes_estimate(message: &PeerMessage) -> usize {
         PeerMessage::RepairRequest(request) => request.body_bytes(),
         PeerMessage::RepairReply(reply) => reply.body_bytes(),
         PeerMessage::CatchUpOffer(offer) => offer.body_bytes(),
-        PeerMessage::CatchUpRequest(_) => CatchUpRequest::BODY_BYTES,
+        PeerMessage::CatchUpRequest(request) => request.body_bytes(),
         PeerMessage::CatchUpReply(reply) => reply.body_bytes(),
         PeerMessage::Reply(GatewayReply { result, .. }) => {
             GATEWAY_FIXED_BYTES

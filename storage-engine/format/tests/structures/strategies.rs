@@ -16,8 +16,9 @@ use cairn_format::moved::{MOVED_BLOCKS_MAX, MovedBlocks};
 use cairn_format::page::{LEAF_SLOTS, LeafKey, LeafPage, PageRun, PageSlots, U48_END};
 use cairn_format::peer::{
     AttachMode, BlockPiece, CatchUpOffer, CatchUpOutcome, CatchUpReply, CatchUpRequest, FoundBlock, GatewayOp,
-    GatewayReply, GatewayRequest, GatewayResult, Hello, HelloCode, PeerEntry, PeerMessage, RaftKind, RaftMessage,
-    RepairRefusal, RepairReply, RepairRequest, RepairSource, WantedBlock,
+    GatewayReply, GatewayRequest, GatewayResult, Hello, HelloCode, KeptSlots, PeerEntry, PeerMessage, RaftKind,
+    RaftMessage, RepairRefusal, RepairReply, RepairRequest, RepairSource, SlotMask, StreamGrant, StreamPart, Urgency,
+    WantedBlock,
 };
 use cairn_format::portion::{Portion, Row, RowContent};
 use cairn_format::segment::{HeadKind, SegmentHeader};
@@ -573,6 +574,31 @@ fn volume_state() -> impl Strategy<Value = VolumeState> {
         )
 }
 
+fn stream_grant() -> impl Strategy<Value = Option<StreamGrant>> {
+    proptest::option::of(any::<([u64; 4], bool)>().prop_map(
+        |([id, received_bytes, limit_bytes, end], is_incremental)| StreamGrant {
+            id,
+            received_bytes,
+            limit_bytes,
+            end,
+            is_incremental,
+        },
+    ))
+}
+
+fn stream_part() -> impl Strategy<Value = Option<StreamPart>> {
+    let kept = |(start, (count, words)): (u64, (u64, [u64; 8]))| KeptSlots {
+        leaves: start..start + count,
+        slots: SlotMask(words),
+    };
+    let fields = (any::<u64>(), 0_usize..3, vec((1_u64..=9, any::<[u64; 8]>()), 0..3));
+    proptest::option::of(fields.prop_map(move |(id, urgency, masks)| StreamPart {
+        id,
+        urgency: [Urgency::Normal, Urgency::FallingBehind, Urgency::Needed][urgency],
+        kept: (0..).step_by(9).zip(masks).map(kept).collect(),
+    }))
+}
+
 fn catch_up() -> impl Strategy<Value = PeerMessage> {
     let portions = (proptest::option::of(1_u64..1 << 50), vec(portion(3), 0..4));
     prop_oneof![
@@ -586,28 +612,38 @@ fn catch_up() -> impl Strategy<Value = PeerMessage> {
                 state,
             })
         }),
-        (any::<[u64; 5]>(), 0_u64..1 << 51).prop_map(|([group, mark, term, have, filled_blocks], at)| {
-            PeerMessage::CatchUpRequest(CatchUpRequest {
-                group: GroupId(group),
-                mark: LogIndex(mark),
-                mark_term: Term(term),
-                have: LogIndex(have),
-                filled_blocks,
-                at: Lba(at),
-            })
-        }),
-        (any::<[u64; 3]>(), 0_u64..1 << 50, proptest::option::of(portions)).prop_map(
-            |([group, mark, have], at, portions)| PeerMessage::CatchUpReply(CatchUpReply {
-                group: GroupId(group),
-                mark: LogIndex(mark),
-                have: LogIndex(have),
-                at: Lba(at),
-                outcome: portions.map_or(CatchUpOutcome::Gone, |(further, portions)| CatchUpOutcome::Portions {
-                    next: further.map(|further| Lba(at + further)),
-                    portions,
-                }),
-            })
+        (any::<[u64; 5]>(), 0_u64..1 << 51, stream_grant()).prop_map(
+            |([group, mark, term, have, filled_blocks], at, stream)| {
+                PeerMessage::CatchUpRequest(CatchUpRequest {
+                    group: GroupId(group),
+                    mark: LogIndex(mark),
+                    mark_term: Term(term),
+                    have: LogIndex(have),
+                    filled_blocks,
+                    at: Lba(at),
+                    stream,
+                })
+            }
         ),
+        (
+            any::<[u64; 3]>(),
+            0_u64..1 << 50,
+            proptest::option::of(portions),
+            stream_part()
+        )
+            .prop_map(
+                |([group, mark, have], at, portions, stream)| PeerMessage::CatchUpReply(CatchUpReply {
+                    group: GroupId(group),
+                    mark: LogIndex(mark),
+                    have: LogIndex(have),
+                    at: Lba(at),
+                    stream,
+                    outcome: portions.map_or(CatchUpOutcome::Gone, |(further, portions)| CatchUpOutcome::Portions {
+                        next: further.map(|further| Lba(at + further)),
+                        portions,
+                    }),
+                })
+            ),
     ]
 }
 

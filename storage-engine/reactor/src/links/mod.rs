@@ -1,7 +1,8 @@
 //! Outgoing links: this core dials every core that it talks to, and uses that connection only to send.
 //!
 //! Messages are queued unencoded, and are encoded when the socket is free, so those that accumulate during one send are batched into
-//! the next frame. A link's states are `Waiting -> Connecting -> Greeting -> Up`, and a failure in any of them leads back to `Waiting`.
+//! the next frame, in the order of a [`SendQueue`].
+//! A link's states are `Waiting -> Connecting -> Greeting -> Up`, and a failure in any of them leads back to `Waiting`.
 //! The queue is then dropped, because Raft and the gateways retransmit what matters.
 //!
 //! If the engine has certificates, a link starts with TLS. A peer without TLS closes the connection at the first bytes. If the engine
@@ -10,7 +11,7 @@
 
 mod dialling;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,12 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::ids::{ClusterId, DiskId, NodeId};
 use cairn_core::event::Event;
-use cairn_core::message_bytes;
 use cairn_core::time::Timestamp;
-use cairn_format::peer::{
-    BODY_BYTES_MAX, HELLO_REPLY_BYTES, Hello, HelloCode, HelloReply, MESSAGES_MAX, PAYLOAD_BYTES_MAX, PeerMessage,
-    body_bytes_estimate, encode,
-};
+use cairn_core::{SEND_BYTES_MAX, SendQueue, message_bytes};
+use cairn_format::peer::{BODY_BYTES_MAX, HELLO_REPLY_BYTES, Hello, HelloCode, HelloReply, PeerMessage, encode};
 use nix::sys::socket::SockaddrStorage;
 
 use crate::context::{Context, Serial, Tag};
@@ -46,9 +44,11 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const GREETING_TIME_MAX: Duration = Duration::from_secs(3);
 /// A link that stood for so long starts again with the shortest pause.
 const STEADY_TIME: Duration = Duration::from_secs(5);
-/// Bytes that may wait for one peer. The core stops appending to a slow follower long before; what still comes (votes,
-/// replies to its gateways) is little, so a queue of this size means a peer that is gone, and the link is dropped.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// Bytes that may wait for one peer. The core's windows hold all payload back long before, so a queue of this size means a peer that has
+/// taken nothing for a very long time, and the link is dropped.
+const QUEUE_BYTES_MAX: usize = 128 << 20;
+// A frame of several messages is within all bounds of the format.
+const _: () = assert!(SEND_BYTES_MAX <= BODY_BYTES_MAX);
 /// Bytes received at once while greeting: a chain of certificates.
 const ANSWER_BYTES: usize = 4 << 10;
 
@@ -90,7 +90,7 @@ struct Link {
     backoff: Duration,
     /// The failure has been logged since the link last stood.
     is_reported: bool,
-    queue: VecDeque<PeerMessage>,
+    queue: SendQueue,
     /// Bytes as the core counts them: of all in the queue, and of the frame being sent.
     queued_bytes: usize,
     counters: Arc<LinkCounters>,
@@ -146,7 +146,7 @@ impl Links {
         }
         link.used = context.now;
         link.queued_bytes += message_bytes(&message);
-        link.queue.push_back(message);
+        link.queue.push(message);
         link.counters
             .bytes_queued
             .store(link.queued_bytes as u64, Ordering::Relaxed);
@@ -255,7 +255,7 @@ impl Link {
             is_fallback: false,
             backoff: BACKOFF_MIN,
             is_reported: false,
-            queue: VecDeque::new(),
+            queue: SendQueue::default(),
             queued_bytes: 0,
             counters: context.counters.link(peer),
         }
@@ -439,19 +439,19 @@ impl Link {
             self.state = State::Waiting { until: context.now };
             return;
         }
-        let (mut body, mut payload, mut count) = (0, 0, 0);
-        for message in &self.queue {
-            body += body_bytes_estimate(message);
-            payload += message.payload_bytes();
-            if count > 0 && (body > BODY_BYTES_MAX || payload > PAYLOAD_BYTES_MAX || count == MESSAGES_MAX) {
-                break;
-            }
-            count += 1;
+        let (mut messages, mut bytes): (Vec<PeerMessage>, usize) = (Vec::new(), 0);
+        while let Some(next) = self
+            .queue
+            .peek()
+            .map(message_bytes)
+            .filter(|next| bytes == 0 || bytes + next <= SEND_BYTES_MAX)
+        {
+            bytes += next;
+            messages.extend(self.queue.pop());
         }
-        let messages: Vec<PeerMessage> = self.queue.drain(..count).collect();
         let frame = encode(&messages);
         if let State::Up { sending, .. } = &mut self.state {
-            *sending = Some(messages.iter().map(message_bytes).sum());
+            *sending = Some(bytes);
         }
         let mut buffers: Vec<Bytes> = Vec::with_capacity(1 + frame.payload.len());
         buffers.push(frame.head);
@@ -536,7 +536,7 @@ impl Link {
     }
 
     fn drop_queue(&mut self, context: &mut Context) {
-        self.queue.clear();
+        self.queue = SendQueue::default();
         let bytes = std::mem::take(&mut self.queued_bytes);
         self.counters.bytes_queued.store(0, Ordering::Relaxed);
         if bytes > 0 {

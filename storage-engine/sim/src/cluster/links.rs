@@ -2,39 +2,80 @@
 
 use cairn_api::ids::DiskId;
 use cairn_core::event::Event;
+use cairn_core::{GRANTS, message_bytes};
 use cairn_format::peer::PeerMessage;
 
 use super::{Cluster, Happening, MICROSECOND, MILLISECOND, SECOND};
-use crate::network::Parcel;
+use crate::network::{Link, Parcel};
 use crate::wire::{self, Packet};
 
 impl Cluster {
-    pub(super) fn send(&mut self, from: usize, to: DiskId, message: &PeerMessage) {
+    pub(super) fn send(&mut self, from: usize, to: DiskId, message: PeerMessage) {
         let to = self.number_of(to);
         assert_ne!(from, to, "a message to oneself");
-        let accounted = cairn_core::message_bytes(message);
-        if !self.links.get(&(from, to)).is_some_and(|link| link.is_up) {
-            return;
+        let is_ignored: bool =
+            self.setup.ignores_grants && matches!(&message, PeerMessage::Raft(raft) if raft.group == GRANTS);
+        self.check_sent(from, to, &message);
+        match self.links.get_mut(&(from, to)).filter(|link| link.is_up) {
+            None => {}
+            Some(_) if is_ignored => self.deliver(
+                from,
+                Event::PeerDrained {
+                    to: self.nodes[to].config.disk,
+                    bytes: message_bytes(&message),
+                },
+            ),
+            Some(link) => {
+                link.send(message);
+                self.pump(from, to);
+            }
         }
-        let packet = wire::encode(message);
-        self.check_sent(from, to, &packet);
-        let Some(link) = self.links.get_mut(&(from, to)) else {
-            return;
-        };
-        link.send(packet, accounted);
-        self.pump(from, to);
+    }
+
+    /// Sends what a socket has, or the next slice of it. Returns when that has left.
+    fn transmit(&mut self, from: usize, to: usize) -> u64 {
+        let link: &mut Link = self.links.get_mut(&(from, to)).unwrap();
+        let (left_at, arrivals): (u64, Vec<u64>) = link.transmit(
+            self.now,
+            self.setup.card_bytes_per_s,
+            self.setup.link_latency,
+            &mut self.rng,
+        );
+        let generation: u64 = link.generation;
+        for at in arrivals {
+            self.plan(at, Happening::Arrival { from, to, generation });
+        }
+        left_at
+    }
+
+    /// A node's card is free, and serves its next link from `first` on.
+    pub(super) fn serve_card(&mut self, node: usize, first: usize) {
+        let count: usize = self.nodes.len();
+        let next: Option<usize> = (first..first + count)
+            .map(|to| to % count)
+            .find(|to| self.links.get(&(node, *to)).is_some_and(Link::has_unsent));
+        self.nodes[node].is_card_busy = next.is_some();
+        if let Some(to) = next {
+            let free_at: u64 = self.transmit(node, to);
+            self.plan(free_at, Happening::CardFree { node, next: to + 1 });
+            self.pump(node, to);
+        }
+    }
+
+    /// Bytes that `from` has sent to `to`.
+    pub fn bytes_sent(&self, from: usize, to: usize) -> u64 {
+        self.links.get(&(from, to)).map_or(0, |link| link.bytes_sent)
     }
 
     pub(super) fn pump(&mut self, from: usize, to: usize) {
-        let now = self.now;
-        let latency = self.setup.link_latency;
         let Some(link) = self.links.get_mut(&(from, to)) else {
             return;
         };
-        let (drained, arrivals) = link.pump(now, latency, &mut self.rng);
-        let generation = link.generation;
-        for at in arrivals {
-            self.plan(at, Happening::Arrival { from, to, generation });
+        let drained: usize = link.pump(self.setup.card_bytes_per_s.is_some());
+        if self.setup.card_bytes_per_s.is_none() {
+            self.transmit(from, to);
+        } else if !self.nodes[from].is_card_busy {
+            self.serve_card(from, to);
         }
         self.note_stuck(from, to);
         if drained > 0 {

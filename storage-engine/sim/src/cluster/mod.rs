@@ -27,6 +27,7 @@ use cairn_format::superblock::Geometry;
 use cairn_format::{chunk, frame};
 
 use crate::disk::SimDisk;
+use crate::disk::timing::DiskCaps;
 use crate::mutant::Mutant;
 use crate::network::Link;
 use crate::node::{Clock, Node};
@@ -59,8 +60,11 @@ pub struct Setup {
     /// Nanoseconds a disk write takes, from and to.
     pub write_latency: (u64, u64),
     pub read_latency: (u64, u64),
-    /// How much a disk moves; `None` for any amount at once.
-    pub disk_bytes_per_s: Option<u64>,
+    pub disk_caps: DiskCaps,
+    /// What a node sends over all its links; `None` for any amount at once.
+    pub card_bytes_per_s: Option<u64>,
+    /// Grants have no effect, as with an earlier release: states are then transferred one reply at a time.
+    pub ignores_grants: bool,
     pub link_latency: (u64, u64),
     pub drift_ppm_max: u64,
     pub mutant: Mutant,
@@ -74,10 +78,16 @@ impl Setup {
             disk_bytes: 1 << 30,
             segment_bytes: 4 << 20,
             timing: Timing::default(),
-            limits: Limits::default(),
+            // So that `log_kept_max` alone decides who gets a state.
+            limits: Limits {
+                log_lacked_bytes_max: 0,
+                ..Limits::default()
+            },
             write_latency: (60 * MICROSECOND, 900 * MICROSECOND),
             read_latency: (40 * MICROSECOND, 300 * MICROSECOND),
-            disk_bytes_per_s: None,
+            disk_caps: DiskCaps::default(),
+            card_bytes_per_s: None,
+            ignores_grants: false,
             link_latency: (20 * MICROSECOND, 300 * MICROSECOND),
             drift_ppm_max: 2_000,
             mutant: Mutant::default(),
@@ -114,6 +124,11 @@ enum Happening {
         from: usize,
         to: usize,
         generation: u64,
+    },
+    /// A node's network card has sent a slice.
+    CardFree {
+        node: usize,
+        next: usize,
     },
     /// A parcel of a connection that is broken already.
     Late {
@@ -418,13 +433,10 @@ impl Cluster {
     }
 
     /// How long it takes until the disk has moved so many bytes more, behind all that it is asked for already.
-    fn transfer(&mut self, number: usize, bytes: u64) -> u64 {
-        let Some(bytes_per_s) = self.setup.disk_bytes_per_s else {
-            return 0;
-        };
-        let busy_until = &mut self.nodes[number].disk_busy_until;
-        *busy_until = (*busy_until).max(self.now) + bytes * SECOND / bytes_per_s;
-        *busy_until - self.now
+    fn transfer(&mut self, number: usize, offset: u64, bytes: u64, is_write: bool) -> u64 {
+        self.nodes[number]
+            .disk_queue
+            .serve(self.setup.disk_caps, self.now, offset, bytes, is_write)
     }
 
     fn carry_out_one(&mut self, number: usize, effect: Effect) {
@@ -432,7 +444,7 @@ impl Cluster {
         match effect {
             Effect::Send { to, message } => {
                 self.watch(number, to, &message);
-                self.send(number, to, &message);
+                self.send(number, to, message);
             }
             Effect::Write { io, offset, buffers } => {
                 self.watch_write(number, io, offset, &buffers);
@@ -443,12 +455,14 @@ impl Cluster {
                 let slowdown: u64 = self.nodes[number]
                     .write_latency
                     .map_or(self.nodes[number].slowdown, |_| 1);
-                let latency = self.rng.between(from, to) * slowdown + self.transfer(number, bytes);
+                let latency = self.rng.between(from, to) * slowdown + self.transfer(number, offset, bytes, true);
                 self.plan(self.now + latency, Happening::Written { node: number, life, io });
             }
             Effect::Read { io, offset, length } => {
                 let latency = self.rng.between(self.setup.read_latency.0, self.setup.read_latency.1);
-                let at = self.now + latency * self.nodes[number].slowdown + self.transfer(number, u64::from(length));
+                let at = self.now
+                    + latency * self.nodes[number].slowdown
+                    + self.transfer(number, offset, length.into(), false);
                 let node = number;
                 let read = Happening::Read {
                     node,
@@ -529,6 +543,7 @@ impl Cluster {
 
     fn on_leader_changed(&mut self, number: usize, group: GroupId, (leader, is_local): (Option<ReplicaId>, bool)) {
         self.nodes[number].leaders.insert(group, (leader, is_local));
+        self.nodes[number].elections_won += u64::from(is_local);
         if is_local && !self.is_salvaged {
             self.check_leases(number, group);
         }
@@ -677,6 +692,7 @@ impl Cluster {
                     self.receive(from, to, &packet);
                 }
             }
+            Happening::CardFree { node, next } => self.serve_card(node, next),
             Happening::Dial { from, to } => self.dial(from, to),
             Happening::Break { from, to, generation } => {
                 let link = &self.links[&(from, to)];

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_api::units::{BLOCK_BYTES, BLOCK_SIZE, Lba};
 use cairn_crypto::{DATA_KEY_BYTES, DataKey, VolumeCipher};
+use cairn_format::peer::PeerMessage;
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
 
 use super::Cluster;
-use crate::wire::Packet;
+use crate::wire;
 
 const SECTORS_PER_BLOCK: u64 = BLOCK_BYTES / SECTOR as u64;
 
@@ -97,11 +98,13 @@ impl Cluster {
         );
     }
 
-    pub(super) fn check_sent(&self, from: usize, to: usize, packet: &Packet) {
+    pub(super) fn check_sent(&self, from: usize, to: usize, message: &PeerMessage) {
         if self.secrets.stamps.is_empty() {
             return;
         }
-        let found = packet.pieces().find_map(|piece| self.secrets.find(piece));
+        let found = wire::encode(message)
+            .pieces()
+            .find_map(|piece| self.secrets.find(piece));
         assert!(
             found.is_none(),
             "[plaintext] node {from} sends sector {found:?} of an encrypted volume to node {to} as it is"

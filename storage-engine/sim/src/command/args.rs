@@ -34,6 +34,10 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with_all = ["scenario", "control_plane", "aged", "reverts"])]
     pub(crate) idle: bool,
 
+    /// Run on capped links and disks, and check efficiency. With --trace, print each seed's figures.
+    #[arg(long, conflicts_with_all = ["scenario", "control_plane", "aged", "reverts", "idle"])]
+    pub(crate) capped: bool,
+
     /// How many seeds; 100 unless a time is given.
     #[arg(long)]
     pub(crate) seeds: Option<u64>,
@@ -72,7 +76,7 @@ pub(crate) struct Arguments {
 
     /// Test the checks: give every core one seeded fault after the other, and ask that each is caught within so many seeds.
     #[cfg(feature = "mutations")]
-    #[arg(long, value_name = "SEEDS", num_args = 0..=1, default_missing_value = "300", conflicts_with_all = ["aged", "reverts", "idle"])]
+    #[arg(long, value_name = "SEEDS", num_args = 0..=1, default_missing_value = "300", conflicts_with_all = ["aged", "reverts", "idle", "capped"])]
     pub(crate) mutants: Option<u64>,
 
     /// With --mutants: begin with the seed that caught each fault before, so that most of the hunting is spared.
@@ -82,7 +86,7 @@ pub(crate) struct Arguments {
 
     /// Only this seeded fault; with --seed, in that run.
     #[cfg(feature = "mutations")]
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["aged", "reverts", "idle"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["aged", "reverts", "idle", "capped"])]
     pub(crate) mutant: Option<String>,
 
     /// Print what happens in the seed or scenario.

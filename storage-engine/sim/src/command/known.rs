@@ -39,6 +39,10 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::ReceivedPayloadUnchecked => 28,
         Mutation::AnchorLandsLate => 281,
         Mutation::EdgesBeforeAttachment => 233,
+        Mutation::FullWindowDrops | Mutation::PayloadNotRetained => 9,
+        Mutation::WritersNeverSlowed => 5,
+        Mutation::SkipsTrimmedLeaf => 8,
+        Mutation::ScrubIgnoresClients => 3,
         // Most are caught by the first.
         _ => 1,
     }

@@ -40,6 +40,11 @@ fn main() -> ExitCode {
 
 /// Does what was asked for; false if something was violated.
 fn act(arguments: &Arguments) -> Result<bool> {
+    if arguments.capped {
+        return counted::seeds(arguments, "--capped", |seed, is_printing| {
+            cairn_sim::capped::run(seed, is_printing, Mutant::default())
+        });
+    }
     if arguments.idle {
         return counted::seeds(arguments, "--idle", |seed, is_printing| {
             cairn_sim::idle::run(seed, is_printing, Mutant::default())

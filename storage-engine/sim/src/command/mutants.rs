@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cairn_core::mutation::Mutation;
-use cairn_sim::check::Violation;
+use cairn_sim::check::{Counts, Violation};
 use cairn_sim::mutant::Mutant;
 use cairn_sim::run::{Watch, run};
 use cairn_sim::scenario::Scenario;
@@ -29,6 +29,25 @@ const OF_IDLE: [Mutation; 4] = [
     Mutation::BeatOfOtherSession,
     Mutation::HibernatingLooksLive,
     Mutation::WakesUnannounced,
+];
+
+/// These need capped hardware, or volumes with full leaves.
+const OF_CAPPED: [Mutation; 6] = [
+    Mutation::FullWindowDrops,
+    Mutation::PayloadNotRetained,
+    Mutation::GatewayIgnoresWindow,
+    Mutation::WritersNeverSlowed,
+    Mutation::SkipsTrimmedLeaf,
+    Mutation::ScrubIgnoresClients,
+];
+
+type Simulation = fn(u64, bool, Mutant) -> Result<Counts, Violation>;
+
+/// The mutations that a simulation of their own catches.
+const SPECIAL: [(&[Mutation], Simulation); 3] = [
+    (&OF_REVERTS, cairn_sim::reverts::run),
+    (&OF_IDLE, cairn_sim::idle::run),
+    (&OF_CAPPED, cairn_sim::capped::run),
 ];
 
 /// How a seeded fault fared.
@@ -105,13 +124,8 @@ fn fate_of(mutation: Mutation, arguments: &Arguments, seeds_max: u64) -> Fate {
     let drawn = known.into_iter().chain(arguments.start..).map(Scenario::draw);
     let mut scenarios = written_scenarios(mutation).chain(drawn);
     while fate.caught.is_none() && fate.seeds < seeds_max {
-        fate.caught = if OF_REVERTS.contains(&mutation) || OF_IDLE.contains(&mutation) {
-            let run = if OF_IDLE.contains(&mutation) {
-                cairn_sim::idle::run
-            } else {
-                cairn_sim::reverts::run
-            };
-            let seed: u64 = arguments.start + fate.seeds;
+        fate.caught = if let Some((_, run)) = SPECIAL.iter().find(|(own, _)| own.contains(&mutation)) {
+            let seed: u64 = known.unwrap_or(arguments.start) + fate.seeds;
             run(seed, false, watch.mutant).err().map(|violation| (seed, violation))
         } else {
             let Some(scenario) = scenarios.next() else { break };

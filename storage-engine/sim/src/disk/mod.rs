@@ -20,6 +20,7 @@
 mod stamps;
 #[cfg(test)]
 mod tests;
+pub mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -152,6 +152,8 @@ fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
         write_latency: span(scenario.write_latency_us),
         read_latency: span(scenario.read_latency_us),
         link_latency: span(scenario.link_latency_us),
+        card_bytes_per_s: scenario.card_mib_per_s.map(|mib| mib << 20),
+        ignores_grants: scenario.ignores_grants,
         drift_ppm_max: 0,
         mutant,
         ..Setup::new(scenario.seed)

@@ -45,6 +45,8 @@ impl Scenario {
             link_latency_us: *pick(rng, &[(20, 300), (20, 300), (200, 4_000), (20, 40_000)]),
             drift_ppm: (0..nodes).map(|_| signed(rng, drift_max)).collect(),
             link_bytes_max: *pick(rng, &[512 << 10, 16 << 20]),
+            card_mib_per_s: *pick(&mut Rng::new(seed ^ 0xCA2D_0000), &[None, None, Some(114)]),
+            ignores_grants: Rng::new(seed ^ 0x01DE_0000).chance(12),
             headers_kept_max: *pick(rng, &[32, 4096]),
             move_leadership: rng.chance(50),
             scrub_mib_per_s: *pick(rng, &[0, 0, 4, 64]),

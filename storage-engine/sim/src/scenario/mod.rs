@@ -26,6 +26,12 @@ pub struct Scenario {
     /// What each node's clock gains, in parts per million.
     pub drift_ppm: Vec<i64>,
     pub link_bytes_max: usize,
+    /// The bandwidth of each node's network card.
+    #[serde(default)]
+    pub card_mib_per_s: Option<u64>,
+    /// See `Setup::ignores_grants`.
+    #[serde(default)]
+    pub ignores_grants: bool,
     pub headers_kept_max: usize,
     pub move_leadership: bool,
     /// How fast disks are read through for damage; 0 for not at all.

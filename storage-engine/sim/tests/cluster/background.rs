@@ -7,6 +7,7 @@ use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::{GroupId, SnapshotId};
 use cairn_core::event::{Command, DeviceId, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup, read_bytes};
+use cairn_sim::disk::timing::DiskCaps;
 
 const MIB: u64 = 1 << 20;
 const VOLUME: GroupId = GroupId(2);
@@ -123,7 +124,10 @@ impl Scene {
     fn of(setup: &Setup, replicas: usize) -> Self {
         let mut cluster: Cluster = Cluster::new(Setup {
             nodes: 4,
-            disk_bytes_per_s: Some(200 * MIB),
+            disk_caps: DiskCaps {
+                bytes_per_s: 200 * MIB,
+                ..DiskCaps::default()
+            },
             ..setup.clone()
         });
         let spec: GroupSpec = cluster.spec_on(VOLUME, VOLUME_BYTES / 4096, &[0, 1, 2][..replicas]);

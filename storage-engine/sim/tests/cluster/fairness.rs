@@ -8,6 +8,7 @@ use cairn_api::block::{BlockOp, BlockReply, Tag};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{DeviceId, GroupSpec};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+use cairn_sim::disk::timing::DiskCaps;
 
 const LARGE: GroupId = GroupId(2);
 const SMALL: GroupId = GroupId(3);
@@ -73,7 +74,10 @@ fn latencies(load: Load, replicas: usize, is_fair: bool) -> (Vec<u64>, u64) {
     let mut setup = Setup {
         nodes: replicas,
         disk_bytes: 512 << 20,
-        disk_bytes_per_s: Some(DISK_BYTES_PER_S),
+        disk_caps: DiskCaps {
+            bytes_per_s: DISK_BYTES_PER_S,
+            ..DiskCaps::default()
+        },
         ..Setup::new(4)
     };
     setup.limits.is_fair = is_fair;

@@ -25,6 +25,7 @@ mod export;
 mod failover;
 mod fairness;
 mod fencing;
+mod flow;
 mod full_disk;
 mod grow;
 mod guards;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply};
 use cairn_api::ids::{GroupId, ReplicaId};
-use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, MemberChange};
+use cairn_core::event::{Command, CommandReply, DeviceId, GroupSpec, GroupStatus, MemberChange, RebuildLimit};
 use cairn_sim::cluster::{Cluster, MILLISECOND, SECOND, Setup};
+use cairn_sim::disk::timing::DiskCaps;
 
 use crate::members::newcomer;
 
@@ -15,7 +16,10 @@ const VOLUME_MIB: u64 = 48;
 
 fn setup() -> Setup {
     Setup {
-        disk_bytes_per_s: Some(200 * MIB),
+        disk_caps: DiskCaps {
+            bytes_per_s: 200 * MIB,
+            ..DiskCaps::default()
+        },
         ..Setup::new(41)
     }
 }
@@ -159,13 +163,19 @@ fn a_disk_that_sends_its_log_gives_way_to_its_clients() {
 #[test]
 fn idle_disks_rebuild_at_the_rate_that_is_set() {
     let mut cluster: Cluster = Cluster::new(Setup::new(42));
+    let limit: RebuildLimit = RebuildLimit::BytesPerSecond((128 * MIB).try_into().unwrap());
+    assert_eq!(
+        cluster.command(1, Command::LimitRebuilds(limit)),
+        Ok(CommandReply::Done)
+    );
     let (spec, _) = volume(&mut cluster, 2, 0);
     cluster.run(Duration::from_secs(2));
     let millis: u64 = rebuild(&mut cluster, &spec, &[1], |cluster| {
         cluster.run(Duration::from_millis(10));
     });
     eprintln!("idle: {millis} ms");
-    assert!((370..800).contains(&millis), "48 MiB at 128 MiB/s in {millis} ms");
+    // The last window is not waited for.
+    assert!((355..800).contains(&millis), "48 MiB at 128 MiB/s in {millis} ms");
 }
 
 #[test]

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use cairn_api::ids::{GroupId, LogIndex};
+use cairn_format::peer::{KeptSlots, SlotMask};
 use cairn_format::portion::{Portion, Row};
 
 use super::cut::{cut, record_blocks};
+use super::pull::reply_cost;
 use crate::disk::Shared;
 use crate::log::{Record, Ticket};
 use crate::map::{DiskBlock, LEAF_SLOTS, StagedRow};
-
-/// No more is asked for while more blocks or rows than this wait. It is enough to keep the disk busy.
-const WAITING_MAX: u64 = 1024;
 
 /// One reply.
 pub(super) struct Batch {
@@ -22,16 +21,34 @@ pub(super) struct Batch {
     pub(super) is_in_full: bool,
     /// By the number of their leaf.
     pub(super) rows: BTreeMap<u64, Vec<StagedRow>>,
+    kept: Vec<KeptSlots>,
     /// The rows with data that wait for a frame.
     unplaced: BTreeMap<Ticket, Portion>,
     /// Its last record, and a frame at or before that of its first.
     last: Ticket,
     sequence: u64,
-    /// What it counts for against [`WAITING_MAX`].
-    weight: u64,
+    cost_bytes: u64,
 }
 
 impl Batch {
+    /// The first leaf from `number` on of which the state keeps slots.
+    pub(super) fn next_kept(&self, number: u64) -> Option<(u64, &SlotMask)> {
+        let kept: &KeptSlots = self
+            .kept
+            .get(self.kept.partition_point(|kept| kept.leaves.end <= number))?;
+        Some((kept.leaves.start.max(number), &kept.slots))
+    }
+
+    pub(super) fn kept(&self, number: u64) -> Option<&SlotMask> {
+        self.next_kept(number)
+            .and_then(|(next, slots)| (next == number).then_some(slots))
+    }
+
+    /// Whether the state has nothing new in the leaves of this number, and has lost nothing there.
+    pub(super) fn is_unchanged(&self, number: u64) -> bool {
+        self.kept(number) == Some(&SlotMask::ALL) && !self.rows.contains_key(&number)
+    }
+
     fn add(&mut self, owner: LogIndex, rows: Vec<Row>, mut block: DiskBlock) {
         for row in rows {
             let next: DiskBlock = block.advance(row.data_blocks().into());
@@ -53,8 +70,9 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    pub(super) fn is_full(&self) -> bool {
-        self.queue.iter().map(|batch| batch.weight).sum::<u64>() > WAITING_MAX
+    /// What they take of the transfer's window.
+    pub(super) fn waiting_bytes(&self) -> u64 {
+        self.queue.iter().map(|batch| batch.cost_bytes).sum()
     }
 
     /// The first address after all of them.
@@ -73,9 +91,10 @@ impl Batches {
         shared: &mut Shared,
         group: GroupId,
         portions: Vec<(Portion, Bytes)>,
+        kept: Vec<KeptSlots>,
         (end, is_in_full): (u64, bool),
     ) -> Option<u64> {
-        let rows = portions.iter().flat_map(|(portion, _)| &portion.rows);
+        let bytes: u64 = portions.iter().map(|(_, data)| data.len() as u64).sum();
         let mut batch: Batch = Batch {
             end,
             is_in_full,
@@ -83,7 +102,8 @@ impl Batches {
             unplaced: BTreeMap::new(),
             last: Ticket(0),
             sequence: shared.log.next_sequence(),
-            weight: 1 + rows.map(|row| u64::from(row.data_blocks().max(1))).sum::<u64>(),
+            kept,
+            cost_bytes: reply_cost(bytes),
         };
         let mut records: Vec<(Portion, Bytes)> = Vec::new();
         for (Portion { owner, rows }, data) in portions {
@@ -105,7 +125,6 @@ impl Batches {
         {
             return None;
         }
-        let bytes: u64 = records.iter().map(|(_, data)| data.len() as u64).sum();
         for (portion, payload) in records {
             batch.last = shared.log.push(Record::StageBlocks {
                 group,

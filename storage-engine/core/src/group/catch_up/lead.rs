@@ -8,7 +8,7 @@
 //! A large transfer takes hours, and the disk's log cannot be kept for so long: all volumes share it, and a start reads it. So a mark
 //! outlives the entries after it. Its receiver then needs a second state, of which only the data written since the first is sent. This is
 //! the iterative pre-copy of live migration. Rounds get shorter as long as the receiver is fed faster than the volume is written
-//! ([`super::feed`]), but each sends all metadata. So each round that the log did not outlast doubles what is kept for the next one.
+//! ([`super::converge`]), but each takes a checkpoint. So each round that the log did not outlast doubles what is kept for the next one.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ impl Group {
     /// Sees to it that those who need a state can be offered one.
     pub(in crate::group) fn serve_lagging(&mut self, shared: &Shared) {
         let wanted = self.node.mut_store().take_snapshots_wanted();
-        if wanted.is_empty() || !self.is_leader() {
+        if wanted.iter().all(|replica| self.is_paused(shared, *replica)) || !self.is_leader() {
             return;
         }
         // Made before a learner came it is of no use to it; whoever uses it comes first.
@@ -100,6 +100,8 @@ impl Group {
         if !self.is_leader() {
             return;
         }
+        self.tick_followers(shared);
+        self.tick_convergence(shared);
         if self.mark.is_some() {
             self.yield_space(shared, true);
         }
@@ -164,6 +166,11 @@ impl Group {
     /// raft-rs sends its snapshot: only the offer leaves.
     pub(in crate::group) fn send_offer(&mut self, shared: &mut Shared, message: &Message) {
         let to = ReplicaId(message.to);
+        self.discard_appends(shared, to, 0);
+        self.rooms.note_absence(to);
+        if self.is_paused(shared, to) {
+            return;
+        }
         let index = LogIndex(message.get_snapshot().get_metadata().index);
         let cut: Option<VolumeState> = self.node.store().cut().cloned();
         let state = cut
@@ -192,6 +199,7 @@ impl Group {
             blocks: self.mark.as_ref().map_or(0, |mark| mark.blocks),
             state,
         };
+        shared.send_grant(disk);
         shared.send(disk, PeerMessage::CatchUpOffer(offer));
     }
 }

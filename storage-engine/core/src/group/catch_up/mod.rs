@@ -11,8 +11,8 @@
 //!   cannot commit anything until that follower has the state.
 //! - **The offer** ([`lead`]). raft-rs asks its storage for a snapshot, and gets the mark's index, term and members. Its `MsgSnapshot`
 //!   is sent as an *offer*, which carries no blocks.
-//! - **The pull** ([`receive`], [`serve`]). The follower requests the state's slots from an address on, and names `have`, the index up
-//!   to which it has applied entries. It receives all slots, but data only for those born after `have`. It has the rest already.
+//! - **The pull** ([`pull`], [`serve`]). The follower requests the state's slots from an address on, and names `have`, the index up
+//!   to which it has applied entries. It receives data only for slots born after `have`, and a bit for each other slot ([`plan`]).
 //! - **Staging** ([`batch`], [`stage`]). The follower writes the data to its disk's log, and merges the slots into its own map. A
 //!   private snapshot keeps its own state meanwhile (`map::transfer`). Checkpoints store that map like any other, with the address that
 //!   the transfer has reached. So it is paged, needs no log, and goes on after a restart.
@@ -33,6 +33,10 @@
 //! - The follower applies no entry meanwhile. If a leader can feed it from the log after all, it rolls the transfer back first.
 //! - If a slot is missing nevertheless, the follower repeats the request with `have` 0, and gets the data.
 //! - Data that the follower keeps is not verified here. Reads and scrubbing detect corruption, as usual.
+//!
+//! *Where nothing was staged yet, the follower's head is the volume at `have`.* A slot of the state's head that was born by `have` is
+//! then the one in the follower's head, so one bit names it. A full leaf without a later birth has all bits set, which both sides see in
+//! their directories without reading a page. Slots of snapshots up to `have` are left out, because the follower keeps those anyway.
 //!
 //! *In a clone,* blocks filled from the base have birth 0 (`map::fill`). Filling proceeds in address order. By the same argument, a
 //! follower that was filled up to some block when the transfer began has all filled blocks below it that are visible at `s`. The others
@@ -68,7 +72,7 @@
 //!    committed, but all changes up to `s` are.
 //!
 //! # Failures
-//! - *Lost, late or duplicate messages:* a request names its address, and a reply is accepted only if it matches the open request.
+//! - *Lost, late or duplicate messages:* a reply is accepted only if it is of the open stream, and begins at the address reached.
 //! - *The leader fails:* its successor offers a state of its own. The follower starts again, but reuses the data that it has staged.
 //! - *Two leaders:* an offer is dropped if its term is older than the follower's or the current offer's. Both states are committed
 //!   anyway.
@@ -82,23 +86,24 @@
 //! - *The group is dropped:* the staged data is dropped with it. Recovery does the same at that record.
 //!
 //! # Limits
-//! A replica has one request in flight. A reply has at most 1 MiB of data, unless more than 256
-//! snapshots have a block at one address. A disk receives at most `Limits::catch_up_rate` bytes per
-//! second, and requests pause while more than 4 MiB wait to be staged. Large transfers take turns
-//! (`crate::pace`). The sender yields to client I/O ([`feed`]), and so does the receiver if it is a
-//! learner.
+//! The transfers of a disk share one window ([`pull`]). A reply has at most 1 MiB of data, unless more than 256 snapshots have a block
+//! at one address. A disk receives at most `Limits::catch_up_rate` bytes per second, and large transfers take turns (`crate::pace`). The
+//! sender yields to client I/O ([`feed`]), and so does the receiver if it is a learner, as long as the transfer converges ([`converge`]).
 //!
 //! # Cost
-//! While a replica pulls, the mark pins the blocks that are overwritten. The metadata of all slots is transferred: 19 bytes
-//! for each run of blocks written by one entry. A block that is lost on all replicas cannot be sent, and the follower lags until that
+//! While a replica pulls, the mark pins the blocks that are overwritten. Metadata takes 19 bytes for each run of new blocks,
+//! and 80 for each leaf that is partly kept. A block that is lost on all replicas cannot be sent, and the follower lags until that
 //! block is overwritten or trimmed.
 
 mod batch;
+mod converge;
 mod cut;
 mod feed;
 mod install;
 mod lead;
 mod mark;
+mod plan;
+mod pull;
 mod receive;
 mod renew;
 mod serve;
@@ -106,7 +111,7 @@ mod space;
 mod stage;
 mod truncate;
 
-pub(crate) use feed::Feeding;
+pub(crate) use converge::Convergence;
 pub(crate) use install::membership_of;
 pub(in crate::group) use install::snapshot;
 pub(crate) use lead::Leading;

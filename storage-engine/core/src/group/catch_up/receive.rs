@@ -1,23 +1,20 @@
-//! The receiving side of state transfer: takes offers, and requests the state at a mark in address order.
+//! The receiving side of state transfer: takes offers, and begins and ends transfers. [`super::pull`] fetches the state.
 
 use std::time::Duration;
 
 use cairn_api::ids::{DiskId, GroupId, LogIndex};
-use cairn_api::units::Lba;
 use cairn_format::entry::EntryId;
-use cairn_format::peer::{CatchUpOffer, CatchUpOutcome, CatchUpReply, CatchUpRequest, PeerMessage};
-use cairn_format::portion::{Portion, Row};
-use cairn_format::transfer::{CHECKPOINTED, END, Prefix, Transfer};
+use cairn_format::peer::{CatchUpOffer, Urgency};
+use cairn_format::transfer::{CHECKPOINTED, Transfer};
 use cairn_format::volume_state::VolumeState;
 
 use super::super::Group;
 use super::batch::Batches;
 use super::install::snapshot_message;
+use super::pull::OpenRequest;
 use crate::disk::Shared;
-use crate::event::{CatchUpStatus, Report};
+use crate::event::CatchUpStatus;
 use crate::log::Record;
-use crate::map::StagedRow;
-use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 /// What a block takes at most in a map.
@@ -27,59 +24,27 @@ pub(crate) const REPLY_ROOM_BLOCKS: u64 = 256 + 64;
 /// A transfer without a leader for so long gives its reservation and its turn to others. What it has staged stays.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// A request that is under way.
-pub(super) struct PortionRequest {
-    have: LogIndex,
-    at: Lba,
-    since: Timestamp,
-}
-
 /// The part of a transfer that does not outlive the process. The rest is in the map.
 pub(crate) struct Receiver {
     /// The last offer of this state, and the disk that it came from.
     pub(super) offer: CatchUpOffer,
-    source: DiskId,
+    pub(super) source: DiskId,
     /// When the last offer or reply came.
     pub(super) heard: Timestamp,
     /// The sender has it no more: the next offer will be of another one.
-    is_gone: bool,
+    pub(super) is_gone: bool,
     /// Ask for all data next: something that the sender took for known is not here.
     pub(super) in_full: bool,
-    pub(super) asked: Option<PortionRequest>,
+    pub(super) asked: Option<OpenRequest>,
+    /// The number of the last stream.
+    pub(super) stream_last: u64,
+    /// As the last reply said.
+    pub(super) urgency: Urgency,
     pub(super) batches: Batches,
     /// A durable checkpoint has all blocks of the state.
     pub(super) is_stored: bool,
     /// Bytes of data that came.
-    bytes: u64,
-}
-
-impl Receiver {
-    /// Only a learner gives way to its disk's clients. A voter cannot know whether writes wait for it; its leader does.
-    fn is_learner(&self) -> bool {
-        self.offer
-            .state
-            .learners
-            .iter()
-            .any(|learner| learner.replica == self.offer.to)
-    }
-
-    /// The request for what comes next, unless all has come.
-    fn request(&self, transfer: &Transfer) -> Option<CatchUpRequest> {
-        let at: u64 = self.batches.end().unwrap_or(transfer.staged.end);
-        let known: Prefix = transfer
-            .earlier
-            .into_iter()
-            .find(|earlier| at < earlier.end && !self.in_full)
-            .unwrap_or_default();
-        (at != END).then_some(CatchUpRequest {
-            group: self.offer.group,
-            mark: transfer.staged.mark,
-            mark_term: transfer.term,
-            have: known.mark,
-            filled_blocks: known.filled_blocks,
-            at: Lba(at),
-        })
-    }
+    pub(super) bytes: u64,
 }
 
 impl Group {
@@ -120,6 +85,7 @@ impl Group {
         match &mut self.receiver {
             Some(receiver) if receiver.offer.state.last() == state.last() => {
                 if offer.term >= receiver.offer.term {
+                    receiver.asked.take_if(|_| receiver.source != disk);
                     (receiver.offer, receiver.source, receiver.is_gone) = (offer, disk, false);
                     receiver.heard = shared.now;
                     self.lacks_nothing(shared);
@@ -186,90 +152,14 @@ impl Group {
             is_gone: false,
             in_full: false,
             asked: None,
+            stream_last: shared.now.as_nanos(),
+            urgency: Urgency::Normal,
             batches: Batches::default(),
             // A cut has no blocks.
             is_stored: self.is_external(),
             bytes: 0,
         });
         self.book_transfer(shared);
-    }
-
-    /// Asks for what comes next, if it may be asked for now.
-    pub(crate) fn ask_next(&mut self, shared: &mut Shared) {
-        if self.yield_space(shared, true) {
-            return;
-        }
-        let Some((receiver, transfer)) = self.receiver.as_mut().zip(self.map.transfer()) else {
-            return;
-        };
-        if receiver.asked.is_some()
-            || receiver.is_gone
-            || receiver.batches.is_full()
-            || shared.log.free_blocks() < REPLY_ROOM_BLOCKS
-        {
-            return;
-        }
-        let Some(mut request) = receiver.request(transfer) else {
-            return;
-        };
-        if !shared.catch_up.may_go_on(shared.now) {
-            shared.catch_up.wait(self.spec.group);
-            return;
-        }
-        if receiver.is_learner() && !shared.throttle.admits(self.spec.group, shared.now) {
-            return;
-        }
-        request.have.0 += u64::from(mutated!(shared.seeded, KeepsWhatItHasNot)) * 64;
-        receiver.asked = Some(PortionRequest {
-            have: request.have,
-            at: request.at,
-            since: shared.now,
-        });
-        shared.send(receiver.source, PeerMessage::CatchUpRequest(request));
-    }
-
-    /// A portion of the state has come, or the word that there is no such state.
-    pub(crate) fn catch_up_reply(&mut self, shared: &mut Shared, from: DiskId, reply: CatchUpReply) {
-        let Some(receiver) = &mut self.receiver else { return };
-        let answers = |asked: &PortionRequest| (asked.at, asked.have) == (reply.at, reply.have);
-        let is_awaited = receiver.asked.as_ref().is_some_and(answers);
-        if reply.mark != receiver.offer.state.index || !is_awaited {
-            return;
-        }
-        let CatchUpOutcome::Portions { next, portions } = reply.outcome else {
-            if from == receiver.source {
-                tracing::info!(group = %self.spec.group, mark = %reply.mark, "the leader has given its mark up");
-                (receiver.is_gone, receiver.asked) = (true, None);
-            }
-            return;
-        };
-        let end: Lba = next.unwrap_or(Lba(END));
-        if end <= reply.at
-            || !portions
-                .iter()
-                .all(|(portion, _)| is_sound(portion, &receiver.offer.state, reply.at..end))
-        {
-            tracing::error!(group = %self.spec.group, %from, "a portion that does not fit the state it belongs to");
-            return;
-        }
-        (receiver.asked, receiver.heard) = (None, shared.now);
-        let Some(bytes) = receiver
-            .batches
-            .push(shared, self.spec.group, portions, (end.0, receiver.in_full))
-        else {
-            return;
-        };
-        receiver.in_full = false;
-        receiver.bytes += bytes;
-        let paid: Option<u64> = bytes
-            .checked_shr(self.states_begun - 1)
-            .filter(|_| receiver.is_learner());
-        shared.throttle.moved(shared.now, paid.unwrap_or(0));
-        shared
-            .catch_up
-            .came(shared.now, bytes, shared.config.limits.catch_up_rate);
-        shared.report(Report::CaughtUp { bytes });
-        self.ask_next(shared);
     }
 
     /// Time passes: what was asked for and did not come is asked for again.
@@ -282,12 +172,6 @@ impl Group {
         }
         self.receiver
             .take_if(|receiver| shared.now.since(receiver.heard) >= SILENCE_MAX);
-        let patience = shared.config.timing.election_timeout() / 4;
-        if let Some(receiver) = &mut self.receiver {
-            receiver
-                .asked
-                .take_if(|asked| shared.now.since(asked.since) >= patience);
-        }
         self.book_transfer(shared);
         self.ask_next(shared);
     }
@@ -296,25 +180,4 @@ impl Group {
     pub(crate) const fn is_receiving(&self) -> bool {
         self.receiver.is_some()
     }
-}
-
-/// Whether a portion can be one of the state, in the range that was asked for.
-fn is_sound(portion: &Portion, state: &VolumeState, range: std::ops::Range<Lba>) -> bool {
-    let size = match portion.owner {
-        LogIndex(0) => Some(state.size_blocks),
-        at => state
-            .snapshots
-            .iter()
-            .find(|snapshot| snapshot.at == at)
-            .map(|snapshot| snapshot.size_blocks),
-    };
-    let fits = |row: &Row| {
-        let end = row.lba.0 + u64::from(row.slots);
-        row.lba >= range.start && end <= range.end.0 && size.is_some_and(|size| end <= size) && row.birth <= state.index
-    };
-    portion.is_sound()
-        && portion
-            .rows
-            .iter()
-            .all(|row| fits(row) && StagedRow::is_in_one_leaf(row))
 }

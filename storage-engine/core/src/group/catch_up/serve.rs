@@ -1,345 +1,350 @@
-//! The serving side: reads the state at the mark from the map and the disk, for any member that asks.
+//! The serving side: reads the state at the mark from the map and the disk, and streams it within the window that a member grants.
+//!
+//! A stream is forgotten whenever one of its replies may be lost. The receiver repeats its grant, which then starts the stream again at
+//! the address that it has reached. A grant for a stream that is known only raises its limit, so nothing is sent twice.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cairn_api::ids::{DiskId, LogIndex};
-use cairn_api::units::{BLOCK_SIZE, Lba};
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_format::peer::{
-    CatchUpOutcome, CatchUpReply, CatchUpRequest, PeerMessage, REPLY_PORTIONS_BYTES_MAX, RepairSource,
+    CatchUpOutcome, CatchUpReply, CatchUpRequest, KeptSlots, PeerMessage, RepairSource, StreamPart, Urgency,
 };
-use cairn_format::portion::{PORTION_BLOCKS_MAX, PORTION_BYTES_MAX, Portion, Row, RowContent};
+use cairn_format::portion::RowContent;
 
 use super::super::Group;
+use super::plan::{AnswerPlan, Planned, plan, portions_of};
+use super::pull::{REPLY_BYTES_MIN, reply_cost};
+use crate::disk::joint_read::{JointPlaces, PiecePlace};
 use crate::disk::postponed::Postponed;
 use crate::disk::repair::ask::Loss;
 use crate::disk::repair::{Consumer, RepairOutcome};
-use crate::disk::{ReadPurpose, Shared, StateRow, blocks_match};
+use crate::disk::{Origin, ReadPurpose, Shared, StateRow, blocks_match};
 use crate::event::DiskFault;
-use crate::map::{BlockMap, Content, LEAF_SLOTS, Owner, Piece};
-use crate::mutation::{Seeded, mutated};
+use crate::map::DiskRun;
+use crate::time::Timestamp;
 
-/// Data of one answer in blocks, unless more snapshots than this have a block at one address.
-const ANSWER_BLOCKS_MAX: u64 = 256;
-/// The same on a disk that has clients: whatever the rate, a request may have to wait behind one answer.
-const ANSWER_BLOCKS_AMONG_CLIENTS: u64 = 64;
-/// Bytes of rows after which an answer ends: a leaf more still fits what a message may have.
-const ANSWER_ROWS_BYTES_MAX: usize = REPLY_PORTIONS_BYTES_MAX / 4;
-
-/// Leaves that are looked at for one answer: many of them may have nothing that was there at the mark.
-const ANSWER_LEAVES_MAX: u32 = 4096;
-
-/// A row of an answer; where its data is on the disk, and what was read of it.
-struct Planned {
-    owner: LogIndex,
-    row: Row,
-    block: u64,
-    data: Option<Bytes>,
-}
+/// Data of one answer, unless more snapshots than it has blocks have one at one address.
+const ANSWER_BYTES_MAX: u64 = 1 << 20;
+/// Answers that a stream begins in one turn: each may have to look at thousands of leaves.
+const ANSWERS_AT_ONCE: usize = 4;
 
 /// An answer whose data is being read.
 struct StateAnswer {
-    to: DiskId,
-    request: CatchUpRequest,
-    next: Option<Lba>,
-    rows: Vec<Planned>,
+    serial: u64,
+    at: Lba,
+    plan: AnswerPlan,
     missing: usize,
 }
 
-/// Answers under way, one for each peer.
-#[derive(Default)]
-pub(crate) struct Serving {
-    answers: BTreeMap<u64, StateAnswer>,
-    last: u64,
-    /// Requests that are held back ([`super::feed`]), one for each peer, in the order in which they came.
-    waiting: Vec<(DiskId, CatchUpRequest)>,
+impl StateAnswer {
+    fn bytes(&self) -> usize {
+        usize::try_from(self.plan.blocks * BLOCK_BYTES).unwrap_or(usize::MAX)
+    }
 }
 
-impl Group {
-    /// Takes the requests up again that were held back.
-    pub(in crate::group) fn serve_waiting(&mut self, shared: &mut Shared) {
-        if self.serving.waiting.is_empty() {
-            return;
-        }
-        for (from, request) in std::mem::take(&mut self.serving.waiting) {
-            self.catch_up_request(shared, from, request);
+/// What one member has asked for. A request of an earlier release is a stream of one reply.
+struct Stream {
+    to: DiskId,
+    replica: ReplicaId,
+    /// The latest.
+    request: CatchUpRequest,
+    since: Timestamp,
+    /// Where the next answer begins; `None` at the end.
+    at: Option<Lba>,
+    /// What the answers so far count for against the grant.
+    sent_bytes: u64,
+    answers: VecDeque<StateAnswer>,
+    /// Its request is postponed until leaves are loaded.
+    is_paging: bool,
+}
+
+impl Stream {
+    fn is_continued_by(&self, request: &CatchUpRequest, shared: &Shared) -> bool {
+        match self.request.stream.zip(request.stream) {
+            Some((own, other)) => {
+                own.id == other.id && (self.request.mark, self.request.have) == (request.mark, request.have)
+            }
+            // An earlier release repeats its request whether the reply was lost or is only slow.
+            None => {
+                self.request == *request
+                    && (self.at.is_some()
+                        || !self.answers.is_empty()
+                        || shared.now.since(self.since) < shared.config.timing.election_timeout())
+            }
         }
     }
 
-    /// A member asks for a portion of the state at the mark.
+    fn granted_bytes(&self) -> u64 {
+        self.request.stream.map_or(ANSWER_BYTES_MAX, |grant| {
+            grant.limit_bytes.saturating_sub(self.sent_bytes)
+        })
+    }
+}
+
+/// One stream for each member that pulls.
+#[derive(Default)]
+pub(crate) struct Serving {
+    streams: Vec<Stream>,
+    serial_last: u64,
+}
+
+impl Serving {
+    /// An answer, with the place of its stream.
+    fn answer(&mut self, serial: u64) -> Option<(usize, &mut StateAnswer)> {
+        self.streams.iter_mut().enumerate().find_map(|(place, stream)| {
+            Some((place, stream.answers.iter_mut().find(|answer| answer.serial == serial)?))
+        })
+    }
+}
+
+impl Group {
+    /// A member asks for portions of the state at the mark.
     pub(crate) fn catch_up_request(&mut self, shared: &mut Shared, from: DiskId, request: CatchUpRequest) {
         let Some(replica) = self.replica_on(from) else {
             tracing::debug!(group = %self.spec.group, %from, "a stranger asks for the state");
             return;
         };
-        self.serving.waiting.retain(|(disk, _)| *disk != from);
-        let mark = self.marked_state().map(|state| (state.index, state.term));
-        if mark != Some((request.mark, request.mark_term)) {
-            return reply(shared, from, &request, CatchUpOutcome::Gone);
-        }
-        self.leading.heard(replica, shared.now);
-        let is_open = |answer: &&StateAnswer| answer.to == from && answer.request == request;
-        if shared.is_link_full(from) || self.serving.answers.values().any(|answer| is_open(&answer)) {
+        if !self.has_state_for(&request) {
+            self.end_streams(shared, Some(replica));
+            shared.send(
+                from,
+                reply(&request, request.at, Urgency::Normal, Vec::new(), CatchUpOutcome::Gone),
+            );
             return;
         }
-        if !self.may_feed(shared, replica) {
-            return self.serving.waiting.push((from, request));
+        if !shared.links.is_up(from) {
+            return;
         }
-        let has_clients: bool = shared.throttle.has_clients(shared.now);
-        let blocks_max: u64 = if has_clients {
-            ANSWER_BLOCKS_AMONG_CLIENTS
+        self.leading.heard(replica, shared.now);
+        if request.stream.is_none() {
+            shared.send_grant(from);
+        }
+        match self
+            .serving
+            .streams
+            .iter_mut()
+            .find(|stream| stream.replica == replica && stream.is_continued_by(&request, shared))
+        {
+            Some(stream) => {
+                stream.is_paging = false;
+                let limit = |request: &CatchUpRequest| request.stream.map(|grant| grant.limit_bytes);
+                if limit(&request) > limit(&stream.request) {
+                    stream.request = request;
+                }
+            }
+            None => {
+                self.end_streams(shared, Some(replica));
+                self.serving.streams.push(Stream {
+                    to: from,
+                    replica,
+                    since: shared.now,
+                    at: Some(request.at),
+                    sent_bytes: request.stream.map_or(0, |grant| grant.received_bytes),
+                    answers: VecDeque::new(),
+                    is_paging: false,
+                    request,
+                });
+            }
+        }
+        self.serve_streams(shared);
+    }
+
+    fn has_state_for(&mut self, request: &CatchUpRequest) -> bool {
+        self.marked_state().map(|state| (state.index, state.term)) == Some((request.mark, request.mark_term))
+    }
+
+    /// Forgets the stream of one member, or of all.
+    pub(in crate::group) fn end_streams(&mut self, shared: &mut Shared, only: Option<ReplicaId>) {
+        for stream in self
+            .serving
+            .streams
+            .extract_if(.., |stream| only.is_none_or(|only| only == stream.replica))
+        {
+            shared.read_ended(
+                Origin::Peer(stream.to, 0),
+                stream.answers.iter().map(StateAnswer::bytes).sum(),
+            );
+        }
+    }
+
+    /// Begins the answers that grants, links and the throttle allow.
+    pub(in crate::group) fn serve_streams(&mut self, shared: &mut Shared) {
+        if !self.serving.streams.is_empty() {
+            self.begin_answers(shared);
+        }
+    }
+
+    #[inline(never)]
+    fn begin_answers(&mut self, shared: &mut Shared) {
+        if self.mark.is_none() {
+            return self.end_streams(shared, None);
+        }
+        for _ in 0..ANSWERS_AT_ONCE {
+            let Some(place) = (0..self.serving.streams.len()).find(|place| self.begin_answer(shared, *place)) else {
+                return;
+            };
+            // Streams take turns at the throttle.
+            self.serving.streams.rotate_left(place + 1);
+        }
+    }
+
+    fn begin_answer(&mut self, shared: &mut Shared, place: usize) -> bool {
+        let stream: &Stream = &self.serving.streams[place];
+        let (group, to, replica, granted): (GroupId, DiskId, ReplicaId, u64) =
+            (self.spec.group, stream.to, stream.replica, stream.granted_bytes());
+        let is_before_end = |at: &Lba| stream.request.stream.is_none_or(|grant| at.0 < grant.end);
+        let Some(at) = stream
+            .at
+            .filter(is_before_end)
+            .filter(|_| granted > 0 && !stream.is_paging)
+        else {
+            return false;
+        };
+        let request: CatchUpRequest = stream.request.clone();
+        if !self.has_state_for(&request) || shared.is_link_full(to) || !self.may_feed(shared, replica) {
+            return false;
+        }
+        // Whatever the rate, a client's request may have to wait behind one answer.
+        let bytes_max: u64 = if shared.throttle.has_clients(shared.now) {
+            REPLY_BYTES_MIN
         } else {
-            ANSWER_BLOCKS_MAX
+            granted.clamp(REPLY_BYTES_MIN, ANSWER_BYTES_MAX)
         };
-        let AnswerPlan { rows, next } = match self.map.look(|map| plan(map, &request, blocks_max, shared.seeded)) {
-            Ok(planned) => planned,
+        let plan: AnswerPlan = match self
+            .map
+            .look(|map| plan(map, &request, at, bytes_max / BLOCK_BYTES, shared.seeded))
+        {
+            Ok(plan) => plan,
             Err(missing) => {
-                let again = Postponed::Peer(from, PeerMessage::CatchUpRequest(request));
-                return shared.postpone(again, self.spec.group, missing);
+                self.serving.streams[place].is_paging = true;
+                shared.postpone(
+                    Postponed::Peer(to, PeerMessage::CatchUpRequest(request)),
+                    group,
+                    missing,
+                );
+                return false;
             }
         };
-        self.serving.answers.retain(|_, answer| answer.to != from);
-        self.serving.last += 1;
-        self.fed(shared, replica, data_blocks(&rows));
-        let serial = self.serving.last;
-        let mut missing = 0;
-        for (place, planned) in rows.iter().enumerate() {
-            if planned.row.data_blocks() > 0 {
-                missing += 1;
-                let group = self.spec.group;
-                let row = StateRow { serial, place };
-                let purpose = ReadPurpose::CatchUp { group, row };
-                let offset = planned.block * u64::from(BLOCK_SIZE);
-                shared.read(offset, planned.row.data_blocks() * BLOCK_SIZE, purpose);
-            }
-        }
-        let answer = StateAnswer {
-            to: from,
-            request,
-            next,
-            rows,
-            missing,
+        let places = plan.rows.iter().enumerate().map(|(piece, planned)| PiecePlace {
+            piece,
+            run: DiskRun::new(planned.block, planned.row.data_blocks().into()),
+        });
+        let places: Vec<PiecePlace> = places.filter(|place| place.run.count > 0).collect();
+        self.serving.serial_last += 1;
+        let (serial, bytes): (u64, u64) = (self.serving.serial_last, plan.blocks * BLOCK_BYTES);
+        let answer: StateAnswer = StateAnswer {
+            serial,
+            at,
+            plan,
+            missing: places.len(),
         };
-        self.serving.answers.insert(serial, answer);
-        self.finish_answer(shared, serial);
+        let reads: u64 = shared.read_jointly(places, |rows| ReadPurpose::CatchUp { group, serial, rows });
+        shared.read_begun(Origin::Peer(to, 0), answer.bytes());
+        self.fed(shared, replica, bytes, reads);
+        let stream: &mut Stream = &mut self.serving.streams[place];
+        stream.at = request.stream.and(answer.plan.next);
+        stream.sent_bytes = stream.sent_bytes.saturating_add(reply_cost(bytes));
+        stream.answers.push_back(answer);
+        self.send_answers(shared, place);
+        true
     }
 
     /// Data for an answer was read.
-    pub(crate) fn catch_up_read(&mut self, shared: &mut Shared, row: StateRow, result: Result<Bytes, DiskFault>) {
-        let group = self.spec.group;
-        let Some(planned) = self.planned(row) else {
-            return;
-        };
-        let RowContent::Data(crcs) = &planned.row.content else {
-            return;
-        };
-        let data = match result {
-            Ok(data) if blocks_match(&data, crcs) => {
-                planned.data = Some(data);
-                return self.read_ended(shared, row.serial);
+    pub(crate) fn catch_up_read(
+        &mut self,
+        shared: &mut Shared,
+        serial: u64,
+        rows: &JointPlaces,
+        result: &Result<Bytes, DiskFault>,
+    ) {
+        for (PiecePlace { piece: place, .. }, data) in rows.split(result) {
+            let Some((_, answer)) = self.serving.answer(serial) else {
+                return;
+            };
+            let planned: &Planned = &answer.plan.rows[place];
+            let RowContent::Data(crcs) = &planned.row.content else {
+                return;
+            };
+            match data {
+                Some(data) if blocks_match(&data, crcs) => self.complete_row(shared, StateRow { serial, place }, data),
+                data => {
+                    let loss: Loss = Loss {
+                        group: self.spec.group,
+                        source: RepairSource::Volume,
+                        at: planned.row.lba.0,
+                        block: planned.block,
+                        crcs: crcs.clone(),
+                        data,
+                    };
+                    self.find_lost(shared, &loss, Consumer::CatchUp(StateRow { serial, place }));
+                }
             }
-            result => result.ok(),
-        };
-        let loss = Loss {
-            group,
-            source: RepairSource::Volume,
-            at: planned.row.lba.0,
-            block: planned.block,
-            crcs: crcs.clone(),
-            data,
-        };
-        self.find_lost(shared, &loss, Consumer::CatchUp(row));
+        }
     }
 
-    /// What was lost of the data is found, or will not be: then there is no answer, and the peer asks again.
+    /// What was lost of the data is found, or will not be: then the stream ends, and the peer asks again.
     pub(in crate::group) fn catch_up_repaired(&mut self, shared: &mut Shared, row: StateRow, outcome: RepairOutcome) {
-        let Some(planned) = self.planned(row) else {
-            return;
-        };
-        match outcome {
-            RepairOutcome::Found(blocks) => {
-                planned.data = Some(blocks.concat().into());
-                self.read_ended(shared, row.serial);
-            }
-            RepairOutcome::Unanswered | RepairOutcome::Lost { .. } => {
-                self.serving.answers.remove(&row.serial);
-            }
+        if let RepairOutcome::Found(blocks) = outcome {
+            self.complete_row(shared, row, blocks.concat().into());
+        } else if let Some((place, _)) = self.serving.answer(row.serial) {
+            self.end_streams(shared, Some(self.serving.streams[place].replica));
         }
     }
 
-    fn planned(&mut self, row: StateRow) -> Option<&mut Planned> {
-        self.serving.answers.get_mut(&row.serial)?.rows.get_mut(row.place)
-    }
-
-    fn read_ended(&mut self, shared: &mut Shared, serial: u64) {
-        if let Some(answer) = self.serving.answers.get_mut(&serial) {
+    fn complete_row(&mut self, shared: &mut Shared, row: StateRow, data: Bytes) {
+        if let Some((place, answer)) = self.serving.answer(row.serial) {
+            answer.plan.rows[row.place].data = Some(data);
             answer.missing -= 1;
+            self.send_answers(shared, place);
         }
-        self.finish_answer(shared, serial);
     }
 
-    fn finish_answer(&mut self, shared: &mut Shared, serial: u64) {
-        if self
-            .serving
+    /// Sends the answers that are complete at the front of a stream.
+    fn send_answers(&mut self, shared: &mut Shared, place: usize) {
+        while self.serving.streams[place]
             .answers
-            .get(&serial)
-            .is_none_or(|answer| answer.missing > 0)
+            .front()
+            .is_some_and(|answer| answer.missing == 0)
+            && let Some(answer) = self.serving.streams[place].answers.pop_front()
         {
-            return;
+            let stream: &Stream = &self.serving.streams[place];
+            shared.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
+            let AnswerPlan {
+                rows,
+                kept,
+                blocks,
+                next,
+            }: AnswerPlan = answer.plan;
+            let outcome: CatchUpOutcome = CatchUpOutcome::Portions {
+                next,
+                portions: portions_of(rows),
+            };
+            let urgency: Urgency = self.urgency(shared, stream.replica);
+            shared.send(stream.to, reply(&stream.request, answer.at, urgency, kept, outcome));
+            self.convergence.delivered(stream.replica, blocks * BLOCK_BYTES);
         }
-        let Some(answer) = self.serving.answers.remove(&serial) else {
-            return;
-        };
-        let outcome = CatchUpOutcome::Portions {
-            next: answer.next,
-            portions: portions_of(answer.rows),
-        };
-        reply(shared, answer.to, &answer.request, outcome);
     }
 }
 
-fn reply(shared: &mut Shared, to: DiskId, request: &CatchUpRequest, outcome: CatchUpOutcome) {
-    let reply = CatchUpReply {
+fn reply(
+    request: &CatchUpRequest,
+    at: Lba,
+    urgency: Urgency,
+    kept: Vec<KeptSlots>,
+    outcome: CatchUpOutcome,
+) -> PeerMessage {
+    PeerMessage::CatchUpReply(CatchUpReply {
         group: request.group,
         mark: request.mark,
         have: request.have,
-        at: request.at,
+        at,
+        stream: request.stream.map(|grant| StreamPart {
+            id: grant.id,
+            urgency,
+            kept,
+        }),
         outcome,
-    };
-    shared.send(to, PeerMessage::CatchUpReply(reply));
-}
-
-/// What an answer is to hold.
-struct AnswerPlan {
-    rows: Vec<Planned>,
-    /// Where the next one begins; `None` if there is nothing more.
-    next: Option<Lba>,
-}
-
-/// The rows of an answer. A leaf that would make it too long is left to the next, or, if it is the first, cut.
-fn plan(map: &BlockMap, request: &CatchUpRequest, blocks_max: u64, seeded: Seeded) -> AnswerPlan {
-    let (mut rows, mut blocks, mut bytes) = (Vec::new(), 0, 0);
-    let mut at = request.at.0;
-    let mut leaves = 0;
-    while let Some(number) = map.next_leaf(at / LEAF_SLOTS) {
-        let origin = number * LEAF_SLOTS;
-        let mut range = at.max(origin)..origin + LEAF_SLOTS;
-        let mut found = rows_of(map, request, range.clone());
-        while blocks + data_blocks(&found) > blocks_max && range.end - range.start > 1 {
-            if !rows.is_empty() {
-                let next = Some(Lba(range.start));
-                return AnswerPlan { rows, next };
-            }
-            range.end = range.start + (range.end - range.start) / 2;
-            found = rows_of(map, request, range.clone());
-        }
-        blocks += data_blocks(&found);
-        bytes += found.iter().map(|planned| planned.row.encoded_len()).sum::<usize>();
-        rows.extend(found);
-        (at, leaves) = (range.end, leaves + 1);
-        if map.is_look_over() {
-            break;
-        }
-        if blocks >= blocks_max || bytes >= ANSWER_ROWS_BYTES_MAX || leaves == ANSWER_LEAVES_MAX {
-            let next = Some(Lba(at));
-            return AnswerPlan { rows, next };
-        }
-        if mutated!(seeded, CatchUpEndsEarly) && blocks > 0 {
-            break;
-        }
-    }
-    AnswerPlan { rows, next: None }
-}
-
-fn data_blocks(rows: &[Planned]) -> u64 {
-    rows.iter().map(|planned| u64::from(planned.row.data_blocks())).sum()
-}
-
-/// What the state has in a range of one leaf.
-fn rows_of(map: &BlockMap, request: &CatchUpRequest, range: Range<u64>) -> Vec<Planned> {
-    let (number, first) = (range.start / LEAF_SLOTS, range.start % LEAF_SLOTS);
-    let origin = number * LEAF_SLOTS;
-    #[allow(clippy::cast_possible_truncation, reason = "slots of a leaf")]
-    let slots = first as usize..(range.end - origin) as usize;
-    let mut rows = Vec::new();
-    for (owner, pieces) in map.state_at(request.mark, number, slots) {
-        let owner = match owner {
-            Owner::Head => LogIndex(0),
-            Owner::Delta(at) => LogIndex(at),
-        };
-        rows.extend(pieces.iter().map(|piece| planned(owner, origin, piece, request)));
-    }
-    rows
-}
-
-fn planned(owner: LogIndex, origin: u64, piece: &Piece<'_>, request: &CatchUpRequest) -> Planned {
-    let birth = LogIndex(piece.birth);
-    let end = origin + piece.range().end as u64;
-    let is_there = match birth {
-        // Filled from a base, in the order of the blocks.
-        LogIndex(0) => end <= request.filled_blocks,
-        birth => birth <= request.have,
-    };
-    let (block, content) = match piece.content {
-        Content::Data { .. } if is_there => (0, RowContent::Kept),
-        Content::Data { block, crcs } => (block.0, RowContent::Data(crcs.to_vec())),
-        Content::Trimmed => (0, RowContent::Trimmed),
-        Content::Zero | Content::Hole => (0, RowContent::Zero),
-    };
-    let row = Row {
-        lba: Lba(origin + piece.start as u64),
-        #[allow(clippy::cast_possible_truncation, reason = "slots of a leaf")]
-        slots: piece.slots as u32,
-        birth,
-        content,
-    };
-    Planned {
-        owner,
-        row,
-        block,
-        data: None,
-    }
-}
-
-/// The portions of rows, each with its data in one piece: the receiver writes it as it comes.
-fn portions_of(rows: Vec<Planned>) -> Vec<(Portion, Bytes)> {
-    let mut owned: BTreeMap<LogIndex, Vec<Planned>> = BTreeMap::new();
-    for planned in rows {
-        owned.entry(planned.owner).or_default().push(planned);
-    }
-    let mut portions = Vec::new();
-    for (owner, rows) in owned {
-        let mut portion = Portion {
-            owner,
-            rows: Vec::new(),
-        };
-        let mut data: Vec<Bytes> = Vec::new();
-        for planned in rows {
-            let bytes = portion.encoded_len() + planned.row.encoded_len();
-            let blocks = portion.data_blocks() + planned.row.data_blocks();
-            if bytes > PORTION_BYTES_MAX || blocks > PORTION_BLOCKS_MAX {
-                let full = std::mem::replace(
-                    &mut portion,
-                    Portion {
-                        owner,
-                        rows: Vec::new(),
-                    },
-                );
-                portions.push((full, joined(&std::mem::take(&mut data))));
-            }
-            portion.rows.push(planned.row);
-            data.extend(planned.data);
-        }
-        portions.push((portion, joined(&data)));
-    }
-    portions
-}
-
-fn joined(data: &[Bytes]) -> Bytes {
-    match data {
-        [] => Bytes::new(),
-        [single] => single.clone(),
-        many => many.concat().into(),
-    }
+    })
 }

@@ -91,21 +91,31 @@ impl Group {
             && let Some(batch) = receiver.batches.ready()
         {
             let received: Option<u64> = batch.rows.range(from / LEAF_SLOTS..).next().map(|(number, _)| *number);
-            let next: Option<u64> = received.into_iter().chain(self.map.next_leaf(from / LEAF_SLOTS)).min();
+            let kept: Option<u64> = batch.next_kept(from / LEAF_SLOTS).map(|(number, _)| number);
+            let next: Option<u64> = received
+                .into_iter()
+                .chain(kept)
+                .chain(self.map.next_leaf(from / LEAF_SLOTS))
+                .min();
             let Some(number) = next.filter(|number| from.max(number * LEAF_SLOTS) < batch.end) else {
                 self.map.skip_to(batch.end);
                 receiver.batches.pop();
                 continue;
             };
-            let missing: Missing = self.map.evicted_ahead(number, |_| true);
+            if batch.is_unchanged(number)
+                && let Some(slots) = self.map.skip_unchanged(number)
+            {
+                cost += slots;
+                continue;
+            }
+            let missing: Missing = self.map.evicted_ahead(number, |ahead| !batch.is_unchanged(ahead));
             if !missing.is_empty() {
                 return missing;
             }
             let rows: &[StagedRow] = batch.rows.get(&number).map_or(&[], Vec::as_slice);
-            match self
-                .map
-                .stage_leaf(number, batch.end, rows, |run| shared.segments.born(run))
-            {
+            match self.map.stage_leaf(number, batch.end, rows, batch.kept(number), |run| {
+                shared.segments.born(run)
+            }) {
                 Ok(slots) => cost += slots,
                 Err(Mismatch) if batch.is_in_full => {
                     tracing::error!(group = %self.spec.group, leaf = number, "the leader's state does not descend from this replica's");

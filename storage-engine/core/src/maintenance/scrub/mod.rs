@@ -19,6 +19,9 @@
 //! Randomly written data lies in stretches of one block. Each is a read, and disks limit IOPS as well as throughput. So a read counts
 //! as at least [`READ_BYTES_MIN`] against the rate. Up to [`STRETCHES_MAX`] reads start together, because a wake-up for each would cost
 //! a client a fifth of its writes on a machine with two CPUs. A pass pauses while one of its blocks is being repaired.
+//!
+//! On a disk with clients, a pass also keeps to a share of the disk's time, whatever its rate: it pauses [`PAUSE_RATIO`] times as long as
+//! its last reads took, and starts only as many together as take [`BATCH_TIME`].
 
 mod chunks;
 mod headers;
@@ -61,6 +64,13 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A pace is kept over this time: what could not be read in time is made up for no further back.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 
+/// Among clients, a pass takes a tenth of the disk's time.
+const PAUSE_RATIO: u32 = 9;
+/// A read that took very long met a stall, and says nothing about its cost.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// What a client may have to wait behind one batch.
+const BATCH_TIME: Duration = Duration::from_millis(10);
+
 /// What is known of a stretch that is read.
 enum Found {
     /// It has not come from the disk.
@@ -101,6 +111,10 @@ struct Pass {
     step: ScrubStep,
     /// Nothing is read before.
     next: Timestamp,
+    /// When the last reads started.
+    read_at: Timestamp,
+    /// How many the next batch may have.
+    stretches_max: usize,
 }
 
 /// The scrubbing of one disk.
@@ -120,7 +134,7 @@ impl Pass {
         loop {
             let mut stretches: Vec<ScrubStretch> = Vec::new();
             let (mut from, mut left) = (self.at, BLOCKS_MAX);
-            while stretches.len() < STRETCHES_MAX && left > 0 {
+            while stretches.len() < self.stretches_max && left > 0 {
                 let found = match ScrubStretch::find(groups, from, left) {
                     Err(missing) if stretches.is_empty() => {
                         self.at = missing.searched;
@@ -147,6 +161,21 @@ impl Pass {
     fn time_for(&self, stretches: &[ScrubStretch]) -> Duration {
         let bytes = stretches.iter().map(|stretch| stretch.bytes().max(READ_BYTES_MIN));
         Duration::from_secs_f64(f64::from(bytes.sum::<u32>()) / self.bytes_per_s.max(1) as f64)
+    }
+
+    /// The last reads have ended.
+    fn yield_to_clients(&mut self, shared: &Shared) {
+        let took: Duration = shared.now.since(self.read_at);
+        let has_clients: bool =
+            shared.throttle.has_clients(shared.now) && !mutated!(shared.seeded, ScrubIgnoresClients);
+        if has_clients {
+            self.next = self.next.max(shared.now.after((took * PAUSE_RATIO).min(PAUSE_MAX)));
+        }
+        self.stretches_max = if has_clients && took > BATCH_TIME {
+            self.stretches_max.div_ceil(2)
+        } else {
+            (self.stretches_max + 1).min(STRETCHES_MAX)
+        };
     }
 
     fn advance(&mut self, stretch: &ScrubStretch) {
@@ -224,6 +253,8 @@ impl Scrub {
             damage_before: shared.repairs.totals(),
             step: ScrubStep::Ready,
             next: now,
+            read_at: now,
+            stretches_max: STRETCHES_MAX,
         });
     }
 
@@ -239,6 +270,7 @@ impl Scrub {
         if now < pass.next {
             return;
         }
+        pass.read_at = now;
         let since: Timestamp = if now.since(pass.next) > CATCH_UP_MAX {
             now
         } else {
@@ -312,10 +344,12 @@ impl Scrub {
         let Some(pass) = self.pass.as_mut() else { return };
         if matches!(pass.step, ScrubStep::ReadingLog) && serial == self.serial {
             pass.step = ScrubStep::Ready;
+            pass.yield_to_clients(shared);
             return pass.headers.read(shared, &result);
         }
         if matches!(pass.step, ScrubStep::ReadingCheckpoint) && serial == self.serial {
             pass.step = ScrubStep::Ready;
+            pass.yield_to_clients(shared);
             return pass.chunks.read(shared, &result);
         }
         let ScrubStep::Reading(batch) = &mut pass.step else {
@@ -330,6 +364,7 @@ impl Scrub {
             result => Found::Damaged(result.ok()),
         };
         if !batch.stretches.iter().any(|(_, found)| matches!(found, Found::Nothing)) {
+            pass.yield_to_clients(shared);
             self.go_on(shared, groups);
         }
     }

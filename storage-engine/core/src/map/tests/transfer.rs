@@ -135,9 +135,10 @@ impl Replica {
                 });
             }
         }
-        self.map.stage_leaf(number, (start + REPLY_SLOTS) as u64, &rows, |run| {
-            self.live.extend(run.blocks());
-        })
+        self.map
+            .stage_leaf(number, (start + REPLY_SLOTS) as u64, &rows, None, |run| {
+                self.live.extend(run.blocks());
+            })
     }
 
     /// Takes up to so many replies. Returns whether those were all.

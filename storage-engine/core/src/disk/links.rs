@@ -1,0 +1,192 @@
+//! The links to other cores, and the window of each: how much payload may be in flight, and who waits for it (RFC 0016).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use cairn_api::ids::{DiskId, GroupId};
+
+use super::Shared;
+use super::send_queue::SEND_BYTES_MAX;
+use crate::time::Timestamp;
+
+/// Appends, gateways' writes and replies to reads each have a window, and together they must fit a link's queue.
+const WINDOWS_PER_LINK: usize = 3;
+/// A volume with no more than this in flight is not what fills a window, and does not wait for its turn.
+pub(crate) const LIGHT_BYTES_MAX: usize = SEND_BYTES_MAX;
+
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    /// In the driver's queue.
+    pub(super) queued_bytes: usize,
+    /// Of appends that the peer has not acknowledged.
+    appended_bytes: usize,
+    /// A smaller window than usual, and until when it holds.
+    pub(super) grant: Option<(usize, Timestamp)>,
+    /// Leaders that wait for the window, and gateways that wait for the queue.
+    leaders: VecDeque<GroupId>,
+    gateways: VecDeque<GroupId>,
+    /// The peer has announced that it serves state transfers as streams.
+    pub(super) serves_streams: bool,
+}
+
+/// Whose turn it is at a link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Turn {
+    Leader(GroupId),
+    Gateway(GroupId),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    pub(super) up: BTreeMap<DiskId, Link>,
+    /// Those for which somebody waits.
+    contended: BTreeSet<DiskId>,
+    /// The gateway whose turn it is.
+    admitted: Option<GroupId>,
+    /// The gateways that share the window to each disk, which may be this one.
+    pub(crate) busy_gateways: BTreeMap<DiskId, BTreeSet<GroupId>>,
+}
+
+impl Links {
+    pub(crate) fn is_up(&self, disk: DiskId) -> bool {
+        self.up.contains_key(&disk)
+    }
+
+    pub(crate) fn serves_streams(&self, disk: DiskId) -> bool {
+        self.up.get(&disk).is_some_and(|link| link.serves_streams)
+    }
+
+    pub(crate) fn queued_bytes(&self, disk: DiskId) -> usize {
+        self.up.get(&disk).map_or(0, |link| link.queued_bytes)
+    }
+
+    pub(crate) fn queued_bytes_in_all(&self) -> usize {
+        self.up.values().map(|link| link.queued_bytes).sum()
+    }
+
+    pub(crate) fn connected(&mut self, disk: DiskId) {
+        self.up.entry(disk).or_default();
+    }
+
+    pub(crate) fn lost(&mut self, disk: DiskId) {
+        self.up.remove(&disk);
+        self.contended.remove(&disk);
+    }
+
+    pub(crate) fn drained(&mut self, disk: DiskId, bytes: usize) {
+        if let Some(link) = self.up.get_mut(&disk) {
+            link.queued_bytes = link.queued_bytes.saturating_sub(bytes);
+        }
+    }
+
+    /// Appends were acknowledged, or never will be.
+    pub(crate) fn release(&mut self, disk: DiskId, bytes: usize) {
+        if let Some(link) = self.up.get_mut(&disk) {
+            link.appended_bytes = link.appended_bytes.saturating_sub(bytes);
+        }
+    }
+
+    /// Queues a leader for the window; `false` if the link is down.
+    pub(crate) fn wait_for_window(&mut self, disk: DiskId, group: GroupId) -> bool {
+        let Some(link) = self.up.get_mut(&disk) else {
+            return false;
+        };
+        link.leaders.push_back(group);
+        self.contended.insert(disk);
+        true
+    }
+
+    pub(crate) fn is_any_contended(&self) -> bool {
+        !self.contended.is_empty()
+    }
+}
+
+impl Link {
+    fn window_bytes(&self, queue_bytes_max: usize, now: Timestamp) -> usize {
+        let granted: Option<usize> = self.grant.and_then(|(bytes, until)| (now < until).then_some(bytes));
+        granted.unwrap_or(usize::MAX).min(queue_bytes_max / WINDOWS_PER_LINK)
+    }
+
+    fn takes_appends(&self, window_bytes: usize, queue_bytes_max: usize) -> bool {
+        self.appended_bytes < window_bytes && self.queued_bytes < queue_bytes_max
+    }
+
+    /// Requests leave a window's worth of the queue to the others.
+    const fn takes_requests(&self, queue_bytes_max: usize) -> bool {
+        self.queued_bytes < queue_bytes_max - queue_bytes_max / WINDOWS_PER_LINK
+    }
+}
+
+impl Shared {
+    /// The window to a disk that has not asked for less.
+    pub(crate) const fn window_bytes_max(&self) -> usize {
+        self.config.limits.link_bytes_max / WINDOWS_PER_LINK
+    }
+
+    /// The window to a disk, which may be this one.
+    pub(crate) fn window_bytes(&self, disk: DiskId) -> usize {
+        let link: Option<&Link> = self.links.up.get(&disk);
+        link.map_or(self.window_bytes_max(), |link| {
+            link.window_bytes(self.config.limits.link_bytes_max, self.now)
+        })
+    }
+
+    /// Takes `bytes` of the window for a leader that has `own_bytes` in flight, unless it has to wait for its turn.
+    pub(crate) fn take_window(&mut self, disk: DiskId, own_bytes: usize, bytes: usize, has_turn: bool) -> bool {
+        let Some(link) = self.links.up.get_mut(&disk) else {
+            return false;
+        };
+        let queue_bytes_max: usize = self.config.limits.link_bytes_max;
+        let window_bytes: usize = link.window_bytes(queue_bytes_max, self.now);
+        let is_admitted: bool = if own_bytes + bytes <= LIGHT_BYTES_MAX {
+            link.takes_appends(2 * window_bytes, queue_bytes_max)
+        } else {
+            link.leaders.is_empty() && link.takes_appends(window_bytes, queue_bytes_max)
+        } || has_turn;
+        link.appended_bytes += bytes * usize::from(is_admitted);
+        is_admitted
+    }
+
+    /// Whether a gateway may queue a write to a disk. If not, it gets a turn later.
+    pub(crate) fn may_queue_write(&mut self, disk: DiskId, group: GroupId) -> bool {
+        let Some(link) = self.links.up.get_mut(&disk) else {
+            return true;
+        };
+        let is_first: bool = link.gateways.is_empty() || self.links.admitted == Some(group);
+        if is_first && link.takes_requests(self.config.limits.link_bytes_max) {
+            return true;
+        }
+        if !link.gateways.contains(&group) {
+            link.gateways.push_back(group);
+        }
+        self.links.contended.insert(disk);
+        false
+    }
+
+    /// Ends the previous turn, and names the next sender that has waited and may go on.
+    pub(crate) fn next_turn(&mut self) -> Option<(DiskId, Turn)> {
+        let Links {
+            up,
+            contended,
+            admitted,
+            ..
+        }: &mut Links = &mut self.links;
+        let queue_bytes_max: usize = self.config.limits.link_bytes_max;
+        *admitted = None;
+        contended.retain(|disk| {
+            up.get(disk)
+                .is_some_and(|link| link.leaders.len() + link.gateways.len() > 0)
+        });
+        contended.iter().find_map(|disk| {
+            let link: &mut Link = up.get_mut(disk)?;
+            if link.takes_appends(link.window_bytes(queue_bytes_max, self.now), queue_bytes_max)
+                && let Some(group) = link.leaders.pop_front()
+            {
+                return Some((*disk, Turn::Leader(group)));
+            }
+            *admitted = link
+                .takes_requests(queue_bytes_max)
+                .then(|| link.gateways.pop_front())?;
+            Some((*disk, Turn::Gateway((*admitted)?)))
+        })
+    }
+}

@@ -1,0 +1,212 @@
+//! Makes a catch-up end: while a member catches up, its volume is written at most half as fast as that member is sent data.
+//!
+//! The leader keeps a *credit* for each such member. It starts at an allowance, which is also its maximum. Each byte delivered adds half
+//! a byte, and each byte written takes one. Below half of the allowance, the rebuild throttles are lifted. Below zero, writes wait at the
+//! leader. So a member that lacks `D` bytes is sent `S <= D + allowance + S / 2`, which is at most `2 * (D + allowance)`.
+//!
+//! A minority must not stall a volume, so writers always keep a *floor*: an eighth of the rate that they had before. A member that takes
+//! less than that could not catch up anyway, and slows nobody. Neither does one that has stopped answering, or a follower that is merely
+//! slower than the others, until it needs a state transfer. Nor does a transfer whose rate an administrator has limited:
+//! that is done for the clients' sake.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::ids::ReplicaId;
+use cairn_api::units::BLOCK_BYTES;
+use cairn_format::entry::EntryHeader;
+use raft::Progress;
+
+use super::super::Group;
+use crate::disk::{Origin, Shared};
+use crate::event::Backlog;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// The allowance is this part of the volume's data, as a divisor, within these bounds.
+const ALLOWANCE_PART: u64 = 16;
+const ALLOWANCE_BYTES_MIN: u64 = 2 << 20;
+const ALLOWANCE_BYTES_MAX: u64 = 1 << 30;
+/// What was written at the floor is made up for later, up to so much: deliveries come in bursts.
+const DEBT_BYTES_MAX: u64 = 8 << 20;
+/// The floor is this part of the writers' rate, as a divisor, but no less than so many bytes a second.
+const FLOOR_PART: u64 = 8;
+const FLOOR_MIN: u64 = 1 << 20;
+/// Rates are averaged over about so many ticks.
+const RATE_TICKS: u64 = 16;
+/// For so long after a delay, writes count as being slowed.
+const SLOWED_FOR: Duration = Duration::from_secs(2);
+
+/// A sum of bytes that decays with each tick.
+#[derive(Clone, Copy, Default)]
+struct Rate(u64);
+
+impl Rate {
+    const fn tick(&mut self) {
+        self.0 -= self.0.div_ceil(RATE_TICKS);
+    }
+
+    fn bytes_per_s(self, shared: &Shared) -> u64 {
+        let micros: u128 = shared.config.timing.tick.as_micros().max(1) * u128::from(RATE_TICKS);
+        u64::try_from(u128::from(self.0) * 1_000_000 / micros).unwrap_or(u64::MAX)
+    }
+}
+
+/// A member that catches up.
+struct Laggard {
+    replica: ReplicaId,
+    allowance_bytes: u64,
+    /// The allowance less the credit.
+    spent_bytes: u64,
+    rate: Rate,
+    /// It answers, and takes more than the floor.
+    may_slow_writes: bool,
+}
+
+/// What a leader keeps to make its members' catch-up end.
+#[derive(Default)]
+pub(crate) struct Convergence {
+    laggards: Vec<Laggard>,
+    /// Of writes. It stands still while they are slowed.
+    free_rate: Rate,
+    slowed_until: Timestamp,
+    /// When the floor admits the next write.
+    floor_ready: Timestamp,
+    /// Bounded by the gateway's window.
+    delayed: VecDeque<(Origin, EntryHeader, Bytes)>,
+}
+
+impl Convergence {
+    pub(in crate::group) fn is_slowing(&self, now: Timestamp) -> bool {
+        now < self.slowed_until
+    }
+
+    pub(super) fn is_falling_behind(&self, replica: ReplicaId) -> bool {
+        self.laggards
+            .iter()
+            .any(|laggard| laggard.replica == replica && laggard.spent_bytes > laggard.allowance_bytes / 2)
+    }
+
+    fn floor(&self, shared: &Shared) -> u64 {
+        (self.free_rate.bytes_per_s(shared) / FLOOR_PART).max(FLOOR_MIN)
+    }
+
+    fn admits_write(&self, now: Timestamp) -> bool {
+        now >= self.floor_ready
+            || !self
+                .laggards
+                .iter()
+                .any(|laggard| laggard.may_slow_writes && laggard.spent_bytes > laggard.allowance_bytes)
+    }
+
+    /// A member was sent so much of what it lacks.
+    pub(in crate::group) fn delivered(&mut self, replica: ReplicaId, bytes: u64) {
+        if let Some(laggard) = self.laggards.iter_mut().find(|laggard| laggard.replica == replica) {
+            laggard.spent_bytes = laggard.spent_bytes.saturating_sub(bytes / 2);
+            laggard.rate.0 += bytes;
+        }
+    }
+
+    /// So much payload was proposed.
+    pub(in crate::group) fn written(&mut self, shared: &Shared, bytes: u64) {
+        self.free_rate.0 += bytes * u64::from(!self.is_slowing(shared.now));
+        if self.laggards.is_empty() {
+            return;
+        }
+        for laggard in &mut self.laggards {
+            laggard.spent_bytes = (laggard.spent_bytes + bytes).min(laggard.allowance_bytes + DEBT_BYTES_MAX);
+        }
+        let from: Timestamp = self
+            .floor_ready
+            .clamp(shared.now.before(shared.config.timing.tick), shared.now);
+        self.floor_ready = from.after(Duration::from_nanos(bytes * 1_000_000_000 / self.floor(shared)));
+    }
+}
+
+impl Group {
+    /// Proposes a client's write, now or when the members that catch up allow it.
+    pub(in crate::group) fn write_or_delay(
+        &mut self,
+        shared: &mut Shared,
+        origin: Origin,
+        header: EntryHeader,
+        payload: Bytes,
+    ) {
+        if self.convergence.delayed.is_empty() && self.convergence.admits_write(shared.now) {
+            return self.write(shared, origin, &header, payload);
+        }
+        if !self.convergence.is_slowing(shared.now) {
+            tracing::info!(group = %self.spec.group, "slowing writes so that a replica can catch up");
+        }
+        self.convergence.slowed_until = shared.now.after(SLOWED_FOR);
+        self.convergence.delayed.push_back((origin, header, payload));
+    }
+
+    pub(in crate::group) fn admit_delayed_writes(&mut self, shared: &mut Shared) {
+        while !self.convergence.delayed.is_empty()
+            && self.convergence.admits_write(shared.now)
+            && let Some((origin, header, payload)) = self.convergence.delayed.pop_front()
+        {
+            self.write(shared, origin, &header, payload);
+        }
+    }
+
+    /// Leadership has ended.
+    pub(in crate::group) fn refuse_delayed_writes(&mut self, shared: &mut Shared) {
+        for (origin, ..) in std::mem::take(&mut self.convergence).delayed {
+            self.refuse_not_leading(shared, origin);
+        }
+    }
+
+    /// Time passes for a leader.
+    pub(super) fn tick_convergence(&mut self, shared: &Shared) {
+        if !self.convergence.is_slowing(shared.now) {
+            self.convergence.free_rate.tick();
+        }
+        if !self.rooms.is_any_catching_up() {
+            return self.convergence.laggards.clear();
+        }
+        let mut before: Vec<Laggard> = std::mem::take(&mut self.convergence.laggards);
+        for replica in self.rooms.catching_up(self.node.raft.raft_log.committed) {
+            let mut laggard: Laggard = before
+                .extract_if(.., |laggard| laggard.replica == replica)
+                .next()
+                .unwrap_or_else(|| Laggard {
+                    replica,
+                    allowance_bytes: (self.map.blocks_in_all() * BLOCK_BYTES / ALLOWANCE_PART)
+                        .clamp(ALLOWANCE_BYTES_MIN, ALLOWANCE_BYTES_MAX),
+                    spent_bytes: 0,
+                    rate: Rate::default(),
+                    may_slow_writes: false,
+                });
+            let is_limited: bool = shared.config.limits.catch_up_rate != 0
+                && self
+                    .node
+                    .raft
+                    .prs()
+                    .get(replica.get())
+                    .is_some_and(|progress| progress.pending_snapshot != 0);
+            laggard.may_slow_writes = laggard.rate.bytes_per_s(shared) > self.convergence.floor(shared)
+                && !is_limited
+                && !mutated!(shared.seeded, WritersNeverSlowed);
+            laggard.rate.tick();
+            if self.is_live(shared, replica) && self.address(replica).is_some_and(|disk| shared.links.is_up(disk)) {
+                self.convergence.laggards.push(laggard);
+            }
+        }
+    }
+
+    pub(in crate::group) fn backlogs(&self, shared: &Shared) -> Vec<Backlog> {
+        let backlog = |laggard: &Laggard| {
+            let progress: Option<&Progress> = self.node.raft.prs().get(laggard.replica.get());
+            let reached: u64 = progress.map_or(0, |progress| progress.matched.max(progress.pending_snapshot));
+            Backlog {
+                replica: laggard.replica,
+                bytes_per_s: laggard.rate.bytes_per_s(shared),
+                log_bytes: self.rooms.estimated_bytes(self.applied.saturating_sub(reached)),
+            }
+        };
+        self.convergence.laggards.iter().map(backlog).collect()
+    }
+}

@@ -1,0 +1,253 @@
+//! The receiver's window in a state transfer: grants replies as far as its buffers, its free space and its limits allow, and takes them
+//! in address order.
+//!
+//! The window covers what is in flight and what waits to be staged. A reply that is out of order, or cannot be stored, ends the stream,
+//! and the next grant starts another one. A leader of an earlier release is asked for one reply at a time.
+
+use cairn_api::ids::{DiskId, LogIndex};
+use cairn_api::units::{BLOCK_BYTES, Lba};
+use cairn_format::peer::{
+    CatchUpOutcome, CatchUpReply, CatchUpRequest, KeptSlots, PeerMessage, SlotMask, StreamGrant, Urgency,
+};
+use cairn_format::portion::{Portion, Row};
+use cairn_format::transfer::{END, Prefix, Transfer};
+use cairn_format::volume_state::VolumeState;
+
+use super::super::Group;
+use super::{REPLY_ROOM_BLOCKS, Receiver};
+use crate::disk::Shared;
+use crate::event::Report;
+use crate::map::{LEAF_SLOTS, StagedRow};
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// A sender may put so much data into a reply, however little is left of the grant.
+pub(super) const REPLY_BYTES_MIN: u64 = 256 << 10;
+/// Under a rate limit, the window is what arrives in this part of a second, as a divisor. More would come in bursts.
+const WINDOWS_PER_SECOND: u64 = 50;
+
+/// What a reply with so much data counts for against a grant. Without data it may still have as much metadata.
+pub(super) fn reply_cost(data_bytes: u64) -> u64 {
+    data_bytes.max(REPLY_BYTES_MIN / 2)
+}
+
+/// A request whose replies are awaited. Its address is that of the next one.
+pub(super) struct OpenRequest {
+    request: CatchUpRequest,
+    sent_at: Timestamp,
+}
+
+impl Receiver {
+    /// Only a learner gives way to its disk's clients. A voter cannot know whether writes wait for it; its leader does.
+    fn is_throttled(&self) -> bool {
+        self.urgency == Urgency::Normal
+            && self
+                .offer
+                .state
+                .learners
+                .iter()
+                .any(|learner| learner.replica == self.offer.to)
+    }
+
+    /// The administrator's limit in bytes a second, or 0.
+    fn rate_limit(&self, shared: &Shared) -> u64 {
+        if self.urgency == Urgency::Needed {
+            0
+        } else {
+            shared.config.limits.catch_up_rate
+        }
+    }
+
+    /// The request for what comes next, with nothing granted yet; `None` if all has come.
+    fn request(&mut self, shared: &Shared, transfer: &Transfer) -> Option<CatchUpRequest> {
+        let at: u64 = Some(self.batches.end().unwrap_or(transfer.staged.end)).filter(|at| *at != END)?;
+        let known: Prefix = transfer
+            .earlier
+            .into_iter()
+            .find(|earlier| at < earlier.end && !self.in_full)
+            .unwrap_or(Prefix {
+                end: (at / LEAF_SLOTS + 1) * LEAF_SLOTS,
+                ..Prefix::default()
+            });
+        self.stream_last += 1;
+        Some(CatchUpRequest {
+            group: self.offer.group,
+            mark: transfer.staged.mark,
+            mark_term: transfer.term,
+            have: LogIndex(known.mark.get() + u64::from(mutated!(shared.seeded, KeepsWhatItHasNot)) * 64),
+            filled_blocks: known.filled_blocks,
+            at: Lba(at),
+            stream: shared.links.serves_streams(self.source).then_some(StreamGrant {
+                id: self.stream_last,
+                received_bytes: 0,
+                limit_bytes: 0,
+                end: known.end,
+                is_incremental: known.mark == transfer.have,
+            }),
+        })
+    }
+
+    /// What may be in flight now. If a rate is in the way, the group is resumed in time.
+    fn open_bytes(&self, shared: &mut Shared) -> u64 {
+        let limit: u64 = self.rate_limit(shared);
+        if limit != 0 && !shared.catch_up.may_go_on(shared.now) {
+            shared.catch_up.wait(self.offer.group);
+            return 0;
+        }
+        if shared.log.free_blocks() < REPLY_ROOM_BLOCKS
+            || (self.is_throttled() && !shared.throttle.admits(self.offer.group, shared.now))
+        {
+            return 0;
+        }
+        let has_clients: bool = self.is_throttled() && shared.throttle.has_clients(shared.now);
+        let bounds: [Option<u64>; 5] = [
+            Some(shared.window_bytes_max().min(shared.config.limits.receive_bytes_max) as u64),
+            Some(shared.log.free_blocks() * BLOCK_BYTES),
+            Some(shared.room_to_catch_up(self.offer.group, false) * BLOCK_BYTES),
+            (limit != 0).then_some(limit / WINDOWS_PER_SECOND),
+            has_clients.then(|| shared.throttle.rate() / WINDOWS_PER_SECOND / 4),
+        ];
+        let window: u64 = bounds.into_iter().flatten().min().unwrap_or(0) / shared.catch_up.receivers();
+        window.max(REPLY_BYTES_MIN).saturating_sub(self.batches.waiting_bytes())
+    }
+
+    /// A reply that ends at this address was taken.
+    fn advance(&mut self, end: Lba, bytes: u64) {
+        self.bytes += bytes;
+        if let Some(OpenRequest { request, .. }) = &mut self.asked
+            && let Some(grant) = request.stream.as_mut().filter(|grant| end.0 < grant.end)
+        {
+            grant.received_bytes += reply_cost(bytes);
+            request.at = end;
+        } else {
+            (self.asked, self.in_full) = (None, false);
+        }
+    }
+}
+
+impl Group {
+    /// Grants what may come now, and repeats a grant that has not been used up.
+    pub(crate) fn ask_next(&mut self, shared: &mut Shared) {
+        if self.yield_space(shared, true) {
+            return;
+        }
+        let Some((receiver, transfer)) = self
+            .receiver
+            .as_mut()
+            .filter(|receiver| !receiver.is_gone)
+            .zip(self.map.transfer())
+        else {
+            return;
+        };
+        let is_old =
+            |asked: &OpenRequest| shared.now.since(asked.sent_at) >= shared.config.timing.election_timeout() / 4;
+        let is_repeat_due: bool = receiver.asked.as_ref().is_some_and(is_old);
+        // After its link has broken, a peer may be of another release.
+        receiver.asked.take_if(|asked| {
+            asked
+                .request
+                .stream
+                .map_or(is_repeat_due, |_| !shared.links.serves_streams(receiver.source))
+        });
+        let open: Option<CatchUpRequest> = receiver.asked.as_ref().map(|asked| asked.request.clone());
+        let Some(mut request) = open.or_else(|| receiver.request(shared, transfer)) else {
+            return;
+        };
+        let open_bytes: u64 = receiver.open_bytes(shared);
+        let is_due: bool = match &mut request.stream {
+            None => receiver.asked.is_none() && open_bytes > 0,
+            Some(grant) if open_bytes > grant.limit_bytes.saturating_sub(grant.received_bytes) => {
+                grant.limit_bytes = grant.received_bytes + open_bytes;
+                true
+            }
+            Some(grant) => is_repeat_due && grant.limit_bytes > grant.received_bytes,
+        };
+        if is_due {
+            shared.send(receiver.source, PeerMessage::CatchUpRequest(request.clone()));
+            receiver.asked = Some(OpenRequest {
+                request,
+                sent_at: shared.now,
+            });
+        }
+    }
+
+    /// A portion of the state has come, or the word that there is no such state.
+    pub(crate) fn catch_up_reply(&mut self, shared: &mut Shared, from: DiskId, reply: CatchUpReply) {
+        let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.source == from) else {
+            return;
+        };
+        let Some(OpenRequest { request, .. }) = &receiver.asked else {
+            return;
+        };
+        let stream: Option<u64> = reply.stream.as_ref().map(|part| part.id);
+        if (reply.mark, reply.have, stream) != (request.mark, request.have, request.stream.map(|grant| grant.id)) {
+            return;
+        }
+        let CatchUpOutcome::Portions { next, portions } = reply.outcome else {
+            tracing::info!(group = %self.spec.group, mark = %reply.mark, "the leader has given its mark up");
+            (receiver.is_gone, receiver.asked) = (true, None);
+            return;
+        };
+        if reply.at != request.at {
+            receiver.asked.take_if(|_| stream.is_some());
+            return;
+        }
+        let end: Lba = next.unwrap_or(Lba(END));
+        let (urgency, kept): (Urgency, Vec<KeptSlots>) =
+            reply.stream.map(|part| (part.urgency, part.kept)).unwrap_or_default();
+        let fits: bool = end > reply.at
+            && portions
+                .iter()
+                .all(|(portion, _)| is_sound(portion, &receiver.offer.state, reply.at..end))
+            && kept.iter().all(|kept| is_within(kept, reply.at, end));
+        if !fits {
+            tracing::error!(group = %self.spec.group, %from, "a portion that does not fit the state it belongs to");
+            receiver.asked = None;
+            return;
+        }
+        (receiver.urgency, receiver.heard) = (urgency, shared.now);
+        let Some(bytes) = receiver
+            .batches
+            .push(shared, self.spec.group, portions, kept, (end.0, receiver.in_full))
+        else {
+            receiver.asked = None;
+            return;
+        };
+        receiver.advance(end, bytes);
+        // A leader of an earlier release does not say when the transfer falls behind. It shows by offering one state after another.
+        let paid: Option<u64> = bytes
+            .checked_shr(stream.map_or(self.states_begun - 1, |_| 0))
+            .filter(|_| receiver.is_throttled());
+        shared.throttle.moved(shared.now, paid.unwrap_or(0));
+        shared.catch_up.came(shared.now, bytes, receiver.rate_limit(shared));
+        shared.report(Report::CaughtUp { bytes });
+        self.ask_next(shared);
+    }
+}
+
+/// Whether the leaves of a mask are in the range of its reply. Staging checks the slots of a partial one.
+fn is_within(KeptSlots { leaves, slots }: &KeptSlots, at: Lba, end: Lba) -> bool {
+    let slack: u64 = if *slots == SlotMask::ALL { 0 } else { LEAF_SLOTS - 1 };
+    leaves.start * LEAF_SLOTS + slack >= at.0 && leaves.end * LEAF_SLOTS - slack <= end.0
+}
+
+/// Whether a portion can be one of the state, in the range that was asked for.
+fn is_sound(portion: &Portion, state: &VolumeState, range: std::ops::Range<Lba>) -> bool {
+    let size = match portion.owner {
+        LogIndex(0) => Some(state.size_blocks),
+        at => state
+            .snapshots
+            .iter()
+            .find(|snapshot| snapshot.at == at)
+            .map(|snapshot| snapshot.size_blocks),
+    };
+    let fits = |row: &Row| {
+        let end = row.lba.0 + u64::from(row.slots);
+        row.lba >= range.start && end <= range.end.0 && size.is_some_and(|size| end <= size) && row.birth <= state.index
+    };
+    portion.is_sound()
+        && portion
+            .rows
+            .iter()
+            .all(|row| fits(row) && StagedRow::is_in_one_leaf(row))
+}

@@ -1,0 +1,65 @@
+//! What a replica reports of itself.
+
+use cairn_api::ids::{LogIndex, Term};
+use raft::StateRole;
+
+use super::Group;
+use crate::disk::Shared;
+use crate::event::{GroupStatus, Member, Role};
+use crate::in_flight::Load;
+
+impl Group {
+    /// The state of the replica, for people.
+    pub(crate) fn status(&self, shared: &Shared) -> GroupStatus {
+        let others = self.membership.all().filter(|member| member.replica != self.replica);
+        let matched = |member: &Member| (member.replica, LogIndex(self.matched(member.replica)));
+        GroupStatus {
+            spec: self.spec.clone(),
+            membership: self.membership.clone(),
+            durable_revision: self.durable_revision,
+            replica: self.replica,
+            role: match self.node.raft.state {
+                StateRole::Leader => Role::Leader,
+                StateRole::Follower => Role::Follower,
+                StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
+            },
+            leader: self.leader(),
+            term: Term(self.term()),
+            committed: LogIndex(self.node.raft.raft_log.committed),
+            applied: LogIndex(self.applied),
+            last: LogIndex(self.node.raft.raft_log.last_index()),
+            last_term: Term(self.node.raft.raft_log.last_term()),
+            is_discarded: self.floor.is_some(),
+            epoch: self.epoch,
+            holder: self.holder,
+            size_blocks: self.map.size_blocks(),
+            base: self.map.base(),
+            filled_blocks: self.map.filled_blocks(),
+            space: self.map.space(),
+            snapshots: self.named_snapshots(),
+            history: self.history_status(),
+            damage: shared.repairs.counts(self.spec.group),
+            first: LogIndex(self.node.store().truncated() + 1),
+            mark: self.mark_state().map(|state| state.index),
+            catch_up: self.transfer_status(),
+            lacking_blocks: self.lacking_blocks(),
+            is_disk_busy: shared.throttle.are_volumes_used(shared.now),
+            behind: self.staying_behind(shared.now),
+            backlogs: self.backlogs(shared),
+            is_slowing_writes: self.convergence.is_slowing(shared.now),
+            silent: self.silent(shared),
+            matched: if self.is_leader() {
+                others.map(matched).collect()
+            } else {
+                Vec::new()
+            },
+        }
+    }
+
+    /// Adds what is under way here.
+    pub(crate) fn add_load(&self, load: &mut Load) {
+        load.proposals += self.proposals.len();
+        load.held_messages += self.followers.held_messages();
+        load.payload_bytes += self.node.store().payload_bytes();
+    }
+}

@@ -1,0 +1,428 @@
+//! Flow control of appends: a leader sends each entry once to each follower, within the window of the link (RFC 0016).
+//!
+//! # raft-rs knows what is sent
+//! raft-rs counts messages and headers, not payload, and makes an append as soon as it can. What the window does not take of one is
+//! *taken back*: the follower's next index returns to the first entry that was not sent, and raft-rs's own window is set to zero. The
+//! follower is then *paced*. It waits for its turn at the link, in which raft-rs is asked for appends one by one, until it was sent
+//! everything. Lowering a next index is always safe, since only the matched index counts for commits.
+//!
+//! A probe is one message, and is not repeated while it is in flight. When raft-rs changes a follower's state, all that was made or held
+//! for the old state is discarded.
+//!
+//! # Losses are detected, not timed
+//! A link delivers a group's appends in order. After each heartbeat, an empty append follows the last one sent. The follower acknowledges
+//! it, or rejects it if it lacks anything before. So nothing is sent again merely because a link or a disk is slow.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
+use cairn_api::units::BLOCK_SIZE;
+use cairn_format::entry::EntryId;
+use cairn_format::peer::{PeerEntry, RaftKind, RaftMessage};
+use raft::eraftpb::{Message, MessageType};
+use raft::{Inflights, ProgressState};
+
+use super::outbox::{Held, payload_blocks};
+use super::{Group, MESSAGES_IN_FLIGHT_MAX};
+use crate::disk::Shared;
+use crate::disk::send_queue::SEND_BYTES_MAX;
+use crate::mutation::mutated;
+use crate::time::Timestamp;
+
+/// What a follower is sent in one turn: the longest entry, so that volumes get equal shares whatever their write sizes.
+const TURN_BYTES: usize = 1 << 20;
+/// What an entry without payload counts for.
+const ENTRY_BYTES_MIN: usize = 1 << 10;
+
+/// What a leader has in flight to one member.
+pub(super) struct Follower {
+    replica: ReplicaId,
+    disk: DiskId,
+    /// The last entry and the bytes of each append that is not acknowledged.
+    sent: VecDeque<(EntryId, usize)>,
+    sent_bytes: usize,
+    /// Those of them that have not left yet.
+    pub(super) held: VecDeque<Held>,
+    /// When it last answered, or had nothing to answer.
+    heard: Timestamp,
+    is_paced: bool,
+    /// It is in its link's queue for a turn.
+    is_waiting: bool,
+    /// What is left of its turn; 0 outside of one.
+    turn_bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Followers(Vec<Follower>);
+
+impl Followers {
+    pub(super) fn get_mut(&mut self, replica: ReplicaId) -> Option<&mut Follower> {
+        self.0.iter_mut().find(|follower| follower.replica == replica)
+    }
+
+    pub(super) fn held_messages(&self) -> usize {
+        self.0.iter().map(|follower| follower.held.len()).sum()
+    }
+}
+
+impl Follower {
+    fn wait_for_turn(&mut self, shared: &mut Shared, group: GroupId) {
+        self.is_waiting = self.is_waiting || shared.links.wait_for_window(self.disk, group);
+    }
+
+    /// Frees the window of the appends up to an index, and returns their bytes.
+    fn release(&mut self, shared: &mut Shared, index: u64) -> usize {
+        let mut released: usize = 0;
+        while let Some(&(_, bytes)) = self.sent.front().filter(|(last, _)| last.index.get() <= index) {
+            released += bytes;
+            self.sent.pop_front();
+        }
+        if released > 0 {
+            self.sent_bytes -= released;
+            shared.links.release(self.disk, released);
+        }
+        released
+    }
+}
+
+/// How far raft-rs is with a follower.
+#[derive(Clone, Copy)]
+struct Position {
+    state: ProgressState,
+    next: u64,
+}
+
+impl Group {
+    fn position(&self, replica: ReplicaId) -> Option<Position> {
+        self.node.raft.prs().get(replica.get()).map(|progress| Position {
+            state: progress.state,
+            next: progress.next_idx,
+        })
+    }
+
+    fn follower(&mut self, replica: ReplicaId) -> Option<&mut Follower> {
+        if self.followers.get_mut(replica).is_none() {
+            self.followers.0.push(Follower {
+                replica,
+                disk: self.address(replica)?,
+                sent: VecDeque::new(),
+                sent_bytes: 0,
+                held: VecDeque::new(),
+                heard: self.started,
+                is_paced: false,
+                is_waiting: false,
+                turn_bytes: 0,
+            });
+        }
+        self.followers.get_mut(replica)
+    }
+
+    /// Sets how many appends raft-rs may make for a follower.
+    fn allow_appends(&mut self, to: ReplicaId, count: usize) {
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(to.get()) {
+            progress.ins = Inflights::new(count);
+        }
+    }
+
+    /// Sends as much of an append of raft-rs as the window takes.
+    pub(super) fn send_append(&mut self, shared: &mut Shared, mut wire: RaftMessage) {
+        let is_current: bool = self.is_leader() && wire.term.get() == self.term();
+        let Some(Position { state, next }) = self.position(wire.to).filter(|_| is_current) else {
+            return;
+        };
+        let Some(follower) = self.follower(wire.to) else { return };
+        let is_due: bool = match state {
+            ProgressState::Replicate => !follower.is_paced || follower.turn_bytes > 0,
+            ProgressState::Probe => wire.index.get() + 1 == next && follower.sent.is_empty(),
+            ProgressState::Snapshot => false,
+        };
+        if !is_due {
+            return;
+        }
+        if wire.entries.is_empty() {
+            if follower.held.is_empty() {
+                self.send_wire(shared, wire);
+            }
+            return;
+        }
+        loop {
+            let (rest, bytes): (Option<RaftMessage>, usize) = self.split_append(&mut wire);
+            if !self.send_within_window(shared, wire, bytes, state) {
+                return;
+            }
+            match rest {
+                Some(rest) if state == ProgressState::Replicate => wire = rest,
+                _ => return,
+            }
+        }
+    }
+
+    /// What an entry counts for in a window.
+    pub(super) fn entry_bytes(&self, index: u64, header: &Bytes) -> usize {
+        match self.node.store().get(index).map(|kept| kept.payload.len()) {
+            Some(bytes @ 1..) => bytes,
+            _ => ENTRY_BYTES_MIN.max((payload_blocks(header).unwrap_or(0) * BLOCK_SIZE) as usize),
+        }
+    }
+
+    /// Leaves in an append what one message takes. Returns the rest, and the bytes of what is left.
+    fn split_append(&self, wire: &mut RaftMessage) -> (Option<RaftMessage>, usize) {
+        let mut total: usize = 0;
+        for (place, entry) in wire.entries.iter().enumerate() {
+            let bytes: usize = self.entry_bytes(entry.index.get(), &entry.header);
+            if place > 0 && total + bytes > SEND_BYTES_MAX {
+                let PeerEntry { index, term, .. }: PeerEntry = wire.entries[place - 1];
+                let entries: Vec<PeerEntry> = wire.entries.split_off(place);
+                return (
+                    Some(RaftMessage {
+                        index,
+                        log_term: term,
+                        entries,
+                        context: wire.context.clone(),
+                        ..*wire
+                    }),
+                    total,
+                );
+            }
+            total += bytes;
+        }
+        (None, total)
+    }
+
+    /// Sends one message, or takes it back. Returns whether it was sent.
+    fn send_within_window(
+        &mut self,
+        shared: &mut Shared,
+        wire: RaftMessage,
+        bytes: usize,
+        state: ProgressState,
+    ) -> bool {
+        let (to, first): (ReplicaId, u64) = (wire.to, wire.index.get() + 1);
+        let is_probe: bool = state == ProgressState::Probe;
+        let is_allowed: bool = is_probe || self.may_send_from(shared, to, first);
+        let Some((follower, &PeerEntry { index, term, .. })) = self.followers.get_mut(to).zip(wire.entries.last())
+        else {
+            return false;
+        };
+        let has_turn: bool = follower.turn_bytes > 0;
+        if !(is_allowed && shared.take_window(follower.disk, follower.sent_bytes, bytes, has_turn)) {
+            follower.turn_bytes = 0;
+            if !shared.links.is_up(follower.disk) || mutated!(shared.seeded, FullWindowDrops) {
+                self.unreachable(shared, to);
+            } else if is_probe {
+                follower.wait_for_turn(shared, self.spec.group);
+            } else if let Some(progress) = self.node.raft.mut_prs().get_mut(to.get()) {
+                (progress.next_idx, progress.ins, follower.is_paced) =
+                    (first.max(progress.matched + 1), Inflights::new(0), true);
+            }
+            return false;
+        }
+        if follower.sent.is_empty() {
+            follower.heard = shared.now;
+        }
+        follower.sent.push_back((EntryId { index, term }, bytes));
+        follower.sent_bytes += bytes;
+        follower.turn_bytes = follower.turn_bytes.saturating_sub(bytes);
+        let Some(reads) = self.post(shared, wire) else {
+            return false;
+        };
+        if self.is_fed(to, first) {
+            self.fed(shared, to, bytes as u64, reads);
+        }
+        true
+    }
+
+    /// Whether anything but the link's window keeps entries from a follower: its free space, or the rebuild throttle. Entries that are
+    /// not committed were admitted with its space in mind.
+    fn may_send_from(&mut self, shared: &mut Shared, to: ReplicaId, first: u64) -> bool {
+        if first > self.node.raft.raft_log.committed {
+            return true;
+        }
+        let sent_bytes: usize = self.followers.get_mut(to).map_or(0, |follower| follower.sent_bytes);
+        self.rooms.has_free_bytes(to, sent_bytes as u64) && (!self.is_fed(to, first) || self.may_feed(shared, to))
+    }
+
+    /// Queues the paced followers that have something to be sent, and leaves those to raft-rs that were sent everything.
+    pub(super) fn pace_followers(&mut self, shared: &mut Shared) {
+        for place in 0..self.followers.0.len() {
+            if self.followers.0[place].is_paced {
+                self.pace(shared, place);
+            }
+        }
+    }
+
+    fn pace(&mut self, shared: &mut Shared, place: usize) {
+        let to: ReplicaId = self.followers.0[place].replica;
+        let Some(Position {
+            state: ProgressState::Replicate,
+            next,
+        }) = self.position(to)
+        else {
+            return;
+        };
+        if next > self.node.raft.raft_log.last_index() {
+            self.followers.0[place].is_paced = false;
+            self.allow_appends(to, MESSAGES_IN_FLIGHT_MAX);
+        } else if self.may_send_from(shared, to, next) {
+            self.followers.0[place].wait_for_turn(shared, self.spec.group);
+        }
+    }
+
+    /// It is the turn of the follower on this disk.
+    pub(crate) fn take_turn(&mut self, shared: &mut Shared, disk: DiskId) {
+        let Some(place) = self
+            .followers
+            .0
+            .iter()
+            .position(|follower| follower.disk == disk && follower.is_waiting)
+        else {
+            return;
+        };
+        let follower: &mut Follower = &mut self.followers.0[place];
+        (follower.is_waiting, follower.turn_bytes) = (false, TURN_BYTES.min(shared.window_bytes(disk)));
+        let to: ReplicaId = follower.replica;
+        let mut has_advanced: bool = false;
+        while self.followers.0[place].turn_bytes > 0 && self.pull_append(shared, to, self.followers.0[place].is_paced) {
+            has_advanced = true;
+        }
+        self.followers.0[place].turn_bytes = 0;
+        // Otherwise it waits for something that drives the group, such as old headers.
+        if has_advanced {
+            self.pace(shared, place);
+        }
+        self.release_retained(shared);
+        self.serve_lagging(shared);
+        self.start_fetches(shared);
+    }
+
+    /// Has raft-rs make one append, and sends it. Returns whether the follower's next index has advanced.
+    fn pull_append(&mut self, shared: &mut Shared, to: ReplicaId, is_paced: bool) -> bool {
+        let last: u64 = self.node.raft.raft_log.last_index();
+        let Some(progress) = self.node.raft.mut_prs().get_mut(to.get()) else {
+            return false;
+        };
+        let next: u64 = progress.next_idx;
+        match progress.state {
+            ProgressState::Probe => progress.resume(),
+            ProgressState::Replicate if is_paced && next <= last => progress.ins = Inflights::new(1),
+            _ => return false,
+        }
+        let before: usize = self.node.raft.msgs.len();
+        self.node.raft.send_append(to.get());
+        if is_paced {
+            self.allow_appends(to, 0);
+        }
+        for message in self.node.raft.msgs.split_off(before) {
+            self.send(shared, message);
+        }
+        self.position(to).is_some_and(|position| position.next > next)
+    }
+
+    /// Passes a follower's response of this term to raft-rs, and follows what that makes of it.
+    pub(super) fn step_response(&mut self, shared: &mut Shared, wire: &RaftMessage, message: Message) {
+        let (from, index): (ReplicaId, u64) = (wire.from, wire.index.get());
+        let Some(follower) = self.followers.get_mut(from) else {
+            return self.step_raft(message);
+        };
+        follower.heard = shared.now;
+        let last: Option<EntryId> = follower.sent.back().map(|(last, _)| *last);
+        if wire.kind == RaftKind::HeartbeatResponse {
+            if let Some(last) = last.filter(|_| follower.held.is_empty()) {
+                self.check_delivery(shared, from, last);
+            }
+            return self.step_raft(message);
+        }
+        if !wire.reject {
+            let bytes: usize = follower.release(shared, index);
+            self.convergence.delivered(from, bytes as u64);
+        }
+        let (before, made): (Option<Position>, usize) = (self.position(from), self.node.raft.msgs.len());
+        self.step_raft(message);
+        let Some(before) = before.filter(|before| wire.reject || before.state != ProgressState::Replicate) else {
+            return;
+        };
+        let is_probe_rejected: bool = wire.reject && before.state == ProgressState::Probe;
+        if self.position(from).is_some_and(|now| now.state != before.state)
+            || (is_probe_rejected && index + 1 == before.next)
+        {
+            self.discard_appends(shared, from, made);
+        } else if is_probe_rejected && last.is_some_and(|last| last.index == wire.index) {
+            self.discard_appends(shared, from, made);
+            if let Some(follower) = self.followers.get_mut(from) {
+                follower.wait_for_turn(shared, self.spec.group);
+            }
+        }
+    }
+
+    /// Sends an empty append after the last one, unless raft-rs does that.
+    fn check_delivery(&mut self, shared: &mut Shared, to: ReplicaId, last: EntryId) {
+        let is_paced: bool = self.followers.get_mut(to).is_some_and(|follower| follower.is_paced);
+        if !is_paced
+            && self
+                .position(to)
+                .is_none_or(|position| position.state != ProgressState::Probe)
+        {
+            return;
+        }
+        let mut message: Message = Message::default();
+        message.set_msg_type(MessageType::MsgAppend);
+        (message.from, message.to, message.term) = (self.replica.get(), to.get(), self.term());
+        (message.index, message.log_term, message.commit) =
+            (last.index.get(), last.term.get(), self.node.raft.raft_log.committed);
+        if let Some(wire) = self.stamped(shared, message) {
+            self.send_wire(shared, wire);
+        }
+    }
+
+    /// Forgets what is in flight to a follower, and its appends among the first `made` messages of raft-rs.
+    pub(super) fn discard_appends(&mut self, shared: &mut Shared, to: ReplicaId, made: usize) {
+        let is_stale =
+            |message: &mut Message| message.to == to.get() && message.get_msg_type() == MessageType::MsgAppend;
+        if !mutated!(shared.seeded, EmptyAppendJoined) {
+            self.node.raft.msgs.extract_if(..made, is_stale).for_each(drop);
+        }
+        if let Some(follower) = self.followers.get_mut(to) {
+            follower.release(shared, u64::MAX);
+            follower.held.clear();
+        }
+    }
+
+    /// What was sent to a follower may be lost: Raft probes it until it answers.
+    pub(super) fn unreachable(&mut self, shared: &mut Shared, replica: ReplicaId) {
+        self.discard_appends(shared, replica, self.node.raft.msgs.len());
+        self.node.report_unreachable(replica.get());
+    }
+
+    /// The link to a member has broken, and its queues are gone.
+    pub(crate) fn link_lost(&mut self, shared: &mut Shared, replica: ReplicaId) {
+        self.unreachable(shared, replica);
+        self.end_streams(shared, Some(replica));
+        self.rooms.note_absence(replica);
+        if let Some(follower) = self.followers.get_mut(replica) {
+            follower.is_waiting = false;
+        }
+    }
+
+    /// A replica that does not answer must not keep the window that it shares with the other replicas of its disk.
+    pub(super) fn tick_followers(&mut self, shared: &mut Shared) {
+        for place in 0..self.followers.0.len() {
+            let follower: &Follower = &self.followers.0[place];
+            if follower.sent_bytes > 0 && shared.now.since(follower.heard) >= shared.config.timing.election_timeout() {
+                self.unreachable(shared, follower.replica);
+            }
+        }
+    }
+
+    /// Forgets a member that has left, or all if leadership has ended.
+    pub(super) fn forget_followers(&mut self, shared: &mut Shared, only: Option<ReplicaId>) {
+        let is_gone = |follower: &mut Follower| only.is_none_or(|only| only == follower.replica);
+        for mut follower in Vec::from_iter(self.followers.0.extract_if(.., is_gone)) {
+            follower.release(shared, u64::MAX);
+            if follower.is_paced {
+                self.allow_appends(follower.replica, MESSAGES_IN_FLIGHT_MAX);
+            }
+        }
+        self.end_streams(shared, only);
+    }
+}

@@ -1,0 +1,60 @@
+//! Tells groups and gateways what happens to links: one comes up, breaks, or has capacity for a sender that waits.
+
+use cairn_api::ids::DiskId;
+
+use super::Running;
+use crate::disk::links::Turn;
+use crate::gateway::Gateway;
+
+impl Running {
+    pub(super) fn peer_up(&mut self, disk: DiskId) {
+        self.shared.links.connected(disk);
+        self.shared.beats.begin_session(disk, self.shared.config.seed);
+        for gateway in self.gateways.values_mut() {
+            gateway.link_up(&mut self.shared);
+        }
+    }
+
+    pub(super) fn peer_down(&mut self, disk: DiskId) {
+        self.shared.links.lost(disk);
+        for (number, group) in &mut self.groups {
+            if let Some(replica) = group.replica_on(disk) {
+                group.link_lost(&mut self.shared, replica);
+                self.dirty.insert(*number);
+            }
+        }
+        for gateway in self.gateways.values_mut() {
+            gateway.link_lost(&mut self.shared, disk);
+        }
+    }
+
+    /// Lets waiting senders go on as far as their links allow. No group may be dirty: all its entries must be in its log.
+    pub(super) fn give_turns(&mut self) {
+        while let Some((disk, turn)) = self.shared.next_turn() {
+            match turn {
+                Turn::Leader(number) => {
+                    if let Some(group) = self.groups.get_mut(&number) {
+                        group.take_turn(&mut self.shared, disk);
+                    }
+                }
+                Turn::Gateway(number) => {
+                    if let Some(gateway) = self.gateways.get_mut(&number) {
+                        gateway.pump(&mut self.shared);
+                    }
+                }
+            }
+        }
+        self.exchange();
+    }
+
+    pub(super) fn tick_links(&mut self) {
+        self.shared.tick_grants();
+        if self.shared.links.busy_gateways.is_empty() {
+            return;
+        }
+        self.shared.links.busy_gateways.retain(|disk, numbers| {
+            numbers.retain(|number| self.gateways.get(number).and_then(Gateway::busy_with) == Some(*disk));
+            !numbers.is_empty()
+        });
+    }
+}

@@ -1,0 +1,182 @@
+//! What flow control does beyond the figures of `cairn_sim::capped`: pauses, zones, grants, and followers that are slow or offline.
+
+use std::collections::BTreeSet;
+
+use cairn_api::ids::ReplicaId;
+use cairn_core::event::{Command, CommandReply, GroupStatus, RebuildLimit};
+use cairn_sim::capped::{Hardware, KIB, MIB, Pattern, World};
+use cairn_sim::cluster::{MILLISECOND, SECOND, Setup, node_id};
+
+fn tell(world: &mut World, node: usize, command: Command) {
+    assert_eq!(world.cluster.command(node, command), Ok(CommandReply::Done));
+}
+
+/// One volume that is written all over.
+fn filled(setup: Setup, bytes: u64) -> World {
+    let mut world: World = World::new(Hardware::Lan, setup);
+    world.add_volume(bytes, 0);
+    world.pass(0..1, Pattern::writes(MIB, 4), bytes);
+    world
+}
+
+fn with_short_log(seed: u64) -> Setup {
+    let mut setup: Setup = World::setup(seed);
+    setup.limits.log_kept_max = 16;
+    setup
+}
+
+#[test]
+fn a_paused_rebuild_sends_nothing_and_resumes_where_it_was() {
+    let mut world: World = filled(World::setup(1), 64 * MIB);
+    world.add_learners();
+    world.run_until("it begins", |world| world.cluster.nodes[3].caught_up_bytes > 4 * MIB);
+    tell(&mut world, 0, Command::LimitRebuilds(RebuildLimit::Paused));
+    world.run(SECOND);
+    let received: u64 = world.cluster.nodes[3].caught_up_bytes;
+    world.run(60 * SECOND);
+    assert!(received < 32 * MIB);
+    assert_eq!(
+        (world.cluster.nodes[3].caught_up_bytes, world.status(0).mark),
+        (received, None)
+    );
+    tell(&mut world, 0, Command::LimitRebuilds(RebuildLimit::Unlimited));
+    world.compare_replicas();
+    assert_eq!(world.cluster.nodes[3].caught_up_bytes, 64 * MIB);
+}
+
+#[test]
+fn no_limit_holds_back_a_replica_that_the_quorum_needs() {
+    for limit in [
+        RebuildLimit::Paused,
+        RebuildLimit::BytesPerSecond((256 * KIB).try_into().unwrap()),
+    ] {
+        let mut world: World = filled(with_short_log(2), 8 * MIB);
+        world.cluster.kill(2);
+        world.pass(0..1, Pattern::writes(64 * KIB, 4), 16 * MIB);
+        world.cluster.start(2);
+        (0..3).for_each(|node| tell(&mut world, node, Command::LimitRebuilds(limit)));
+        world.run(5 * SECOND);
+        assert_eq!(world.status(0).behind, [ReplicaId(3)]);
+        world.cluster.kill(1);
+        world.pass(0..1, Pattern::DATABASE, 1);
+        assert!(world.take_latencies(0)[0] < 5 * SECOND, "{limit:?}");
+    }
+}
+
+#[test]
+fn the_log_is_kept_for_an_offline_voter_while_that_is_cheaper_than_a_state() {
+    for (missed, transferred) in [(4 * MIB, 0), (16 * MIB, 8 * MIB)] {
+        let mut world: World = filled(with_short_log(3), 8 * MIB);
+        world.pass(0..1, Pattern::writes(16 * KIB, 4), 16 * MIB);
+        world.cluster.kill(2);
+        world.pass(0..1, Pattern::writes(16 * KIB, 4), missed);
+        world.cluster.start(2);
+        world.compare_replicas();
+        assert_eq!(world.cluster.nodes[2].caught_up_bytes, transferred);
+    }
+}
+
+#[test]
+fn writers_are_slowed_only_during_a_catch_up_and_the_status_says_so() {
+    let mut world: World = filled(World::setup(4), 32 * MIB);
+    world.cluster.kill(2);
+    world.start(0..1, Pattern::writes(128 * KIB, 16), u64::MAX);
+    world.run(2 * SECOND);
+    assert!(!world.status(0).is_slowing_writes);
+    world.cluster.start(2);
+    world.run(2 * SECOND);
+    let status: GroupStatus = world.status(0);
+    assert!(
+        status.is_slowing_writes && status.behind == [ReplicaId(3)],
+        "{status:?}"
+    );
+    assert!(
+        (50 * MIB..90 * MIB).contains(&status.backlogs[0].bytes_per_s)
+            && (100 * MIB..300 * MIB).contains(&status.backlogs[0].log_bytes),
+        "{status:?}"
+    );
+    world.cluster.pause(2, 60 * SECOND);
+    world.run(4 * SECOND);
+    assert!(!world.status(0).is_slowing_writes && world.run(SECOND / 2) > 100 * MIB);
+    assert!(world.take_latencies(0).pop().unwrap() < 250 * MILLISECOND);
+}
+
+#[test]
+fn a_slow_follower_buffers_only_what_it_has_granted_and_slows_nobody() {
+    let mut setup: Setup = World::setup(5);
+    setup.limits.receive_bytes_max = 2 << 20;
+    let mut world: World = filled(setup, 16 * MIB);
+    world.cluster.nodes[2].slowdown = 100;
+    world.start(0..1, Pattern::writes(256 * KIB, 32), u64::MAX);
+    for _ in 0..4 {
+        assert!(world.run(SECOND / 2) > 90 * MIB);
+        assert!(
+            world.cluster.nodes[2]
+                .core
+                .as_ref()
+                .unwrap()
+                .load()
+                .unwrap()
+                .payload_bytes
+                <= 3 * MIB
+        );
+    }
+}
+
+#[test]
+fn leadership_moves_into_the_clients_zone_unless_that_replica_avoids_leading() {
+    let mut world: World = World::new(Hardware::Lan, World::setup(6));
+    tell(&mut world, 1, Command::AvoidLeading(true));
+    tell(
+        &mut world,
+        3,
+        Command::SetZone(BTreeSet::from([node_id(1), node_id(3)])),
+    );
+    world.add_volume(MIB, 3);
+    world.run(10 * SECOND);
+    assert_eq!(world.needless_elections(), 0);
+    tell(&mut world, 1, Command::AvoidLeading(false));
+    world.run(60 * SECOND);
+    assert_eq!(
+        (
+            world.cluster.leader(world.volumes[0].spec.group),
+            world.needless_elections()
+        ),
+        (Some(1), 1)
+    );
+}
+
+#[test]
+fn the_long_frames_of_a_hard_disk_are_collected_and_survive_a_power_failure() {
+    let mut setup: Setup = Setup {
+        disk_bytes: 320 * MIB,
+        segment_bytes: 8 * MIB,
+        ..World::setup(7)
+    };
+    setup.limits.space.window_segments_max = None;
+    let mut world: World = World::new(Hardware::HardDisk, setup);
+    world.add_volume(128 * MIB, 0);
+    world.pass(
+        0..1,
+        Pattern {
+            is_random: true,
+            ..Pattern::writes(64 * KIB, 256)
+        },
+        400 * MIB,
+    );
+    world.compare_replicas();
+    assert!(world.cluster.space.moved > 0);
+    let digest: Command = Command::Digest(world.volumes[0].spec.group);
+    let before: CommandReply = world.cluster.command(0, digest.clone()).unwrap();
+    world.add_volume(16 * MIB, 0);
+    world.start(1..2, Pattern::writes(256 * KIB, 64), u64::MAX);
+    world.run(SECOND / 4);
+    (0..3).for_each(|node| world.cluster.crash(node));
+    (0..3).for_each(|node| world.cluster.start(node));
+    for volume in &world.volumes {
+        world.cluster.quiesce(&volume.spec);
+        world.cluster.load_maps(0);
+        world.cluster.check_applied_is_durable(0, volume.spec.group);
+    }
+    assert_eq!(world.cluster.command(0, digest), Ok(before));
+}
