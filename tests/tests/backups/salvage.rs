@@ -1,14 +1,14 @@
-//! A salvage loses blocks that a running restore has already written.
+//! A salvage loses blocks that a running restore, or a round of a copy, has already written.
 
 use std::process::Child;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::s3::{self, Server};
-use cairn_tests::{ClusterOptions, Tool, wait};
+use cairn_tests::{Cluster, ClusterOptions, Tool, wait};
 
 use crate::gate::{Gate, succeeds};
-use crate::sites::PATIENCE;
+use crate::sites::{PATIENCE, with_sites};
 use crate::user::{MIB, await_volume, json, noisy, read, typed};
 
 #[test]
@@ -32,17 +32,51 @@ fn a_restore_starts_over_after_a_salvage() -> Result<()> {
         let is_late = |request: &str| request.contains("/packs/") && range_start(request) > Some(6 * MIB);
         let worker: Child = gate.stop_at(restore, is_late, 0)?.context("nothing was fetched")?;
         await_volume(cluster, "new", |volume| volume["allocated_bytes"].as_u64() >= Some(MIB))?;
-        cluster.engines[1].kill()?;
-        cluster.engines[2].kill()?;
-        cluster.engines[0].start()?;
-        for line in ["cluster salvage --yes", "volume salvage new --yes"] {
-            wait::until(line, PATIENCE, || typed(cluster, line))?;
-        }
+        salvage_from_first(cluster, &["new"])?;
         gate.release(false);
         succeeds(worker)?;
         ensure!(read(cluster, "new")? == data, "the volume differs from its backup");
         Ok(())
     })
+}
+
+#[test]
+fn a_round_that_a_salvage_interrupts_is_applied_again() -> Result<()> {
+    with_sites(&ClusterOptions::default(), |[east, west], _| {
+        east.round().and_then(|_| west.round())?;
+        for name in ["data", "wal"] {
+            await_volume(west.cluster, name, |volume| volume["health"] == "healthy")?;
+        }
+        west.cluster.engines[0].kill()?;
+        let last: u64 = east.load(20)?.stop();
+        east.round()?;
+        // The first volume is written by then.
+        let is_pack = |request: &str| request.starts_with("GET /bucket/packs/");
+        let worker: Option<Child> = west.gate.stop_at(west.copy("run s3/shop --once"), is_pack, 1)?;
+        salvage_from_first(west.cluster, &["data", "wal"])?;
+        west.gate.release(false);
+        worker.context("it has downloaded only one pack")?.wait_with_output()?;
+        west.round()?;
+        west.copy("promote s3/shop --force --yes").ok()?;
+        ensure!(west.last()? == last, "the standby lacks a part of its round");
+        Ok(())
+    })
+}
+
+/// The first engine, which was down, is all that is left.
+fn salvage_from_first(cluster: &mut Cluster, volumes: &[&str]) -> Result<()> {
+    cluster.engines[1].kill()?;
+    cluster.engines[2].kill()?;
+    cluster.engines[0].start()?;
+    wait::until("the cluster is salvaged", PATIENCE, || {
+        typed(cluster, "cluster salvage --yes")
+    })?;
+    for name in volumes {
+        wait::until("the volume is salvaged", PATIENCE, || {
+            typed(cluster, &format!("volume salvage {name} --yes"))
+        })?;
+    }
+    Ok(())
 }
 
 fn range_start(request: &str) -> Option<u64> {

@@ -35,13 +35,28 @@ impl Replicator<'_> {
                 (round, positions.clone())
             }
             (_, Some(round))
-                if own.round() != Some(round) || role.phase_of(self.site.id()) == Some(Phase::Promoting) =>
+                if own.round() != Some(round)
+                    || role.phase_of(self.site.id()) == Some(Phase::Promoting)
+                    || self.has_lost_round(role, &own, round)? =>
             {
                 (round, BTreeMap::new())
             }
             _ => return self.catch_marks_up(role, &own),
         };
         self.download(role, &own, round, positions)
+    }
+
+    /// Whether a standby volume lacks the snapshot of the round on record, as after a salvage.
+    fn has_lost_round(self, role: &Role, own: &Record, round: &Round) -> Result<bool> {
+        for volume in role.members_of(round) {
+            if self.site.state(&volume)? == VolumeState::Fenced
+                && self.held(own, &volume)?.is_none()
+                && self.site.mark(&volume)?.holding != Holding::Own
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// A worker may have ended between saving a round and marking it. A former primary's volume keeps its mark until its writes are

@@ -76,6 +76,7 @@ pub fn release(site: &dyn Site, volumes: &BTreeSet<String>) -> Result<Option<u64
             delete_snapshots(site, volume, |name| name.ends_with(PARTIAL))?;
             site.cut(&only, &present)?;
             Rewriter::new(site, volume, token).reset(Some(name), &present)?;
+            site.confirm(volume, token)?;
         }
     }
     // Before any complete round is deleted, so that an interrupted release can be repeated.

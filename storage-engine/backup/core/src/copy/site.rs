@@ -94,7 +94,7 @@ pub trait Site: Sync {
 
     /// Fences clients and other workers, and returns a new token. Without `force`, a live client makes it fail with a conflict.
     fn fence(&self, volume: &str, force: bool) -> Result<u64>;
-    /// Fails unless this is still the latest token.
+    /// Fails unless this is still the latest token, and no salvage can have lost what was written under it.
     fn confirm(&self, volume: &str, token: u64) -> Result<()>;
     /// Lets clients in, if this is still the latest token.
     fn unfence(&self, volume: &str, token: u64) -> Result<()>;

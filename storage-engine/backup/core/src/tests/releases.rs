@@ -198,3 +198,21 @@ fn an_undeleted_former_primary_keeps_its_unsent_writes() {
     assert!(run.contents("east") == run.contents("west"));
     assert_eq!(run.world.state().violations.first(), None);
 }
+
+#[test]
+fn a_salvaged_standby_gets_its_round_back_without_the_primary() {
+    let run: Run = synced();
+    for (_, disk) in run
+        .clusters
+        .lock()
+        .unwrap()
+        .disks
+        .iter_mut()
+        .filter(|(key, _)| key.0 == "west")
+    {
+        (disk.head, disk.snapshots) = Default::default();
+    }
+    release(&run.model("west", 0), &volumes()).unwrap_err();
+    run.at("west", 0, |copy| copy.step(true)).unwrap();
+    assert!(released(&run) == run.contents("east"));
+}

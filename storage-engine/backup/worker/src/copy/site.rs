@@ -44,6 +44,8 @@ pub(super) struct ClusterSite {
     placement: Placement,
     begun: Instant,
     writer: Mutex<Option<Writer>>,
+    /// Each volume's latest token, and the volume's generation before it was taken. A salvage keeps the token, but may lose its writes.
+    tokens: Mutex<BTreeMap<String, (u64, u32)>>,
 }
 
 impl ClusterSite {
@@ -54,6 +56,7 @@ impl ClusterSite {
             placement,
             begun: Instant::now(),
             writer: Mutex::default(),
+            tokens: Mutex::default(),
         }
     }
 
@@ -286,6 +289,7 @@ impl Site for ClusterSite {
     }
 
     fn fence(&self, volume: &str, force: bool) -> Result<u64> {
+        let generation: u32 = self.cluster.volume(volume)?.generation;
         // Each attempt has its own token, so that one which lands late cannot give the volume back to this worker.
         let attached: api::Attachment =
             self.cluster
@@ -306,13 +310,24 @@ impl Site for ClusterSite {
                             _ => status,
                         })
                 })?;
+        self.tokens
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(volume.to_owned(), (attached.generation, generation));
         Ok(attached.generation)
     }
 
     fn confirm(&self, volume: &str, token: u64) -> Result<()> {
         // Opening renews the attachment, perhaps through another engine than that connection's.
         self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
-        Writer::open(&self.cluster, volume, token).map(drop)
+        Writer::open(&self.cluster, volume, token)?;
+        let now: (u64, u32) = (token, self.cluster.volume(volume)?.generation);
+        if self.tokens.lock().unwrap_or_else(PoisonError::into_inner).get(volume) != Some(&now) {
+            return Err(Error::Conflict(format!(
+                "volume '{volume}' was salvaged or fenced again meanwhile: try again"
+            )));
+        }
+        Ok(())
     }
 
     fn unfence(&self, volume: &str, token: u64) -> Result<()> {
