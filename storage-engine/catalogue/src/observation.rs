@@ -10,9 +10,6 @@ use crate::group::Group;
 use crate::rebuilds::RebuildProgress;
 use crate::vote::Verdict;
 
-/// How far a voter's log may end behind what is committed for it to count as up to date: what is on its way to a follower that keeps up.
-pub const BEHIND_MAX: u64 = 512;
-
 /// The trouble with a replica that answers and is behind.
 pub(crate) const CATCHING_UP: &str = "is catching up";
 
@@ -85,11 +82,23 @@ impl ReplicaReport {
         Some(RebuildProgress { left_bytes, ..*log })
     }
 
+    /// Why this replica is not up to date; `None` if it is. Health, drain approvals and so upgrades all go by this one rule.
+    ///
+    /// Only the leader can tell: a count of entries says nothing of their bytes, and the replicas' own reports are of different instants.
+    pub fn trouble(&self, id: ReplicaId, leader: Option<&Self>) -> Option<&'static str> {
+        match (self.role, leader) {
+            (ReplicaRole::Void, _) => Some("has lost its replica"),
+            _ if self.lacks_room => Some("has no space to keep up"),
+            (_, None) => Some("knows no leader"),
+            (ReplicaRole::Learner, _) => Some(CATCHING_UP),
+            (_, Some(leader)) => leader.lagging.contains(&id).then_some(CATCHING_UP),
+        }
+    }
+
     /// From what its core says.
     pub fn of(status: &GroupStatus) -> Self {
         let is_behind = |(replica, matched): &&(ReplicaId, LogIndex)| {
-            let is_late = matched.get() < status.first.get().saturating_sub(1).max(1)
-                || matched.get() + BEHIND_MAX < status.committed.get();
+            let is_late = matched.get() < status.first.get().saturating_sub(1).max(1);
             is_late || status.silent.contains(replica) || status.behind.contains(replica)
         };
         Self {
@@ -108,8 +117,20 @@ impl ReplicaReport {
                 status.catch_up.map(|catch_up| catch_up.staged_blocks),
             ),
             holder: Some(status.holder).filter(|holder| !holder.is_nil()),
-            backlogs: Vec::new(),
-            is_slowing_writes: false,
+            backlogs: status
+                .backlogs
+                .iter()
+                .map(|own| {
+                    (
+                        own.replica,
+                        RebuildProgress {
+                            bytes_per_s: own.bytes_per_s,
+                            left_bytes: own.log_bytes,
+                        },
+                    )
+                })
+                .collect(),
+            is_slowing_writes: status.is_slowing_writes,
             state_left_bytes: status
                 .catch_up
                 .map(|own| own.blocks.saturating_sub(own.staged_blocks) * BLOCK_BYTES),
@@ -185,13 +206,7 @@ impl Observation {
         let Some(report) = self.replicas.get(&member.replica).filter(|_| self.serves(member.disk)) else {
             return Some("does not answer");
         };
-        match (report.role, self.leader(group)) {
-            (ReplicaRole::Void, _) => Some("has lost its replica"),
-            _ if report.lacks_room => Some("has no space to keep up"),
-            (_, None) => Some("knows no leader"),
-            (ReplicaRole::Learner, _) => Some(CATCHING_UP),
-            (_, Some((_, leader))) => leader.lagging.contains(&member.replica).then_some(CATCHING_UP),
-        }
+        report.trouble(member.replica, self.leader(group).map(|(_, leader)| leader))
     }
 
     /// Whether all members are up to date, and none comes or goes.

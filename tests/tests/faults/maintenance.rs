@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::ledger::Ledger;
 use cairn_tests::load::{Load, Plan};
+use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
 use serde_json::Value;
 
@@ -197,5 +198,28 @@ fn a_cluster_of_one_node_grows_and_a_new_zone_gets_a_replica_of_everything() -> 
             told["writes"].to_string().contains("no further replica may fail")
         })?;
         verify(cluster, load)
+    })
+}
+
+#[test]
+fn a_paused_move_outlasts_restarts_and_ends_once_it_is_resumed() -> Result<()> {
+    with_fresh(&ClusterOptions::default(), |cluster| {
+        cairn(cluster, "volume create one --size 8MiB --replicas 1 --near a")?;
+        let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), "one")?;
+        client.write(0, &vec![7; 1 << 20]).and_then(|()| client.disconnect())?;
+        refused(cluster, "cluster rebuilds --rate 4KiB", "at least 1 MiB")?;
+        cairn(cluster, "cluster rebuilds --pause --rate 2MiB")?;
+        cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
+        cluster.start_engines().and_then(|()| cluster.wait_ready())?;
+        until(cluster, "cluster status", |status| {
+            status["problems"][0]["id"] == "RebuildsPaused" && status["volumes"][0]["health"] == "healthy"
+        })?;
+        scene::in_step(cluster, &[0, 1, 2])?;
+        cairn(cluster, "volume move one --from a --to b --no-wait")?;
+        until(cluster, "cluster rebuilds", |told| told["running"][0]["node"] == "b")?;
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        ensure!(nodes(&cluster.volume("one")?) == "a", "it has moved during the pause");
+        ensure!(cairn(cluster, "cluster rebuilds --resume")?["bytes_per_s_max"] == 2 << 20);
+        until(cluster, "volume show one", |volume| nodes(volume) == "b")
     })
 }

@@ -431,7 +431,14 @@ pub(crate) fn replica_report(status: &api::ReplicaStatus) -> ReplicaReport {
         state_left_bytes: status
             .catch_up
             .map(|own| own.estimated_blocks.saturating_sub(own.staged_blocks) * cairn_api::units::BLOCK_BYTES),
-        lagging: status.lagging_replica_ids.iter().copied().map(ReplicaId).collect(),
+        // The earliest releases send only the second list.
+        lagging: status
+            .lagging_replica_ids
+            .iter()
+            .chain(&status.behind_replica_ids)
+            .copied()
+            .map(ReplicaId)
+            .collect(),
     }
 }
 

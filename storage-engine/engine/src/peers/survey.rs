@@ -8,7 +8,7 @@ use cairn_api::client::{STANDBY, is_standby};
 use cairn_api::control as api;
 use cairn_api::ids::{DiskId, GroupId, NodeId, ReplicaId};
 use cairn_catalogue::VolumeKey;
-use cairn_catalogue::observation::BEHIND_MAX;
+use cairn_catalogue::observation::ReplicaReport;
 use cairn_catalogue::{Catalogue, RebuildProgress, ReplicaRecord, VolumePhase, VolumeRecord, generation};
 use cairn_core::event::{Command, CommandReply, GroupStatus, Member};
 use tonic::{Response, Status};
@@ -502,39 +502,44 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
         };
     }
     if volume.phase() != VolumePhase::Deleting && volume.has_majority() {
-        let leader_committed = leader.as_ref().map_or(0, |(_, status)| status.committed);
-        let behind = leader
-            .as_ref()
-            .map_or(&[][..], |(_, status)| &status.behind_replica_ids);
-        let going = &message.departing_replica_ids;
-        let staying = || {
-            message
-                .replicas
-                .iter()
-                .filter(|replica| !going.contains(&replica.replica_id))
-        };
-        let (all, alive) = (staying().count(), staying());
-        let alive = alive
-            .filter(|replica| {
-                let status = replica.status.as_ref();
-                // One that is cut off from the replication network answers here, and keeps campaigning.
-                let is_cut_off: bool = status.is_some_and(|own| own.role == "candidate")
-                    && leader.is_some_and(|(_, leader)| leader.lagging_replica_ids.contains(&replica.replica_id));
-                let stays_behind = || is_cut_off || behind.contains(&replica.replica_id);
-                is_alive(status) && keeps_up(status, leader_committed) && !stays_behind()
+        message.health = leader
+            .filter(|(_, status)| !is_stalled(catalogue, volume, survey, &status.holder))
+            .map_or("unavailable", |(_, status)| {
+                health_under(status, &message, volume.policy.replicas.unwrap_or(0))
             })
-            .count();
-        let serves: bool = leader
-            .as_ref()
-            .is_some_and(|(_, status)| !is_stalled(catalogue, volume, survey, &status.holder));
-        message.health = match (serves, alive) {
-            (true, alive) if alive == all && all >= volume.policy.replicas.unwrap_or(0) as usize => "healthy",
-            (true, alive) if alive * 2 > all => "degraded",
-            _ => "unavailable",
-        }
-        .to_owned();
+            .to_owned();
     }
     message
+}
+
+/// The health of a volume whose leader serves. A replica that catches up from the log is not up to date, but is part of a quorum.
+fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_wanted: u32) -> &'static str {
+    let leader: ReplicaReport = convert::replica_report(leader);
+    let (mut all, mut serving, mut up_to_date): (u32, u32, u32) = (0, 0, 0);
+    for replica in volume
+        .replicas
+        .iter()
+        .filter(|replica| !volume.departing_replica_ids.contains(&replica.replica_id))
+    {
+        all += 1;
+        let Some(status) = replica.status.as_ref().filter(|status| is_alive(Some(status))) else {
+            continue;
+        };
+        let is_current: bool = convert::replica_report(status)
+            .trouble(ReplicaId(replica.replica_id), Some(&leader))
+            .is_none();
+        // One that is cut off from the replication network answers here, and keeps campaigning.
+        let takes_entries: bool = status.role != "candidate" && status.lacking_bytes == 0 && status.catch_up.is_none();
+        up_to_date += u32::from(is_current);
+        serving += u32::from(is_current || takes_entries);
+    }
+    if up_to_date == all && all >= replicas_wanted {
+        "healthy"
+    } else if serving * 2 > all {
+        "degraded"
+    } else {
+        "unavailable"
+    }
 }
 
 /// The replicas that the leader is bringing up to date.
@@ -568,10 +573,6 @@ fn holder_name(catalogue: &Catalogue, survey: &Survey, holder: &str) -> String {
         (Ok(_), Some(name)) => name.clone(),
         (Ok(holder), None) => catalogue.holder_name(holder),
     }
-}
-
-fn keeps_up(status: Option<&api::ReplicaStatus>, leader_committed: u64) -> bool {
-    status.is_some_and(|status| status.last + BEHIND_MAX >= leader_committed && status.lacking_bytes == 0)
 }
 
 fn is_alive(status: Option<&api::ReplicaStatus>) -> bool {
@@ -652,10 +653,30 @@ mod tests {
             "degraded",
             "the third comes later"
         );
-        let behind = api::ReplicaStatus {
-            last: 10,
-            ..status("follower", 2)
+    }
+
+    #[test]
+    fn the_leader_says_who_is_up_to_date_whatever_the_count_of_entries() {
+        let replica = |replica_id: u64| api::Replica {
+            replica_id,
+            status: Some(status("follower", 2)),
+            ..Default::default()
         };
-        assert!(keeps_up(Some(&behind), 10 + BEHIND_MAX) && !keeps_up(Some(&behind), 11 + BEHIND_MAX));
+        let volume: api::Volume = api::Volume {
+            replicas: [1, 2, 3].map(replica).into(),
+            ..Default::default()
+        };
+        for (committed, lagging_replica_ids, expected) in [
+            (9000, vec![], "healthy"),
+            (1, vec![3], "degraded"),
+            (1, vec![2, 3], "degraded"),
+        ] {
+            let leader: api::ReplicaStatus = api::ReplicaStatus {
+                committed,
+                lagging_replica_ids,
+                ..status("leader", 2)
+            };
+            assert_eq!(health_under(&leader, &volume, 3), expected);
+        }
     }
 }

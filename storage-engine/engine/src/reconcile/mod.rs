@@ -9,6 +9,7 @@ mod bin;
 mod catalogue_log;
 mod clones;
 mod copy_leases;
+mod core_settings;
 mod disk_ends;
 mod expand;
 mod failure_detector;

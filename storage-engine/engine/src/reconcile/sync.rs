@@ -72,6 +72,7 @@ pub async fn run(engine: Arc<Engine>) {
         watch::run::<super::bin::BinDriver>(Arc::clone(&engine)),
         watch::run::<super::points::PointDriver>(Arc::clone(&engine)),
         watch::run::<super::copy_leases::CopyLeases>(Arc::clone(&engine)),
+        watch::run::<super::core_settings::CoreSettings>(Arc::clone(&engine)),
         super::metering::run(&engine),
         super::tiers::run(&engine),
         super::stalls::run(&engine),

@@ -1,0 +1,94 @@
+//! Tells each of this engine's cores the cluster's limit on rebuilds, and which nodes share its zone.
+//!
+//! A core keeps both in memory only, so a disk's new thread is told again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, NodeId};
+use cairn_catalogue::{Catalogue, NodeRecord, RebuildSettings};
+use cairn_core::event::{Command, RebuildLimit};
+
+use super::watch::Task;
+use crate::disks::{DiskThread, ask};
+use crate::state::Engine;
+
+/// How long a core may take for a command.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The background task's memory.
+#[derive(Default)]
+pub(super) struct CoreSettings {
+    commands: Vec<Command>,
+    /// The threads that have confirmed those.
+    told: BTreeMap<DiskId, Weak<dyn DiskThread>>,
+}
+
+impl Task for CoreSettings {
+    const BUSY_PAUSE: Duration = Self::IDLE_PAUSE;
+    const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+    async fn pass(&mut self, engine: &Arc<Engine>) -> bool {
+        let view: Arc<Catalogue> = engine.meta.view();
+        let commands: Vec<Command> = vec![
+            Command::LimitRebuilds(limit(view.rebuilds())),
+            Command::SetZone(zone_of(&view, engine.node())),
+        ];
+        if commands != self.commands {
+            (self.commands, self.told) = (commands, BTreeMap::new());
+        }
+        for (disk, thread) in engine.disks.serving() {
+            let own: Weak<dyn DiskThread> = Arc::downgrade(&thread);
+            // Commands would pile up before a thread that is blocked.
+            if self.told.get(&disk).is_some_and(|told| told.ptr_eq(&own)) || thread.is_unresponsive() {
+                continue;
+            }
+            let mut is_told: bool = true;
+            for command in &self.commands {
+                is_told &= ask(&thread, command.clone(), PATIENCE).await.is_ok();
+            }
+            self.told.extend(is_told.then_some((disk, own)));
+        }
+        false
+    }
+}
+
+const fn limit(settings: RebuildSettings) -> RebuildLimit {
+    match settings.bytes_per_s {
+        _ if settings.is_paused => RebuildLimit::Paused,
+        Some(rate) => RebuildLimit::BytesPerSecond(rate),
+        None => RebuildLimit::Unlimited,
+    }
+}
+
+/// The nodes in a node's zone; none if it has no zone.
+fn zone_of(catalogue: &Catalogue, node: NodeId) -> BTreeSet<NodeId> {
+    let zone: &str = catalogue.nodes.get(&node).map_or("", NodeRecord::zone);
+    catalogue
+        .nodes
+        .values()
+        .filter(|other| !zone.is_empty() && other.zone() == zone)
+        .map(|other| other.id)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_catalogue::samples::{node, sample};
+
+    use super::*;
+
+    #[test]
+    fn nodes_without_a_zone_share_none() {
+        let mut catalogue: Catalogue = sample(5);
+        for (number, zone) in [(1, "x"), (2, "y"), (3, "x")] {
+            catalogue
+                .nodes
+                .update(node(number), |own| zone.clone_into(&mut own.located.zone))
+                .unwrap();
+        }
+        assert_eq!(zone_of(&catalogue, node(1)), [1, 3].map(node).into());
+        assert!(zone_of(&catalogue, node(4)).is_empty());
+    }
+}
