@@ -121,7 +121,7 @@ mutations! {
         caught by "the history: a holder that slept sends its old writes again under a fresh epoch".
     AnchorLandsLate, "anchor-lands-late":
         "A disk is opened though an anchor may still be under way to it.";
-        caught by "a node that loses power twice in a row gives its disk up, though nothing is wrong with it".
+        caught by "comparing the two anchors of a disk that has just been opened".
     WritesOutliveClient, "writes-outlive-client":
         "A gateway takes the volume for the writes of a client that is gone, however late.";
         caught by "the history: what a client left behind undoes what another node has written since".

@@ -137,7 +137,7 @@ impl Group {
             ProgressState::Probe => wire.index.get() + 1 == next && follower.sent.is_empty(),
             ProgressState::Snapshot => false,
         };
-        if !is_due {
+        if !is_due && !mutated!(shared.seeded, EmptyAppendJoined) {
             return;
         }
         if wire.entries.is_empty() {

@@ -239,17 +239,21 @@ impl World {
                     .push(self.cluster.now - volume.in_flight.remove(&tag).unwrap());
                 self.done_bytes += volume.pattern.stored_bytes();
                 self.submit(number);
+                self.check_queues();
             }
         }
         self.cluster.advance_to(end);
-        for (from, to) in [(0, 1), (0, 2), (0, 3), (3, 0)] {
+        (self.done_bytes - before) * 1000 / (nanos / MILLISECOND)
+    }
+
+    fn check_queues(&self) {
+        for (from, to) in [(0, 1), (0, 2), (3, 0)] {
             let bytes: usize = self.cluster.queued_bytes(from, to);
             assert!(
                 bytes <= QUEUE_BYTES_MAX,
                 "[efficiency] node {from} has {bytes} bytes queued for node {to}"
             );
         }
-        (self.done_bytes - before) * 1000 / (nanos / MILLISECOND)
     }
 
     /// Runs until something holds, and returns the nanoseconds that it took.

@@ -61,6 +61,16 @@ impl Cluster {
         last_table(&self.nodes[number].disk)
     }
 
+    /// A node has opened its disk. It must have rewritten both anchors, or a delayed write could still replace one.
+    pub(super) fn check_anchors(&self, number: usize) {
+        let disk: &SimDisk = &self.nodes[number].disk;
+        let [first, second]: [Option<Bytes>; 2] = ANCHOR_OFFSETS.map(|offset| disk.read(offset, BLOCK_SIZE).ok());
+        assert!(
+            disk.was_harmed || first == second,
+            "[checkpoint] node {number} serves without having rewritten its anchors"
+        );
+    }
+
     /// A node writes the first bytes of a segment.
     pub(super) fn check_begun(&mut self, number: usize, segment: u32) {
         let node = &self.nodes[number];

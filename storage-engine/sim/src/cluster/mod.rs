@@ -551,6 +551,7 @@ impl Cluster {
 
     fn on_recovered(&mut self, number: usize, summary: RecoverySummary) {
         self.nodes[number].open_log(&summary);
+        self.check_anchors(number);
         assert!(self.nodes[number].recovered.is_none(), "recovered twice");
         // Whoever places a volume would take the disk for a full one.
         assert!(

@@ -26,20 +26,21 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
         Mutation::LeaseKeptOnTransfer => 6,
         Mutation::ChangesMissTrims | Mutation::UnreadableTakenForEnd => 7,
         Mutation::LeaseFromArrival | Mutation::MovedIntoHead => 8,
-        Mutation::ResendsUnderSameEpoch => 83,
+        Mutation::ResendsUnderSameEpoch => 5,
         Mutation::FlattenOverwritesNewer => 42,
         Mutation::HardStateForgotten => 9,
         Mutation::ReadUnchecked | Mutation::RepairUnchecked => 11,
-        Mutation::CutByRequest => 12,
+        Mutation::CutByRequest => 3,
         Mutation::TrimShowsBase => 16,
         Mutation::RangeRefusalTrusted => 17,
         Mutation::RemovalNotListed => 21,
         Mutation::HoldForgotten | Mutation::ReadsWithoutLease | Mutation::ResumesAfterTheft => 22,
         Mutation::MembersForgotten => 26,
         Mutation::ReceivedPayloadUnchecked => 28,
-        Mutation::AnchorLandsLate => 281,
         Mutation::EdgesBeforeAttachment => 233,
-        Mutation::FullWindowDrops | Mutation::PayloadNotRetained => 9,
+        Mutation::FullWindowDrops => 9,
+        Mutation::PayloadNotRetained => 36,
+        Mutation::VotesAfterRestart => 16,
         Mutation::WritersNeverSlowed => 5,
         Mutation::SkipsTrimmedLeaf => 8,
         Mutation::ScrubIgnoresClients => 3,
@@ -51,6 +52,7 @@ pub(crate) const fn known_seed(mutation: Mutation) -> u64 {
 /// The scenario that was written for a fault which few seeds meet, with one set of latencies and requests after the other.
 pub(crate) fn written_scenarios(mutation: Mutation) -> impl Iterator<Item = Scenario> {
     let text: &str = match mutation {
+        Mutation::AnchorLandsLate => include_str!("../../tests/scenarios/anchor-under-way.json"),
         Mutation::NeverRenewed => include_str!("../../tests/scenarios/away-while-rewritten.json"),
         Mutation::ScrubUnchecked => include_str!("../../tests/scenarios/rot-that-nobody-reads.json"),
         Mutation::TailPayloadUnchecked => include_str!("../../tests/scenarios/torn-payload.json"),
@@ -67,7 +69,7 @@ pub(crate) fn written_scenarios(mutation: Mutation) -> impl Iterator<Item = Scen
         Mutation::InstalledBeforeCheckpoint => include_str!("../../tests/scenarios/restart-after-state.json"),
         _ => "",
     };
-    (1..=20).map_while(move |seed| {
+    (known_seed(mutation)..).take(20).map_while(move |seed| {
         Some(Scenario {
             seed,
             ..serde_json::from_str(text).ok()?

@@ -114,7 +114,7 @@ impl Group {
             }
             let rows: &[StagedRow] = batch.rows.get(&number).map_or(&[], Vec::as_slice);
             match self.map.stage_leaf(number, batch.end, rows, batch.kept(number), |run| {
-                shared.segments.born(run)
+                shared.segments.born(run);
             }) {
                 Ok(slots) => cost += slots,
                 Err(Mismatch) if batch.is_in_full => {
