@@ -772,6 +772,7 @@ impl Running {
                 Postponed::Request(origin, group, op) => {
                     self.for_peer(group, |group, shared| group.request(shared, origin, op));
                 }
+                Postponed::Stream(group, to) => self.for_peer(group, |group, shared| group.resume_stream(shared, to)),
                 Postponed::Command(id, command) => self.command(id, command),
             }
         }

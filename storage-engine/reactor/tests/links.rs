@@ -459,7 +459,7 @@ fn a_peer_that_stops_reading_fills_its_own_bound_only() {
         queued_most = queued_most.max(link(stalled_peer).bytes_queued.load(Ordering::Relaxed));
     }
     assert!(
-        (32 << 20..=66 << 20).contains(&queued_most),
+        (84 << 20..=98 << 20).contains(&queued_most),
         "{queued_most} bytes were queued for the stalled peer"
     );
     assert!(

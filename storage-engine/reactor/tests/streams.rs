@@ -374,9 +374,10 @@ fn a_write_that_waited_for_memory_is_dropped_if_its_client_has_left() {
         });
         let (reactor, _) = bench.start("disk", machine);
         let mut other: UnixStream = connect(&reactor);
-        for tag in 0..12 {
+        // Long writes get three quarters of the memory, and short ones another eighth.
+        for (tag, length) in (0..).zip([LENGTH; 12].into_iter().chain([LENGTH / 4; 8])) {
             other
-                .write_all(&[request(1, tag, LENGTH), vec![1; LENGTH]].concat())
+                .write_all(&[request(1, tag, length), vec![1; length]].concat())
                 .unwrap();
             reply(&mut other);
         }

@@ -34,7 +34,8 @@ pub(crate) struct JointRead {
 pub(crate) struct JointPlaces(Box<[PiecePlace]>);
 
 impl JointPlaces {
-    /// Each piece with its data, unless the read has failed.
+    /// Each piece with its data, unless the read has failed. The data is a copy: it may wait long for a link, and would keep the whole
+    /// read, gaps included, in the buffers that clients and peers need.
     pub(crate) fn split(&self, result: &Result<Bytes, DiskFault>) -> impl Iterator<Item = (PiecePlace, Option<Bytes>)> {
         self.0.iter().map(move |place| {
             let skipped: u64 = place.run.block - self.0[0].run.block;
@@ -43,7 +44,7 @@ impl JointPlaces {
                 result
                     .as_ref()
                     .ok()
-                    .map(|data| slice_of(data, skipped, place.run.count)),
+                    .map(|data| Bytes::copy_from_slice(&slice_of(data, skipped, place.run.count))),
             )
         })
     }

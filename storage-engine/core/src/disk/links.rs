@@ -19,6 +19,8 @@ pub(super) struct Link {
     pub(super) queued_bytes: usize,
     /// Of appends that the peer has not acknowledged.
     appended_bytes: usize,
+    /// What light volumes have sent past waiting leaders since the last turn. Beyond a window they wait too, or no turn might come.
+    bypassed_bytes: usize,
     /// A smaller window than usual, and until when it holds.
     pub(super) grant: Option<(usize, Timestamp)>,
     /// Leaders that wait for the window, and gateways that wait for the queue.
@@ -110,6 +112,28 @@ impl Link {
         self.appended_bytes < window_bytes && self.queued_bytes < queue_bytes_max
     }
 
+    fn take(
+        &mut self,
+        window_bytes: usize,
+        queue_bytes_max: usize,
+        own_bytes: usize,
+        bytes: usize,
+        has_turn: bool,
+    ) -> bool {
+        if has_turn || (self.leaders.is_empty() && self.takes_appends(window_bytes, queue_bytes_max)) {
+            self.bypassed_bytes = 0;
+        } else if own_bytes + bytes <= LIGHT_BYTES_MAX
+            && self.bypassed_bytes < window_bytes
+            && self.takes_appends(2 * window_bytes, queue_bytes_max)
+        {
+            self.bypassed_bytes += bytes;
+        } else {
+            return false;
+        }
+        self.appended_bytes += bytes;
+        true
+    }
+
     /// Requests leave a window's worth of the queue to the others.
     const fn takes_requests(&self, queue_bytes_max: usize) -> bool {
         self.queued_bytes < queue_bytes_max - queue_bytes_max / WINDOWS_PER_LINK
@@ -137,13 +161,7 @@ impl Shared {
         };
         let queue_bytes_max: usize = self.config.limits.link_bytes_max;
         let window_bytes: usize = link.window_bytes(queue_bytes_max, self.now);
-        let is_admitted: bool = if own_bytes + bytes <= LIGHT_BYTES_MAX {
-            link.takes_appends(2 * window_bytes, queue_bytes_max)
-        } else {
-            link.leaders.is_empty() && link.takes_appends(window_bytes, queue_bytes_max)
-        } || has_turn;
-        link.appended_bytes += bytes * usize::from(is_admitted);
-        is_admitted
+        link.take(window_bytes, queue_bytes_max, own_bytes, bytes, has_turn)
     }
 
     /// Whether a gateway may queue a write to a disk. If not, it gets a turn later.
@@ -188,5 +206,27 @@ impl Shared {
                 .then(|| link.gateways.pop_front())?;
             Some((*disk, Turn::Gateway((*admitted)?)))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn light_volumes_pass_a_full_window_but_do_not_keep_it_full() {
+        const MIB: usize = 1 << 20;
+        let mut link: Link = Link {
+            appended_bytes: MIB,
+            leaders: [GroupId(2)].into(),
+            ..Link::default()
+        };
+        assert!(!link.take(MIB, 3 * MIB, 0, MIB, false));
+        let is_passed = |_: &u32| {
+            link.appended_bytes = MIB;
+            link.take(MIB, 3 * MIB, 0, MIB / 8, false)
+        };
+        assert_eq!((0..100).take_while(is_passed).count(), 8);
+        assert!(link.take(MIB, 3 * MIB, 0, MIB / 2, true) && link.take(MIB, 3 * MIB, 0, MIB / 8, false));
     }
 }

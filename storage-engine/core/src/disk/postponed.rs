@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cairn_api::ids::{DiskId, GroupId};
+use cairn_api::ids::{DiskId, GroupId, ReplicaId};
 use cairn_format::peer::{GatewayOp, PeerMessage};
 
 use crate::disk::base::MapRead;
@@ -18,6 +18,8 @@ const ACTIVE_MAX: usize = 64;
 pub(crate) enum Postponed {
     Read(MapRead),
     Peer(DiskId, PeerMessage),
+    /// The state transfer to this member.
+    Stream(GroupId, ReplicaId),
     Request(Origin, GroupId, GatewayOp),
     Command(CommandId, Command),
 }

@@ -41,6 +41,15 @@ struct Waiting {
     purpose: ReadPurpose,
 }
 
+/// A read that the disk was asked for.
+#[derive(Debug)]
+struct Started {
+    offset: u64,
+    length: u32,
+    is_for_client: bool,
+    since: Timestamp,
+}
+
 impl Waiting {
     const fn is_for_client(&self) -> bool {
         !matches!(self.purpose, ReadPurpose::Outbox { .. } | ReadPurpose::CatchUp { .. })
@@ -51,8 +60,7 @@ impl Waiting {
 #[derive(Debug)]
 pub(crate) struct Reading {
     waiting: FairQueue<Waiting>,
-    /// Length of each that the disk was asked for, whether a client waits for it, and since when.
-    under_way: Ring<(u32, bool, Timestamp)>,
+    under_way: Ring<Started>,
     depth: usize,
     bytes: u64,
 }
@@ -76,10 +84,12 @@ impl Reading {
         self.waiting.len()
     }
 
-    /// Whether one of those that wait is of blocks in this range of the disk.
+    /// Whether a read is of blocks in this range of the disk. One that has waited may start after its segment was retired, so its number
+    /// does not protect it.
     pub(crate) fn is_about(&self, blocks: &Range<u64>) -> bool {
         let range = blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES;
         self.waiting.iter().any(|waiting| range.contains(&waiting.offset))
+            || self.under_way.values().any(|started| range.contains(&started.offset))
     }
 
     /// The group is gone; nobody waits for what it wanted to read. What the disk was asked for still comes.
@@ -114,7 +124,13 @@ impl Shared {
 
     /// A read has ended; whether it was a client's or not.
     pub(crate) fn read_ended_on_disk(&mut self, io: IoId) {
-        if let Some((length, is_for_client, since)) = self.reading.under_way.remove(io.0) {
+        if let Some(Started {
+            length,
+            is_for_client,
+            since,
+            ..
+        }) = self.reading.under_way.remove(io.0)
+        {
             if is_for_client {
                 self.throttle.served(Kind::Read, since, self.now);
             }
@@ -142,9 +158,34 @@ impl Shared {
     }
 
     fn start_read(&mut self, read: Waiting) {
-        let begun: (u32, bool, Timestamp) = (read.length, read.is_for_client(), self.now);
+        let begun: Started = Started {
+            offset: read.offset,
+            length: read.length,
+            is_for_client: read.is_for_client(),
+            since: self.now,
+        };
         self.read(read.offset, read.length, read.purpose);
         self.reading.under_way.insert(self.io.last().0, begun);
         self.reading.bytes += u64::from(read.length);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_in_flight_keeps_its_segment() {
+        let mut reading: Reading = Reading::new(true);
+        reading.under_way.insert(
+            1,
+            Started {
+                offset: 600 * BLOCK_BYTES,
+                length: 4096,
+                is_for_client: false,
+                since: Timestamp::default(),
+            },
+        );
+        assert!(reading.is_about(&(512..1024)) && !reading.is_about(&(0..512)));
     }
 }

@@ -1,7 +1,8 @@
 //! Keeps durable payload in memory for followers that wait for a window, so that a full link costs no reads from the leader's disk.
 //!
-//! What is not committed is bounded by the gateways' windows. What is committed is kept only within a budget for the whole disk: a
-//! follower that falls further behind is served from the log.
+//! It is kept within a budget for the whole disk, and a follower that falls further behind is served from the log. The budget is less than
+//! the buffers that only peers may use: a link must be able to deliver the acknowledgements that free it. Uncommitted writes of a local
+//! gateway do not count, because the gateway keeps their payload anyway.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -9,11 +10,14 @@ use std::ops::RangeInclusive;
 use raft::ProgressState;
 
 use super::Group;
-use crate::disk::Shared;
+use crate::disk::{Origin, Shared};
 use crate::mutation::mutated;
 
-/// Consecutive ranges of entries, with the bytes of each.
-pub(super) type Retained = VecDeque<(RangeInclusive<u64>, usize)>;
+/// Consecutive ranges of entries, with the bytes of the first ones, which count against the budget.
+pub(super) type Retained = VecDeque<(RangeInclusive<u64>, Option<usize>)>;
+
+/// The budget is this part of what the disk grants to its peers, as a divisor.
+const BUDGET_PART: usize = 3;
 
 impl Group {
     /// Whether one of these entries is the next for some follower.
@@ -31,18 +35,34 @@ impl Group {
         if (self.retained.is_empty() && !self.is_awaited(&entries)) || mutated!(shared.seeded, PayloadNotRetained) {
             return self.node.mut_store().release_payload(entries);
         }
-        let kept = entries.clone().filter_map(|index| self.node.store().get(index));
-        let bytes: usize = kept.map(|entry| entry.payload.len()).sum();
-        shared.retained_bytes += bytes;
-        self.retained.push_back((entries, bytes));
+        self.retained.push_back((entries, None));
+    }
+
+    fn charge_retained(&mut self, shared: &mut Shared) {
+        let charged: usize = self.retained.partition_point(|(_, bytes)| bytes.is_some());
+        for (entries, charge) in self.retained.range_mut(charged..) {
+            if self
+                .proposals
+                .get(*entries.end())
+                .is_some_and(|proposal| matches!(proposal.origin, Origin::Local(_)))
+            {
+                return;
+            }
+            let kept = entries.clone().filter_map(|index| self.node.store().get(index));
+            shared.retained_bytes += *charge.insert(kept.map(|entry| entry.payload.len()).sum());
+        }
     }
 
     /// Releases what was sent, or exceeds the budget.
     #[inline]
     pub(super) fn release_retained(&mut self, shared: &mut Shared) {
-        while let Some((entries, _)) = self.retained.front() {
-            let is_affordable: bool = shared.retained_bytes <= shared.config.limits.receive_bytes_max
-                || *entries.end() > self.node.raft.raft_log.committed;
+        if self.retained.is_empty() {
+            return;
+        }
+        self.charge_retained(shared);
+        while let Some((entries, charge)) = self.retained.front() {
+            let is_affordable: bool =
+                charge.is_none() || shared.retained_bytes <= shared.config.limits.receive_bytes_max / BUDGET_PART;
             if is_affordable && self.is_awaited(entries) {
                 return;
             }
@@ -55,7 +75,7 @@ impl Group {
         let Some((entries, bytes)) = self.retained.pop_front() else {
             return false;
         };
-        shared.retained_bytes -= bytes;
+        shared.retained_bytes -= bytes.unwrap_or(0);
         self.node.mut_store().release_payload(entries);
         true
     }

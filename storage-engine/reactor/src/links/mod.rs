@@ -44,9 +44,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const GREETING_TIME_MAX: Duration = Duration::from_secs(3);
 /// A link that stood for so long starts again with the shortest pause.
 const STEADY_TIME: Duration = Duration::from_secs(5);
-/// Bytes that may wait for one peer. The core's windows hold all payload back long before, so a queue of this size means a peer that has
+/// Bytes that may wait for one peer. The core's windows keep it below 84 MiB, so a queue of this size means a peer that has
 /// taken nothing for a very long time, and the link is dropped.
-const QUEUE_BYTES_MAX: usize = 128 << 20;
+const QUEUE_BYTES_MAX: usize = 96 << 20;
 // A frame of several messages is within all bounds of the format.
 const _: () = assert!(SEND_BYTES_MAX <= BODY_BYTES_MAX);
 /// Bytes received at once while greeting: a chain of certificates.

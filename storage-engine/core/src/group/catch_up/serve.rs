@@ -56,7 +56,7 @@ struct Stream {
     /// What the answers so far count for against the grant.
     sent_bytes: u64,
     answers: VecDeque<StateAnswer>,
-    /// Its request is postponed until leaves are loaded.
+    /// It is postponed until leaves are loaded.
     is_paging: bool,
 }
 
@@ -128,7 +128,6 @@ impl Group {
             .find(|stream| stream.replica == replica && stream.is_continued_by(&request, shared))
         {
             Some(stream) => {
-                stream.is_paging = false;
                 let limit = |request: &CatchUpRequest| request.stream.map(|grant| grant.limit_bytes);
                 if limit(&request) > limit(&stream.request) {
                     stream.request = request;
@@ -148,6 +147,15 @@ impl Group {
                 });
             }
         }
+        self.serve_streams(shared);
+    }
+
+    /// The leaves that a stream waits for may have been loaded.
+    pub(crate) fn resume_stream(&mut self, shared: &mut Shared, to: ReplicaId) {
+        self.serving
+            .streams
+            .iter_mut()
+            .for_each(|stream| stream.is_paging &= stream.replica != to);
         self.serve_streams(shared);
     }
 
@@ -219,11 +227,7 @@ impl Group {
             Ok(plan) => plan,
             Err(missing) => {
                 self.serving.streams[place].is_paging = true;
-                shared.postpone(
-                    Postponed::Peer(to, PeerMessage::CatchUpRequest(request)),
-                    group,
-                    missing,
-                );
+                shared.postpone(Postponed::Stream(group, replica), group, missing);
                 return false;
             }
         };
