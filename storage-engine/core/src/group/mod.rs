@@ -207,7 +207,6 @@ pub(crate) struct Group {
     lease: lease::Lease,
     reads: read::Reads,
     followers: window::Followers,
-    retained: retained::Retained,
     fetches: BTreeMap<u64, fetch::Fetch>,
     /// Numbers the reads for followers: of headers, and of payload.
     fetch_last: u64,
@@ -376,7 +375,6 @@ impl Group {
             lease: lease::Lease::default(),
             reads: read::Reads::default(),
             followers: window::Followers::default(),
-            retained: VecDeque::new(),
             fetches: BTreeMap::new(),
             fetch_last: 0,
             uncommitted: uncommitted::Uncommitted::default(),
@@ -732,10 +730,8 @@ impl Group {
         self.acknowledge_committed(shared);
         self.unstage(shared);
         self.pace_followers(shared);
-        self.release_retained(shared);
         self.truncate_log(shared);
-        self.serve_lagging(shared);
-        self.start_fetches(shared);
+        self.prepare_next_appends(shared);
         self.deliver_external(shared);
     }
 

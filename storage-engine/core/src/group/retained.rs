@@ -32,15 +32,17 @@ impl Group {
 
     /// These entries have become durable.
     pub(super) fn release_or_retain(&mut self, shared: &mut Shared, entries: RangeInclusive<u64>) {
-        if (self.retained.is_empty() && !self.is_awaited(&entries)) || mutated!(shared.seeded, PayloadNotRetained) {
+        if (self.followers.retained.is_empty() && !self.is_awaited(&entries))
+            || mutated!(shared.seeded, PayloadNotRetained)
+        {
             return self.node.mut_store().release_payload(entries);
         }
-        self.retained.push_back((entries, None));
+        self.followers.retained.push_back((entries, None));
     }
 
     fn charge_retained(&mut self, shared: &mut Shared) {
-        let charged: usize = self.retained.partition_point(|(_, bytes)| bytes.is_some());
-        for (entries, charge) in self.retained.range_mut(charged..) {
+        let charged: usize = self.followers.retained.partition_point(|(_, bytes)| bytes.is_some());
+        for (entries, charge) in self.followers.retained.range_mut(charged..) {
             if self
                 .proposals
                 .get(*entries.end())
@@ -56,11 +58,11 @@ impl Group {
     /// Releases what was sent, or exceeds the budget.
     #[inline]
     pub(super) fn release_retained(&mut self, shared: &mut Shared) {
-        if self.retained.is_empty() {
+        if self.followers.retained.is_empty() {
             return;
         }
         self.charge_retained(shared);
-        while let Some((entries, charge)) = self.retained.front() {
+        while let Some((entries, charge)) = self.followers.retained.front() {
             let is_affordable: bool =
                 charge.is_none() || shared.retained_bytes <= shared.config.limits.receive_bytes_max / BUDGET_PART;
             if is_affordable && self.is_awaited(entries) {
@@ -72,7 +74,7 @@ impl Group {
 
     /// Returns whether there was any.
     pub(super) fn release_oldest_retained(&mut self, shared: &mut Shared) -> bool {
-        let Some((entries, bytes)) = self.retained.pop_front() else {
+        let Some((entries, bytes)) = self.followers.retained.pop_front() else {
             return false;
         };
         shared.retained_bytes -= bytes.unwrap_or(0);

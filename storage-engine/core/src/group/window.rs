@@ -24,6 +24,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{Inflights, ProgressState};
 
 use super::outbox::{Held, payload_blocks};
+use super::retained::Retained;
 use super::{Group, MESSAGES_IN_FLIGHT_MAX};
 use crate::disk::Shared;
 use crate::disk::send_queue::SEND_BYTES_MAX;
@@ -53,16 +54,20 @@ pub(super) struct Follower {
     turn_bytes: usize,
 }
 
+/// What a leader keeps for its members.
 #[derive(Default)]
-pub(super) struct Followers(Vec<Follower>);
+pub(super) struct Followers {
+    list: Vec<Follower>,
+    pub(super) retained: Retained,
+}
 
 impl Followers {
     pub(super) fn get_mut(&mut self, replica: ReplicaId) -> Option<&mut Follower> {
-        self.0.iter_mut().find(|follower| follower.replica == replica)
+        self.list.iter_mut().find(|follower| follower.replica == replica)
     }
 
     pub(super) fn held_messages(&self) -> usize {
-        self.0.iter().map(|follower| follower.held.len()).sum()
+        self.list.iter().map(|follower| follower.held.len()).sum()
     }
 }
 
@@ -103,7 +108,7 @@ impl Group {
 
     fn follower(&mut self, replica: ReplicaId) -> Option<&mut Follower> {
         if self.followers.get_mut(replica).is_none() {
-            self.followers.0.push(Follower {
+            self.followers.list.push(Follower {
                 replica,
                 disk: self.address(replica)?,
                 sent: VecDeque::new(),
@@ -245,15 +250,15 @@ impl Group {
 
     /// Queues the paced followers that have something to be sent, and leaves those to raft-rs that were sent everything.
     pub(super) fn pace_followers(&mut self, shared: &mut Shared) {
-        for place in 0..self.followers.0.len() {
-            if self.followers.0[place].is_paced {
+        for place in 0..self.followers.list.len() {
+            if self.followers.list[place].is_paced {
                 self.pace(shared, place);
             }
         }
     }
 
     fn pace(&mut self, shared: &mut Shared, place: usize) {
-        let to: ReplicaId = self.followers.0[place].replica;
+        let to: ReplicaId = self.followers.list[place].replica;
         let Some(Position {
             state: ProgressState::Replicate,
             next,
@@ -262,10 +267,10 @@ impl Group {
             return;
         };
         if next > self.node.raft.raft_log.last_index() {
-            self.followers.0[place].is_paced = false;
+            self.followers.list[place].is_paced = false;
             self.allow_appends(to, MESSAGES_IN_FLIGHT_MAX);
         } else if self.may_send_from(shared, to, next) {
-            self.followers.0[place].wait_for_turn(shared, self.spec.group);
+            self.followers.list[place].wait_for_turn(shared, self.spec.group);
         }
     }
 
@@ -273,24 +278,32 @@ impl Group {
     pub(crate) fn take_turn(&mut self, shared: &mut Shared, disk: DiskId) {
         let Some(place) = self
             .followers
-            .0
+            .list
             .iter()
             .position(|follower| follower.disk == disk && follower.is_waiting)
         else {
             return;
         };
-        let follower: &mut Follower = &mut self.followers.0[place];
+        let follower: &mut Follower = &mut self.followers.list[place];
         (follower.is_waiting, follower.turn_bytes) = (false, TURN_BYTES.min(shared.window_bytes(disk)));
         let to: ReplicaId = follower.replica;
         let mut has_advanced: bool = false;
-        while self.followers.0[place].turn_bytes > 0 && self.pull_append(shared, to, self.followers.0[place].is_paced) {
+        while self.followers.list[place].turn_bytes > 0
+            && self.pull_append(shared, to, self.followers.list[place].is_paced)
+        {
             has_advanced = true;
         }
-        self.followers.0[place].turn_bytes = 0;
+        self.followers.list[place].turn_bytes = 0;
         // Otherwise it waits for something that drives the group, such as old headers.
         if has_advanced {
             self.pace(shared, place);
         }
+        self.prepare_next_appends(shared);
+    }
+
+    /// Releases the payload that was sent, and fetches what raft-rs has found missing: a state, or old headers.
+    #[inline]
+    pub(super) fn prepare_next_appends(&mut self, shared: &mut Shared) {
         self.release_retained(shared);
         self.serve_lagging(shared);
         self.start_fetches(shared);
@@ -406,8 +419,8 @@ impl Group {
 
     /// A replica that does not answer must not keep the window that it shares with the other replicas of its disk.
     pub(super) fn tick_followers(&mut self, shared: &mut Shared) {
-        for place in 0..self.followers.0.len() {
-            let follower: &Follower = &self.followers.0[place];
+        for place in 0..self.followers.list.len() {
+            let follower: &Follower = &self.followers.list[place];
             if follower.sent_bytes > 0 && shared.now.since(follower.heard) >= shared.config.timing.election_timeout() {
                 self.unreachable(shared, follower.replica);
             }
@@ -417,7 +430,7 @@ impl Group {
     /// Forgets a member that has left, or all if leadership has ended.
     pub(super) fn forget_followers(&mut self, shared: &mut Shared, only: Option<ReplicaId>) {
         let is_gone = |follower: &mut Follower| only.is_none_or(|only| only == follower.replica);
-        for mut follower in Vec::from_iter(self.followers.0.extract_if(.., is_gone)) {
+        for mut follower in Vec::from_iter(self.followers.list.extract_if(.., is_gone)) {
             follower.release(shared, u64::MAX);
             if follower.is_paced {
                 self.allow_appends(follower.replica, MESSAGES_IN_FLIGHT_MAX);
