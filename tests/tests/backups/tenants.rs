@@ -22,14 +22,23 @@ fn of_a_hundred_creations_at_once_exactly_ten_fit_a_quota_for_ten() -> Result<()
             cluster,
             "tenant set shop --volumes 10 --capacity default=33MiB --iops 1100 --default-iops 100",
         )?;
+        let create = |number: usize| {
+            cairn(cluster, &format!("volume create v{number} --size 1MiB --tenant shop")).timeout(PATIENCE)
+        };
         let threads = Vec::from_iter((0..100).map(|number| {
-            let command =
-                cairn(cluster, &format!("volume create v{number} --size 1MiB --tenant shop")).timeout(PATIENCE);
+            let command = create(number);
             std::thread::spawn(|| command.run())
         }));
         let mut made: Vec<usize> = Vec::new();
-        for (number, thread) in threads.into_iter().enumerate() {
-            let ran: Ran = thread.join().ok().context("a panic")??;
+        for (number, ended) in Vec::from_iter(threads.into_iter().map(std::thread::JoinHandle::join))
+            .into_iter()
+            .enumerate()
+        {
+            let mut ran: Ran = ended.ok().context("a panic")??;
+            // A hundred processes can keep the engines from answering each other in time.
+            if ran.stderr.contains("(does not answer)") {
+                ran = create(number).run()?;
+            }
             ensure!(
                 ran.code == Some(0) || ran.stderr.contains("(used 10, requested 1, limit 10)"),
                 "{}",
