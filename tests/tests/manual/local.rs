@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use cairn_tests::cluster::scratch_dir;
 use cairn_tests::manual::LOCAL_CLUSTER;
 use cairn_tests::net::Fabric;
 use cairn_tests::wait;
 
+use crate::example;
 use crate::machine::{Daemon, Machine, PATIENCE};
 
 #[test]
@@ -28,19 +29,25 @@ fn a_local_cluster_does_what_its_page_says() -> Result<()> {
         wait::until("the cluster has printed its addresses", PATIENCE, || {
             run("grep :7403 log")
         })?;
-        page.run_rest(run).map(|_| cluster)
+        Ok(cluster)
     })?;
-    for heading in [
-        "Take snapshots and clone",
-        "Change a volume online",
-        "Attach and fence a client",
-        "Delete a volume and keep its snapshots",
-    ] {
-        LOCAL_CLUSTER.run(heading, run)?;
-    }
-    run("nbdcopy nbd://127.0.0.1:7403/data2 /tmp/clone.img; cmp -n 16M /tmp/some.img /tmp/clone.img")?;
-    let shown: String = LOCAL_CLUSTER.run("Kill an engine", run)?;
-    ensure!(shown.contains("offline"), "{shown}");
+    example::follow("start/local-cluster.md", |page| {
+        page.relocate("/tmp/", "/var/lib/");
+        let mut section = |heading: &str| -> Result<()> {
+            // Fails if the section has a command outside its fenced blocks, which would not be run.
+            LOCAL_CLUSTER.follow(heading, |rest| Ok(std::iter::from_fn(|| rest.file().ok()).count()))?;
+            page.run_section(heading, &machine)
+        };
+        section("Create and write a volume")?;
+        machine.wait_until_detached("data")?;
+        section("Take snapshots and clone")?;
+        section("Change a volume online")?;
+        machine.wait_until_detached("data")?;
+        section("Attach and fence a client")?;
+        section("Delete a volume and keep its snapshots")?;
+        machine.wait_until_healthy()?;
+        section("Kill an engine")
+    })?;
     drop(cluster);
     Ok(fs::remove_dir_all(dir)?)
 }

@@ -6,7 +6,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cairn_tests::{Binaries, Tool, stalls};
+use cairn_tests::{Binaries, Tool, stalls, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -71,6 +71,16 @@ impl Machine {
     /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn run(&self, line: &str) -> Result<String> {
         Ok(stalls::ok(|| self.shell(line))?.stdout)
+    }
+
+    pub(crate) fn wait_until_healthy(&self) -> Result<()> {
+        wait::until("the cluster is healthy", PATIENCE, || self.run("cairn status")).map(drop)
+    }
+
+    /// An NBD client's attachment ends shortly after the client has exited.
+    pub(crate) fn wait_until_detached(&self, volume: &str) -> Result<()> {
+        let probe: String = format!("cairn volume show {volume} | grep 'Attached to: *nobody'");
+        wait::until("the volume is detached", PATIENCE, || self.run(&probe)).map(drop)
     }
 
     /// Starts a command whose output goes to the file `log` in the home directory.

@@ -1,4 +1,4 @@
-//! The life of a cluster of three machines without Kubernetes: installation, a rolling upgrade, and wiping the disks.
+//! The life of a cluster of three machines without Kubernetes: installation, a rollback, a rolling upgrade, and wiping the disks.
 //!
 //! The machines have no systemd, so the unit's `ExecStart` stands in for `systemctl`. The package has its own test.
 
@@ -11,6 +11,7 @@ use cairn_tests::manual::{STANDALONE, Section, UNINSTALL, UPGRADE};
 use cairn_tests::net::Fabric;
 use cairn_tests::{stalls, wait};
 
+use crate::example;
 use crate::machine::{Daemon, Machine, PATIENCE};
 
 const UNIT: &str = include_str!("../../../xtask/release/src/deb/engine.service");
@@ -136,6 +137,15 @@ fn install(nodes: &mut [Node], desk: &Machine) -> Result<()> {
     })
 }
 
+/// Follows the steps of a rollback. The engine restarts with the same build.
+fn roll_back(node: &mut Node, desk: &Machine) -> Result<()> {
+    example::follow("operations/upgrade.md", |page| {
+        page.run_through("node drain", desk)?;
+        node.restart()?;
+        page.run_section("Roll back one machine without Kubernetes", desk)
+    })
+}
+
 #[test]
 fn three_machines_are_installed_upgraded_and_wiped() -> Result<()> {
     let (dir, fabric): (PathBuf, Fabric) = (scratch_dir("standalone")?, Fabric::new(4)?);
@@ -146,10 +156,14 @@ fn three_machines_are_installed_upgraded_and_wiped() -> Result<()> {
         nodes.push(Node::configure(machine, fabric.address(index).to_string())?);
     }
     install(&mut nodes, &desk)?;
+    example::follow("standalone/install.md", |page| {
+        page.run_section("5. Check the cluster", &desk)
+    })?;
     desk.run("cairn volume create data --size 4MiB")?;
     nodes[0]
         .machine
         .run(&format!("head -c 4M /dev/urandom >written; nbdcopy written {EXPORT}"))?;
+    roll_back(&mut nodes[1], &desk)?;
     for node in &mut nodes {
         UPGRADE.follow("Upgrade without Kubernetes", |page| {
             page.replace("NODE", node.machine.name)?;

@@ -1,0 +1,112 @@
+//! Masks the values that differ between two runs of a command, and normalises column widths.
+
+const MASK: &str = "*";
+/// Table columns that depend on elections, generated ids or the timing of background work.
+const COLUMNS: [&str; 6] = ["CLUSTER", "FREE", "ID", "LEADER", "REPLICA", "VOLUME ID"];
+/// Prefixes of generated names and numbers, which consist of hexadecimal digits, dots and hyphens.
+const PREFIXES: [&str; 10] = [
+    "(id:",
+    "(number ",
+    "@asleep.",
+    "@diverged-",
+    "before-revert-",
+    "Digest: ",
+    "cairn:data.",
+    "epoch ",
+    "generation ",
+    "generation=",
+];
+/// UUIDs, dates and times of day. `x` is a hexadecimal digit.
+const SHAPES: [&str; 3] = ["xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", "xxxx-xx-xx", "xx:xx:xx"];
+
+/// Returns one masked line for each line of an output.
+pub(crate) fn mask(lines: &[String]) -> Vec<String> {
+    let mut header: Vec<&str> = Vec::new();
+    let mut masked: Vec<String> = Vec::new();
+    for line in lines {
+        let mut cells: Vec<&str> = line
+            .split("  ")
+            .map(str::trim)
+            .filter(|cell| !cell.is_empty())
+            .collect();
+        if line
+            .chars()
+            .all(|letter| letter.is_ascii_uppercase() || " ,".contains(letter))
+        {
+            header.clone_from(&cells);
+        } else if cells.len() == header.len() {
+            mask_columns(&header, &mut cells);
+        }
+        masked.push(mask_ages(&mask_ids(&cells.join(" "))));
+    }
+    masked
+}
+
+fn mask_columns(header: &[&str], cells: &mut [&str]) {
+    // No election decides the leader of a single replica.
+    let is_single: bool = header.iter().zip(&*cells).any(|pair| pair == (&"REPLICAS", &"1"));
+    for (title, cell) in header.iter().zip(cells) {
+        if COLUMNS.contains(title) && !(is_single && *title == "LEADER") {
+            *cell = MASK;
+        }
+    }
+}
+
+fn mask_ids(mut rest: &str) -> String {
+    let mut masked: String = String::new();
+    while let Some(first) = rest.chars().next() {
+        if let Some(shape) = SHAPES.iter().find(|shape| starts_with_shape(rest, shape)) {
+            masked.push_str(MASK);
+            rest = &rest[shape.len()..];
+        } else if first.is_ascii_hexdigit() && PREFIXES.iter().any(|prefix| masked.ends_with(prefix)) {
+            masked.push_str(MASK);
+            rest = rest.trim_start_matches(|letter: char| letter.is_ascii_hexdigit() || ".-".contains(letter));
+        } else {
+            masked.push(first);
+            rest = &rest[first.len_utf8()..];
+        }
+    }
+    masked
+}
+
+fn starts_with_shape(text: &str, shape: &str) -> bool {
+    let fits = |(real, wanted): (u8, u8)| {
+        if wanted == b'x' {
+            real.is_ascii_hexdigit()
+        } else {
+            real == wanted
+        }
+    };
+    text.len() >= shape.len() && text.bytes().zip(shape.bytes()).all(fits)
+}
+
+/// Masks elapsed times, as in `3s old`, `2m ago` and `for 10s:`. Configured durations are kept.
+fn mask_ages(line: &str) -> String {
+    let line: String = line.replace(" old (overdue)", " old");
+    let mut words: Vec<&str> = line.split(' ').collect();
+    for next in 1..words.len() {
+        let word: &str = words[next - 1];
+        let number: Option<&str> = word.trim_end_matches(':').strip_suffix(['s', 'm']);
+        let is_elapsed: bool = word.ends_with(':') || ["old", "old.", "ago"].contains(&words[next]);
+        if is_elapsed && number.is_some_and(|number| number.parse::<u64>().is_ok()) {
+            words[next - 1] = MASK;
+        }
+    }
+    words.join(" ")
+}
+
+#[test]
+fn only_volatile_values_are_masked() {
+    let masked = |text: &str| -> Vec<String> { mask(&text.lines().map(str::to_owned).collect::<Vec<String>>()) };
+    for (left, right, is_equal) in [
+        ("2026-12-31T19:48:09Z, 3s old", "2027-01-01T00:00:00Z,  2m old", true),
+        ("data (number 7)", "data (number 12)", true),
+        ("data (number 7)", "wal (number 7)", false),
+        ("REPLICAS  LEADER\n3  a", "REPLICAS  LEADER\n3  b", true),
+        ("REPLICAS  LEADER\n1  a", "REPLICAS  LEADER\n1  b", false),
+        ("every 60s or so", "every 30s or so", false),
+        ("2 MiB", "3 MiB", false),
+    ] {
+        assert_eq!(masked(left) == masked(right), is_equal, "{left}");
+    }
+}

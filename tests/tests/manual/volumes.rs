@@ -1,0 +1,128 @@
+//! The examples on volumes and their data. They share a cluster of one engine, which saves CPU time.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use cairn_tests::cluster::scratch_dir;
+use cairn_tests::net::Fabric;
+use cairn_tests::wait;
+
+use crate::example;
+use crate::machine::{Daemon, Machine, PATIENCE};
+use crate::site::Site;
+
+const SETTINGS: &str = "usage_interval_s = 2\nencryption.file.path = '/etc/cairn/master-keys'";
+
+#[test]
+fn examples_on_volumes_print_what_their_pages_show() -> Result<()> {
+    let (dir, fabric): (PathBuf, Fabric) = (scratch_dir("volumes")?, Fabric::new(2)?);
+    let machine: Machine = Machine::new("primary", &dir, fabric.namespace(0))?;
+    add_master_key(&machine, 1)?;
+    let site: Site = Site::new(machine, 1, SETTINGS)?;
+    site.create("data")?;
+    revert(&site)?;
+    backups(&site)?;
+    encryption(&site)?;
+    cold_data(&site)?;
+    site.create("data")?;
+    site.create("wal")?;
+    example::run("operations/bin.md", &site.machine)?;
+    example::run("operations/monitoring.md", &site.machine)?;
+    copies(&site, Machine::new("standby", &dir, fabric.namespace(1))?)?;
+    drop(site);
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+fn add_master_key(machine: &Machine, version: u32) -> Result<()> {
+    let key: &str = "$(head -c 32 /dev/urandom | sha256sum | cut -c-64)";
+    machine
+        .run(&format!(
+            "umask 077; echo main {version} {key} >>/etc/cairn/master-keys"
+        ))
+        .map(drop)
+}
+
+fn revert(site: &Site) -> Result<()> {
+    let before: String = site.checksum("data")?;
+    site.machine.run("cairn snapshot create data --name monday")?;
+    site.write("data", 2)?;
+    example::run("operations/revert.md", &site.machine)?;
+    ensure!(site.checksum("data")? == before, "the revert left other data");
+    Ok(())
+}
+
+/// Leaves the target `vault`, without backups.
+fn backups(site: &Site) -> Result<()> {
+    example::follow("standalone/backups.md", |page| {
+        page.run_through("--name monday", &site.machine)?;
+        site.write("data", 1)?;
+        page.run_rest(&site.machine)
+    })?;
+    ensure!(
+        site.checksum("data-restored")? == site.checksum("data")?,
+        "the restored data differs"
+    );
+    example::run("operations/backup-repositories.md", &site.machine)?;
+    site.machine.run("cairn backup delete vault/data --force")?;
+    site.delete(&["data-restored"])
+}
+
+fn encryption(site: &Site) -> Result<()> {
+    example::follow("operations/encryption.md", |page| {
+        page.run_section("Encrypt an existing volume", &site.machine)?;
+        add_master_key(&site.machine, 2)?;
+        page.run_rest(&site.machine)
+    })?;
+    site.machine.run("cairn backup delete vault/data --force")?;
+    site.delete(&["data-encrypted"])
+}
+
+fn cold_data(site: &Site) -> Result<()> {
+    let machine: &Machine = &site.machine;
+    machine.run("truncate -s 256M /var/lib/hdd.img; cairn disk add a:/var/lib/hdd.img --pool hdd")?;
+    site.create("archive")?;
+    let before: String = site.checksum("archive")?;
+    example::follow("operations/cold-data.md", |page| {
+        page.run_through("volume show", machine)?;
+        // After a single read, the volume could be cold again before the next poll.
+        let reads: String = "-c 'read 0 4k' -c 'sleep 500' ".repeat(600);
+        let reader: Daemon = machine.start(&format!("qemu-io -r -f raw {reads} nbd://127.0.0.1:7403/archive"))?;
+        page.run_section("The cold pool", machine)?;
+        drop(reader);
+        wait::until("the move has ended", PATIENCE, || {
+            machine.run("cairn volume explain archive | grep 'nothing has to move'")
+        })?;
+        machine.wait_until_detached("archive")?;
+        page.run_rest(machine)
+    })?;
+    ensure!(site.checksum("archive")? == before, "the volume woke with other data");
+    example::run("operations/placement.md", machine)?;
+    site.delete(&["archive"])
+}
+
+fn copies(first: &Site, machine: Machine) -> Result<()> {
+    let second: Site = Site::new(machine, 1, "")?;
+    second.machine.run(&format!(
+        "cairn backup target add vault dir '{0}/var/lib/backups' --recovery-key-file '{0}/vault.key'",
+        first.machine.home.display()
+    ))?;
+    example::follow("operations/copies.md", |page| {
+        page.run_through("copy run", &first.machine)?;
+        page.run_through("volume list", &second.machine)?;
+        page.run_through("copy status", &first.machine)?;
+        first.write("data", 1)?;
+        let before: String = first.checksum("data")?;
+        page.run_through("copy demote", &first.machine)?;
+        page.run_section("Planned failover", &second.machine)?;
+        ensure!(second.checksum("data")? == before, "a planned failover lost writes");
+        // The roles are now reversed. One round completes, and a later write is never sent.
+        for site in [&second, first] {
+            site.machine.run("cairn copy run vault/shop --once")?;
+        }
+        second.write("wal", 1)?;
+        page.run_through("--force", &first.machine)?;
+        first.machine.run("cairn copy run vault/shop --once")?;
+        page.run_rest(&second.machine)
+    })
+}
