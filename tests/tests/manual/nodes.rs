@@ -25,7 +25,7 @@ fn examples_on_nodes_print_what_their_pages_show() -> Result<()> {
     iscsi(&site)?;
     example::run("operations/two-sites.md", &site.machine)?;
     example::run("standalone/maintenance.md", &site.machine)?;
-    site.machine.run("truncate -s 512M /var/lib/cairn/a-new.img")?;
+    site.machine.run("truncate -s 128M /var/lib/cairn/a-new.img")?;
     example::run("operations/replace-disk.md", &site.machine)?;
     replica_count(&site)?;
     shutdown(&mut site)?;

@@ -30,7 +30,7 @@ impl Site {
         };
         for (node, (name, _)) in NODES.iter().enumerate().take(nodes) {
             site.machine
-                .run(&format!("cairn disk format /var/lib/cairn/{name}.img --size 128MiB"))?;
+                .run(&format!("cairn disk format /var/lib/cairn/{name}.img --size 64MiB"))?;
             site.start(node)?;
         }
         let addresses: Vec<String> = (0..nodes).map(|node| format!("127.0.0.1:74{node}0")).collect();

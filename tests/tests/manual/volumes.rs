@@ -80,7 +80,7 @@ fn encryption(site: &Site) -> Result<()> {
 
 fn cold_data(site: &Site) -> Result<()> {
     let machine: &Machine = &site.machine;
-    machine.run("truncate -s 256M /var/lib/hdd.img; cairn disk add a:/var/lib/hdd.img --pool hdd")?;
+    machine.run("truncate -s 128M /var/lib/hdd.img; cairn disk add a:/var/lib/hdd.img --pool hdd")?;
     site.create("archive")?;
     let before: String = site.checksum("archive")?;
     example::follow("operations/cold-data.md", |page| {
@@ -116,10 +116,8 @@ fn copies(first: &Site, machine: Machine) -> Result<()> {
         page.run_through("copy demote", &first.machine)?;
         page.run_section("Planned failover", &second.machine)?;
         ensure!(second.checksum("data")? == before, "a planned failover lost writes");
-        // The roles are now reversed. One round completes, and a later write is never sent.
-        for site in [&second, first] {
-            site.machine.run("cairn copy run vault/shop --once")?;
-        }
+        // The first site becomes the standby, and the second never sends its next write.
+        first.machine.run("cairn copy run vault/shop --once")?;
         second.write("wal", 1)?;
         page.run_through("--force", &first.machine)?;
         first.machine.run("cairn copy run vault/shop --once")?;
