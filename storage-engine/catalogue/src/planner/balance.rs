@@ -101,6 +101,7 @@ impl Planner {
             let (paused, ready): (Vec<Group<'_>>, Vec<Group<'_>>) =
                 volumes.partition(|group| self.moved.contains_key(&group.id));
             proposals = level(targets, ready);
+            self.optional.add(&proposals);
             if proposals.is_empty() {
                 self.findings.balance_resumes_at = self.end_of_pause(&level(targets, paused));
             }

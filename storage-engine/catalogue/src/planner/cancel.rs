@@ -49,9 +49,13 @@ impl Planner {
                     seen.trouble(group, old).is_none() && needs::evicts(catalogue, group, old).is_none();
                 let back =
                     (is_back && self.contested.contains(&joining)).then_some("the lost replica is back and up to date");
+                let is_costly: bool =
+                    is_back && !self.filling.contains(old.disk) && self.optional.is_too_costly(id, own.joining.disk);
+                let costly: Option<&'static str> =
+                    is_costly.then_some("the move is optional, and slows the volume's writes");
                 (
                     MaintenanceCommand::CancelMove { group: id, joining }.into(),
-                    back.or(stuck).or_else(blocking)?,
+                    back.or(costly).or(stuck).or_else(blocking)?,
                 )
             };
             let is_known: bool = seen.without_placement.is_empty() || !matches!(command, Command::Placement(_));

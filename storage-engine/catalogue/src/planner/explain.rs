@@ -167,6 +167,7 @@ impl Planner {
         let Some(member) = group.members.iter().find(|member| !targets.seen.serves(member.disk)) else {
             return self
                 .about_laggard(targets.catalogue, group)
+                .or_else(|| self.filling.explain(targets.catalogue, group))
                 .unwrap_or_else(|| "nothing has to move".to_owned());
         };
         match (&self.findings.outage, self.settings.lost_after) {

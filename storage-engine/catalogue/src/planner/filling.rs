@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_api::ids::DiskId;
+use cairn_api::ids::{DiskId, ReplicaId};
 use cairn_core::event::Member;
 
 use super::targets::{FILLING_PERCENT, Targets};
@@ -74,6 +74,8 @@ pub(super) struct FillingDisks {
     /// The older one first.
     samples: BTreeMap<DiskId, [Sample; 2]>,
     filling: BTreeMap<DiskId, Fill>,
+    /// The replicas for which the last plan found no better disk.
+    stranded: BTreeSet<ReplicaId>,
     /// The last plan has left a replica in place only because its volume could not move just then.
     pub(super) is_postponed: bool,
 }
@@ -107,11 +109,31 @@ impl FillingDisks {
             .any(|(disk, fill)| before.get(disk).is_none_or(|known| known.percent() < fill.percent()))
     }
 
+    pub(super) fn contains(&self, disk: DiskId) -> bool {
+        self.filling.contains_key(&disk)
+    }
+
+    /// Says why a replica of the group stays on a filling disk, if one does.
+    pub(super) fn explain(&self, catalogue: &Catalogue, group: &Group<'_>) -> Option<String> {
+        let mut stranded = group
+            .members
+            .iter()
+            .filter(|member| self.stranded.contains(&member.replica));
+        stranded.find_map(|member| {
+            Some(format!(
+                "its disk on {} is {}% full, and no disk with more free space can take the replica: add a disk, or free space",
+                catalogue.node_name(member.node),
+                self.filling.get(&member.disk)?.percent()
+            ))
+        })
+    }
+
     /// Plans the moves that can begin now, for the fullest disk first.
     pub(super) fn plan(&mut self, targets: &mut Targets<'_>) -> Vec<Proposal> {
         let mut disks: Vec<(DiskId, Fill)> = self.filling.clone().into_iter().collect();
         disks.sort_by_key(|(_, fill)| std::cmp::Reverse(fill.percent()));
         self.is_postponed = false;
+        self.stranded.clear();
         disks
             .into_iter()
             .flat_map(|(disk, fill)| self.relieve(targets, disk, fill))
@@ -137,6 +159,7 @@ impl FillingDisks {
             }
             let places: Vec<DiskId> = roomier(targets, roomy.iter(), fill, own.stored_bytes);
             let Some(places) = best_places(targets, own, &places) else {
+                self.stranded.insert(own.member.replica);
                 continue;
             };
             if !can_move(targets, own) {

@@ -7,7 +7,7 @@
 //! | `targets` | where a replica can move, and how many moves run concurrently |
 //! | `needs` | which replicas must move, the most urgent first |
 //! | `counts`, `meta` | when a volume, or the meta group, gets more members or fewer |
-//! | `cancel` | which moves are cancelled |
+//! | `cancel`, `optional` | which moves are cancelled |
 //! | `filling` | which replicas leave a disk that is filling up |
 //! | `follow` | when a replica moves to the node that uses its volume |
 //! | `balance` | which replicas should move for balance, once none must |
@@ -31,6 +31,7 @@ mod laggards;
 mod losses;
 mod meta;
 mod needs;
+mod optional;
 mod permits;
 mod room;
 mod targets;
@@ -121,6 +122,7 @@ pub struct Planner {
     /// Volumes that follow their users.
     followers: follow::Followers,
     filling: filling::FillingDisks,
+    optional: optional::OptionalMoves,
 }
 
 impl Planner {
@@ -172,6 +174,7 @@ impl Planner {
     /// Plans the moves that can begin now, and calls off those that have lost their point.
     pub fn plan(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) -> Vec<Proposal> {
         self.note_progress(catalogue, seen, now);
+        self.optional.observe(catalogue, seen, now);
         self.moved.extend(catalogue.moves().map(|(group, _)| (group, now)));
         self.moved.retain(|_, at| now < *at + self.settings.move_pause);
         let mut targets = Targets::new(catalogue, seen);
@@ -183,7 +186,9 @@ impl Planner {
         // An optional move that stands still would only keep its volume from being cloned.
         let is_paused: bool = catalogue.rebuilds().is_paused;
         if !is_paused {
-            proposals.extend(self.followers.plan(&mut targets, self.settings, now));
+            let following: Vec<Proposal> = self.followers.plan(&mut targets, self.settings, now);
+            self.optional.add(&following);
+            proposals.extend(following);
         }
         let is_steady = self
             .settings

@@ -99,3 +99,15 @@ fn no_zone_is_given_up_for_space() {
     scene.settle();
     assert_eq!(scene.nodes_of(group), [1, 2, 4]);
 }
+
+#[test]
+fn a_replica_that_cannot_leave_a_filling_disk_is_explained() {
+    let mut scene: Scene = Scene::new(3, &[]);
+    let id: GroupId = scene.volume(20, 7000, &[1, 2, 3]);
+    scene.settle();
+    let plan: String = scene
+        .planner
+        .explain(&scene.catalogue, &scene.seen(), &scene.catalogue.group(id).unwrap())
+        .plan;
+    assert!(plan.starts_with("its disk on n1 is 85% full, and no disk"), "{plan}");
+}

@@ -37,6 +37,7 @@ struct Scene {
     written: BTreeMap<GroupId, u64>,
     /// The node that uses all volumes.
     user: Option<NodeId>,
+    is_slowing_writes: bool,
 }
 
 impl Scene {
@@ -59,6 +60,7 @@ impl Scene {
             silent: BTreeSet::new(),
             void: BTreeSet::new(),
             user: None,
+            is_slowing_writes: false,
             stored_bytes: 0,
             written: BTreeMap::new(),
         }
@@ -178,6 +180,7 @@ impl Scene {
                     ReplicaReport {
                         role,
                         holder: self.user,
+                        is_slowing_writes: self.is_slowing_writes,
                         stored_bytes: self.written.get(&group.id).copied().unwrap_or(self.stored_bytes),
                         allocated_bytes: if group.volume.is_some_and(|volume| volume.origin.is_none()) {
                             self.stored_bytes

@@ -62,3 +62,25 @@ fn rebalancing_waits_for_the_end_of_a_pause() {
         assert_eq!(scene.planner.findings().balance_moves == 0, is_paused);
     }
 }
+
+#[test]
+fn only_an_optional_move_is_cancelled_for_slowing_writes() {
+    for (is_slowing_writes, is_optional) in [(true, true), (false, true), (true, false)] {
+        let mut scene: Scene = Scene::new(4, &[&[1_u8, 2, 3][..]; 4]);
+        (scene.stored_bytes, scene.is_slowing_writes) = (GIB, is_slowing_writes);
+        scene.made();
+        scene.settle();
+        if !is_optional {
+            scene.lose(&[3]);
+        }
+        scene.look(3600);
+        let joining: ReplicaId = scene.catalogue.moves().next().unwrap().1.joining.replica;
+        for is_cancelled in [false, is_slowing_writes && is_optional] {
+            scene.look(40);
+            assert_eq!(
+                scene.catalogue.moves().all(|(_, own)| own.joining.replica != joining),
+                is_cancelled
+            );
+        }
+    }
+}

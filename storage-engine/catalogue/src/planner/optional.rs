@@ -1,0 +1,54 @@
+//! Moves that only even out disks or improve locality. They are not worth slowing a volume's writers for long.
+//!
+//! Such a move is cancelled, and planned again after the volume's cool-down period. Only the leader that began it knows that it is
+//! optional, so a new leader lets it finish.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_api::ids::{DiskId, GroupId};
+
+use super::Proposal;
+use crate::catalogue::Catalogue;
+use crate::command::Command;
+use crate::observation::Observation;
+
+/// For so long in all a move may slow writers: a burst should not waste what has been copied.
+const SLOWING_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct OptionalMoves {
+    /// For how long each has slowed writers, by its group and destination.
+    slowed: BTreeMap<(GroupId, DiskId), Duration>,
+    observed_at: Duration,
+}
+
+impl OptionalMoves {
+    pub(super) fn add(&mut self, proposals: &[Proposal]) {
+        for (command, _) in proposals {
+            if let Command::MoveReplica { group, place, .. } = command {
+                self.slowed.insert((*group, place.1), Duration::ZERO);
+            }
+        }
+    }
+
+    /// Counts the time since the last observation, and forgets the moves that have ended.
+    pub(super) fn observe(&mut self, catalogue: &Catalogue, seen: &Observation, now: Duration) {
+        let passed: Duration = now.saturating_sub(std::mem::replace(&mut self.observed_at, now));
+        self.slowed.retain(|(id, disk), slowed| {
+            let Some(group) = catalogue.group(*id) else {
+                return false;
+            };
+            if seen.leader(&group).is_some_and(|(_, leader)| leader.is_slowing_writes) {
+                *slowed += passed;
+            }
+            group.changes.moves.iter().any(|own| own.joining.disk == *disk)
+        });
+    }
+
+    pub(super) fn is_too_costly(&self, group: GroupId, to: DiskId) -> bool {
+        self.slowed
+            .get(&(group, to))
+            .is_some_and(|slowed| *slowed >= SLOWING_MAX)
+    }
+}
