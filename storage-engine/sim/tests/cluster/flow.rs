@@ -180,3 +180,47 @@ fn the_long_frames_of_a_hard_disk_are_collected_and_survive_a_power_failure() {
     }
     assert_eq!(world.cluster.command(0, digest), Ok(before));
 }
+
+/// A scan of scattered blocks gets a tenth of what the same disk takes from a bulk writer.
+#[test]
+fn a_catch_up_that_waits_for_the_leaders_iops_converges_beside_a_bulk_writer() {
+    for node in [2, 3] {
+        let mut setup: Setup = with_short_log(8);
+        setup.limits.log_lacked_bytes_max = 0;
+        let mut world: World = World::new(Hardware::Cloud, setup);
+        world.add_volume(128 * MIB, 0);
+        world.cluster.kill(node);
+        world.pass(
+            0..1,
+            Pattern {
+                is_random: true,
+                ..Pattern::writes(4 * KIB, 256)
+            },
+            128 * MIB,
+        );
+        world.cluster.start(node);
+        if node == 3 {
+            world.add_learners();
+        }
+        world.start(0..1, Pattern::writes(MIB, 8), u64::MAX);
+        world.run(2 * SECOND);
+        let (written, sent): (u64, u64) = (world.done_bytes, world.cluster.bytes_sent(0, node));
+        world.run(4 * SECOND);
+        let (written, sent): (u64, u64) = (world.done_bytes - written, world.cluster.bytes_sent(0, node) - sent);
+        assert!(written < sent * 2 / 3, "node {node} was sent {sent} beside {written}");
+        world.run_until("it catches up", World::stop_healthy_volumes);
+        assert!(world.take_latencies(0).pop().unwrap() < 5 * SECOND);
+    }
+}
+
+#[test]
+fn a_follower_of_many_busy_volumes_catches_up_although_each_gets_little_of_the_link() {
+    let mut world: World = World::new(Hardware::Lan, World::setup(9));
+    world.cluster.setup.card_bytes_per_s = Some(12 * MIB);
+    (0..8).for_each(|_| _ = world.add_volume(8 * MIB, 0));
+    world.cluster.kill(2);
+    world.start(0..8, Pattern::writes(64 * KIB, 16), u64::MAX);
+    world.run(4 * SECOND);
+    world.cluster.start(2);
+    world.run_until("it catches up", World::stop_healthy_volumes);
+}

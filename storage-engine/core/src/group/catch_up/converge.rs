@@ -1,13 +1,15 @@
 //! Makes a catch-up end: while a member catches up, its volume is written at most half as fast as that member is sent data.
 //!
-//! The leader keeps a *credit* for each such member. It starts at an allowance, which is also its maximum. Each byte delivered adds half
+//! The leader keeps a *credit* for each such member. It starts at an allowance, which is also its maximum. Each byte sent adds half
 //! a byte, and each byte written takes one. Below half of the allowance, the rebuild throttles are lifted. Below zero, writes wait at the
 //! leader. So a member that lacks `D` bytes is sent `S <= D + allowance + S / 2`, which is at most `2 * (D + allowance)`.
 //!
-//! A minority must not stall a volume, so writers always keep a *floor*: an eighth of the rate that they had before. A member that takes
-//! less than that could not catch up anyway, and slows nobody. Neither does one that has stopped answering, or a follower that is merely
-//! slower than the others, until it needs a state transfer. Nor does a transfer whose rate an administrator has limited:
-//! that is done for the clients' sake.
+//! A minority must not stall a volume, so writers always keep a *floor*: an eighth of the rate that they had before. A voter that takes
+//! less than that could not keep up afterwards either, and slows nobody. The floor is a 64th where a low rate is no sign of a sick voter:
+//! for a new member, and while a transfer waits for the leader's own disk. It always clears the waiting writes before clients time out.
+//!
+//! A member that has stopped answering slows nobody. Neither does a follower that is merely slower than the others, until it needs a
+//! state transfer. Nor does a transfer whose rate an administrator has limited: that is done for the clients' sake.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -30,9 +32,14 @@ const ALLOWANCE_BYTES_MIN: u64 = 2 << 20;
 const ALLOWANCE_BYTES_MAX: u64 = 1 << 30;
 /// What was written at the floor is made up for later, up to so much: deliveries come in bursts.
 const DEBT_BYTES_MAX: u64 = 8 << 20;
-/// The floor is this part of the writers' rate, as a divisor, but no less than so many bytes a second.
+/// The floor is one of these parts of the writers' rate, as a divisor, but no less than so many bytes a second.
 const FLOOR_PART: u64 = 8;
-const FLOOR_MIN: u64 = 1 << 20;
+const LOW_FLOOR_PART: u64 = 64;
+const FLOOR_MIN: u64 = 256 << 10;
+/// The floor clears the waiting writes in so many seconds: the kernel's NBD client reconnects after 10.
+const DELAY_S_MAX: u64 = 4;
+/// The longest pause between two writes: a gateway looks for another leader after 2 s without a reply.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Rates are averaged over about so many ticks.
 const RATE_TICKS: u64 = 16;
 /// For so long after a delay, writes count as being slowed.
@@ -60,8 +67,10 @@ struct Laggard {
     /// The allowance less the credit.
     spent_bytes: u64,
     rate: Rate,
-    /// It answers, and takes more than the floor.
-    may_slow_writes: bool,
+    /// A bit for each recent tick: whether its transfer waited for the leader's disk.
+    reading_ticks: u16,
+    /// The bytes a second down to which it may slow writers; `None` unless it takes more than that.
+    floor: Option<u64>,
 }
 
 /// What a leader keeps to make its members' catch-up end.
@@ -75,6 +84,7 @@ pub(crate) struct Convergence {
     floor_ready: Timestamp,
     /// Bounded by the gateway's window.
     delayed: VecDeque<(Origin, EntryHeader, Bytes)>,
+    delayed_bytes: u64,
 }
 
 impl Convergence {
@@ -88,16 +98,12 @@ impl Convergence {
             .any(|laggard| laggard.replica == replica && laggard.spent_bytes > laggard.allowance_bytes / 2)
     }
 
-    fn floor(&self, shared: &Shared) -> u64 {
-        (self.free_rate.bytes_per_s(shared) / FLOOR_PART).max(FLOOR_MIN)
-    }
-
     fn admits_write(&self, now: Timestamp) -> bool {
         now >= self.floor_ready
             || !self
                 .laggards
                 .iter()
-                .any(|laggard| laggard.may_slow_writes && laggard.spent_bytes > laggard.allowance_bytes)
+                .any(|laggard| laggard.floor.is_some() && laggard.spent_bytes > laggard.allowance_bytes)
     }
 
     /// A member was sent so much of what it lacks.
@@ -117,10 +123,14 @@ impl Convergence {
         for laggard in &mut self.laggards {
             laggard.spent_bytes = (laggard.spent_bytes + bytes).min(laggard.allowance_bytes + DEBT_BYTES_MAX);
         }
+        let Some(floor) = self.laggards.iter().filter_map(|laggard| laggard.floor).min() else {
+            return;
+        };
+        let pause: Duration = Duration::from_nanos(bytes * 1_000_000_000 / floor.max(self.delayed_bytes / DELAY_S_MAX));
         let from: Timestamp = self
             .floor_ready
             .clamp(shared.now.before(shared.config.timing.tick), shared.now);
-        self.floor_ready = from.after(Duration::from_nanos(bytes * 1_000_000_000 / self.floor(shared)));
+        self.floor_ready = from.after(pause.min(PAUSE_MAX));
     }
 }
 
@@ -140,6 +150,7 @@ impl Group {
             tracing::info!(group = %self.spec.group, "slowing writes so that a replica can catch up");
         }
         self.convergence.slowed_until = shared.now.after(SLOWED_FOR);
+        self.convergence.delayed_bytes += payload.len() as u64;
         self.convergence.delayed.push_back((origin, header, payload));
     }
 
@@ -148,6 +159,7 @@ impl Group {
             && self.convergence.admits_write(shared.now)
             && let Some((origin, header, payload)) = self.convergence.delayed.pop_front()
         {
+            self.convergence.delayed_bytes -= payload.len() as u64;
             self.write(shared, origin, &header, payload);
         }
     }
@@ -178,7 +190,8 @@ impl Group {
                         .clamp(ALLOWANCE_BYTES_MIN, ALLOWANCE_BYTES_MAX),
                     spent_bytes: 0,
                     rate: Rate::default(),
-                    may_slow_writes: false,
+                    reading_ticks: 0,
+                    floor: None,
                 });
             let is_limited: bool = shared.config.limits.catch_up_rate != 0
                 && self
@@ -187,9 +200,16 @@ impl Group {
                     .prs()
                     .get(replica.get())
                     .is_some_and(|progress| progress.pending_snapshot != 0);
-            laggard.may_slow_writes = laggard.rate.bytes_per_s(shared) > self.convergence.floor(shared)
-                && !is_limited
-                && !mutated!(shared.seeded, WritersNeverSlowed);
+            laggard.reading_ticks = laggard.reading_ticks << 1 | u16::from(self.serving.is_reading_for(replica));
+            let may_be_sick: bool =
+                self.membership.is_voter(replica) && laggard.reading_ticks.count_ones() < u16::BITS / 2;
+            let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
+            laggard.floor =
+                Some(FLOOR_MIN.max(self.convergence.free_rate.bytes_per_s(shared) / part)).filter(|floor| {
+                    laggard.rate.bytes_per_s(shared) > *floor
+                        && !is_limited
+                        && !mutated!(shared.seeded, WritersNeverSlowed)
+                });
             laggard.rate.tick();
             if self.is_live(shared, replica) && self.address(replica).is_some_and(|disk| shared.links.is_up(disk)) {
                 self.convergence.laggards.push(laggard);

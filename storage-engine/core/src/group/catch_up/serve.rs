@@ -91,6 +91,12 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
+    pub(super) fn is_reading_for(&self, replica: ReplicaId) -> bool {
+        self.streams
+            .iter()
+            .any(|stream| stream.replica == replica && !stream.answers.is_empty())
+    }
+
     /// An answer, with the place of its stream.
     fn answer(&mut self, serial: u64) -> Option<(usize, &mut StateAnswer)> {
         self.streams.iter_mut().enumerate().find_map(|(place, stream)| {
@@ -247,6 +253,8 @@ impl Group {
         let reads: u64 = shared.read_jointly(places, |rows| ReadPurpose::CatchUp { group, serial, rows });
         shared.read_begun(Origin::Peer(to, 0), answer.bytes());
         self.fed(shared, replica, bytes, reads);
+        // Before the read ends, or a lifted throttle would put a whole window of reads in front of the clients.
+        self.convergence.delivered(replica, bytes);
         let stream: &mut Stream = &mut self.serving.streams[place];
         stream.at = request.stream.and(answer.plan.next);
         stream.sent_bytes = stream.sent_bytes.saturating_add(reply_cost(bytes));
@@ -315,19 +323,13 @@ impl Group {
         {
             let stream: &Stream = &self.serving.streams[place];
             shared.read_ended(Origin::Peer(stream.to, 0), answer.bytes());
-            let AnswerPlan {
-                rows,
-                kept,
-                blocks,
-                next,
-            }: AnswerPlan = answer.plan;
+            let AnswerPlan { rows, kept, next, .. }: AnswerPlan = answer.plan;
             let outcome: CatchUpOutcome = CatchUpOutcome::Portions {
                 next,
                 portions: portions_of(rows),
             };
             let urgency: Urgency = self.urgency(shared, stream.replica);
             shared.send(stream.to, reply(&stream.request, answer.at, urgency, kept, outcome));
-            self.convergence.delivered(stream.replica, blocks * BLOCK_BYTES);
         }
     }
 }
