@@ -11,6 +11,8 @@ pub struct Load {
     pub reads: usize,
     /// Bytes queued to peers, as the core counts them.
     pub link_bytes: usize,
+    /// Bytes that leaders have taken of their links' windows, or retain for followers that wait for one.
+    pub window_bytes: usize,
     /// Operations of gateways: requests of frontends and commands, the devices of some of which may be closed.
     pub operations: usize,
     /// Proposals of leaders that are not applied.

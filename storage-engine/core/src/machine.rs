@@ -427,7 +427,11 @@ impl Running {
             }
             Event::PeerUp(disk) => self.peer_up(disk),
             Event::PeerDown(disk) => self.peer_down(disk),
-            Event::PeerDrained { to, bytes } => self.shared.links.drained(to, bytes),
+            Event::PeerDrained { to, bytes } => {
+                self.shared
+                    .links
+                    .drained(to, bytes, self.shared.config.limits.link_bytes_max)
+            }
             Event::Written { io, result } => self.written(io, result),
             Event::Read { io, result } => self.read(io, result),
             Event::OpenDevice {
@@ -920,6 +924,7 @@ impl Running {
                 + self.shared.background.waiting()
                 + self.shared.postponed.len(),
             link_bytes: self.shared.links.queued_bytes_in_all(),
+            window_bytes: self.shared.links.appended_bytes_in_all() + self.shared.retained_bytes,
             operations: self.gateways.values().map(Gateway::operations).sum(),
             write_backs: self.shared.repairs.write_backs(),
             ..Load::default()
@@ -938,9 +943,7 @@ impl Running {
                 .iter()
                 .filter_map(|number| self.gateways.get(number))
         };
-        let gateways = waiting()
-            .filter_map(Gateway::next_deadline)
-            .filter(|deadline| *deadline > now);
+        let gateways = waiting().filter_map(|gateway| gateway.next_deadline(now));
         // What is due already was so since the last tick only.
         let soon = now.after(Duration::from_nanos(1));
         let held = waiting().filter_map(Gateway::release_at).map(|at| at.max(soon));
@@ -956,6 +959,7 @@ impl Running {
             self.shared.throttle.next_deadline(),
             self.shared.background_deadline(),
             Some(self.shared.trims.resumes),
+            self.shared.links.has_drained_for_waiters.then_some(soon),
         ];
         let own = own.into_iter().flatten().filter(|deadline| *deadline > now);
         gateways.chain(held).chain(own).fold(self.next_tick, Timestamp::min)

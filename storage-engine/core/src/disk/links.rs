@@ -42,6 +42,8 @@ pub(crate) struct Links {
     pub(super) up: BTreeMap<DiskId, Link>,
     /// Those for which somebody waits.
     contended: BTreeSet<DiskId>,
+    /// A full queue has drained since turns were last given. The driver reports that after it has polled.
+    pub(crate) has_drained_for_waiters: bool,
     /// The gateway whose turn it is.
     admitted: Option<GroupId>,
     /// The gateways that share the window to each disk, which may be this one.
@@ -65,6 +67,10 @@ impl Links {
         self.up.values().map(|link| link.queued_bytes).sum()
     }
 
+    pub(crate) fn appended_bytes_in_all(&self) -> usize {
+        self.up.values().map(|link| link.appended_bytes).sum()
+    }
+
     pub(crate) fn connected(&mut self, disk: DiskId) {
         self.up.entry(disk).or_default();
     }
@@ -74,8 +80,9 @@ impl Links {
         self.contended.remove(&disk);
     }
 
-    pub(crate) fn drained(&mut self, disk: DiskId, bytes: usize) {
+    pub(crate) fn drained(&mut self, disk: DiskId, bytes: usize, queue_bytes_max: usize) {
         if let Some(link) = self.up.get_mut(&disk) {
+            self.has_drained_for_waiters |= !link.takes_requests(queue_bytes_max);
             link.queued_bytes = link.queued_bytes.saturating_sub(bytes);
         }
     }
@@ -98,7 +105,7 @@ impl Links {
     }
 
     pub(crate) fn is_any_contended(&self) -> bool {
-        !self.contended.is_empty()
+        !self.contended.is_empty() || self.has_drained_for_waiters
     }
 }
 
@@ -182,6 +189,7 @@ impl Shared {
 
     /// Ends the previous turn, and names the next sender that has waited and may go on.
     pub(crate) fn next_turn(&mut self) -> Option<(DiskId, Turn)> {
+        self.links.has_drained_for_waiters = false;
         let Links {
             up,
             contended,

@@ -422,11 +422,17 @@ impl Gateway {
     }
 
     /// When the gateway wants to be ticked again at the latest, beyond the ordinary tick.
-    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+    pub(crate) fn next_deadline(&self, now: Timestamp) -> Option<Timestamp> {
         let due = |part: u64| self.parts.get(part)?.put_off.map(|(_, until)| until);
-        let first = self.unsent.iter().map(|(part, ())| due(part).unwrap_or_default()).min();
-        let sends = first.map(|first| first.max(self.route.not_before));
-        sends.into_iter().chain(self.attachment.next_deadline()).min()
+        let sends = self
+            .unsent
+            .iter()
+            .map(|(part, ())| due(part).unwrap_or_default().max(self.route.not_before));
+        // A part that is due already waits for a window, and must not hide a later retry.
+        sends
+            .chain(self.attachment.next_deadline())
+            .filter(|deadline| *deadline > now)
+            .min()
     }
 }
 

@@ -91,23 +91,37 @@ impl Figure {
 pub fn run(seed: u64, is_printing: bool, mutant: Mutant) -> Result<Counts, Violation> {
     catching(|| {
         let (title, trial): (&str, Trial) = TRIALS[usize::try_from(seed % TRIALS.len() as u64).unwrap()];
-        let (mut world, mut figures): (World, Vec<Figure>) = trial(&mut Draw {
-            rng: Rng::new(seed),
-            mutant,
-        });
-        figures.push(Figure::ratio("needless_elections", world.needless_elections(), 1, 0.0));
-        let all: Vec<String> = figures
-            .iter()
-            .map(|figure| format!("{} {:.2}", figure.name, figure.value))
-            .collect();
-        let report: String = format!("{title} ({}): {}", world.describe(), all.join(", "));
-        if is_printing {
-            eprintln!("seed {seed}, {report}");
-        }
-        world.compare_replicas();
-        for Figure { name, value, max } in figures {
-            assert!(value <= max, "[efficiency] {name} is above {max} in {report}");
-        }
+        judge(seed, (title, trial), is_printing, mutant);
         Counts::from([(title.to_owned(), 1)])
     })
+}
+
+/// The short trial that ends every seed with random faults.
+pub(crate) fn check_briefly(seed: u64, mutant: Mutant) {
+    judge(
+        seed,
+        ("a burst and a restart", recovery::burst_and_restart),
+        false,
+        mutant,
+    );
+}
+
+fn judge(seed: u64, (title, trial): (&str, Trial), is_printing: bool, mutant: Mutant) {
+    let (mut world, mut figures): (World, Vec<Figure>) = trial(&mut Draw {
+        rng: Rng::new(seed),
+        mutant,
+    });
+    figures.push(Figure::ratio("needless_elections", world.needless_elections(), 1, 0.0));
+    let all: Vec<String> = figures
+        .iter()
+        .map(|figure| format!("{} {:.2}", figure.name, figure.value))
+        .collect();
+    let report: String = format!("{title} ({}): {}", world.describe(), all.join(", "));
+    if is_printing {
+        eprintln!("seed {seed}, {report}");
+    }
+    world.compare_replicas();
+    for Figure { name, value, max } in figures {
+        assert!(value <= max, "[efficiency] {name} is above {max} in {report}");
+    }
 }

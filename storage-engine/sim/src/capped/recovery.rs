@@ -148,3 +148,29 @@ pub(super) fn few_changes(draw: &mut Draw) -> (World, Vec<Figure>) {
         vec![Figure::ratio("sent_per_changed", cost.sent_bytes, 512 * KIB, 1.05)],
     )
 }
+
+/// Little data, and windows to match, so that every seed can afford it.
+pub(super) fn burst_and_restart(draw: &mut Draw) -> (World, Vec<Figure>) {
+    let mut setup: Setup = draw.setup();
+    setup.limits.link_bytes_max /= draw.choose(&[1, 8, 16]);
+    let mut world: World = World::new(
+        draw.choose(&[Hardware::Lan, Hardware::Cloud, Hardware::HardDisk]),
+        setup,
+    );
+    let pattern: Pattern = draw.writes(512, 64 * KIB);
+    let count: u64 = draw.choose(&[1, 2, 4]).min(4 * MIB / pattern.bytes);
+    let each: u64 = (4 * MIB).min(256 * pattern.stored_bytes()) / count;
+    (0..count).for_each(|_| _ = world.add_volume(8 * MIB, 0));
+    world.pass(0..world.volumes.len(), pattern, each);
+    let mut figures: Vec<Figure> = super::steady::waste(&mut world);
+    let before: u64 = world.done_bytes;
+    world.cluster.kill(2);
+    world.pass(0..world.volumes.len(), pattern, each);
+    let missed: u64 = world.done_bytes - before;
+    let cost: Cost = cost_of(&mut world, 2, |world| world.cluster.start(2));
+    figures.extend([
+        Figure::ratio("sent_per_missed", cost.sent_bytes, missed, 1.2),
+        Figure::ratio("read_per_missed", cost.read_bytes, missed, 2.0),
+    ]);
+    (world, figures)
+}

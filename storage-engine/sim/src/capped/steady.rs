@@ -35,7 +35,7 @@ fn saturate(world: &mut World, count: usize, pattern: Pattern, database_node: us
 }
 
 /// What the leader has sent to its followers.
-fn waste(world: &mut World) -> Vec<Figure> {
+pub(super) fn waste(world: &mut World) -> Vec<Figure> {
     world.compare_replicas();
     let sent: u64 = world.cluster.bytes_sent(0, 1) + world.cluster.bytes_sent(0, 2);
     vec![Figure::ratio("sent_per_written", sent, world.done_bytes, 2.15)]

@@ -1,7 +1,9 @@
 //! Checks that queues stay bounded: writes in flight, pending events, and bytes queued for each link.
 
-use cairn_core::WRITE_BACKS_MAX;
+use std::time::Duration;
+
 use cairn_core::log::FRAMES_IN_FLIGHT_MAX;
+use cairn_core::{Core, WRITE_BACKS_MAX};
 
 use crate::cluster::Cluster;
 
@@ -18,6 +20,25 @@ const INBOX_MAX: usize = 20_000;
 const AGENDA_MAX: usize = 100_000;
 
 impl ScenarioRun<'_> {
+    /// A fault that left a part of a window taken would slow its link for good.
+    pub(super) fn check_windows_are_free(&mut self) {
+        for node in self.present() {
+            let taken = |run: &Self| {
+                run.cluster.nodes[node]
+                    .core
+                    .as_ref()
+                    .and_then(Core::load)
+                    .unwrap_or_default()
+                    .window_bytes
+            };
+            assert!(
+                self.run_until(Duration::from_secs(10), |run| taken(run) == 0),
+                "[efficiency] node {node} keeps {} bytes of its windows at rest",
+                taken(self)
+            );
+        }
+    }
+
     pub(super) fn check_bounds(&self) {
         let cluster = &self.cluster;
         let planned = cluster.agenda_length();

@@ -361,6 +361,7 @@ impl ScenarioRun<'_> {
         self.scrub_all();
         let before = self.compare();
         self.compare_meta();
+        self.check_windows_are_free();
         let restarted: Vec<usize> = self
             .present()
             .into_iter()

@@ -7,7 +7,7 @@
 //!    because a disk that its quorum needs is full, the run ends here without a violation.
 //! 4. Everything heals. All requests must complete, and the replicas must become identical and match the history.
 //! 5. All nodes lose power, except those with a lost write that is not yet detectable. Recovery must produce the same state.
-//! 6. Two short tests run on clusters of their own: `pages` and `salvage`.
+//! 6. Three short tests run on clusters of their own: `pages`, `salvage`, and one of efficiency on capped hardware.
 
 mod agenda;
 mod asking;
@@ -271,6 +271,7 @@ impl<'a> ScenarioRun<'a> {
         self.verify();
         pages::check(self.scenario.seed, self.cluster.setup.mutant);
         salvage::check(self.scenario.seed, self.cluster.setup.mutant);
+        crate::capped::check_briefly(self.scenario.seed, self.cluster.setup.mutant);
     }
 
     fn create(&mut self, volume: usize) {
