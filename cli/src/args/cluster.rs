@@ -3,7 +3,7 @@
 use cairn_api::units::ByteSize;
 use clap::{Args, Subcommand};
 
-use super::{parse_engine, parse_size};
+use super::parse_engine;
 
 /// What can be done with a cluster.
 #[derive(Subcommand, Debug)]
@@ -83,7 +83,7 @@ pub struct RemoveArgs {
 #[derive(Args, Debug, Clone)]
 pub struct RebuildsArgs {
     /// Bytes per second that each disk or region may receive; at least 1MiB
-    #[arg(long, value_parser = parse_size, conflicts_with = "unlimited")]
+    #[arg(long, value_parser = parse_rate, conflicts_with = "unlimited")]
     pub rate: Option<ByteSize>,
     /// Remove the limit
     #[arg(long)]
@@ -110,4 +110,12 @@ pub struct ClusterSalvageArgs {
     /// Accept the loss without being asked
     #[arg(long)]
     pub yes: bool,
+}
+
+/// The cluster checks the minimum, but would take 0 for no limit.
+fn parse_rate(text: &str) -> Result<ByteSize, String> {
+    match text.trim_end_matches("/s").parse::<ByteSize>() {
+        Ok(ByteSize(0)) => Err("the rate cannot be 0: use --pause or --unlimited".to_owned()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
 }

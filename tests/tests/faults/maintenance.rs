@@ -207,7 +207,7 @@ fn a_paused_move_outlasts_restarts_and_ends_once_it_is_resumed() -> Result<()> {
         cairn(cluster, "volume create one --size 8MiB --replicas 1 --near a")?;
         let mut client: Client = Client::connect(&cluster.engines[0].nbd_unix(), "one")?;
         client.write(0, &vec![7; 6 << 20]).and_then(|()| client.disconnect())?;
-        refused(cluster, "cluster rebuilds --rate 4KiB", "at least 1 MiB")?;
+        refused(cluster, "cluster rebuilds --rate 50kB/s", "at least 1 MiB")?;
         cairn(cluster, "cluster rebuilds --pause --rate 2MiB")?;
         cluster.engines.iter_mut().try_for_each(|engine| engine.kill())?;
         cluster.start_engines().and_then(|()| cluster.wait_ready())?;
