@@ -602,7 +602,9 @@ impl Running {
                 .catch_up
                 .retain(|group| groups.get(&group).is_some_and(Group::is_receiving));
             self.shared.log.vouch();
-            self.shared.log.fit_frames_to(self.shared.latency.flush_time());
+            self.shared
+                .log
+                .fit_frames_to(self.shared.latency.efficient_write_bytes());
             self.space.tick(&mut self.shared);
             self.shared.ledger.writers.tick(self.shared.now);
             self.shared.ledger.waiters.tick(self.shared.now);
@@ -610,7 +612,7 @@ impl Running {
             self.shared.expire_background_reads();
         }
         for number in self.shared.catch_up.take_due(self.shared.now) {
-            self.for_peer(number, Group::ask_next);
+            self.for_peer(number, Group::resume_catch_up);
         }
         let waiting = std::mem::take(&mut self.shared.waiting_gateways);
         let mut tick = |gateway: &mut Gateway| {

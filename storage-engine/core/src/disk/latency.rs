@@ -29,6 +29,11 @@ const WINDOW: Duration = Duration::from_millis(500);
 const SAMPLES: usize = 4;
 /// An operation is one unit of work, and one more for so many bytes.
 const UNIT_BYTES: u64 = 64 << 10;
+/// A window with so much work shows what the disk does under load.
+const LOADED_WORK_MIN: u64 = 128;
+/// A long write may take as long as so many flushes, at no less than this for each unit: 4 MiB for a flush of 8 ms.
+const FLUSHES_PER_WRITE: u32 = 5;
+const UNIT_TIME_MIN: Duration = Duration::from_micros(625);
 /// A read counts for so many writes: it may have to seek, while the log is written in order.
 const READ_WEIGHT: u64 = 10;
 /// For so long a disk that gave up leadership for being slow keeps reporting that service time. As a follower it serves no reads,
@@ -65,6 +70,8 @@ struct Service {
     window_end: Timestamp,
     /// Service times of the last windows in which anything was completed.
     samples: [Duration; SAMPLES],
+    /// The last one under load.
+    loaded: Duration,
 }
 
 impl Service {
@@ -77,6 +84,9 @@ impl Service {
         if now >= self.window_end && self.work > 0 {
             self.samples.rotate_right(1);
             self.samples[0] = self.busy / u32::try_from(self.work).unwrap_or(u32::MAX);
+            if self.work >= LOADED_WORK_MIN {
+                self.loaded = self.samples[0];
+            }
             (self.busy, self.work, self.window_end) = (Duration::ZERO, 0, now.after(WINDOW));
         }
     }
@@ -173,9 +183,11 @@ impl Latency {
         });
     }
 
-    /// What a durable write costs whatever its length.
-    pub(crate) const fn flush_time(&self) -> Duration {
-        self.flush_time
+    /// How long a write must be so that the disk does not spend most of its time on flushes. A longer one only delays small writes.
+    pub(crate) fn efficient_write_bytes(&self) -> u64 {
+        let units: u128 =
+            (self.flush_time * FLUSHES_PER_WRITE).as_nanos() / self.write_service.loaded.max(UNIT_TIME_MIN).as_nanos();
+        u64::try_from(units * u128::from(UNIT_BYTES)).unwrap_or(u64::MAX)
     }
 
     /// The wait, now.
@@ -238,6 +250,20 @@ mod tests {
         }
         assert_eq!(latency.recent_wait(at(4999)), Duration::from_millis(1));
         assert_eq!(latency.worst_service_time(), Duration::from_millis(1));
+    }
+
+    #[test]
+    fn a_slow_flush_asks_for_long_writes_only_if_the_disk_is_fast_otherwise() {
+        for (millis_per_mib, expected_mib) in [(8, 4), (33, 1)] {
+            let mut latency: Latency = Latency {
+                flush_time: Duration::from_millis(8),
+                ..Latency::default()
+            };
+            (1..=20).for_each(|io| latency.begin(true, IoId(io), 17, at(0)));
+            (1..=20).for_each(|io| latency.ended(true, IoId(io), at(millis_per_mib * io)));
+            latency.tick(at(1000));
+            assert_eq!(latency.efficient_write_bytes() >> 20, expected_mib);
+        }
     }
 
     #[test]

@@ -77,8 +77,10 @@ struct Heard {
     /// Since when it has been answering from there, behind and without capacity.
     waits_since: Timestamp,
     behind: Option<Behind>,
-    /// It is new, was offline or needed a state, and has not kept up since.
+    /// It is new, was offline, needed a state or fell far behind, and has not kept up since.
     is_catching_up: bool,
+    /// It is catching up because it fell behind without having been absent.
+    is_only_slow: bool,
 }
 
 /// A replica does not keep up.
@@ -110,8 +112,15 @@ pub(super) struct Rooms {
 }
 
 impl Rooms {
-    /// A follower has said what room it has. Its log is known to match up to `matched`.
-    pub(super) fn heard(&mut self, from: ReplicaId, room: Room, matched: u64, committed: u64, now: Timestamp) {
+    /// A follower has said what room it has. Its log is known to match up to `matched`. Returns for how long it has not kept up.
+    pub(super) fn heard(
+        &mut self,
+        from: ReplicaId,
+        room: Room,
+        matched: u64,
+        committed: u64,
+        now: Timestamp,
+    ) -> Option<Duration> {
         let before: Option<&Heard> = self.heard.get(&from);
         let is_waiting = |heard: &&Heard| heard.matched == matched && room == NO_CAPACITY && matched < committed;
         let waits_since: Timestamp = before
@@ -137,9 +146,17 @@ impl Rooms {
             waits_since,
             behind,
             is_catching_up,
+            is_only_slow: is_catching_up && before.is_some_and(|heard| heard.is_only_slow),
         };
         self.may_catch_up |= is_catching_up;
         self.heard.insert(from, heard);
+        behind
+            .map(|behind| now.since(behind.since))
+            .filter(|lag| *lag > KEEPS_UP_WITHIN)
+    }
+
+    pub(super) fn is_only_slow(&self, replica: ReplicaId) -> bool {
+        self.heard.get(&replica).is_some_and(|heard| heard.is_only_slow)
     }
 
     /// A follower misses entries from now on. It is up to date again once it has reached, within [`KEEPS_UP_WITHIN`], the commit index
@@ -174,10 +191,11 @@ impl Rooms {
             .is_none_or(|heard| heard.room.free_blocks >= bytes / BLOCK_BYTES)
     }
 
-    /// The payload of so many entries, if they are like the last ones.
-    pub(super) fn estimated_bytes(&self, entries: u64) -> u64 {
-        let mean = |first: &SentBlocks| (self.blocks - first.before) * BLOCK_BYTES / self.sent.len() as u64;
-        entries.saturating_mul(self.sent.front().map_or(BLOCK_BYTES, mean))
+    /// By how much a follower has said that the volume can grow.
+    pub(super) fn capacity_bytes(&self, replica: ReplicaId) -> u64 {
+        self.heard
+            .get(&replica)
+            .map_or(0, |heard| heard.room.room_blocks.saturating_mul(BLOCK_BYTES))
     }
 
     /// An entry with payload was proposed.
@@ -372,6 +390,18 @@ impl Group {
         self.lack
             .as_ref()
             .map_or(0, |lack| if lack.is_told { lack.blocks } else { 0 })
+    }
+
+    /// A follower has not kept up for so long. If it is far behind, reaching an old commit index must not make it up to date again.
+    pub(super) fn note_lag(&mut self, shared: &Shared, replica: ReplicaId, lag: Duration) {
+        let Some(heard) = self.rooms.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) else {
+            return;
+        };
+        let [all, uncommitted]: [u64; 2] =
+            [heard.matched, self.node.raft.raft_log.committed].map(|index| self.node.store().bytes_after(index));
+        if lag >= TOLD_AFTER || all.saturating_sub(uncommitted) > shared.window_bytes_max() as u64 {
+            (heard.is_catching_up, heard.is_only_slow, self.rooms.may_catch_up) = (true, true, true);
+        }
     }
 
     /// The voters that are not up to date, as the leader sees it. Health, drains and upgrades all go by this.

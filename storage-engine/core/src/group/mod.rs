@@ -26,6 +26,7 @@ mod message;
 mod moving;
 mod outbox;
 mod paging;
+mod payload_sums;
 mod points;
 mod reach;
 mod read;
@@ -620,7 +621,9 @@ impl Group {
         let confirmed = if is_confirmed { wire.index.get() } else { 0 };
         let matched = self.matched(wire.from).max(confirmed);
         let committed = self.node.raft.raft_log.committed;
-        self.rooms.heard(wire.from, room, matched, committed, shared.now);
+        if let Some(lag) = self.rooms.heard(wire.from, room, matched, committed, shared.now) {
+            self.note_lag(shared, wire.from, lag);
+        }
         if wire.stamp_ns != 0 {
             let stamp = if mutated!(shared.seeded, LeaseFromArrival) {
                 shared.now

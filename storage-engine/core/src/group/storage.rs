@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use cairn_api::ids::{LogIndex, ReplicaId, Term};
+use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::EntryId;
 use cairn_format::member::Member;
 use cairn_format::volume_state::VolumeState;
@@ -17,6 +18,8 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::catch_up::{membership_of, snapshot};
 use super::members::raft_entry;
+use super::outbox::payload_blocks;
+use super::payload_sums::PayloadSums;
 use crate::membership::Membership;
 
 /// The index and term that every group starts from. Not zero: raft-rs treats an empty log at index 0 as a replica that
@@ -90,6 +93,7 @@ pub(crate) struct GroupLog {
     terms: Vec<(u64, u64)>,
     /// First index of each frame that holds entries of the group, and the frame's offset.
     frames: Vec<(u64, u64)>,
+    payload: PayloadSums,
     fetched: BTreeMap<u64, FetchedEntry>,
     /// Filled by `entries`, which raft-rs calls on a shared reference.
     wanted: std::cell::RefCell<Vec<FetchRequest>>,
@@ -111,6 +115,7 @@ impl GroupLog {
             window: VecDeque::new(),
             terms: vec![(BASE, BASE)],
             frames: Vec::new(),
+            payload: PayloadSums::default(),
             fetched: BTreeMap::new(),
             wanted: std::cell::RefCell::default(),
         }
@@ -216,6 +221,7 @@ impl GroupLog {
             self.window_first += 1;
         }
         self.fetched = self.fetched.split_off(&(upto + 1));
+        self.payload.drop_up_to(upto);
         self.truncated = upto;
     }
 
@@ -226,6 +232,7 @@ impl GroupLog {
         (self.window_first, self.window) = (index + 1, VecDeque::new());
         self.terms = vec![(index, term)];
         self.frames.clear();
+        self.payload = PayloadSums::default();
         self.fetched.clear();
         self.wanted.get_mut().clear();
     }
@@ -293,7 +300,17 @@ impl GroupLog {
         if let Some(location) = entry.location {
             self.note_frame(index, location.frame_offset);
         }
+        let bytes: u64 = match entry.payload.len() {
+            0 => u64::from(payload_blocks(&entry.header).unwrap_or(0)) * BLOCK_BYTES,
+            length => length as u64,
+        };
+        self.payload.push(index, bytes);
         self.window.push_back(entry);
+    }
+
+    /// About how much payload the entries after this one have, as far as they are held.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        self.payload.bytes_after(index)
     }
 
     #[allow(clippy::cast_possible_truncation, reason = "an offset within the window")]
@@ -302,6 +319,7 @@ impl GroupLog {
         pop_from(&mut self.terms, index);
         pop_from(&mut self.frames, index);
         self.fetched.split_off(&index);
+        self.payload.drop_after(index - 1);
     }
 
     fn note_frame(&mut self, index: u64, frame_offset: u64) {

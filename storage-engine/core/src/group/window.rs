@@ -234,18 +234,23 @@ impl Group {
         };
         if self.is_fed(to, first) {
             self.fed(shared, to, bytes as u64, reads);
+            shared
+                .catch_up
+                .came(shared.now, bytes as u64, shared.config.limits.catch_up_rate);
         }
         true
     }
 
-    /// Whether anything but the link's window keeps entries from a follower: its free space, or the rebuild throttle. Entries that are
+    /// Whether anything but the link's window keeps entries from a follower: its free space, or the limits on rebuilds. Entries that are
     /// not committed were admitted with its space in mind.
     fn may_send_from(&mut self, shared: &mut Shared, to: ReplicaId, first: u64) -> bool {
         if first > self.node.raft.raft_log.committed {
             return true;
         }
         let sent_bytes: usize = self.followers.get_mut(to).map_or(0, |follower| follower.sent_bytes);
-        self.rooms.has_free_bytes(to, sent_bytes as u64) && (!self.is_fed(to, first) || self.may_feed(shared, to))
+        self.rooms.has_free_bytes(to, sent_bytes as u64)
+            && (!self.is_fed(to, first)
+                || (shared.catch_up.admits(self.spec.group, shared.now) && self.may_feed(shared, to)))
     }
 
     /// Queues the paced followers that have something to be sent, and leaves those to raft-rs that were sent everything.

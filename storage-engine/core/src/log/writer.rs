@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId};
@@ -29,9 +28,6 @@ use crate::mutation::{Seeded, mutated};
 /// Blocks at the very end of the disk that no record may take: each restart of a full disk needs one for the frame that
 /// opens the log, and without it could not even be read.
 const OPENING_BLOCKS: u64 = 256;
-
-/// A frame may have one block for so much of a flush's time: 4 MiB at 8 ms, which a hard disk writes in three times as long.
-const FLUSH_MICROS_PER_BLOCK: u128 = 8;
 
 /// A record that waits, ready to be encoded.
 #[derive(Debug)]
@@ -164,8 +160,8 @@ impl LogWriter {
     }
 
     /// Makes frames longer on a disk with slow flushes, which would otherwise spend most of its time on them.
-    pub(crate) fn fit_frames_to(&mut self, flush_time: Duration) {
-        let blocks: u32 = u32::try_from(flush_time.as_micros() / FLUSH_MICROS_PER_BLOCK).unwrap_or(u32::MAX);
+    pub(crate) fn fit_frames_to(&mut self, bytes: u64) {
+        let blocks: u32 = u32::try_from(bytes / BLOCK_BYTES).unwrap_or(u32::MAX);
         self.settings.frame_payload_blocks_max = blocks.clamp(FRAME_PAYLOAD_BLOCKS_MAX, PAYLOAD_BLOCKS_MAX);
     }
 

@@ -57,6 +57,12 @@ impl Kept {
         }
     }
 
+    fn birth_max(&self) -> u64 {
+        self.leaf
+            .as_deref()
+            .map_or(self.stored.summary.birth_max(), Leaf::birth_max)
+    }
+
     /// Its stored form, if it is clean. An evicted leaf always is.
     fn stored(&self) -> Option<&StoredLeaf> {
         self.changed_in.is_none().then_some(&self.stored)
@@ -208,12 +214,20 @@ impl Leaves {
 
     /// Whether a leaf is known to have no slot that was born after `birth`. It need not be here.
     pub(super) fn is_born_by(&self, number: u64, birth: u64) -> bool {
-        self.kept.get(&number).is_none_or(|kept| {
-            kept.leaf
-                .as_deref()
-                .map_or(kept.stored.summary.birth_max(), Leaf::birth_max)
-                <= birth
-        })
+        self.kept.get(&number).is_none_or(|kept| kept.birth_max() <= birth)
+    }
+
+    /// An upper bound on the leaves with a later birth.
+    pub(super) fn born_after_max(&self, birth: u64) -> u64 {
+        /// Those of 1 TiB, which takes a few milliseconds.
+        const SCANNED_MAX: usize = 1 << 19;
+        let older: usize = self
+            .kept
+            .values()
+            .take(SCANNED_MAX)
+            .filter(|kept| kept.birth_max() <= birth)
+            .count();
+        (self.kept.len() - older) as u64
     }
 
     /// Whether a leaf is known to have data in every slot. It need not be here.

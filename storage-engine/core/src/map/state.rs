@@ -91,6 +91,11 @@ impl BlockMap {
             && slots_of(number, &(filled_blocks..self.filled_blocks())).is_empty()
     }
 
+    /// An upper bound on the volume's blocks that were written after `have`.
+    pub(crate) fn changed_blocks_max(&self, have: LogIndex) -> u64 {
+        (self.head.leaves.born_after_max(have.get()) * LEAF_SLOTS).min(self.allocated_blocks())
+    }
+
     /// What the state at `mark` has in these slots of a leaf, by owner, and for each in the order of the addresses.
     pub(crate) fn state_at(&self, mark: LogIndex, number: u64, slots: Range<usize>) -> Vec<(Owner, Vec<Piece<'_>>)> {
         let mut owned: BTreeMap<Owner, Vec<Piece<'_>>> = BTreeMap::new();

@@ -4,7 +4,8 @@
 //! volumes regain their redundancy in turn, instead of all at the end, and small ones do not wait for a large one. A replica that is not
 //! admitted is offered the state again.
 //!
-//! The rate is a configured maximum. Below it, [`throttle`] adapts to client latency, and also covers what the disk sends.
+//! The rate is a configured maximum. A learner cannot slow the log down, so its leader's disk counts that against its own rate.
+//! Below it, [`throttle`] adapts to client latency, and also covers what the disk sends.
 
 mod background;
 mod histogram;
@@ -26,6 +27,7 @@ const BURST: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     ready: Timestamp,
+    binding_until: Timestamp,
     waiting: BTreeSet<GroupId>,
     /// Who receives a state, and what its map takes at most.
     receiving: BTreeMap<GroupId, u64>,
@@ -33,13 +35,21 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// Whether more may be asked for now.
-    pub(crate) fn may_go_on(&self, now: Timestamp) -> bool {
+    fn may_go_on(&self, now: Timestamp) -> bool {
         now >= self.ready
     }
 
-    /// The group wants to ask when more may be asked for.
-    pub(crate) fn wait(&mut self, group: GroupId) {
-        self.waiting.insert(group);
+    /// The same for a group. If not, [`Self::take_due`] names it in time.
+    pub(crate) fn admits(&mut self, group: GroupId, now: Timestamp) -> bool {
+        if !self.may_go_on(now) {
+            self.waiting.insert(group);
+        }
+        self.may_go_on(now)
+    }
+
+    /// Whether the rate is being used up, so that it is what holds rebuilds back.
+    pub(crate) fn is_binding(&self, now: Timestamp) -> bool {
+        now < self.binding_until
     }
 
     /// Whether a group may begin to receive a state whose map takes so many bytes, with so many for maps (0: any number). It counts
@@ -75,6 +85,9 @@ impl Pace {
         if let Some(nanos) = bytes.saturating_mul(1_000_000_000).checked_div(rate) {
             let from: Timestamp = if now.since(self.ready) > BURST { now } else { self.ready };
             self.ready = from.after(Duration::from_nanos(nanos));
+            if self.ready > now.after(BURST / 5) {
+                self.binding_until = self.ready.after(BURST);
+            }
         }
     }
 
@@ -136,7 +149,7 @@ mod tests {
         let mut pace = Pace::default();
         assert_eq!(pace.next_deadline(), None);
         pace.came(at(1000), 1 << 20, 1 << 20);
-        pace.wait(GroupId(7));
+        assert!(!pace.admits(GroupId(7), at(1000)));
         assert_eq!(pace.next_deadline(), Some(at(2000)));
         assert!(pace.take_due(at(1999)).is_empty());
         assert_eq!(pace.take_due(at(2000)), BTreeSet::from([GroupId(7)]));

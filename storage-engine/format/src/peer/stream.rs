@@ -29,6 +29,8 @@ pub struct StreamGrant {
     pub end: u64,
     /// In that range the receiver's map is exactly its state at `have`, so slots born by then need no rows.
     pub is_incremental: bool,
+    /// The receiver would grant more without an administrator's limit.
+    pub is_rate_limited: bool,
 }
 
 /// Which of its own limits the receiver of a state is to ignore.
@@ -88,7 +90,7 @@ pub struct StreamPart {
 }
 
 impl StreamGrant {
-    pub(super) const BODY_BYTES: usize = 4 * 8 + 1;
+    pub(super) const BODY_BYTES: usize = 4 * 8 + 2;
 }
 
 impl StreamPart {
@@ -103,6 +105,7 @@ impl Encoder {
             self.body.put_u64_le(field);
         }
         self.body.put_u8(grant.is_incremental.into());
+        self.body.put_u8(grant.is_rate_limited.into());
     }
 
     pub(super) fn stream_part(&mut self, part: &StreamPart) {
@@ -126,6 +129,7 @@ impl Decoder<'_> {
             limit_bytes: self.reader.u64("bytes granted")?,
             end: self.reader.u64("end of the stream")?,
             is_incremental: self.reader.bool("whether it is incremental")?,
+            is_rate_limited: self.reader.bool("whether its rate is limited")?,
         })
     }
 

@@ -575,13 +575,14 @@ fn volume_state() -> impl Strategy<Value = VolumeState> {
 }
 
 fn stream_grant() -> impl Strategy<Value = Option<StreamGrant>> {
-    proptest::option::of(any::<([u64; 4], bool)>().prop_map(
-        |([id, received_bytes, limit_bytes, end], is_incremental)| StreamGrant {
+    proptest::option::of(any::<([u64; 4], bool, bool)>().prop_map(
+        |([id, received_bytes, limit_bytes, end], is_incremental, is_rate_limited)| StreamGrant {
             id,
             received_bytes,
             limit_bytes,
             end,
             is_incremental,
+            is_rate_limited,
         },
     ))
 }

@@ -78,7 +78,7 @@ fn the_log_is_kept_for_an_offline_voter_while_that_is_cheaper_than_a_state() {
 
 #[test]
 fn writers_are_slowed_only_during_a_catch_up_and_the_status_says_so() {
-    let mut world: World = filled(World::setup(4), 32 * MIB);
+    let mut world: World = filled(World::setup(4), 128 * MIB);
     world.cluster.kill(2);
     world.start(0..1, Pattern::writes(128 * KIB, 16), u64::MAX);
     world.run(2 * SECOND);
@@ -216,11 +216,84 @@ fn a_catch_up_that_waits_for_the_leaders_iops_converges_beside_a_bulk_writer() {
 #[test]
 fn a_follower_of_many_busy_volumes_catches_up_although_each_gets_little_of_the_link() {
     let mut world: World = World::new(Hardware::Lan, World::setup(9));
-    world.cluster.setup.card_bytes_per_s = Some(12 * MIB);
-    (0..8).for_each(|_| _ = world.add_volume(8 * MIB, 0));
+    world.cluster.setup.card_bytes_per_s = Some(6 * MIB);
+    (0..16).for_each(|_| _ = world.add_volume(8 * MIB, 0));
     world.cluster.kill(2);
-    world.start(0..8, Pattern::writes(64 * KIB, 16), u64::MAX);
+    world.start(0..16, Pattern::writes(64 * KIB, 4), u64::MAX);
     world.run(4 * SECOND);
     world.cluster.start(2);
+    world.run(10 * SECOND);
     world.run_until("it catches up", World::stop_healthy_volumes);
+}
+
+#[test]
+fn overwrites_during_an_outage_are_sent_once() {
+    let mut world: World = filled(World::setup(10), 96 * MIB);
+    world.compare_replicas();
+    world.cluster.kill(2);
+    (0..40).for_each(|_| world.pass(0..1, Pattern::writes(MIB, 4), 4 * MIB));
+    let before: u64 = world.cluster.bytes_sent(0, 2);
+    world.cluster.start(2);
+    world.compare_replicas();
+    assert!(world.cluster.bytes_sent(0, 2) - before < 40 * MIB);
+}
+
+#[test]
+fn a_limit_covers_the_log_and_spares_writers_only_if_it_is_reached() {
+    for (limit, is_reached) in [(16 * MIB, true), (200 * MIB, false)] {
+        let mut setup: Setup = World::setup(11);
+        setup.limits.catch_up_rate = limit;
+        let mut world: World = filled(setup, 48 * MIB);
+        world.start(0..1, Pattern::writes(128 * KIB, 16), u64::MAX);
+        world.run(SECOND / 2);
+        world.add_learners();
+        if is_reached {
+            for _ in 0..6 {
+                assert!(world.run(SECOND) > 40 * MIB);
+            }
+            assert!((4 * limit..7 * limit).contains(&world.cluster.bytes_sent(0, 3)));
+        } else {
+            world.run_until("it catches up", World::stop_healthy_volumes);
+            assert!(world.cluster.bytes_sent(0, 3) < 3 * 48 * MIB);
+        }
+    }
+}
+
+#[test]
+fn a_slower_follower_counts_as_behind_throughout_and_slows_writers_after_a_minute() {
+    let mut setup: Setup = World::setup(12);
+    setup.limits.link_bytes_max = 2 << 20;
+    let mut world: World = World::new(Hardware::Lan, setup);
+    world.add_volume(1024 * MIB, 0);
+    // With that window, it takes a third of what is written.
+    world.cluster.clog(0, 2, Some((400 * MILLISECOND, 401 * MILLISECOND)));
+    world.start(0..1, Pattern::writes(16 * KIB, 1), u64::MAX);
+    world.run(7 * SECOND);
+    for _ in 0..50 {
+        assert!(world.run(SECOND) > 4 * MIB);
+        let status: GroupStatus = world.status(0);
+        assert!(
+            status.behind == [ReplicaId(3)] && status.backlogs.len() == 1,
+            "{status:?}"
+        );
+    }
+    world.run(12 * SECOND);
+    assert!(world.status(0).is_slowing_writes);
+}
+
+#[test]
+fn a_limited_rebuild_keeps_its_rate_over_a_long_round_trip() {
+    let mut world: World = filled(World::setup(13), 96 * MIB);
+    world.cluster.setup.link_latency = (40 * MILLISECOND, 41 * MILLISECOND);
+    tell(
+        &mut world,
+        3,
+        Command::LimitRebuilds(RebuildLimit::BytesPerSecond((8 * MIB).try_into().unwrap())),
+    );
+    world.add_learners();
+    world.run(2 * SECOND);
+    let before: u64 = world.cluster.bytes_sent(0, 3);
+    world.run(4 * SECOND);
+    let rate: u64 = (world.cluster.bytes_sent(0, 3) - before) / 4;
+    assert!((6 * MIB..9 * MIB).contains(&rate), "{rate}");
 }

@@ -8,8 +8,8 @@
 //! less than that could not keep up afterwards either, and slows nobody. The floor is a 64th where a low rate is no sign of a sick voter:
 //! for a new member, and while a transfer waits for the leader's own disk. It always clears the waiting writes before clients time out.
 //!
-//! A member that has stopped answering slows nobody. Neither does a follower that is merely slower than the others, until it needs a
-//! state transfer. Nor does a transfer whose rate an administrator has limited: that is done for the clients' sake.
+//! A member that has stopped answering slows nobody. Neither does a follower that is merely slower than the others, for its first
+//! minute behind. Nor does a member that an administrator's limit holds back: that is set for the clients' sake.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,14 +32,17 @@ const ALLOWANCE_BYTES_MIN: u64 = 2 << 20;
 const ALLOWANCE_BYTES_MAX: u64 = 1 << 30;
 /// What was written at the floor is made up for later, up to so much: deliveries come in bursts.
 const DEBT_BYTES_MAX: u64 = 8 << 20;
-/// The floor is one of these parts of the writers' rate, as a divisor, but no less than so many bytes a second.
+/// The floor is one of these parts of the writers' rate, as a divisor.
 const FLOOR_PART: u64 = 8;
 const LOW_FLOOR_PART: u64 = 64;
-const FLOOR_MIN: u64 = 256 << 10;
+/// Bytes a second that the volumes of a disk keep together.
+const DISK_FLOOR_MIN: u64 = 2 << 20;
 /// The floor clears the waiting writes in so many seconds: the kernel's NBD client reconnects after 10.
 const DELAY_S_MAX: u64 = 4;
-/// The longest pause between two writes: a gateway looks for another leader after 2 s without a reply.
+/// The longest pause between two writes of a remote gateway, which looks for another leader after 2 s without a reply.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// For so long a follower that is merely slower than the others may stay behind, so that bursts run at the speed of the quorum.
+const SLOWNESS_TOLERATED: Duration = Duration::from_secs(60);
 /// Rates are averaged over about so many ticks.
 const RATE_TICKS: u64 = 16;
 /// For so long after a delay, writes count as being slowed.
@@ -71,6 +74,10 @@ struct Laggard {
     reading_ticks: u16,
     /// The bytes a second down to which it may slow writers; `None` unless it takes more than that.
     floor: Option<u64>,
+    /// Until then it slows nobody.
+    spares_until: Timestamp,
+    /// For [`Group::skip_overwritten`].
+    considered_bytes: u64,
 }
 
 /// What a leader keeps to make its members' catch-up end.
@@ -85,6 +92,7 @@ pub(crate) struct Convergence {
     /// Bounded by the gateway's window.
     delayed: VecDeque<(Origin, EntryHeader, Bytes)>,
     delayed_bytes: u64,
+    is_client_remote: bool,
 }
 
 impl Convergence {
@@ -130,7 +138,11 @@ impl Convergence {
         let from: Timestamp = self
             .floor_ready
             .clamp(shared.now.before(shared.config.timing.tick), shared.now);
-        self.floor_ready = from.after(pause.min(PAUSE_MAX));
+        self.floor_ready = from.after(if self.is_client_remote {
+            pause.min(PAUSE_MAX)
+        } else {
+            pause
+        });
     }
 }
 
@@ -143,6 +155,7 @@ impl Group {
         header: EntryHeader,
         payload: Bytes,
     ) {
+        self.convergence.is_client_remote = matches!(origin, Origin::Peer(..));
         if self.convergence.delayed.is_empty() && self.convergence.admits_write(shared.now) {
             return self.write(shared, origin, &header, payload);
         }
@@ -180,7 +193,7 @@ impl Group {
             return self.convergence.laggards.clear();
         }
         let mut before: Vec<Laggard> = std::mem::take(&mut self.convergence.laggards);
-        for replica in self.rooms.catching_up(self.node.raft.raft_log.committed) {
+        for replica in Vec::from_iter(self.rooms.catching_up(self.node.raft.raft_log.committed)) {
             let mut laggard: Laggard = before
                 .extract_if(.., |laggard| laggard.replica == replica)
                 .next()
@@ -192,26 +205,32 @@ impl Group {
                     rate: Rate::default(),
                     reading_ticks: 0,
                     floor: None,
+                    spares_until: shared
+                        .now
+                        .after(SLOWNESS_TOLERATED * u32::from(self.rooms.is_only_slow(replica))),
+                    considered_bytes: 0,
                 });
-            let is_limited: bool = shared.config.limits.catch_up_rate != 0
-                && self
-                    .node
-                    .raft
-                    .prs()
-                    .get(replica.get())
-                    .is_some_and(|progress| progress.pending_snapshot != 0);
+            if self.serving.is_rate_limited(replica)
+                || (!self.membership.is_voter(replica) && shared.catch_up.is_binding(shared.now))
+            {
+                laggard.spares_until = laggard.spares_until.max(shared.now.after(SLOWED_FOR));
+            }
+            let is_sparing: bool = shared.now < laggard.spares_until;
             laggard.reading_ticks = laggard.reading_ticks << 1 | u16::from(self.serving.is_reading_for(replica));
             let may_be_sick: bool =
                 self.membership.is_voter(replica) && laggard.reading_ticks.count_ones() < u16::BITS / 2;
             let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
-            laggard.floor =
-                Some(FLOOR_MIN.max(self.convergence.free_rate.bytes_per_s(shared) / part)).filter(|floor| {
-                    laggard.rate.bytes_per_s(shared) > *floor
-                        && !is_limited
-                        && !mutated!(shared.seeded, WritersNeverSlowed)
-                });
+            laggard.floor = Some(
+                DISK_FLOOR_MIN
+                    .div_ceil(shared.ledger.writers.shares())
+                    .max(self.convergence.free_rate.bytes_per_s(shared) / part),
+            )
+            .filter(|floor| {
+                laggard.rate.bytes_per_s(shared) > *floor && !is_sparing && !mutated!(shared.seeded, WritersNeverSlowed)
+            });
             laggard.rate.tick();
             if self.is_live(shared, replica) && self.address(replica).is_some_and(|disk| shared.links.is_up(disk)) {
+                self.skip_overwritten(shared, replica, &mut laggard.considered_bytes);
                 self.convergence.laggards.push(laggard);
             }
         }
@@ -224,7 +243,7 @@ impl Group {
             Backlog {
                 replica: laggard.replica,
                 bytes_per_s: laggard.rate.bytes_per_s(shared),
-                log_bytes: self.rooms.estimated_bytes(self.applied.saturating_sub(reached)),
+                log_bytes: self.node.store().bytes_after(reached),
             }
         };
         self.convergence.laggards.iter().map(backlog).collect()

@@ -4,6 +4,8 @@
 //! The window covers what is in flight and what waits to be staged. A reply that is out of order, or cannot be stored, ends the stream,
 //! and the next grant starts another one. A leader of an earlier release is asked for one reply at a time.
 
+use std::time::Duration;
+
 use cairn_api::ids::{DiskId, LogIndex};
 use cairn_api::units::{BLOCK_BYTES, Lba};
 use cairn_format::peer::{
@@ -23,8 +25,11 @@ use crate::time::Timestamp;
 
 /// A sender may put so much data into a reply, however little is left of the grant.
 pub(super) const REPLY_BYTES_MIN: u64 = 256 << 10;
-/// Under a rate limit, the window is what arrives in this part of a second, as a divisor. More would come in bursts.
-const WINDOWS_PER_SECOND: u64 = 50;
+/// Under the administrator's limit, and under the throttle, the window is what arrives in so long. More would come in bursts.
+const LIMITED_SPAN: Duration = Duration::from_millis(20);
+const THROTTLED_SPAN: Duration = Duration::from_millis(5);
+/// On a busy link it covers two round trips instead, up to this.
+const SPAN_MAX: Duration = Duration::from_millis(250);
 
 /// What a reply with so much data counts for against a grant. Without data it may still have as much metadata.
 pub(super) fn reply_cost(data_bytes: u64) -> u64 {
@@ -35,6 +40,37 @@ pub(super) fn reply_cost(data_bytes: u64) -> u64 {
 pub(super) struct OpenRequest {
     request: CatchUpRequest,
     sent_at: Timestamp,
+}
+
+/// Measures the time from a grant to the first reply that needed it.
+#[derive(Default)]
+pub(super) struct RoundTrip {
+    mean: Duration,
+    /// The stream and its limit before that grant, and when that was sent.
+    timed: Option<(StreamGrant, Timestamp)>,
+}
+
+impl RoundTrip {
+    fn before_grant(&mut self, grant: &StreamGrant, now: Timestamp) {
+        self.timed = self
+            .timed
+            .filter(|(timed, _)| timed.id == grant.id)
+            .or(Some((*grant, now)));
+    }
+
+    fn before_reply(&mut self, grant: &StreamGrant, now: Timestamp) {
+        if let Some((_, since)) = self
+            .timed
+            .take_if(|(timed, _)| grant.received_bytes >= timed.limit_bytes)
+        {
+            self.mean = (self.mean * 3 + now.since(since).min(SPAN_MAX)) / 4;
+        }
+    }
+
+    fn window_bytes(&self, bytes_per_s: u64, span_min: Duration) -> u64 {
+        u64::try_from(u128::from(bytes_per_s) * (self.mean * 2).clamp(span_min, SPAN_MAX).as_micros() / 1_000_000)
+            .unwrap_or(u64::MAX)
+    }
 }
 
 impl Receiver {
@@ -83,6 +119,7 @@ impl Receiver {
                 limit_bytes: 0,
                 end: known.end,
                 is_incremental: known.mark == transfer.have,
+                is_rate_limited: false,
             }),
         })
     }
@@ -90,8 +127,7 @@ impl Receiver {
     /// What may be in flight now. If a rate is in the way, the group is resumed in time.
     fn open_bytes(&self, shared: &mut Shared) -> u64 {
         let limit: u64 = self.rate_limit(shared);
-        if limit != 0 && !shared.catch_up.may_go_on(shared.now) {
-            shared.catch_up.wait(self.offer.group);
+        if limit != 0 && !shared.catch_up.admits(self.offer.group, shared.now) {
             return 0;
         }
         if shared.log.free_blocks() < REPLY_ROOM_BLOCKS
@@ -104,8 +140,8 @@ impl Receiver {
             Some(shared.window_bytes_max().min(shared.config.limits.receive_bytes_max) as u64),
             Some(shared.log.free_blocks() * BLOCK_BYTES),
             Some(shared.room_to_catch_up(self.offer.group, false) * BLOCK_BYTES),
-            (limit != 0).then_some(limit / WINDOWS_PER_SECOND),
-            has_clients.then(|| shared.throttle.rate() / WINDOWS_PER_SECOND / 4),
+            (limit != 0).then(|| self.round_trip.window_bytes(limit, LIMITED_SPAN)),
+            has_clients.then(|| self.round_trip.window_bytes(shared.throttle.rate(), THROTTLED_SPAN)),
         ];
         let window: u64 = bounds.into_iter().flatten().min().unwrap_or(0) / shared.catch_up.receivers();
         window.max(REPLY_BYTES_MIN).saturating_sub(self.batches.waiting_bytes())
@@ -117,6 +153,7 @@ impl Receiver {
         if let Some(OpenRequest { request, .. }) = &mut self.asked
             && let Some(grant) = request.stream.as_mut().filter(|grant| end.0 < grant.end)
         {
+            self.round_trip.before_reply(grant, self.heard);
             grant.received_bytes += reply_cost(bytes);
             request.at = end;
         } else {
@@ -157,7 +194,9 @@ impl Group {
         let is_due: bool = match &mut request.stream {
             None => receiver.asked.is_none() && open_bytes > 0,
             Some(grant) if open_bytes > grant.limit_bytes.saturating_sub(grant.received_bytes) => {
+                receiver.round_trip.before_grant(grant, shared.now);
                 grant.limit_bytes = grant.received_bytes + open_bytes;
+                grant.is_rate_limited = shared.catch_up.is_binding(shared.now);
                 true
             }
             Some(grant) => is_repeat_due && grant.limit_bytes > grant.received_bytes,

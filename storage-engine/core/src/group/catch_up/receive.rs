@@ -11,7 +11,7 @@ use cairn_format::volume_state::VolumeState;
 use super::super::Group;
 use super::batch::Batches;
 use super::install::snapshot_message;
-use super::pull::OpenRequest;
+use super::pull::{OpenRequest, RoundTrip};
 use crate::disk::Shared;
 use crate::event::CatchUpStatus;
 use crate::log::Record;
@@ -38,6 +38,7 @@ pub(crate) struct Receiver {
     pub(super) asked: Option<OpenRequest>,
     /// The number of the last stream.
     pub(super) stream_last: u64,
+    pub(super) round_trip: RoundTrip,
     /// As the last reply said.
     pub(super) urgency: Urgency,
     pub(super) batches: Batches,
@@ -153,6 +154,7 @@ impl Group {
             in_full: false,
             asked: None,
             stream_last: shared.now.as_nanos(),
+            round_trip: RoundTrip::default(),
             urgency: Urgency::Normal,
             batches: Batches::default(),
             // A cut has no blocks.

@@ -91,6 +91,14 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
+    pub(super) fn is_rate_limited(&self, replica: ReplicaId) -> bool {
+        self.streams.iter().any(|stream| {
+            stream.replica == replica
+                && stream.at.is_some()
+                && stream.request.stream.is_some_and(|grant| grant.is_rate_limited)
+        })
+    }
+
     pub(super) fn is_reading_for(&self, replica: ReplicaId) -> bool {
         self.streams
             .iter()

@@ -2,17 +2,51 @@
 //!
 //! Each replica compacts independently, and keeps the last `Limits::log_kept_max` applied entries for followers that lag slightly.
 //! Small writes use those up in seconds, so a leader keeps more for a voter that lacks them, until they have more payload than the volume.
-//! A follower that lags further gets a state transfer.
+//! A follower that lags further gets a state transfer. So does one whose missed entries mostly overwrite each other.
 //!
 //! Compaction stops at a mark, because the receiver of its state needs the entries
 //! after it. Only a checkpoint cuts the log past a mark ([`super::lead`]).
 
+use cairn_api::ids::{LogIndex, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
+use raft::Progress;
 
 use super::super::Group;
 use crate::disk::Shared;
 
+/// A state costs a checkpoint and scattered reads, so it replaces only a log that has so many times its data.
+const STATE_GAIN_MIN: u64 = 3;
+
 impl Group {
+    /// Cuts the log in front of a member for which a state is far cheaper. That takes a scan of the map's directory, so it is considered
+    /// only when the member lacks twice `considered_bytes`.
+    pub(super) fn skip_overwritten(&mut self, shared: &Shared, replica: ReplicaId, considered_bytes: &mut u64) {
+        let Some(&Progress {
+            matched,
+            next_idx,
+            pending_snapshot: 0,
+            ..
+        }) = self.node.raft.prs().get(replica.get())
+        else {
+            *considered_bytes = 0;
+            return;
+        };
+        let unsent_bytes: u64 = self.node.store().bytes_after(next_idx);
+        if unsent_bytes < (shared.config.limits.link_bytes_max as u64).max(2 * *considered_bytes)
+            || matched < self.node.store().truncated()
+            || shared.config.limits.log_kept_max == 0
+            || shared.are_rebuilds_paused
+        {
+            return;
+        }
+        *considered_bytes = unsent_bytes;
+        let changed_bytes: u64 = self.map.changed_blocks_max(LogIndex(matched)) * BLOCK_BYTES;
+        // It keeps its own state until it has the new one.
+        if changed_bytes < (unsent_bytes / STATE_GAIN_MIN).min(self.rooms.capacity_bytes(replica)) {
+            self.cut_log(next_idx.min(self.applied));
+        }
+    }
+
     /// Forgets what need not be kept, once it is worth it.
     pub(in crate::group) fn truncate_log(&mut self, shared: &Shared) {
         let kept = shared.config.limits.log_kept_max;
@@ -39,8 +73,7 @@ impl Group {
             .log_lacked_bytes_max
             .min(self.map.allocated_blocks() * BLOCK_BYTES);
         let is_served = |matched: &u64| {
-            *matched >= self.node.store().truncated()
-                && self.rooms.estimated_bytes(self.applied.saturating_sub(*matched)) < bytes_max
+            *matched >= self.node.store().truncated() && self.node.store().bytes_after(*matched) < bytes_max
         };
         self.other_voters()
             .map(|voter| self.matched(voter))
