@@ -82,6 +82,16 @@ impl ReplicaReport {
         Some(RebuildProgress { left_bytes, ..*log })
     }
 
+    /// On the leader, whether a write that needs this member would wait for longer than a failover takes.
+    pub fn finds_far_behind(&self, id: ReplicaId) -> bool {
+        const WAIT_S_MAX: u64 = 5;
+        /// Assumed for a member that has only just returned.
+        const BYTES_PER_S_MIN: u64 = 4 << 20;
+        self.backlogs
+            .iter()
+            .any(|(replica, log)| *replica == id && log.left_bytes / log.bytes_per_s.max(BYTES_PER_S_MIN) > WAIT_S_MAX)
+    }
+
     /// Why this replica is not up to date; `None` if it is. Health, drain approvals and so upgrades all go by this one rule.
     ///
     /// Only the leader can tell: a count of entries says nothing of their bytes, and the replicas' own reports are of different instants.

@@ -512,7 +512,8 @@ pub fn describe(catalogue: &Catalogue, volume: &VolumeRecord, survey: &Survey) -
     message
 }
 
-/// The health of a volume whose leader serves. A replica that catches up from the log is not up to date, but is part of a quorum.
+/// The health of a volume whose leader serves. A replica that catches up from the log is not up to date, but is part of a quorum
+/// if it is about to be.
 fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_wanted: u32) -> &'static str {
     let leader: ReplicaReport = convert::replica_report(leader);
     let (mut all, mut serving, mut up_to_date): (u32, u32, u32) = (0, 0, 0);
@@ -531,7 +532,7 @@ fn health_under(leader: &api::ReplicaStatus, volume: &api::Volume, replicas_want
         // One that is cut off from the replication network answers here, and keeps campaigning.
         let takes_entries: bool = status.role != "candidate" && status.lacking_bytes == 0 && status.catch_up.is_none();
         up_to_date += u32::from(is_current);
-        serving += u32::from(is_current || takes_entries);
+        serving += u32::from(is_current || (takes_entries && !leader.finds_far_behind(ReplicaId(replica.replica_id))));
     }
     if up_to_date == all && all >= replicas_wanted {
         "healthy"
@@ -674,6 +675,19 @@ mod tests {
             let leader: api::ReplicaStatus = api::ReplicaStatus {
                 committed,
                 lagging_replica_ids,
+                ..status("leader", 2)
+            };
+            assert_eq!(health_under(&leader, &volume, 3), expected);
+        }
+        for (log_bytes, expected) in [(20 << 20, "degraded"), (300 << 20, "unavailable")] {
+            let backlog = |replica_id: u64| api::Backlog {
+                replica_id,
+                bytes_per_s: 8 << 20,
+                log_bytes,
+            };
+            let leader: api::ReplicaStatus = api::ReplicaStatus {
+                lagging_replica_ids: vec![2, 3],
+                backlogs: [2, 3].map(backlog).into(),
                 ..status("leader", 2)
             };
             assert_eq!(health_under(&leader, &volume, 3), expected);
