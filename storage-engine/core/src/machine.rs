@@ -602,9 +602,10 @@ impl Running {
                 .catch_up
                 .retain(|group| groups.get(&group).is_some_and(Group::is_receiving));
             self.shared.log.vouch();
+            let is_bulk_only: bool = !self.shared.ledger.writers.has_database();
             self.shared
                 .log
-                .fit_frames_to(self.shared.latency.efficient_write_bytes());
+                .fit_frames_to(self.shared.latency.efficient_write_bytes() * u64::from(is_bulk_only));
             self.space.tick(&mut self.shared);
             self.shared.ledger.writers.tick(self.shared.now);
             self.shared.ledger.waiters.tick(self.shared.now);
@@ -743,6 +744,7 @@ impl Running {
                 }
             }
             ReadPurpose::Fetch { fetch, frame, .. } => group.fetch_read(shared, fetch, frame, result),
+            ReadPurpose::JointFetch { fetch, frames, .. } => group.joint_fetch_read(shared, fetch, &frames, &result),
             ReadPurpose::Outbox {
                 to, serial, entries, ..
             } => group.outbox_read(shared, to, serial, &entries, &result),

@@ -106,6 +106,12 @@ pub(crate) enum ReadPurpose {
         fetch: u64,
         frame: FrameRead,
     },
+    /// The same, of several frames.
+    JointFetch {
+        group: GroupId,
+        fetch: u64,
+        frames: JointPlaces,
+    },
     /// The payload of old entries, for the append of this number to a follower.
     Outbox {
         group: GroupId,
@@ -214,6 +220,7 @@ impl ReadPurpose {
             | Self::Direct { group, .. }
             | Self::DirectRun { group, .. }
             | Self::Fetch { group, .. }
+            | Self::JointFetch { group, .. }
             | Self::Outbox { group, .. }
             | Self::CatchUp { group, .. }
             | Self::External { group, .. }

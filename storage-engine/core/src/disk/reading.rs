@@ -52,7 +52,10 @@ struct Started {
 
 impl Waiting {
     const fn is_for_client(&self) -> bool {
-        !matches!(self.purpose, ReadPurpose::Outbox { .. } | ReadPurpose::CatchUp { .. })
+        !matches!(
+            self.purpose,
+            ReadPurpose::JointFetch { .. } | ReadPurpose::Outbox { .. } | ReadPurpose::CatchUp { .. }
+        )
     }
 }
 

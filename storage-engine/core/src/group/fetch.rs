@@ -1,15 +1,21 @@
 //! Reads the headers of old entries back from the log, for a follower that lacks more than the leader keeps in memory.
 
 use bytes::Bytes;
+use cairn_api::ids::GroupId;
+use cairn_api::units::BLOCK_BYTES;
 
 use super::Group;
 use super::storage::FetchedEntry;
+use crate::disk::joint_read::{JointPlaces, PiecePlace};
 use crate::disk::{ReadPurpose, Shared};
 use crate::event::DiskFault;
-use crate::log::{FrameRead, parse_frame_entries};
+use crate::log::{FrameEntry, FrameRead, parse_frame_entries};
+use crate::map::DiskRun;
 
-/// Frames read ahead when old headers are wanted.
-const FETCH_FRAMES: usize = 32;
+/// Frames read ahead when old headers are wanted; more of them within so many bytes of the log.
+const FETCH_FRAMES_MIN: usize = 32;
+const FETCH_FRAMES_MAX: usize = 256;
+const FETCH_SPAN_BYTES: u64 = 2 << 20;
 /// Old headers kept parked for one group.
 const FETCHED_MAX: usize = 4096;
 
@@ -19,6 +25,8 @@ pub(super) struct Fetch {
     /// The offset of the frame that has the entry which is asked for.
     first: Option<u64>,
     missing: usize,
+    /// Parked only when all are read. Otherwise the follower would advance, and ask for those that are still being read.
+    entries: Vec<FrameEntry>,
 }
 
 impl Group {
@@ -33,7 +41,12 @@ impl Group {
             if self.node.store().fetched_count() > FETCHED_MAX {
                 self.node.mut_store().unpark_before(request.low);
             }
-            let frames = self.node.store().frames_from(request.low, FETCH_FRAMES);
+            let mut frames: Vec<u64> = self.node.store().frames_from(request.low, FETCH_FRAMES_MAX);
+            let near: usize = frames
+                .iter()
+                .take_while(|offset| offset.abs_diff(frames[0]) < FETCH_SPAN_BYTES)
+                .count();
+            frames.truncate(near.max(FETCH_FRAMES_MIN));
             self.fetch_last += 1;
             let fetch = self.fetch_last;
             self.fetches.insert(
@@ -42,10 +55,35 @@ impl Group {
                     request,
                     first: frames.first().copied(),
                     missing: frames.len(),
+                    entries: Vec::new(),
                 },
             );
-            for offset in frames {
-                self.fetch(shared, fetch, FrameRead::of(offset));
+            let place = |(piece, offset): (usize, u64)| PiecePlace {
+                piece,
+                run: DiskRun::new(
+                    offset / BLOCK_BYTES,
+                    u64::from(FrameRead::of(offset).bytes(&shared.log)) / BLOCK_BYTES,
+                ),
+            };
+            let places: Vec<PiecePlace> = frames.into_iter().enumerate().map(place).collect();
+            let group: GroupId = self.spec.group;
+            shared.read_jointly(places, |frames| ReadPurpose::JointFetch { group, fetch, frames });
+        }
+    }
+
+    /// The beginnings of neighbouring frames were read back. After an error each is read alone, since a payload may have caused it.
+    pub(crate) fn joint_fetch_read(
+        &mut self,
+        shared: &mut Shared,
+        fetch: u64,
+        frames: &JointPlaces,
+        result: &Result<Bytes, DiskFault>,
+    ) {
+        for (place, data) in frames.split(result) {
+            let frame: FrameRead = FrameRead::of(place.run.block * BLOCK_BYTES);
+            match data {
+                Some(data) => self.fetch_read(shared, fetch, frame, Ok(data)),
+                None => self.fetch(shared, fetch, frame),
             }
         }
     }
@@ -72,36 +110,38 @@ impl Group {
         let entries = result
             .map_err(|fault| fault.to_string())
             .and_then(|bytes| parse_frame_entries(disk, &bytes, group));
+        let Some(waiting) = self.fetches.get_mut(&fetch) else {
+            return;
+        };
         match entries {
-            Ok(entries) => {
-                for entry in entries {
-                    let parked = FetchedEntry {
-                        term: entry.term.get(),
-                        header: entry.header,
-                        payload_block: entry.payload_block,
-                    };
-                    self.node.mut_store().park(entry.index.get(), parked);
-                }
-            }
-            Err(error)
-                if self
-                    .fetches
-                    .get(&fetch)
-                    .is_some_and(|own| own.first == Some(frame.offset)) =>
-            {
+            Ok(entries) => waiting.entries.extend(entries),
+            Err(error) if waiting.first == Some(frame.offset) => {
                 tracing::error!(%group, %error, "old entries cannot be read back");
                 shared.header_damaged(frame.offset);
             }
             // It was read ahead, and may still be on its way to the disk.
             Err(_) => {}
         }
-        let Some(waiting) = self.fetches.get_mut(&fetch) else {
-            return;
-        };
         waiting.missing -= 1;
         if waiting.missing == 0
             && let Some(done) = self.fetches.remove(&fetch)
         {
+            for FrameEntry {
+                term,
+                index,
+                header,
+                payload_block,
+            } in done.entries
+            {
+                self.node.mut_store().park(
+                    index.get(),
+                    FetchedEntry {
+                        term: term.get(),
+                        header,
+                        payload_block,
+                    },
+                );
+            }
             let store = self.node.store();
             // What was truncated meanwhile is not lost: raft-rs finds that out, and asks for a state.
             if store.fetched(done.request.low).is_some() || done.request.low <= store.truncated() {

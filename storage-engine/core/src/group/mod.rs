@@ -753,7 +753,10 @@ impl Group {
             let payload: Bytes = staged.map(|(_, payload)| std::mem::take(payload)).unwrap_or_default();
             if !payload.is_empty() {
                 shared.log.unreserve(&payload);
-                shared.ledger.writers.wrote(self.spec.group, shared.now);
+                shared
+                    .ledger
+                    .writers
+                    .wrote(self.spec.group, payload.len() as u64, shared.now);
             }
             let header = members::header_of(&entry).clone();
             self.load_ahead(shared, &header);

@@ -14,6 +14,7 @@
 //! it, or rejects it if it lacks anything before. So nothing is sent again merely because a link or a disk is slow.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
@@ -234,9 +235,12 @@ impl Group {
         };
         if self.is_fed(to, first) {
             self.fed(shared, to, bytes as u64, reads);
-            shared
-                .catch_up
-                .came(shared.now, bytes as u64, shared.config.limits.catch_up_rate);
+            shared.catch_up.came(
+                shared.now,
+                bytes as u64,
+                shared.config.limits.catch_up_rate,
+                Duration::ZERO,
+            );
         }
         true
     }

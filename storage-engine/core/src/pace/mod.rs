@@ -19,7 +19,7 @@ use cairn_api::ids::GroupId;
 
 use crate::time::Timestamp;
 
-/// The depth of the token bucket. It covers the time from a grant to its reply, which would otherwise add to each pause.
+/// The depth of the token bucket. The time from a grant to its reply adds to it, or it would add to each pause.
 /// A longer silence earns nothing.
 const BURST: Duration = Duration::from_millis(50);
 
@@ -81,9 +81,13 @@ impl Pace {
     }
 
     /// So many bytes came; `rate` bytes a second may, or as many as will if it is 0.
-    pub(crate) fn came(&mut self, now: Timestamp, bytes: u64, rate: u64) {
+    pub(crate) fn came(&mut self, now: Timestamp, bytes: u64, rate: u64, round_trip: Duration) {
         if let Some(nanos) = bytes.saturating_mul(1_000_000_000).checked_div(rate) {
-            let from: Timestamp = if now.since(self.ready) > BURST { now } else { self.ready };
+            let from: Timestamp = if now.since(self.ready) > BURST + round_trip {
+                now
+            } else {
+                self.ready
+            };
             self.ready = from.after(Duration::from_nanos(nanos));
             if self.ready > now.after(BURST / 5) {
                 self.binding_until = self.ready.after(BURST);
@@ -117,9 +121,9 @@ mod tests {
     #[test]
     fn what_comes_is_paid_for_with_time() {
         let mut pace = Pace::default();
-        pace.came(at(1000), 1 << 20, 1 << 20);
+        pace.came(at(1000), 1 << 20, 1 << 20, Duration::ZERO);
         assert!(!pace.may_go_on(at(1999)) && pace.may_go_on(at(2000)));
-        pace.came(at(2040), 1 << 20, 1 << 20);
+        pace.came(at(2040), 1 << 20, 1 << 20, Duration::ZERO);
         assert!(!pace.may_go_on(at(2999)) && pace.may_go_on(at(3000)));
     }
 
@@ -140,7 +144,7 @@ mod tests {
     #[test]
     fn without_a_rate_nobody_waits() {
         let mut pace = Pace::default();
-        pace.came(at(1000), 1 << 30, 0);
+        pace.came(at(1000), 1 << 30, 0, Duration::ZERO);
         assert!(pace.may_go_on(at(1000)));
     }
 
@@ -148,7 +152,7 @@ mod tests {
     fn who_waits_is_named_once_when_it_is_time() {
         let mut pace = Pace::default();
         assert_eq!(pace.next_deadline(), None);
-        pace.came(at(1000), 1 << 20, 1 << 20);
+        pace.came(at(1000), 1 << 20, 1 << 20, Duration::ZERO);
         assert!(!pace.admits(GroupId(7), at(1000)));
         assert_eq!(pace.next_deadline(), Some(at(2000)));
         assert!(pace.take_due(at(1999)).is_empty());

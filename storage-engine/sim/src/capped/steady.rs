@@ -90,7 +90,12 @@ pub(super) fn writers_on_slow_disks(draw: &mut Draw) -> (World, Vec<Figure>) {
     let (hardware, unused_max): (Hardware, f64) = draw.choose(&[(Hardware::Cloud, 10.0), (Hardware::HardDisk, 40.0)]);
     let mut world: World = draw.world(hardware);
     let (count, pattern): (usize, Pattern) = bulk_volumes(draw, &mut world, 0, 64 * KIB);
-    let (rate, added): (u64, u64) = saturate(&mut world, count, pattern, 0);
+    // Frames are long only while no database waits behind them.
+    world.start(0..count, pattern, u64::MAX);
+    world.run(SECOND / 2);
+    let rate: u64 = world.run(SECOND);
+    world.stop_clients();
+    let added: u64 = saturate(&mut world, count, pattern, 0).1;
     let mut figures: Vec<Figure> = waste(&mut world);
     figures.extend([
         Figure::shortfall(
@@ -99,7 +104,7 @@ pub(super) fn writers_on_slow_disks(draw: &mut Draw) -> (World, Vec<Figure>) {
             hardware.disk_caps().bytes_per_s,
             unused_max,
         ),
-        Figure::ratio("disk_neighbour_added_ms", added, MILLISECOND, 250.0),
+        Figure::ratio("disk_neighbour_added_ms", added, MILLISECOND, 50.0),
     ]);
     (world, figures)
 }

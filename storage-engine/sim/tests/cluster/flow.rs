@@ -222,7 +222,8 @@ fn a_follower_of_many_busy_volumes_catches_up_although_each_gets_little_of_the_l
     world.start(0..16, Pattern::writes(64 * KIB, 4), u64::MAX);
     world.run(4 * SECOND);
     world.cluster.start(2);
-    world.run(10 * SECOND);
+    // Each takes so long to use up its allowance.
+    world.run(25 * SECOND);
     world.run_until("it catches up", World::stop_healthy_volumes);
 }
 
@@ -295,5 +296,21 @@ fn a_limited_rebuild_keeps_its_rate_over_a_long_round_trip() {
     let before: u64 = world.cluster.bytes_sent(0, 3);
     world.run(4 * SECOND);
     let rate: u64 = (world.cluster.bytes_sent(0, 3) - before) / 4;
-    assert!((6 * MIB..9 * MIB).contains(&rate), "{rate}");
+    assert!((7 * MIB..9 * MIB).contains(&rate), "{rate}");
+}
+
+#[test]
+fn the_log_of_a_database_is_read_back_in_few_reads() {
+    let mut setup: Setup = World::setup(14);
+    setup.limits.headers_kept_max = 64;
+    let mut world: World = World::new(Hardware::Cloud, setup);
+    world.add_volume(64 * MIB, 0);
+    world.cluster.kill(2);
+    world.pass(0..1, Pattern::DATABASE, 16 * MIB);
+    let before: u64 = world.cluster.nodes[0].disk.reads;
+    world.cluster.start(2);
+    world.run_until("it catches up", World::stop_healthy_volumes);
+    let reads: u64 = world.cluster.nodes[0].disk.reads - before;
+    assert!((16..16 * 16).contains(&reads), "{reads}");
+    assert_eq!(world.needless_elections(), 0);
 }

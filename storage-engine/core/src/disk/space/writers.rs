@@ -11,21 +11,46 @@ use crate::time::Timestamp;
 /// A group that wrote so lately counts as one that writes.
 const WRITES_WITHIN: Duration = Duration::from_secs(1);
 
+/// Counts lose this part with each tick, as a divisor, so they cover about a second.
+const DECAY_PART: u64 = 8;
+
+/// What a group has written lately.
+#[derive(Debug, Default)]
+struct Activity {
+    at: Timestamp,
+    bytes: u64,
+    /// A bit for each recent tick in which it wrote.
+    ticks: u16,
+}
+
 /// Groups that write to a disk: each has a share of its room.
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
-    latest: BTreeMap<GroupId, Timestamp>,
+    latest: BTreeMap<GroupId, Activity>,
 }
 
 impl Writers {
     /// Payload of a group goes to the disk.
-    pub(crate) fn wrote(&mut self, group: GroupId, now: Timestamp) {
-        self.latest.insert(group, now);
+    pub(crate) fn wrote(&mut self, group: GroupId, bytes: u64, now: Timestamp) {
+        let own: &mut Activity = self.latest.entry(group).or_default();
+        (own.at, own.bytes, own.ticks) = (now, own.bytes + bytes, own.ticks | 1);
     }
 
     /// Time passes.
     pub(crate) fn tick(&mut self, now: Timestamp) {
-        self.latest.retain(|_, latest| now.since(*latest) < WRITES_WITHIN);
+        self.latest.retain(|_, latest| {
+            (latest.bytes, latest.ticks) = (latest.bytes - latest.bytes / DECAY_PART, latest.ticks << 1);
+            now.since(latest.at) < WRITES_WITHIN
+        });
+    }
+
+    /// Whether a volume writes often and little, so that its latency matters more than the others' throughput.
+    pub(crate) fn has_database(&self) -> bool {
+        const TICKS_MIN: u32 = 5;
+        const BYTES_MAX: u64 = 1 << 20;
+        self.latest
+            .range(GroupId::FIRST_VOLUME..)
+            .any(|(_, own)| own.ticks.count_ones() >= TICKS_MIN && own.bytes < BYTES_MAX)
     }
 
     /// Shares to be made: one for each that writes, and one for whoever begins to before the others hear of it.
@@ -57,8 +82,8 @@ mod tests {
     fn a_share_for_each_that_writes_and_one_for_the_next() {
         let mut writers = Writers::default();
         assert_eq!(writers.shares(), 2);
-        writers.wrote(GroupId(1), at(0));
-        writers.wrote(GroupId(2), at(600));
+        writers.wrote(GroupId(1), 4096, at(0));
+        writers.wrote(GroupId(2), 4096, at(600));
         assert_eq!((writers.shares(), writers.share_of_free(300)), (3, 100));
         writers.tick(at(1100));
         assert_eq!(writers.shares(), 2);

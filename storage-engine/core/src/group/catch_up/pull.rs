@@ -258,7 +258,9 @@ impl Group {
             .checked_shr(stream.map_or(self.states_begun - 1, |_| 0))
             .filter(|_| receiver.is_throttled());
         shared.throttle.moved(shared.now, paid.unwrap_or(0));
-        shared.catch_up.came(shared.now, bytes, receiver.rate_limit(shared));
+        shared
+            .catch_up
+            .came(shared.now, bytes, receiver.rate_limit(shared), receiver.round_trip.mean);
         shared.report(Report::CaughtUp { bytes });
         self.ask_next(shared);
     }
