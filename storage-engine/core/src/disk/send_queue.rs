@@ -1,7 +1,7 @@
 //! The order in which a link sends what the core has queued. Every driver keeps one such queue for each link.
 //!
 //! Messages without payload go first, in order: heartbeats, votes, acknowledgements and grants never wait behind data. All others wait
-//! in their volume's *lane*, which is FIFO. So does a message without payload whose meaning depends on what is in that lane.
+//! in a *lane* of their volume, which is FIFO. So does a message without payload whose meaning depends on what is in that lane.
 //!
 //! Lanes share the link by bytes, by self-clocked fair queueing (Golestani, 1994): each message gets the virtual time at which it would
 //! finish if its lane had the link alone, and the earliest goes next. The clock stands at the middle of the last message sent, not at
@@ -21,8 +21,10 @@ pub const SEND_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Lane {
-    /// Appends, and the requests and replies of gateways.
+    /// Appends, and the requests of gateways.
     Volume(GroupId),
+    /// A client on a node that catches up must not wait behind its appends.
+    Reads(GroupId),
     Transfer(GroupId),
     Repair,
 }
@@ -35,7 +37,7 @@ const fn lane_of(message: &PeerMessage, has_payload: bool) -> Option<Lane> {
             GatewayOp::KeepAlive { .. } | GatewayOp::TransferLeader { .. } | GatewayOp::Read { .. } => None,
             _ => Some(Lane::Volume(request.group)),
         },
-        PeerMessage::Reply(reply) if has_payload => Some(Lane::Volume(reply.group)),
+        PeerMessage::Reply(reply) if has_payload => Some(Lane::Reads(reply.group)),
         PeerMessage::CatchUpReply(reply) => Some(Lane::Transfer(reply.group)),
         PeerMessage::RepairReply(_) => Some(Lane::Repair),
         _ => None,

@@ -314,3 +314,24 @@ fn the_log_of_a_database_is_read_back_in_few_reads() {
     assert!((16..16 * 16).contains(&reads), "{reads}");
     assert_eq!(world.needless_elections(), 0);
 }
+
+#[test]
+fn a_client_on_a_node_that_catches_up_does_not_read_behind_its_appends() {
+    let mut world: World = World::new(Hardware::Lan, World::setup(15));
+    world.add_volume(96 * MIB, 0);
+    world.cluster.kill(2);
+    world.pass(0..1, Pattern::writes(256 * KIB, 16), 96 * MIB);
+    world.cluster.start(2);
+    world.run_until("the catch-up begins", |world| world.cluster.bytes_sent(0, 2) > 8 * MIB);
+    (world.volumes[0].node, world.volumes[0].device) = (2, world.cluster.open(2, &world.volumes[0].spec));
+    world.pass(
+        0..1,
+        Pattern {
+            is_read: true,
+            ..Pattern::DATABASE
+        },
+        40 * KIB,
+    );
+    assert!(world.take_latencies(0)[2] < 20 * MILLISECOND);
+    assert_eq!(world.status(0).behind, [ReplicaId(3)]);
+}

@@ -87,6 +87,8 @@ pub(crate) struct Convergence {
     /// Of writes. It stands still while they are slowed.
     free_rate: Rate,
     slowed_until: Timestamp,
+    /// A member that falls behind before this has relapsed, and its slowness is not tolerated.
+    relapse_until: Timestamp,
     /// When the floor admits the next write.
     floor_ready: Timestamp,
     /// Bounded by the gateway's window.
@@ -205,9 +207,12 @@ impl Group {
                     rate: Rate::default(),
                     reading_ticks: 0,
                     floor: None,
-                    spares_until: shared
-                        .now
-                        .after(SLOWNESS_TOLERATED * u32::from(self.rooms.is_only_slow(replica))),
+                    spares_until: shared.now.after(
+                        SLOWNESS_TOLERATED
+                            * u32::from(
+                                self.rooms.is_only_slow(replica) && shared.now >= self.convergence.relapse_until,
+                            ),
+                    ),
                     considered_bytes: 0,
                 });
             if self.serving.is_rate_limited(replica)
@@ -230,6 +235,9 @@ impl Group {
             });
             laggard.rate.tick();
             if self.is_live(shared, replica) && self.address(replica).is_some_and(|disk| shared.links.is_up(disk)) {
+                if !is_sparing {
+                    self.convergence.relapse_until = shared.now.after(SLOWNESS_TOLERATED);
+                }
                 self.skip_overwritten(shared, replica, &mut laggard.considered_bytes);
                 self.convergence.laggards.push(laggard);
             }
