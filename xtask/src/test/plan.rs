@@ -218,7 +218,7 @@ pub(super) const CHECKS: &[Check] = &[
     suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER),
     suite(Rest, Part::Csi, "volumes of pods", "csi", 23)
         .load(Slots(2)).needs(&[Need::Clients, Need::CsiSanity]).starts(WITH_DRIVER),
-    suite(Rest, Part::Manual, "commands of the manual", "manual", 2),
+    suite(Rest, Part::Manual, "commands of the manual", "manual", 8),
     suite(Rest, Part::Released, "what was released", "released", 5).starts(ALL_PROGRAMS),
     check(Rest, Part::Package, "the Debian package", Program(RELEASE, &["package", "--try"])).needs(&[Need::Clients]).starts(ENGINES),
     check(Rest, Part::Package, "pushing to a registry", Suite("registry", 12)).needs(&[Need::Clients, Need::Registry]),
