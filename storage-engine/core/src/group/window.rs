@@ -33,7 +33,7 @@ use crate::mutation::mutated;
 use crate::time::Timestamp;
 
 /// What a follower is sent in one turn: the longest entry, so that volumes get equal shares whatever their write sizes.
-const TURN_BYTES: usize = 1 << 20;
+pub(super) const TURN_BYTES: usize = 1 << 20;
 /// What an entry without payload counts for.
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 

@@ -21,6 +21,7 @@ use cairn_format::entry::EntryHeader;
 use raft::Progress;
 
 use super::super::Group;
+use super::super::window::TURN_BYTES;
 use crate::disk::{Origin, Shared};
 use crate::event::Backlog;
 use crate::mutation::mutated;
@@ -74,6 +75,8 @@ struct Laggard {
     reading_ticks: u16,
     /// The bytes a second down to which it may slow writers; `None` unless it takes more than that.
     floor: Option<u64>,
+    /// Until then it counts as taking more. On a crowded link its turns are seconds apart.
+    above_floor_until: Timestamp,
     /// Until then it slows nobody.
     spares_until: Timestamp,
     /// For [`Group::skip_overwritten`].
@@ -207,6 +210,7 @@ impl Group {
                     rate: Rate::default(),
                     reading_ticks: 0,
                     floor: None,
+                    above_floor_until: Timestamp::default(),
                     spares_until: shared.now.after(
                         SLOWNESS_TOLERATED
                             * u32::from(
@@ -220,28 +224,34 @@ impl Group {
             {
                 laggard.spares_until = laggard.spares_until.max(shared.now.after(SLOWED_FOR));
             }
-            let is_sparing: bool = shared.now < laggard.spares_until;
             laggard.reading_ticks = laggard.reading_ticks << 1 | u16::from(self.serving.is_reading_for(replica));
-            let may_be_sick: bool =
-                self.membership.is_voter(replica) && laggard.reading_ticks.count_ones() < u16::BITS / 2;
-            let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
-            laggard.floor = Some(
-                DISK_FLOOR_MIN
-                    .div_ceil(shared.ledger.writers.shares())
-                    .max(self.convergence.free_rate.bytes_per_s(shared) / part),
-            )
-            .filter(|floor| {
-                laggard.rate.bytes_per_s(shared) > *floor && !is_sparing && !mutated!(shared.seeded, WritersNeverSlowed)
-            });
+            laggard.floor = self.floor_for(shared, &mut laggard);
             laggard.rate.tick();
             if self.is_live(shared, replica) && self.address(replica).is_some_and(|disk| shared.links.is_up(disk)) {
-                if !is_sparing {
+                if shared.now >= laggard.spares_until {
                     self.convergence.relapse_until = shared.now.after(SLOWNESS_TOLERATED);
                 }
                 self.skip_overwritten(shared, replica, &mut laggard.considered_bytes);
                 self.convergence.laggards.push(laggard);
             }
         }
+    }
+
+    fn floor_for(&self, shared: &Shared, laggard: &mut Laggard) -> Option<u64> {
+        let may_be_sick: bool =
+            self.membership.is_voter(laggard.replica) && laggard.reading_ticks.count_ones() < u16::BITS / 2;
+        let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
+        let share: u64 = DISK_FLOOR_MIN.div_ceil(shared.ledger.writers.shares());
+        let floor: u64 = share.max(self.convergence.free_rate.bytes_per_s(shared) / part);
+        if laggard.rate.bytes_per_s(shared) > floor {
+            laggard.above_floor_until = shared
+                .now
+                .after(Duration::from_nanos(TURN_BYTES as u64 * 1_000_000_000 / floor));
+        }
+        let may_slow: bool = (laggard.spares_until..laggard.above_floor_until).contains(&shared.now)
+            && !self.succession.is_stalled(laggard.replica)
+            && !mutated!(shared.seeded, WritersNeverSlowed);
+        may_slow.then_some(floor)
     }
 
     pub(in crate::group) fn backlogs(&self, shared: &Shared) -> Vec<Backlog> {
