@@ -162,7 +162,11 @@ impl Rooms {
     /// A follower misses entries from now on. It is up to date again once it has reached, within [`KEEPS_UP_WITHIN`], the commit index
     /// that the leader had at one of its later responses.
     pub(super) fn note_absence(&mut self, replica: ReplicaId) {
-        if let Some(heard) = self.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) {
+        let Some(heard) = self.heard.get_mut(&replica) else {
+            return;
+        };
+        heard.is_only_slow = false;
+        if !heard.is_catching_up {
             (heard.is_catching_up, self.may_catch_up) = (true, true);
             heard
                 .behind

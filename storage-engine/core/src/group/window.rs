@@ -14,7 +14,6 @@
 //! it, or rejects it if it lacks anything before. So nothing is sent again merely because a link or a disk is slow.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::ids::{DiskId, GroupId, ReplicaId};
@@ -235,11 +234,11 @@ impl Group {
         };
         if self.is_fed(to, first) {
             self.fed(shared, to, bytes as u64, reads);
-            shared.catch_up.came(
+            shared.catch_up.appended(
+                self.spec.group,
                 shared.now,
                 bytes as u64,
                 shared.config.limits.catch_up_rate,
-                Duration::ZERO,
             );
         }
         true
@@ -254,7 +253,7 @@ impl Group {
         let sent_bytes: usize = self.followers.get_mut(to).map_or(0, |follower| follower.sent_bytes);
         self.rooms.has_free_bytes(to, sent_bytes as u64)
             && (!self.is_fed(to, first)
-                || (shared.catch_up.admits(self.spec.group, shared.now) && self.may_feed(shared, to)))
+                || (shared.catch_up.admits_append(self.spec.group, shared.now) && self.may_feed(shared, to)))
     }
 
     /// Queues the paced followers that have something to be sent, and leaves those to raft-rs that were sent everything.

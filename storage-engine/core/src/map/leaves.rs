@@ -14,7 +14,7 @@ use cairn_format::table::PagePlace;
 
 use super::absent::Absent;
 use super::layer::{LeafId, Owner};
-use super::leaf::Leaf;
+use super::leaf::{LEAF_SLOTS, Leaf};
 use super::paging::Marks;
 use super::{DiskRun, patch};
 
@@ -55,12 +55,6 @@ impl Kept {
             changed_in: Some(marks.frozen.round),
             ..Self::evicted(StoredLeaf::default())
         }
-    }
-
-    fn birth_max(&self) -> u64 {
-        self.leaf
-            .as_deref()
-            .map_or(self.stored.summary.birth_max(), Leaf::birth_max)
     }
 
     /// Its stored form, if it is clean. An evicted leaf always is.
@@ -214,20 +208,26 @@ impl Leaves {
 
     /// Whether a leaf is known to have no slot that was born after `birth`. It need not be here.
     pub(super) fn is_born_by(&self, number: u64, birth: u64) -> bool {
-        self.kept.get(&number).is_none_or(|kept| kept.birth_max() <= birth)
+        self.kept.get(&number).is_none_or(|kept| {
+            kept.leaf
+                .as_deref()
+                .map_or(kept.stored.summary.birth_max(), Leaf::birth_max)
+                <= birth
+        })
     }
 
-    /// An upper bound on the leaves with a later birth.
-    pub(super) fn born_after_max(&self, birth: u64) -> u64 {
-        /// Those of 1 TiB, which takes a few milliseconds.
+    /// Counts a leaf with a later birth in full. Another one costs its rows, or a page read on both sides unless it is full.
+    pub(super) fn transfer_blocks(&self, birth: u64) -> u64 {
+        /// Those of 1 TiB, so that one turn can afford the scan. The others count as changed.
         const SCANNED_MAX: usize = 1 << 19;
-        let older: usize = self
-            .kept
-            .values()
-            .take(SCANNED_MAX)
-            .filter(|kept| kept.birth_max() <= birth)
-            .count();
-        (self.kept.len() - older) as u64
+        const PAGE_READS_BLOCKS: u64 = 16;
+        let blocks = |kept: &Kept| match kept.leaf.as_deref().map_or(kept.stored.summary, Leaf::summary) {
+            summary if summary.birth_max() > birth => LEAF_SLOTS,
+            summary if summary.is_full() => 1,
+            _ => PAGE_READS_BLOCKS,
+        };
+        self.kept.values().take(SCANNED_MAX).map(blocks).sum::<u64>()
+            + self.kept.len().saturating_sub(SCANNED_MAX) as u64 * LEAF_SLOTS
     }
 
     /// Whether a leaf is known to have data in every slot. It need not be here.

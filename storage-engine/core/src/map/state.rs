@@ -91,9 +91,13 @@ impl BlockMap {
             && slots_of(number, &(filled_blocks..self.filled_blocks())).is_empty()
     }
 
-    /// An upper bound on the volume's blocks that were written after `have`.
-    pub(crate) fn changed_blocks_max(&self, have: LogIndex) -> u64 {
-        (self.head.leaves.born_after_max(have.get()) * LEAF_SLOTS).min(self.allocated_blocks())
+    /// An estimate of what a state costs for a replica that has applied `have`, in blocks. It leaves out what a flatten has copied and
+    /// what newer snapshots keep, which costs the same from the log.
+    pub(crate) fn transfer_blocks(&self, have: LogIndex) -> u64 {
+        self.head
+            .leaves
+            .transfer_blocks(have.get())
+            .min(self.allocated_blocks())
     }
 
     /// What the state at `mark` has in these slots of a leaf, by owner, and for each in the order of the addresses.

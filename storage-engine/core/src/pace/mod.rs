@@ -29,6 +29,8 @@ pub(crate) struct Pace {
     ready: Timestamp,
     binding_until: Timestamp,
     waiting: BTreeSet<GroupId>,
+    /// Those who have waited. Each may send one append, or the first would use up the rate every time.
+    turns: BTreeSet<GroupId>,
     /// Who receives a state, and what its map takes at most.
     receiving: BTreeMap<GroupId, u64>,
 }
@@ -45,6 +47,16 @@ impl Pace {
             self.waiting.insert(group);
         }
         self.may_go_on(now)
+    }
+
+    /// The same for a leader's append to a learner.
+    pub(crate) fn admits_append(&mut self, group: GroupId, now: Timestamp) -> bool {
+        self.turns.contains(&group) || self.admits(group, now)
+    }
+
+    pub(crate) fn appended(&mut self, group: GroupId, now: Timestamp, bytes: u64, rate: u64) {
+        self.turns.remove(&group);
+        self.came(now, bytes, rate, Duration::ZERO);
     }
 
     /// Whether the rate is being used up, so that it is what holds rebuilds back.
@@ -98,6 +110,7 @@ impl Pace {
     /// Who waits no longer.
     pub(crate) fn take_due(&mut self, now: Timestamp) -> BTreeSet<GroupId> {
         if self.may_go_on(now) {
+            self.turns.clone_from(&self.waiting);
             std::mem::take(&mut self.waiting)
         } else {
             BTreeSet::new()
@@ -139,6 +152,23 @@ mod tests {
         pace.retain(|group| group == GroupId(4));
         assert!(pace.may_begin(GroupId(3), 2000, 100));
         assert!(pace.may_begin(GroupId(5), 5000, 0), "without a limit");
+    }
+
+    #[test]
+    fn each_leader_that_has_waited_sends_one_append() {
+        let mut pace: Pace = Pace::default();
+        pace.appended(GroupId(2), at(1000), 1 << 20, 1 << 20);
+        assert!(
+            [2, 3]
+                .into_iter()
+                .all(|group| !pace.admits_append(GroupId(group), at(1000)))
+        );
+        for group in pace.take_due(at(2000)) {
+            assert!(pace.admits_append(group, at(2000)));
+            pace.appended(group, at(2000), 1 << 20, 1 << 20);
+            assert!(!pace.admits_append(group, at(2000)));
+        }
+        assert_eq!(pace.next_deadline(), Some(at(4000)));
     }
 
     #[test]

@@ -161,6 +161,7 @@ fn setup_of(scenario: &Scenario, mutant: Mutant) -> Setup {
     setup.limits.link_bytes_max = scenario.link_bytes_max;
     setup.limits.headers_kept_max = scenario.headers_kept_max;
     setup.limits.log_kept_max = scenario.log_kept_max;
+    setup.limits.log_lacked_bytes_max = scenario.log_lacked_bytes_max;
     setup.limits.catch_up_rate = scenario.catch_up_mib_per_s << 20;
     setup.limits.flatten_rate = scenario.flatten_kib_per_s << 10;
     let segments = scenario.disk_mib / scenario.segment_mib;

@@ -47,6 +47,7 @@ impl Scenario {
             link_bytes_max: *pick(rng, &[512 << 10, 16 << 20]),
             card_mib_per_s: *pick(&mut Rng::new(seed ^ 0xCA2D_0000), &[None, None, Some(114)]),
             ignores_grants: Rng::new(seed ^ 0x01DE_0000).chance(12),
+            log_lacked_bytes_max: *pick(&mut Rng::new(seed ^ 0x10C0_0000), &[0, 0, 0, 16 << 30]),
             headers_kept_max: *pick(rng, &[32, 4096]),
             move_leadership: rng.chance(50),
             scrub_mib_per_s: *pick(rng, &[0, 0, 4, 64]),

@@ -32,6 +32,8 @@ pub struct Scenario {
     /// See `Setup::ignores_grants`.
     #[serde(default)]
     pub ignores_grants: bool,
+    #[serde(default)]
+    pub log_lacked_bytes_max: u64,
     pub headers_kept_max: usize,
     pub move_leadership: bool,
     /// How fast disks are read through for damage; 0 for not at all.

@@ -223,20 +223,63 @@ fn a_follower_of_many_busy_volumes_catches_up_although_each_gets_little_of_the_l
     world.run(4 * SECOND);
     world.cluster.start(2);
     // Each takes so long to use up its allowance.
-    world.run(25 * SECOND);
+    world.run(12 * SECOND);
     world.run_until("it catches up", World::stop_healthy_volumes);
 }
 
 #[test]
-fn overwrites_during_an_outage_are_sent_once() {
-    let mut world: World = filled(World::setup(10), 96 * MIB);
+fn overwrites_during_an_outage_are_sent_once_unless_a_limit_would_hold_that_back() {
+    for limit in [0, MIB] {
+        let mut setup: Setup = World::setup(10);
+        setup.limits.catch_up_rate = limit;
+        let mut world: World = filled(setup, 64 * MIB);
+        world.compare_replicas();
+        world.cluster.kill(2);
+        (0..24).for_each(|_| world.pass(0..1, Pattern::writes(MIB, 4), 4 * MIB));
+        let before: u64 = world.cluster.bytes_sent(0, 2);
+        world.cluster.start(2);
+        world.compare_replicas();
+        assert_eq!(world.cluster.bytes_sent(0, 2) - before < 40 * MIB, limit == 0);
+    }
+}
+
+#[test]
+fn the_log_is_not_cut_for_one_member_while_another_needs_it() {
+    let mut world: World = filled(World::setup(16), 8 * MIB);
+    world.add_learners();
+    world.compare_replicas();
+    [2, 3].into_iter().for_each(|node| world.cluster.kill(node));
+    world.pass(0..1, Pattern::writes(MIB, 4), 96 * MIB);
+    world.cluster.start(3);
+    world.run(5 * SECOND);
+    let status: GroupStatus = world.status(0);
+    assert!(
+        status
+            .matched
+            .iter()
+            .all(|(_, matched)| matched.get() + 1 >= status.first.get()),
+        "{status:?}"
+    );
+}
+
+#[test]
+fn a_returning_voter_does_not_wait_for_the_end_of_a_large_rebuild() {
+    let mut setup: Setup = with_short_log(17);
+    (
+        setup.limits.log_lacked_bytes_max,
+        setup.limits.map_bytes_max,
+        setup.limits.catch_up_rate,
+    ) = (0, 32 << 10, MIB);
+    let mut world: World = World::new(Hardware::Lan, setup);
+    (0..2).for_each(|_| _ = world.add_volume(32 * MIB, 0));
+    world.pass(1..2, Pattern::writes(MIB, 4), 32 * MIB);
     world.compare_replicas();
     world.cluster.kill(2);
-    (0..40).for_each(|_| world.pass(0..1, Pattern::writes(MIB, 4), 4 * MIB));
-    let before: u64 = world.cluster.bytes_sent(0, 2);
+    world.pass(0..1, Pattern::writes(MIB, 4), 32 * MIB);
+    world.pass(1..2, Pattern::DATABASE, MIB);
     world.cluster.start(2);
-    world.compare_replicas();
-    assert!(world.cluster.bytes_sent(0, 2) - before < 40 * MIB);
+    world.run(8 * SECOND);
+    assert_eq!([0, 1].map(|number| world.status(number).behind.len()), [1, 0]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::time::Timestamp;
 /// A group that wrote so lately counts as one that writes.
 const WRITES_WITHIN: Duration = Duration::from_secs(1);
 
-/// Counts lose this part with each tick, as a divisor, so they cover about a second.
+/// Counts lose this part with each tick, as a divisor, so they cover about 0.4 s.
 const DECAY_PART: u64 = 8;
 
 /// What a group has written lately.

@@ -29,7 +29,7 @@ use crate::time::Timestamp;
 
 /// The allowance is this part of the volume's data, as a divisor, within these bounds.
 const ALLOWANCE_PART: u64 = 16;
-const ALLOWANCE_BYTES_MIN: u64 = 2 << 20;
+const ALLOWANCE_BYTES_MIN: u64 = 1 << 20;
 const ALLOWANCE_BYTES_MAX: u64 = 1 << 30;
 /// What was written at the floor is made up for later, up to so much: deliveries come in bursts.
 const DEBT_BYTES_MAX: u64 = 8 << 20;

@@ -125,9 +125,11 @@ impl Group {
         let Some(held_blocks) = self.admit_transfer(shared, &offer) else {
             return;
         };
+        // A returning replica has most of the map already, and must not wait for hours behind a rebuild.
+        let own_blocks: u64 = self.map.lasting_blocks() * u64::from(have.get() > super::super::BASE);
         if !shared.catch_up.may_begin(
             group,
-            offer.blocks.saturating_mul(SLOT_BYTES),
+            offer.blocks.saturating_sub(own_blocks).saturating_mul(SLOT_BYTES),
             shared.config.limits.map_bytes_max,
         ) {
             return;

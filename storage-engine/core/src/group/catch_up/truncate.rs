@@ -35,16 +35,27 @@ impl Group {
         if unsent_bytes < (shared.config.limits.link_bytes_max as u64).max(2 * *considered_bytes)
             || matched < self.node.store().truncated()
             || shared.config.limits.log_kept_max == 0
-            || shared.are_rebuilds_paused
+            || !self.may_take_log_from(shared, replica, next_idx)
         {
             return;
         }
         *considered_bytes = unsent_bytes;
-        let changed_bytes: u64 = self.map.changed_blocks_max(LogIndex(matched)) * BLOCK_BYTES;
+        let changed_bytes: u64 = self.map.transfer_blocks(LogIndex(matched)) * BLOCK_BYTES;
         // It keeps its own state until it has the new one.
         if changed_bytes < (unsent_bytes / STATE_GAIN_MIN).min(self.rooms.capacity_bytes(replica)) {
             self.cut_log(next_idx.min(self.applied));
         }
+    }
+
+    /// Whether nobody else needs the entries up to `upto`, and no setting would hold this member's state back more than its log.
+    fn may_take_log_from(&self, shared: &Shared, replica: ReplicaId, upto: u64) -> bool {
+        let needs_them = |(other, progress): (&u64, &Progress)| {
+            *other != replica.get()
+                && (progress.pending_snapshot != 0 || (self.node.store().truncated()..upto).contains(&progress.matched))
+        };
+        !shared.are_rebuilds_paused
+            && (shared.config.limits.catch_up_rate == 0 || !self.membership.is_voter(replica))
+            && !self.node.raft.prs().iter().any(needs_them)
     }
 
     /// Forgets what need not be kept, once it is worth it.
