@@ -198,7 +198,7 @@ pub(super) const CHECKS: &[Check] = &[
     simulated(Rest, Part::Sim, "simulation of aged, nearly full disks", Simulator(&["--aged", "--seeds", "40"])),
     simulated(Rest, Part::Sim, "simulation of reverts", Simulator(&["--reverts", "--seeds", "30"])),
     simulated(Rest, Part::Sim, "simulation of idle volumes", Simulator(&["--idle", "--seeds", "100"])),
-    simulated(Rest, Part::Sim, "simulation of capped links and disks", Simulator(&["--capped", "--seeds", "27"])),
+    simulated(Rest, Part::Sim, "simulation of capped links and disks", Simulator(&["--capped", "--seeds", "27", "--also", "71089"])),
     simulated(Rest, Part::Unit, "tests of simulated clusters", Suite("cluster", 197)),
     simulated(Rest, Part::Unit, "seeds that found bugs", Suite("seeds", 4)),
     simulated(Rest, Part::Sim, "simulation of the control plane", Simulator(&["--control-plane", "--seeds", "100"])),

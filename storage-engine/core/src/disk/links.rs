@@ -17,6 +17,8 @@ pub(crate) const LIGHT_BYTES_MAX: usize = SEND_BYTES_MAX;
 pub(super) struct Link {
     /// In the driver's queue.
     pub(super) queued_bytes: usize,
+    /// What has left it.
+    sent_bytes: u64,
     /// Of appends that the peer has not acknowledged.
     appended_bytes: usize,
     /// What light volumes have sent past waiting leaders since the last turn. Beyond a window they wait too, or no turn might come.
@@ -63,6 +65,10 @@ impl Links {
         self.up.get(&disk).map_or(0, |link| link.queued_bytes)
     }
 
+    pub(crate) fn sent_bytes(&self, disk: DiskId) -> u64 {
+        self.up.get(&disk).map_or(0, |link| link.sent_bytes)
+    }
+
     pub(crate) fn queued_bytes_in_all(&self) -> usize {
         self.up.values().map(|link| link.queued_bytes).sum()
     }
@@ -83,6 +89,7 @@ impl Links {
     pub(crate) fn drained(&mut self, disk: DiskId, bytes: usize, queue_bytes_max: usize) {
         if let Some(link) = self.up.get_mut(&disk) {
             self.has_drained_for_waiters |= !link.takes_requests(queue_bytes_max);
+            link.sent_bytes += bytes as u64;
             link.queued_bytes = link.queued_bytes.saturating_sub(bytes);
         }
     }

@@ -115,9 +115,11 @@ pub(super) fn rebuild_under_load(draw: &mut Draw) -> (World, Vec<Figure>) {
     world.start(0..count, pattern, u64::MAX);
     world.run(SECOND / 2);
     let cost: Cost = cost_of(&mut world, 3, World::add_learners);
+    // A volume that is healthy early still writes its queue, which can be as long as the volume.
+    let sent_bytes: u64 = cost.sent_bytes - world.trailing_bytes;
     (
         world,
-        vec![Figure::ratio("rebuild_sent_per_data", cost.sent_bytes, 256 * MIB, 2.5)],
+        vec![Figure::ratio("rebuild_sent_per_data", sent_bytes, 256 * MIB, 2.5)],
     )
 }
 

@@ -112,6 +112,8 @@ pub struct World {
     pub hardware: Hardware,
     /// Of all completed requests.
     pub done_bytes: u64,
+    /// Of those that were still queued when their client was stopped.
+    pub(super) trailing_bytes: u64,
     /// Writes are slices of this.
     noise: Bytes,
 }
@@ -143,6 +145,7 @@ impl World {
             volumes: Vec::new(),
             hardware,
             done_bytes: 0,
+            trailing_bytes: 0,
             noise: noise.into(),
         }
     }
@@ -238,6 +241,7 @@ impl World {
                     .latencies
                     .push(self.cluster.now - volume.in_flight.remove(&tag).unwrap());
                 self.done_bytes += volume.pattern.stored_bytes();
+                self.trailing_bytes += volume.pattern.stored_bytes() * u64::from(volume.made_max == 0);
                 self.submit(number);
                 self.check_queues();
             }

@@ -378,3 +378,18 @@ fn a_client_on_a_node_that_catches_up_does_not_read_behind_its_appends() {
     assert!(world.take_latencies(0)[2] < 20 * MILLISECOND);
     assert_eq!(world.status(0).behind, [ReplicaId(3)]);
 }
+
+#[test]
+fn a_fast_writer_is_slowed_below_an_eighth_if_that_is_its_share_of_the_link() {
+    let mut world: World = World::new(Hardware::Lan, World::setup(18));
+    world.cluster.setup.card_bytes_per_s = Some(16 * MIB);
+    (0..8).for_each(|_| _ = world.add_volume(16 * MIB, 0));
+    world.cluster.kill(2);
+    world.start(0..1, Pattern::writes(64 * KIB, 4), u64::MAX);
+    world.run(SECOND * 3 / 2);
+    world.cluster.start(2);
+    world.run_until("it is slowed", |world| world.status(0).is_slowing_writes);
+    world.start(1..8, Pattern::writes(64 * KIB, 4), u64::MAX);
+    world.run(20 * SECOND);
+    world.run_until("it catches up", |world| world.status(0).behind.is_empty());
+}

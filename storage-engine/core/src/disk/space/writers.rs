@@ -27,6 +27,8 @@ struct Activity {
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
     latest: BTreeMap<GroupId, Activity>,
+    /// Of all together, at the last tick.
+    bytes: u64,
 }
 
 impl Writers {
@@ -38,10 +40,17 @@ impl Writers {
 
     /// Time passes.
     pub(crate) fn tick(&mut self, now: Timestamp) {
+        self.bytes = 0;
         self.latest.retain(|_, latest| {
+            self.bytes += latest.bytes;
             (latest.bytes, latest.ticks) = (latest.bytes - latest.bytes / DECAY_PART, latest.ticks << 1);
             now.since(latest.at) < WRITES_WITHIN
         });
+    }
+
+    /// What all write together, with ticks of this length.
+    pub(crate) fn bytes_per_s(&self, tick: Duration) -> u64 {
+        u64::try_from(u128::from(self.bytes / DECAY_PART) * 1_000_000 / tick.as_micros().max(1)).unwrap_or(u64::MAX)
     }
 
     /// Whether a volume writes often and little, so that its latency matters more than the others' throughput.

@@ -6,7 +6,8 @@
 //!
 //! A minority must not stall a volume, so writers always keep a *floor*: an eighth of the rate that they had before. A voter that takes
 //! less than that could not keep up afterwards either, and slows nobody. The floor is a 64th where a low rate is no sign of a sick voter:
-//! for a new member, and while a transfer waits for the leader's own disk. It always clears the waiting writes before clients time out.
+//! for a new member, while a transfer waits for the leader's own disk, and while other volumes take the rest of a fast link.
+//! It always clears the waiting writes before clients time out.
 //!
 //! A member that has stopped answering slows nobody. Neither does a follower that is merely slower than the others, for its first
 //! minute behind. Nor does a member that an administrator's limit holds back: that is set for the clients' sake.
@@ -15,7 +16,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::ids::ReplicaId;
+use cairn_api::ids::{DiskId, ReplicaId};
 use cairn_api::units::BLOCK_BYTES;
 use cairn_format::entry::EntryHeader;
 use raft::Progress;
@@ -29,7 +30,7 @@ use crate::time::Timestamp;
 
 /// The allowance is this part of the volume's data, as a divisor, within these bounds.
 const ALLOWANCE_PART: u64 = 16;
-const ALLOWANCE_BYTES_MIN: u64 = 1 << 20;
+const ALLOWANCE_BYTES_MIN: u64 = 2 << 20;
 const ALLOWANCE_BYTES_MAX: u64 = 1 << 30;
 /// What was written at the floor is made up for later, up to so much: deliveries come in bursts.
 const DEBT_BYTES_MAX: u64 = 8 << 20;
@@ -64,6 +65,31 @@ impl Rate {
     }
 }
 
+/// Compares all that a member's disk is sent with all that this disk writes.
+#[derive(Default)]
+struct Intake {
+    link_bytes: Option<u64>,
+    rate: Rate,
+    /// The highest, since slowed writers lower it.
+    written_per_s: u64,
+}
+
+impl Intake {
+    fn tick(&mut self, shared: &Shared, disk: DiskId) {
+        let link_bytes: u64 = shared.links.sent_bytes(disk);
+        self.rate.tick();
+        self.rate.0 += link_bytes.saturating_sub(self.link_bytes.replace(link_bytes).unwrap_or(link_bytes));
+        self.written_per_s = self
+            .written_per_s
+            .max(shared.ledger.writers.bytes_per_s(shared.config.timing.tick));
+    }
+
+    /// Whether most of it is for other volumes, and half of it would leave all writers together above their floor.
+    fn is_ample(&self, shared: &Shared, own: Rate) -> bool {
+        self.rate.0 / 2 > own.0 && self.rate.bytes_per_s(shared) / 2 > self.written_per_s / FLOOR_PART
+    }
+}
+
 /// A member that catches up.
 struct Laggard {
     replica: ReplicaId,
@@ -73,6 +99,7 @@ struct Laggard {
     rate: Rate,
     /// A bit for each recent tick: whether its transfer waited for the leader's disk.
     reading_ticks: u16,
+    intake: Intake,
     /// The bytes a second down to which it may slow writers; `None` unless it takes more than that.
     floor: Option<u64>,
     /// Until then it counts as taking more. On a crowded link its turns are seconds apart.
@@ -209,6 +236,7 @@ impl Group {
                     spent_bytes: 0,
                     rate: Rate::default(),
                     reading_ticks: 0,
+                    intake: Intake::default(),
                     floor: None,
                     above_floor_until: Timestamp::default(),
                     spares_until: shared.now.after(
@@ -227,7 +255,10 @@ impl Group {
             laggard.reading_ticks = laggard.reading_ticks << 1 | u16::from(self.serving.is_reading_for(replica));
             laggard.floor = self.floor_for(shared, &mut laggard);
             laggard.rate.tick();
-            if self.is_live(shared, replica) && self.address(replica).is_some_and(|disk| shared.links.is_up(disk)) {
+            if self.is_live(shared, replica)
+                && let Some(disk) = self.address(replica).filter(|disk| shared.links.is_up(*disk))
+            {
+                laggard.intake.tick(shared, disk);
                 if shared.now >= laggard.spares_until {
                     self.convergence.relapse_until = shared.now.after(SLOWNESS_TOLERATED);
                 }
@@ -238,8 +269,9 @@ impl Group {
     }
 
     fn floor_for(&self, shared: &Shared, laggard: &mut Laggard) -> Option<u64> {
-        let may_be_sick: bool =
-            self.membership.is_voter(laggard.replica) && laggard.reading_ticks.count_ones() < u16::BITS / 2;
+        let may_be_sick: bool = self.membership.is_voter(laggard.replica)
+            && laggard.reading_ticks.count_ones() < u16::BITS / 2
+            && !laggard.intake.is_ample(shared, laggard.rate);
         let part: u64 = if may_be_sick { FLOOR_PART } else { LOW_FLOOR_PART };
         let share: u64 = DISK_FLOOR_MIN.div_ceil(shared.ledger.writers.shares());
         let floor: u64 = share.max(self.convergence.free_rate.bytes_per_s(shared) / part);
