@@ -430,7 +430,7 @@ impl Running {
             Event::PeerDrained { to, bytes } => {
                 self.shared
                     .links
-                    .drained(to, bytes, self.shared.config.limits.link_bytes_max)
+                    .drained(to, bytes, self.shared.config.limits.link_bytes_max);
             }
             Event::Written { io, result } => self.written(io, result),
             Event::Read { io, result } => self.read(io, result),
