@@ -41,8 +41,10 @@ use cairn_format::entry::{EntryHeader, EntryId};
 use cairn_format::peer::{GatewayResult, PeerEntry, RaftMessage};
 
 use super::demand::Waiting;
+use super::leader_transfer::CLOSE_BYTES_MAX;
+use super::storage::GroupLog;
 use super::zeros::Unapplied;
-use super::{Group, STAGED_KEPT};
+use super::{Group, MESSAGES_IN_FLIGHT_MAX, STAGED_KEPT};
 use crate::disk::{Room, Shared};
 use crate::map::Missing;
 use crate::time::Timestamp;
@@ -112,14 +114,15 @@ pub(super) struct Rooms {
 }
 
 impl Rooms {
-    /// A follower has said what room it has. Its log is known to match up to `matched`. Returns for how long it has not kept up.
+    /// A follower has said what room it has. Its log is known to match up to `matched`. Its catch-up ends only if it `is_near`.
+    /// Returns for how long it has not kept up.
     pub(super) fn heard(
         &mut self,
         from: ReplicaId,
         room: Room,
-        matched: u64,
-        committed: u64,
+        (matched, committed): (u64, u64),
         now: Timestamp,
+        is_near: impl FnOnce() -> bool,
     ) -> Option<Duration> {
         let before: Option<&Heard> = self.heard.get(&from);
         let is_waiting = |heard: &&Heard| heard.matched == matched && room == NO_CAPACITY && matched < committed;
@@ -131,7 +134,7 @@ impl Rooms {
         let has_kept_up = |behind: Behind| matched >= behind.target && now.since(behind.since) <= KEEPS_UP_WITHIN;
         let is_catching_up: bool = matched < committed
             && before.is_none_or(|heard| heard.is_catching_up || now.since(heard.at) > KEEPS_UP_WITHIN)
-            && !behind.is_some_and(has_kept_up);
+            && !(behind.is_some_and(has_kept_up) && is_near());
         let behind = match behind {
             Some(behind) if matched < behind.target => Some(behind),
             _ => (matched < committed).then_some(Behind {
@@ -396,14 +399,27 @@ impl Group {
             .map_or(0, |lack| if lack.is_told { lack.blocks } else { 0 })
     }
 
-    /// A follower has not kept up for so long. If it is far behind, reaching an old commit index must not make it up to date again.
-    pub(super) fn note_lag(&mut self, shared: &Shared, replica: ReplicaId, lag: Duration) {
-        let Some(heard) = self.rooms.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) else {
-            return;
+    /// A follower has responded. Its catch-up ends well within what a promotion or a leadership transfer allows, because on a full
+    /// link it would stay as far behind as it is then. One that falls far behind is catching up again.
+    pub(super) fn note_progress(&mut self, shared: &Shared, replica: ReplicaId, room: Room, matched: u64) {
+        let (store, committed): (&GroupLog, u64) = (self.node.store(), self.node.raft.raft_log.committed);
+        let is_learner: bool = self
+            .membership
+            .learners
+            .iter()
+            .any(|learner| learner.replica == replica);
+        let lacked_bytes = || store.bytes_after(matched).saturating_sub(store.bytes_after(committed));
+        let is_within = |percent: u64| {
+            lacked_bytes() <= CLOSE_BYTES_MAX as u64 * percent / 100
+                && (!is_learner || matched + MESSAGES_IN_FLIGHT_MAX as u64 * percent / 100 >= committed)
         };
-        let [all, uncommitted]: [u64; 2] =
-            [heard.matched, self.node.raft.raft_log.committed].map(|index| self.node.store().bytes_after(index));
-        if lag >= TOLD_AFTER || all.saturating_sub(uncommitted) > shared.window_bytes_max() as u64 {
+        let lag: Option<Duration> = self
+            .rooms
+            .heard(replica, room, (matched, committed), shared.now, || is_within(50));
+        let is_far: bool = lag
+            .is_some_and(|lag| lag >= TOLD_AFTER || lacked_bytes() > shared.window_bytes_max() as u64)
+            || (is_learner && !is_within(75));
+        if is_far && let Some(heard) = self.rooms.heard.get_mut(&replica).filter(|heard| !heard.is_catching_up) {
             (heard.is_catching_up, heard.is_only_slow, self.rooms.may_catch_up) = (true, true, true);
         }
     }
@@ -614,7 +630,7 @@ mod tests {
             rooms.proposed(index, blocks);
         }
         let mut free = |matched: u64| {
-            rooms.heard(follower, FREE, matched, 9, at(0));
+            rooms.heard(follower, FREE, (matched, 9), at(0), || true);
             let room = rooms.of(follower, at(1), KEEPS_UP_WITHIN).unwrap();
             (room.free_blocks, room.room_blocks)
         };

@@ -319,7 +319,7 @@ impl Group {
             self.hibernation.answered.push((replica, beat.answers));
             self.succession.note(replica, beat.fitness);
             self.rooms
-                .heard(replica, beat.room, self.applied, self.applied, beat.answers);
+                .heard(replica, beat.room, (self.applied, self.applied), beat.answers, || true);
         }
     }
 }

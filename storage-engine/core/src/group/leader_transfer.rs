@@ -47,7 +47,7 @@ const SERVICE_TIME_MIN: Duration = Duration::from_millis(2);
 const CAMPAIGNS_SKIPPED: u32 = 2;
 
 /// What a successor or a new voter may lack: 70 ms at 1 Gbit/s.
-const CLOSE_BYTES_MAX: usize = 8 << 20;
+pub(super) const CLOSE_BYTES_MAX: usize = 8 << 20;
 
 /// What a leader knows of who would take over, since it leads.
 #[derive(Default)]

@@ -620,10 +620,7 @@ impl Group {
         let is_confirmed = wire.kind == RaftKind::AppendResponse && !wire.reject;
         let confirmed = if is_confirmed { wire.index.get() } else { 0 };
         let matched = self.matched(wire.from).max(confirmed);
-        let committed = self.node.raft.raft_log.committed;
-        if let Some(lag) = self.rooms.heard(wire.from, room, matched, committed, shared.now) {
-            self.note_lag(shared, wire.from, lag);
-        }
+        self.note_progress(shared, wire.from, room, matched);
         if wire.stamp_ns != 0 {
             let stamp = if mutated!(shared.seeded, LeaseFromArrival) {
                 shared.now

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairn_api::ids::ReplicaId;
-use cairn_core::event::{Command, CommandReply, GroupStatus, RebuildLimit};
+use cairn_core::event::{Command, CommandReply, GroupStatus, MemberChange, RebuildLimit};
 use cairn_sim::capped::{Hardware, KIB, MIB, Pattern, World};
 use cairn_sim::cluster::{MILLISECOND, SECOND, Setup, node_id};
 
@@ -392,4 +392,27 @@ fn a_fast_writer_is_slowed_below_an_eighth_if_that_is_its_share_of_the_link() {
     world.start(1..8, Pattern::writes(64 * KIB, 4), u64::MAX);
     world.run(20 * SECOND);
     world.run_until("it catches up", |world| world.status(0).behind.is_empty());
+}
+
+#[test]
+fn a_rebuild_on_a_full_link_comes_close_enough_to_be_promoted() {
+    for pattern in [
+        Pattern::writes(64 * KIB, 32),
+        Pattern::writes(8 * KIB, 256),
+        Pattern::writes(MIB, 16),
+    ] {
+        let mut world: World = filled(World::setup(19), 128 * MIB);
+        world.cluster.kill(2);
+        world.start(0..1, pattern, u64::MAX);
+        world.add_learners();
+        let promote: Command = Command::ChangeMembers {
+            group: world.volumes[0].spec.group,
+            change: MemberChange::Promote(ReplicaId(4)),
+        };
+        // As often as an engine asks.
+        while let Err(refusal) = world.cluster.command(0, promote.clone()) {
+            assert!(world.cluster.bytes_sent(0, 3) < 320 * MIB, "{pattern:?}: {refusal:?}");
+            world.run(200 * MILLISECOND);
+        }
+    }
 }

@@ -229,24 +229,7 @@ impl Group {
             let mut laggard: Laggard = before
                 .extract_if(.., |laggard| laggard.replica == replica)
                 .next()
-                .unwrap_or_else(|| Laggard {
-                    replica,
-                    allowance_bytes: (self.map.blocks_in_all() * BLOCK_BYTES / ALLOWANCE_PART)
-                        .clamp(ALLOWANCE_BYTES_MIN, ALLOWANCE_BYTES_MAX),
-                    spent_bytes: 0,
-                    rate: Rate::default(),
-                    reading_ticks: 0,
-                    intake: Intake::default(),
-                    floor: None,
-                    above_floor_until: Timestamp::default(),
-                    spares_until: shared.now.after(
-                        SLOWNESS_TOLERATED
-                            * u32::from(
-                                self.rooms.is_only_slow(replica) && shared.now >= self.convergence.relapse_until,
-                            ),
-                    ),
-                    considered_bytes: 0,
-                });
+                .unwrap_or_else(|| self.new_laggard(shared, replica));
             if self.serving.is_rate_limited(replica)
                 || (!self.membership.is_voter(replica) && shared.catch_up.is_binding(shared.now))
             {
@@ -265,6 +248,31 @@ impl Group {
                 self.skip_overwritten(shared, replica, &mut laggard.considered_bytes);
                 self.convergence.laggards.push(laggard);
             }
+        }
+    }
+
+    fn new_laggard(&self, shared: &Shared, replica: ReplicaId) -> Laggard {
+        let is_only_slow: bool = self.rooms.is_only_slow(replica);
+        let is_relapse: bool =
+            is_only_slow && (shared.now < self.convergence.relapse_until || !self.membership.is_voter(replica));
+        let data_bytes: u64 = if is_relapse {
+            0
+        } else {
+            self.map.blocks_in_all() * BLOCK_BYTES
+        };
+        Laggard {
+            replica,
+            allowance_bytes: (data_bytes / ALLOWANCE_PART).clamp(ALLOWANCE_BYTES_MIN, ALLOWANCE_BYTES_MAX),
+            spent_bytes: 0,
+            rate: Rate::default(),
+            reading_ticks: 0,
+            intake: Intake::default(),
+            floor: None,
+            above_floor_until: Timestamp::default(),
+            spares_until: shared
+                .now
+                .after(SLOWNESS_TOLERATED * u32::from(is_only_slow && !is_relapse)),
+            considered_bytes: 0,
         }
     }
 
