@@ -101,7 +101,7 @@ pub(crate) struct Options {
     /// unless given; put back afterwards), or `keep` for the machine as it is.
     #[arg(long, value_name = "MICROSECONDS", default_value_t = Wanted::default())]
     halt_poll_us: Wanted,
-    /// Where the files are put (about 22 GiB, with `--peers` 37); must not be memory.
+    /// Where a subdirectory for the files is made (about 22 GiB, with `--peers` 37); must not be memory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -171,7 +171,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let before: Option<Binaries> = options.before.as_deref().map(Binaries::in_dir).transpose()?;
     let mut builds: Vec<own::Build> = vec![(System::Cairn, product::build_release()?)];
     builds.extend(before.map(|binaries| (System::Before, binaries)));
-    let dir = options.dir.clone().unwrap_or_else(|| target_dir().join("cairn-bench"));
+    let dir: PathBuf = options.dir.clone().unwrap_or_else(target_dir).join("cairn-bench");
     if dir.exists() {
         fs::remove_dir_all(&dir).with_context(|| format!("cannot clear {}", dir.display()))?;
     }

@@ -286,10 +286,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         binaries: OnceCell::new(),
         core_bench: OnceCell::new(),
         docs: options.docs,
-        dir: options
-            .dir
-            .clone()
-            .unwrap_or_else(|| target_dir().join("cairn-bench-data")),
+        dir: options.dir.clone().unwrap_or_else(target_dir).join("cairn-bench-data"),
         seconds: options.seconds,
         rounds: options.rounds.unwrap_or(beside::ROUNDS),
         loads: options.load.clone(),
