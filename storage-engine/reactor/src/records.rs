@@ -6,11 +6,10 @@
 //!
 //! There is no key update: when a key reaches its usage limit, the link reconnects.
 
-use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use ring::aead::{self, Aad, LessSafeKey, UnboundKey};
 use ring::error::Unspecified;
 use rustls::crypto::cipher::{AeadKey, InboundOpaqueMessage, Iv, MessageDecrypter, Nonce, make_tls13_aad};
@@ -29,9 +28,6 @@ const TRAILER_BYTES: usize = 17;
 /// What carries data, and not TLS's own messages.
 const APPLICATION_DATA: u8 = 23;
 
-/// What is encrypted at once. The kernel then copies it from the CPU's cache, and the peer decrypts while the next part is encrypted.
-const BATCH_BYTES_MAX: usize = 8 * RECORD_BYTES_MAX;
-
 /// What AES-GCM may encrypt with one key: 2^24 full records, of the 2^24.5 that RFC 8446, 5.5 allows.
 pub(crate) const KEY_BYTES_MAX: u64 = 256 << 30;
 
@@ -42,8 +38,6 @@ pub(crate) struct Sealer {
     sequence: u64,
     /// How much the key may still encrypt.
     left: u64,
-    /// The rest of a long frame.
-    backlog: VecDeque<Bytes>,
 }
 
 /// Decrypts what was received, where it lies.
@@ -68,7 +62,6 @@ impl Sealer {
             iv,
             sequence,
             left: bytes_max,
-            backlog: VecDeque::new(),
         })
     }
 
@@ -77,43 +70,35 @@ impl Sealer {
         self.left == 0
     }
 
-    pub(crate) fn has_backlog(&self) -> bool {
-        !self.backlog.is_empty()
-    }
-
-    /// Adds `buffers` to the backlog, and returns its next batch of records.
+    /// The records that carry `buffers`.
     pub(crate) fn seal(&mut self, pool: &BufferPool, buffers: &[Bytes]) -> io::Result<Bytes> {
-        self.backlog
-            .extend(buffers.iter().filter(|buffer| !buffer.is_empty()).cloned());
-        let waiting: usize = self.backlog.iter().map(Bytes::len).sum();
-        // A frame's header makes it a little longer than a power of two, which is not worth another send.
-        let carried: usize = if waiting < BATCH_BYTES_MAX + RECORD_BYTES_MAX {
-            waiting
-        } else {
-            BATCH_BYTES_MAX
-        };
+        let carried: usize = buffers.iter().map(Bytes::len).sum();
         let length = carried + carried.div_ceil(RECORD_BYTES_MAX) * (HEADER_BYTES + TRAILER_BYTES);
         if length == 0 {
             return Ok(Bytes::new());
         }
         let sealed = pool.allocate(length, BufferPurpose::Core);
         let mut sealed = sealed.ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
+        let mut source = Source {
+            buffers: buffers.iter(),
+            piece: &[],
+        };
         for record in sealed
             .as_mut_slice()
             .chunks_mut(HEADER_BYTES + RECORD_BYTES_MAX + TRAILER_BYTES)
         {
-            self.record(record)?;
+            self.record(record, &mut source)?;
         }
         self.left = self.left.saturating_sub(length as u64);
         Ok(sealed.into_bytes())
     }
 
-    /// Fills `record` with as much of the backlog as it has room for.
-    fn record(&mut self, record: &mut [u8]) -> io::Result<()> {
+    /// Fills `record` with as much of the source as it has room for.
+    fn record(&mut self, record: &mut [u8], source: &mut Source<'_>) -> io::Result<()> {
         let (header, body) = record.split_at_mut(HEADER_BYTES);
         let (content, tag) = body.split_at_mut(body.len() + 1 - TRAILER_BYTES);
         if let Some((kind, carried)) = content.split_last_mut() {
-            self.take_backlog(carried);
+            source.copy(carried);
             *kind = APPLICATION_DATA;
         }
         // The header is what is authenticated beside the content.
@@ -127,15 +112,25 @@ impl Sealer {
         self.sequence += 1;
         Ok(())
     }
+}
 
-    fn take_backlog(&mut self, mut place: &mut [u8]) {
-        while let Some(piece) = self.backlog.front_mut().filter(|_| !place.is_empty()) {
-            let length: usize = piece.len().min(place.len());
-            piece.copy_to_slice(&mut place[..length]);
-            place = &mut place[length..];
-            if piece.is_empty() {
-                self.backlog.pop_front();
+/// Buffers, copied from in order.
+struct Source<'a> {
+    buffers: std::slice::Iter<'a, Bytes>,
+    piece: &'a [u8],
+}
+
+impl Source<'_> {
+    fn copy(&mut self, mut place: &mut [u8]) {
+        while !place.is_empty() {
+            if self.piece.is_empty() {
+                let Some(next) = self.buffers.next() else { return };
+                self.piece = next;
             }
+            let (now, later) = self.piece.split_at(self.piece.len().min(place.len()));
+            let (filled, rest) = std::mem::take(&mut place).split_at_mut(now.len());
+            filled.copy_from_slice(now);
+            (self.piece, place) = (later, rest);
         }
     }
 }
@@ -240,7 +235,6 @@ mod tests {
             iv: Iv::from([9; 12]),
             sequence: 1,
             left: bytes_max,
-            backlog: VecDeque::new(),
         };
         let suite = TLS13_AES_256_GCM_SHA384.tls13().unwrap();
         let opener = Opener {
@@ -290,22 +284,6 @@ mod tests {
             assert_eq!(records.len(), 70_000 + 5 * 22, "full records, and the rest");
             assert!(open(&mut opener, &records, piece).unwrap() == data);
         }
-    }
-
-    #[test]
-    fn a_long_frame_is_encrypted_in_batches() {
-        let data: Bytes = (0..400_000_u32).map(|at| (at % 251) as u8).collect();
-        let (mut sealer, mut opener): (Sealer, Opener) = pair(KEY_BYTES_MAX);
-        let mut batches: Vec<Bytes> = vec![
-            sealer
-                .seal(&pool(), &[data.slice(..300), data.slice(300..), Bytes::new()])
-                .unwrap(),
-        ];
-        while sealer.has_backlog() {
-            batches.push(sealer.seal(&pool(), &[]).unwrap());
-        }
-        assert_eq!(batches.len(), 3);
-        assert!(open(&mut opener, &batches.concat(), 20_000).unwrap() == data);
     }
 
     #[test]

@@ -64,11 +64,6 @@ impl Channel {
         matches!(self, Self::Sealed(sealer) if sealer.is_worn())
     }
 
-    /// Whether [`Self::seal`] has kept a part of its buffers for the next call.
-    pub(crate) fn has_backlog(&self) -> bool {
-        matches!(self, Self::Sealed(sealer) if sealer.has_backlog())
-    }
-
     /// The peer has answered: goes on to what is fast.
     pub(crate) fn stand(&mut self, bytes_max: u64) -> io::Result<()> {
         *self = match std::mem::replace(self, Self::Plain) {

@@ -347,8 +347,6 @@ impl Link {
         let bytes = send.send_now();
         self.counters.bytes_sent.fetch_add(bytes, Ordering::Relaxed);
         if send.gather.left() == 0 {
-            // The next batch of records reuses its buffer.
-            drop(send);
             return self.frame_sent(context);
         }
         context
@@ -475,11 +473,8 @@ impl Link {
         self.send_next(context);
     }
 
-    /// A frame has left, or a batch of its TLS records. The greeting is sent in the same way, and nothing waits for its end.
+    /// All of a frame has left. The greeting is sent in the same way, and nothing waits for its end.
     fn frame_sent(&mut self, context: &mut Context) {
-        if self.channel.has_backlog() {
-            return self.transmit(context, Vec::new());
-        }
         let State::Up { sending, .. } = &mut self.state else {
             return;
         };
