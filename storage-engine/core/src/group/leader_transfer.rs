@@ -205,16 +205,17 @@ impl Group {
         self.node.raft.become_follower(term, INVALID_ID);
     }
 
-    /// Lets the election time-out pass without a campaign, if it ends with this tick and the disk is stalled. The replica forgets its
-    /// leader at the tick at which a campaign would have, so leases hold.
+    /// Lets the election time-out pass without a campaign, if it ends with this tick and the disk is stalled or the replica abstains.
+    /// It forgets its leader at the tick at which a campaign would have, so leases hold.
     pub(super) fn skip_campaign(&mut self, shared: &Shared) -> bool {
         let raft = &self.node.raft;
         if self.is_leader() || raft.election_elapsed + 1 < raft.randomized_election_timeout() {
             return false;
         }
         let is_early: bool = self.succession.campaigns_skipped < CAMPAIGNS_SKIPPED;
-        let skips: bool =
-            shared.latency.are_writes_hung(shared.now) || (shared.latency.is_stalled(shared.now) && is_early);
+        let skips: bool = shared.latency.are_writes_hung(shared.now)
+            || (shared.latency.is_stalled(shared.now) && is_early)
+            || self.reach.abstains(shared.now);
         self.succession.campaigns_skipped = if skips && is_early {
             self.succession.campaigns_skipped + 1
         } else {

@@ -15,7 +15,8 @@
 //! request alone does not have that effect, since most node restarts cause one.
 //!
 //! A leader whose quorum takes longer than an election timeout to answer has no lease and commits too slowly to serve.
-//! It steps down.
+//! It steps down. So does one that cannot bring the requesting follower up to date, because it has lost a block that
+//! only the unreached voter may have. It then lets the others campaign first.
 //!
 //! Probes, requests and grants are messages of the kind `Unreachable`, which Raft never sends and earlier releases
 //! ignore. Those releases would act on a `TransferLeader` without giving up their lease. None of this affects safety:
@@ -43,6 +44,9 @@ const PINNED_FOR: Duration = Duration::from_secs(60);
 /// Election time-outs without a quorum of timely answers after which a leader steps down.
 const LATE_TIMEOUTS_MAX: u32 = 3;
 
+/// For so long a failed repair counts, and a leader that has stepped down for it does not campaign.
+const BLOCKED_FOR: Duration = Duration::from_secs(5);
+
 /// What a message of the kind `Unreachable` is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Note {
@@ -66,12 +70,24 @@ pub(super) struct Reach {
     pinned_until: Timestamp,
     /// Since when this leader has had no quorum of timely answers.
     late_since: Option<Timestamp>,
+    /// Until then a lost block counts as keeping a member from catching up.
+    blocked_until: Timestamp,
+    abstains_until: Timestamp,
 }
 
 impl Reach {
     /// Whether leadership stays here for the sake of somebody who does not reach the others.
     pub(super) fn is_pinned(&self, now: Timestamp) -> bool {
         now < self.pinned_until
+    }
+
+    /// No reachable peer has a block that a lagging member needs.
+    pub(super) fn note_blocked(&mut self, now: Timestamp) {
+        self.blocked_until = now.after(BLOCKED_FOR);
+    }
+
+    pub(super) fn abstains(&self, now: Timestamp) -> bool {
+        now < self.abstains_until
     }
 
     /// A transfer has begun. The pauses start short again after a quiet time.
@@ -191,7 +207,15 @@ impl Group {
         }
         self.reach.answers += 1;
         let is_due: bool = self.reach.answers >= ANSWERS_MIN && shared.now >= self.reach.next_transfer;
-        if is_due && !self.answers_in_time(shared, sake) && self.succession.is_willing(to) && self.grant(shared, to) {
+        if !is_due || self.answers_in_time(shared, sake) {
+            return;
+        }
+        if shared.now < self.reach.blocked_until {
+            tracing::warn!(group = %self.spec.group, voter = %sake, "this leader has lost a block, and does not reach a voter: stepping down");
+            self.reach.back_off(shared.now);
+            self.reach.abstains_until = shared.now.after(BLOCKED_FOR);
+            self.step_down();
+        } else if self.succession.is_willing(to) && self.grant(shared, to) {
             tracing::warn!(group = %self.spec.group, %to, voter = %sake, "this leader does not reach a voter: transferring leadership");
         }
     }

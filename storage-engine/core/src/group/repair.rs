@@ -22,6 +22,10 @@ impl Group {
 
     /// A repair has ended.
     pub(crate) fn repaired(&mut self, shared: &mut Shared, consumer: Consumer, outcome: RepairOutcome) {
+        if matches!(consumer, Consumer::Outbox(_) | Consumer::CatchUp(_)) && !matches!(outcome, RepairOutcome::Found(_))
+        {
+            self.reach.note_blocked(shared.now);
+        }
         match consumer {
             Consumer::Read { read, piece, .. } => self.piece_repaired(shared, read, piece, outcome),
             Consumer::Outbox(entry) => self.outbox_repaired(shared, entry, outcome),
