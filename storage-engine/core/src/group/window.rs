@@ -9,6 +9,9 @@
 //! A probe is one message, and is not repeated while it is in flight. When raft-rs changes a follower's state, all that was made or held
 //! for the old state is discarded.
 //!
+//! Late acknowledgements can overtake an append between its making and its sending. Their entries are left out: nothing would
+//! acknowledge them again, so they would keep their part of the window.
+//!
 //! # Losses are detected, not timed
 //! A link delivers a group's appends in order. After each heartbeat, an empty append follows the last one sent. The follower acknowledges
 //! it, or rejects it if it lacks anything before. So nothing is sent again merely because a link or a disk is slow.
@@ -95,13 +98,24 @@ impl Follower {
 #[derive(Clone, Copy)]
 struct Position {
     state: ProgressState,
+    matched: u64,
     next: u64,
+}
+
+/// Takes the entries up to `matched` out of an append.
+#[cold]
+fn skip_acknowledged(wire: &mut RaftMessage, matched: u64) {
+    let count: usize = wire.entries.partition_point(|entry| entry.index.get() <= matched);
+    if let Some(last) = wire.entries.drain(..count).next_back() {
+        (wire.index, wire.log_term) = (last.index, last.term);
+    }
 }
 
 impl Group {
     fn position(&self, replica: ReplicaId) -> Option<Position> {
         self.node.raft.prs().get(replica.get()).map(|progress| Position {
             state: progress.state,
+            matched: progress.matched,
             next: progress.next_idx,
         })
     }
@@ -133,7 +147,7 @@ impl Group {
     /// Sends as much of an append of raft-rs as the window takes.
     pub(super) fn send_append(&mut self, shared: &mut Shared, mut wire: RaftMessage) {
         let is_current: bool = self.is_leader() && wire.term.get() == self.term();
-        let Some(Position { state, next }) = self.position(wire.to).filter(|_| is_current) else {
+        let Some(Position { state, matched, next }) = self.position(wire.to).filter(|_| is_current) else {
             return;
         };
         let Some(follower) = self.follower(wire.to) else { return };
@@ -144,6 +158,9 @@ impl Group {
         };
         if !is_due && !mutated!(shared.seeded, EmptyAppendJoined) {
             return;
+        }
+        if wire.index.get() < matched {
+            skip_acknowledged(&mut wire, matched);
         }
         if wire.entries.is_empty() {
             if follower.held.is_empty() {
@@ -270,6 +287,7 @@ impl Group {
         let Some(Position {
             state: ProgressState::Replicate,
             next,
+            ..
         }) = self.position(to)
         else {
             return;
