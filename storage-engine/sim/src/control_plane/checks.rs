@@ -6,13 +6,15 @@ use cairn_api::ids::{GroupId, NodeId, ReplicaId};
 use cairn_catalogue::names::DEFAULT_POOL;
 use cairn_catalogue::observation::Observation;
 use cairn_catalogue::{Catalogue, Group};
-use cairn_core::event::{GroupStatus, Member};
+use cairn_core::event::{Command, GroupStatus, Member, RebuildLimit};
 
 use super::{TICKS_PER_S, World};
 use crate::cluster::{SECOND, disk_id, node_id};
 
 /// How long a cluster may take to become whole after the last event.
 const HEALING_S_MAX: u64 = 400;
+/// For the end of that time the limit on rebuilds is lifted. Clients may write faster than it allows, and a limit slows no client.
+const UNLIMITED_S: u64 = 100;
 
 impl World {
     /// What the replica says that knows the newest members of a group.
@@ -267,7 +269,17 @@ impl World {
             if self.is_struck {
                 self.clear_up();
             }
+            if end - self.tick < UNLIMITED_S * TICKS_PER_S {
+                self.lift_rebuild_limit();
+            }
             self.pass(TICKS_PER_S);
+        }
+    }
+
+    fn lift_rebuild_limit(&mut self) {
+        for node in (0..self.machines.len()).filter(|node| self.machines[*node].engine.is_some()) {
+            self.cluster
+                .start_command(node, Command::LimitRebuilds(RebuildLimit::Unlimited));
         }
     }
 
