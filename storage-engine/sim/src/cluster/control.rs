@@ -425,7 +425,11 @@ impl Cluster {
 pub fn read_bytes(reply: DeviceResult) -> Bytes {
     match reply {
         Ok(BlockReply::Read(pieces)) => {
-            let mut bytes = Vec::new();
+            if let [ReadPiece::Data(data)] = &pieces[..] {
+                return data.clone();
+            }
+            let mut bytes: Vec<u8> =
+                Vec::with_capacity(pieces.iter().map(ReadPiece::len).sum::<u64>().try_into().unwrap());
             for piece in pieces {
                 match piece {
                     ReadPiece::Data(data) => bytes.extend_from_slice(&data),

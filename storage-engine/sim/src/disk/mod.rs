@@ -17,12 +17,14 @@
 //!
 //! Pages are kept as slices of the written buffers, so storing a write copies nothing.
 
+mod pages;
 mod stamps;
 #[cfg(test)]
 mod tests;
 pub mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use cairn_api::ids::DiskId;
@@ -34,9 +36,12 @@ use cairn_format::frame;
 use cairn_history::content::{self, SECTOR};
 use cairn_history::rng::Rng;
 
+use self::pages::Pages;
 use self::stamps::Stamps;
 
 const PAGE: usize = 4096;
+/// What reads of unwritten pages return, without a copy.
+static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 4 << 20]);
 
 #[derive(Clone)]
 struct Flight {
@@ -84,7 +89,7 @@ enum Lied {
 #[derive(Clone)]
 pub struct SimDisk {
     size_bytes: u64,
-    pages: Vec<Option<Bytes>>,
+    pages: Pages,
     in_flight: Vec<Flight>,
     /// What was in flight when the power failed and has not got to the media yet.
     late: Vec<Flight>,
@@ -129,10 +134,9 @@ pub struct SimDisk {
 impl SimDisk {
     pub fn new(size_bytes: u64) -> Self {
         assert_eq!(size_bytes % PAGE as u64, 0);
-        let pages = usize::try_from(size_bytes / PAGE as u64).unwrap();
         Self {
             size_bytes,
-            pages: vec![None; pages],
+            pages: Pages::default(),
             in_flight: Vec::new(),
             late: Vec::new(),
             durable_stamps: Stamps::default(),
@@ -162,8 +166,9 @@ impl SimDisk {
     pub fn formatted(size_bytes: u64, disk: DiskId) -> Self {
         let mut formatted = Self::new(size_bytes);
         for offset in ANCHOR_OFFSETS {
-            let page = usize::try_from(offset / PAGE as u64).unwrap();
-            formatted.pages[page] = Some(Anchor::formatted(disk).encode());
+            formatted
+                .pages
+                .set(offset / PAGE as u64, Anchor::formatted(disk).encode());
         }
         formatted
     }
@@ -171,8 +176,6 @@ impl SimDisk {
     /// The device gets larger.
     pub fn grow(&mut self, size_bytes: u64) {
         self.size_bytes = size_bytes;
-        self.pages
-            .resize(usize::try_from(size_bytes / PAGE as u64).unwrap(), None);
     }
 
     /// Takes a write; it becomes durable in [`Self::complete`].
@@ -237,7 +240,9 @@ impl SimDisk {
             Some(Lie::Misdirected(shift)) => shift,
         };
         for (page, bytes) in flight.pages() {
-            let target = page.checked_add_signed(shift).filter(|page| self.slot(*page).is_some());
+            let target = page
+                .checked_add_signed(shift)
+                .filter(|page| lie.is_none() || *page < self.size_bytes / PAGE as u64);
             if let Some(target) = target {
                 self.store(target, bytes);
             }
@@ -290,10 +295,6 @@ impl SimDisk {
         Some((first + within) * PAGE as u64)
     }
 
-    fn slot(&self, page: u64) -> Option<&Option<Bytes>> {
-        self.pages.get(usize::try_from(page).ok()?)
-    }
-
     fn store(&mut self, page: u64, bytes: Bytes) {
         for sector in bytes.chunks(SECTOR) {
             // Of the ciphertexts one in 65,536 looks like a sector that is none.
@@ -306,7 +307,7 @@ impl SimDisk {
         self.unreadable.retain(|unreadable| *unreadable != page);
         self.spoiled.retain(|spoiled| *spoiled != page);
         self.rotten.remove(&page);
-        self.pages[usize::try_from(page).unwrap()] = Some(bytes);
+        self.pages.set(page, bytes);
     }
 
     pub fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskFault> {
@@ -332,13 +333,17 @@ impl SimDisk {
         {
             return Err(DiskFault::Os("simulated unreadable sector".to_owned()));
         }
-        let pages = usize::try_from(pages.start).unwrap()..usize::try_from(pages.end).unwrap();
-        if let [Some(page)] = &self.pages[pages.clone()] {
+        if let Some(page) = self.pages.get(pages.start).filter(|_| length as usize == PAGE) {
             return Ok(page.clone());
         }
+        if let Some(zeros) = ZEROS.get(..length as usize)
+            && pages.clone().all(|page| self.pages.get(page).is_none())
+        {
+            return Ok(Bytes::from_static(zeros));
+        }
         let mut data = Vec::with_capacity(length as usize);
-        for page in &self.pages[pages] {
-            match page {
+        for page in pages {
+            match self.pages.get(page) {
                 Some(page) => data.extend_from_slice(page),
                 None => data.extend_from_slice(&[0; PAGE]),
             }
@@ -421,7 +426,7 @@ impl SimDisk {
         // What stood there before was good, and a power failure takes nothing that was: only new places are lost so.
         let spoiled = (self.spoils_torn && rng.chance(15))
             .then_some(flight.offset / PAGE as u64 + prefix * SECTOR as u64 / PAGE as u64)
-            .filter(|page| page * (PAGE as u64) < flight.end() && matches!(self.slot(*page), Some(None)));
+            .filter(|page| page * (PAGE as u64) < flight.end() && self.pages.get(*page).is_none());
         for (place, (page, new)) in (0..).zip(flight.pages()) {
             let first = place * (PAGE / SECTOR) as u64;
             let mut torn = None;
@@ -446,16 +451,15 @@ impl SimDisk {
     }
 
     fn copy_of(&self, page: u64) -> Vec<u8> {
-        match self.slot(page) {
-            Some(Some(bytes)) => bytes.to_vec(),
-            _ => vec![0; PAGE],
-        }
+        self.pages
+            .get(page)
+            .map_or_else(|| vec![0; PAGE], |bytes| bytes.to_vec())
     }
 
     /// Flips a bit of the block at `offset`, if it was ever written.
     pub fn rot(&mut self, offset: u64) -> bool {
         let page = offset / PAGE as u64;
-        if !matches!(self.slot(page), Some(Some(_))) {
+        if self.pages.get(page).is_none() {
             return false;
         }
         self.was_harmed = true;
@@ -465,7 +469,7 @@ impl SimDisk {
             // The same bit again: as it was.
             self.rotten.remove(&page);
         }
-        self.pages[usize::try_from(page).unwrap()] = Some(Bytes::from(bytes));
+        self.pages.set(page, Bytes::from(bytes));
         true
     }
 
@@ -475,7 +479,7 @@ impl SimDisk {
         let mut bytes: Vec<u8> = self.copy_of(page);
         bytes[usize::try_from(offset % PAGE as u64).unwrap()] ^= 1;
         self.was_harmed = true;
-        self.pages[usize::try_from(page).unwrap()] = Some(Bytes::from(bytes));
+        self.pages.set(page, Bytes::from(bytes));
     }
 
     /// Overwrites what a power failure left unreadable with zeroes, as an operator does who knows that nothing else stood
@@ -497,7 +501,7 @@ impl SimDisk {
     /// The headers of the last frames that ended well cannot be read until [`Self::show_hidden`].
     pub fn hide_last(&mut self, frames: usize) {
         let is_header =
-            |page: u64| matches!(self.slot(page), Some(Some(bytes)) if frame::header_bytes_of(bytes).is_ok());
+            |page: u64| matches!(self.pages.get(page), Some(bytes) if frame::header_bytes_of(bytes).is_ok());
         // The first frame of a segment stands behind the segment's header.
         let headers = self
             .written
