@@ -32,6 +32,7 @@ use crate::reconcile::{init, openings, sync};
 use crate::state::DiskEvent;
 use crate::state::channels::MESSAGE_BYTES_MAX;
 use crate::state::{Addresses, Engine};
+use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 use crate::{certificate, limits};
 
 /// How long leaderships may take to move away before the engine stops all the same.
@@ -376,16 +377,16 @@ fn spawn(
 ) -> (oneshot::Sender<()>, JoinSet<()>) {
     let mut tasks = JoinSet::new();
     let (close, closed) = oneshot::channel::<()>();
-    tasks.spawn(follow_disks(Arc::clone(engine), events, fatal.clone()));
-    tasks.spawn(data::serve(Arc::clone(engine), listeners.data));
-    tasks.spawn(certificate::keep(Arc::clone(engine)));
+    tasks.spawn_boxed(follow_disks(Arc::clone(engine), events, fatal.clone()));
+    tasks.spawn_boxed(data::serve(Arc::clone(engine), listeners.data));
+    tasks.spawn_boxed(certificate::keep(Arc::clone(engine)));
     let keeping = Arc::clone(engine);
-    tasks.spawn(async move { keeping.keys.keep_tokens().await });
+    tasks.spawn_boxed(async move { keeping.keys.keep_tokens().await });
     let tcp: Option<(TcpListener, NbdTls)> = listeners.nbd.map(|listener| (listener, listeners.nbd_tls));
     let tunnels = nbd::spawn(engine, &mut tasks, tcp, listeners.nbd_socket);
     let forwarded = iscsi::spawn(engine, &mut tasks, listeners.iscsi);
     if let Some(listener) = listeners.metrics {
-        tasks.spawn(serve_metrics(Arc::clone(engine), listener, fatal.clone()));
+        tasks.spawn_boxed(serve_metrics(Arc::clone(engine), listener, fatal.clone()));
     }
     let service = ControlServer::new(ControlService::new(Arc::clone(engine), tunnels, forwarded))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
@@ -402,16 +403,16 @@ fn spawn(
             .add_service(service.clone())
             .serve_with_incoming(UnixListenerStream::new(listener));
         let fatal = fatal.clone();
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             if let Err(error) = served.await {
                 let _ = fatal.send(format!("the control API's socket ended: {error}")).await;
             }
         });
     }
     let incoming = control::incoming(engine, &mut tasks, listeners.control);
-    let reconciling = tokio::spawn(sync::run(Arc::clone(engine)));
+    let reconciling = spawn_boxed(sync::run(Arc::clone(engine)));
     let watched = Arc::clone(engine);
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         let server = control_server().add_service(service);
         let end = async {
             // An error means that the sender is gone, which is as good as its word.
@@ -448,12 +449,12 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
                 let engine: Arc<Engine> = Arc::clone(&engine);
                 let answer = async move { sharing::answer_gateway(&engine, disk, group, client).await };
                 takeovers.retain(|_, task| !task.is_finished());
-                takeovers.entry((group, client)).or_insert_with(|| tokio::spawn(answer));
+                takeovers.entry((group, client)).or_insert_with(|| spawn_boxed(answer));
             }
             DiskEvent::AsksToOpen(disk, incarnation) => {
                 let engine = Arc::clone(&engine);
                 let fatal = fatal.clone();
-                tokio::spawn(async move {
+                spawn_boxed(async move {
                     if let Err(reason) = openings::open(&engine, disk, incarnation).await {
                         give_up(&engine, disk, &reason, &fatal).await;
                     }
@@ -462,7 +463,7 @@ async fn follow_disks(engine: Arc<Engine>, mut events: Events, fatal: mpsc::Send
             DiskEvent::Recovered(disk, summary) => {
                 engine.disks.recovered(disk, &summary.groups);
                 let told = Arc::clone(&engine);
-                tokio::spawn(async move { openings::opened(&told, disk, summary.incarnation).await });
+                spawn_boxed(async move { openings::opened(&told, disk, summary.incarnation).await });
                 tracing::info!(
                     %disk, groups = summary.groups.len(), frames = summary.frames, entries = summary.entries,
                     segments = summary.segments, torn_tail = summary.torn_tail, rows = %summary.rows, "the disk serves"
@@ -509,7 +510,7 @@ async fn drain(engine: &Arc<Engine>) {
         .serving()
         .into_iter()
         .map(|(disk, thread)| {
-            tokio::spawn(async move {
+            spawn_boxed(async move {
                 if let Err(error) = ask(&thread, CoreCommand::HandOver, HAND_OVER_PATIENCE).await {
                     tracing::warn!(%disk, %error, "leaderships were not all handed over");
                 }

@@ -45,6 +45,7 @@ pub mod reconcile;
 pub mod relay;
 mod sockets;
 pub mod state;
+mod tasks;
 
 #[cfg(test)]
 mod fakes;

@@ -110,7 +110,7 @@ const OPERATOR_ROWS: Rows = &[
 
 const ENGINE: &str = "storage-engine/engine/src";
 const ENGINE_ROWS: Rows = &[
-    &["file_worker"],
+    &["file_worker", "tasks"],
     &["audit", "clock", "files", "metrics", "ram", "sockets"],
     &["keys"],
     &["config"],
@@ -169,7 +169,7 @@ const SUPPORT_ROWS: Rows = &[
     &["exit", "hex", "progress", "table"],
     &["paths", "steps"],
     &["apt", "cargo", "conda"],
-    &["go", "product"],
+    &["go", "product", "releases"],
     &["lib"],
 ];
 

@@ -10,6 +10,7 @@ use tonic::Status;
 
 use crate::peers::{convert, node, route, survey};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// How long a name may take to be resolved.
 const NAME_PATIENCE: Duration = Duration::from_secs(1);
@@ -69,7 +70,7 @@ async fn ask_everyone(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::N
         .map(|record| {
             let engine = Arc::clone(engine);
             let (id, address) = (record.id, record.control_address.clone());
-            let answer = tokio::spawn(async move {
+            let answer = spawn_boxed(async move {
                 if id == engine.node() {
                     return Ok(node::info(&engine).await);
                 }

@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 use crate::disks::ask;
 use crate::peers::{lookup, route, survey};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// How long a core may take for one part.
 const PART_PATIENCE: Duration = Duration::from_secs(5);
@@ -169,7 +170,7 @@ fn stream(
     request: api::DiffSnapshotsRequest,
 ) -> DiffStream {
     let (sender, receiver) = mpsc::channel(PARTS_WAITING);
-    tokio::spawn(async move {
+    spawn_boxed(async move {
         let mut told = Ok(first);
         loop {
             let next = told.as_ref().ok().and_then(|part| part.next);

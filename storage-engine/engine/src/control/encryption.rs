@@ -15,6 +15,7 @@ use crate::keys::{KeyError, Rewrapped, is_key_name};
 use crate::peers::rules;
 use crate::peers::{convert, lookup, route};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// How long other engines may take to ask their key services.
 const OTHERS_PATIENCE: Duration = Duration::from_secs(3);
@@ -248,7 +249,7 @@ async fn ask_others(engine: &Arc<Engine>, catalogue: &Catalogue) -> Vec<api::Eng
     let clients = others.filter_map(|node| engine.channels.client(&node.control_address).ok());
     let asked: Vec<_> = clients
         .map(|mut client| {
-            tokio::spawn(async move {
+            spawn_boxed(async move {
                 let request = api::GetKeyStatusRequest { everywhere: false };
                 tokio::time::timeout(OTHERS_PATIENCE, client.get_key_status(request)).await
             })

@@ -27,6 +27,7 @@ use crate::reconcile::group_snapshots;
 use crate::state::Engine;
 use crate::state::attempts::SnapshotAttempt;
 use crate::state::freezes::Key;
+use crate::tasks::SpawnBoxed as _;
 
 /// Longer than the other engine waits, so that its reason arrives.
 const PATIENCE: Duration = ANSWER_TIME_MAX.saturating_add(Duration::from_millis(500));
@@ -150,7 +151,7 @@ async fn around(
                     .as_ref()
                     .is_some_and(|before| !before.snapshots.contains_key(&(mounted.volume.group, *id)))
             });
-        thawing.spawn(thaw_and_mark(Arc::clone(engine), mounted, own));
+        thawing.spawn_boxed(thaw_and_mark(Arc::clone(engine), mounted, own));
     }
     let marked: Vec<Option<SnapshotId>> = thawing.join_all().await;
     for snapshot in taken.iter_mut().flatten() {

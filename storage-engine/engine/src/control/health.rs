@@ -14,6 +14,7 @@ use tonic::Status;
 
 use crate::peers::{convert, data_probe, lookup, observe, rules};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// Waiting volumes that are told at each look: when there are many, they wait for the same.
 const WAITING_MAX: usize = 100;
@@ -45,7 +46,7 @@ pub(super) async fn get(engine: &Engine) -> Result<api::Health, Status> {
 
 /// Without a meta leader there is no vote, so the nodes are asked.
 pub(super) async fn get_here(engine: &Arc<Engine>, view: Arc<Catalogue>, why: String) -> Result<api::Health, Status> {
-    let probe = |node: NodeRecord| tokio::spawn(async move { data_probe::reaches(&node).await });
+    let probe = |node: NodeRecord| spawn_boxed(async move { data_probe::reaches(&node).await });
     let probes: Vec<JoinHandle<bool>> = view.nodes.values().cloned().map(probe).collect();
     let told: Vec<observe::Answer> = observe::ask_everyone(engine, &view).await;
     let mut health: api::Health = describe(engine, &view).await;

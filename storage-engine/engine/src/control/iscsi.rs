@@ -13,6 +13,7 @@ use tonic::Status;
 use super::sharing::{acquire, by_id, commit, fence, granted};
 use crate::peers::{lookup, rules};
 use crate::state::Engine;
+use crate::tasks::SpawnBoxed as _;
 
 /// An engine that does not answer for so long no longer serves its exports.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -136,7 +137,7 @@ async fn portals(engine: &Arc<Engine>, catalogue: &Catalogue, volume: &VolumeRec
     let mut probes: JoinSet<(NodeRecord, Option<String>)> = JoinSet::new();
     for node in catalogue.present_nodes().cloned() {
         let (engine, group): (Arc<Engine>, GroupId) = (Arc::clone(engine), volume.group);
-        probes.spawn(async move {
+        probes.spawn_boxed(async move {
             let reply: Option<api::GetPortalReply> = probe(&engine, &node.control_address, group).await;
             (node, reply.map(|reply| reply.address))
         });

@@ -54,6 +54,7 @@ use crate::peers::{catalogue_watch, changed};
 use crate::peers::{node, on_leader, pools, purge, remains, report, route, rules, survey, traffic};
 use crate::reconcile::{hold, init, join, openings};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 pub use tunnel::Forwarded;
 
 /// The service.
@@ -178,7 +179,7 @@ impl Control for ControlService {
     async fn add_disk(&self, request: Request<api::AddDiskRequest>) -> Reply<api::Disk> {
         let engine = Arc::clone(&self.engine);
         // It goes on if whoever asked goes away: a disk that is half there is of no use to anybody.
-        let task = tokio::spawn(async move { devices::add(&engine, request.get_ref()).await });
+        let task = spawn_boxed(async move { devices::add(&engine, request.get_ref()).await });
         let added = task
             .await
             .unwrap_or_else(|error| Err(Status::internal(error.to_string())));
@@ -598,7 +599,7 @@ impl Control for ControlService {
 async fn to_the_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
-    tokio::spawn(tracing::Instrument::in_current_span(work))
+    spawn_boxed(tracing::Instrument::in_current_span(work))
         .await
         .unwrap_or_else(|error| Err(Status::internal(error.to_string())))
 }

@@ -23,6 +23,7 @@ use super::encryption;
 use crate::disks::{AskError, DiskThread, ask};
 use crate::peers::{route, rules, survey};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// A worker that is silent for so long may be dead, and another one may take its place.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -128,7 +129,7 @@ pub(super) async fn open(
         return Err(Status::already_exists("another worker is restoring it"));
     }
     let (sender, replies) = mpsc::channel(1);
-    tokio::spawn(async move {
+    spawn_boxed(async move {
         let mut reply: Result<api::RestoreReply, Status> = Ok(api::RestoreReply::default());
         while sender.send(reply.clone()).await.is_ok() && reply.is_ok() {
             reply = async { session.serve(next(&mut requests).await?).await }.await;

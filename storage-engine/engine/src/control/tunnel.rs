@@ -12,6 +12,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Status, Streaming};
 
 use crate::config::NbdConfig;
+use crate::tasks::spawn_boxed;
 
 /// What the engine sends.
 pub(super) type Outgoing = Pin<Box<dyn Stream<Item = Result<NbdBytes, Status>> + Send>>;
@@ -65,7 +66,7 @@ pub(super) async fn open_iscsi(
 
 fn connect(socket: UnixStream, incoming: Streaming<NbdBytes>) -> Outgoing {
     let (reading, writing) = socket.into_split();
-    tokio::spawn(tunnel::deliver(incoming, writing));
+    spawn_boxed(tunnel::deliver(incoming, writing));
     Box::pin(tunnel::messages(reading).map(Ok))
 }
 

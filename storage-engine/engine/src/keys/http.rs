@@ -16,6 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 
+use crate::tasks::spawn_boxed;
+
 /// The longest answer in bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
@@ -141,7 +143,7 @@ where
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(transient)?;
-    let driving = tokio::spawn(connection);
+    let driving = spawn_boxed(connection);
     let Endpoint { host, port, .. } = call.endpoint;
     let mut request = Request::builder()
         .method(call.method)

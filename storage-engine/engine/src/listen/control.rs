@@ -14,6 +14,7 @@ use super::RateLimit;
 use super::greetings::Greetings;
 use crate::config::Listener;
 use crate::state::Engine;
+use crate::tasks::SpawnBoxed as _;
 
 /// How long somebody may take to say who he is.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +33,7 @@ pub fn incoming(
 ) -> ReceiverStream<io::Result<Accepted>> {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
     let (credentials, plain) = (engine.credentials.clone(), engine.config.plain(Listener::Control));
-    tasks.spawn(serve(listener, credentials, engine.issuer.clone(), plain, sender));
+    tasks.spawn_boxed(serve(listener, credentials, engine.issuer.clone(), plain, sender));
     ReceiverStream::new(receiver)
 }
 

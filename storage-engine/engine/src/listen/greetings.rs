@@ -8,6 +8,8 @@ use std::future::Future;
 
 use tokio::task::AbortHandle;
 
+use crate::tasks::spawn_boxed;
+
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Greetings {
@@ -30,7 +32,7 @@ impl Greetings {
         if is_crowded && let Some(oldest) = self.under_way.pop_front() {
             oldest.abort();
         }
-        self.under_way.push_back(tokio::spawn(greeting).abort_handle());
+        self.under_way.push_back(spawn_boxed(greeting).abort_handle());
         is_crowded
     }
 }

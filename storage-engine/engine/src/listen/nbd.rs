@@ -21,6 +21,7 @@ use super::nbd_tls::NbdTls;
 use super::{RateLimit, resume};
 use crate::sockets;
 use crate::state::Engine;
+use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long a negotiation may take in all, without the time that answers take: a client that only looks around ends it by itself.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,15 +60,15 @@ pub fn spawn(
     unix: Option<(UnixListener, PathBuf)>,
 ) -> mpsc::Sender<UnixStream> {
     if let Some((listener, tls)) = tcp {
-        tasks.spawn(serve_tcp(Arc::clone(engine), listener, tls));
+        tasks.spawn_boxed(serve_tcp(Arc::clone(engine), listener, tls));
     }
     if let Some((listener, path)) = unix {
-        tasks.spawn(serve_unix(Arc::clone(engine), listener));
-        tasks.spawn(resume::serve(Arc::clone(engine), path));
+        tasks.spawn_boxed(serve_unix(Arc::clone(engine), listener));
+        tasks.spawn_boxed(resume::serve(Arc::clone(engine), path));
     }
     let (sender, mut tunnels) = mpsc::channel::<UnixStream>(1);
     let (engine, limit) = (Arc::clone(engine), Arc::new(RateLimit::new()));
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         while let Some(stream) = tunnels.recv().await {
             start(
                 &engine,
@@ -165,7 +166,7 @@ fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         return;
     };
     let (engine, limit) = (Arc::clone(engine), Arc::clone(limit));
-    tokio::spawn(async move {
+    spawn_boxed(async move {
         if let Err(problem) = serve_one(&engine, stream, &remote, policy, hand_over).await {
             report(&engine, &limit, &remote, &problem);
         }

@@ -9,6 +9,7 @@ use cairn_nbd::Session;
 use super::exports::{LOCAL, Lookups};
 use crate::relay::transfer::{self, Connection, Inbox};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// Takes them until it is dropped. The engine serves without that, too.
 pub(super) async fn serve(engine: Arc<Engine>, nbd_socket: PathBuf) {
@@ -18,7 +19,7 @@ pub(super) async fn serve(engine: Arc<Engine>, nbd_socket: PathBuf) {
     };
     loop {
         let (connection, engine) = (inbox.next().await, Arc::clone(&engine));
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             if let Err(problem) = resume(&engine, connection).await {
                 tracing::warn!(problem, "a connection that the relay gave back is closed");
             }

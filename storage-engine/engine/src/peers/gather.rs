@@ -8,6 +8,7 @@ use tonic::{Request, Response};
 
 use super::route::{self, Call, Client};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// Each other node's name with its answer, if one came in time. Nobody is asked for a request that another engine has passed on.
 pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
@@ -39,7 +40,7 @@ pub(crate) async fn others<Q: Clone + Send + 'static, A: Send + 'static>(
                     .into_inner(),
             )
         };
-        asked.push((node.name.clone(), tokio::spawn(answer)));
+        asked.push((node.name.clone(), spawn_boxed(answer)));
     }
     let mut told: Vec<(String, Option<A>)> = Vec::with_capacity(asked.len());
     for (name, answer) in asked {

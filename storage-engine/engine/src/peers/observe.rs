@@ -11,6 +11,7 @@ use cairn_catalogue::{Catalogue, NodeRecord};
 
 use super::{convert, node, route, rules, survey};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// Up to so many nodes, every engine is simply asked.
 const ASKED_MAX: usize = 7;
@@ -67,7 +68,7 @@ pub(crate) async fn ask_some(
 ) -> Vec<Answer> {
     let ask = |node: &NodeRecord| {
         let (engine, id, address) = (Arc::clone(engine), node.id, node.control_address.clone());
-        let answer = tokio::spawn(async move {
+        let answer = spawn_boxed(async move {
             if id == engine.node() {
                 Ok(node::info(&engine).await)
             } else {

@@ -12,6 +12,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// The pause before each look. Most requests are answered sooner, and cost none.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -52,7 +53,7 @@ pub(crate) async fn missing(engine: &Arc<Engine>) -> Option<String> {
             .unwrap_or_default();
         (
             view.node_name(member.node),
-            tokio::spawn(trouble(Arc::clone(engine), *member, address)),
+            spawn_boxed(trouble(Arc::clone(engine), *member, address)),
         )
     };
     let asked: Vec<(String, JoinHandle<Option<String>>)> = members.iter().map(ask).collect();

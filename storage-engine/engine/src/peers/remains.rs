@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 use super::{convert, survey};
 use crate::disks::{DiskState, ask};
 use crate::state::Engine;
+use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long an engine may take. One that is passed over for being slow may have the best replica.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -131,7 +132,7 @@ pub(crate) async fn gather(
     let mut asked: JoinSet<(NodeRecord, Result<api::GetRemainsReply, Status>)> = JoinSet::new();
     for node in nodes {
         let engine: Arc<Engine> = Arc::clone(engine);
-        asked.spawn(async move {
+        asked.spawn_boxed(async move {
             let address: &str = if node.id == engine.node() {
                 &engine.addresses.control
             } else {
@@ -176,7 +177,7 @@ pub(crate) async fn best_catalogue(engine: &Arc<Engine>, addresses: BTreeSet<Str
     let mut asked: JoinSet<Option<Catalogue>> = JoinSet::new();
     for address in addresses {
         let engine: Arc<Engine> = Arc::clone(engine);
-        asked.spawn(async move { catalogue_at(&engine, &address).await });
+        asked.spawn_boxed(async move { catalogue_at(&engine, &address).await });
     }
     asked
         .join_all()
@@ -225,7 +226,7 @@ fn is_news(engine: &Engine, count: u64) -> bool {
 pub(crate) fn hear_of(engine: &Arc<Engine>, address: &str, count: u64) {
     if is_news(engine, count) {
         let (engine, address): (Arc<Engine>, String) = (Arc::clone(engine), address.to_owned());
-        tokio::spawn(async move { catch_up(&engine, &address, count).await });
+        spawn_boxed(async move { catch_up(&engine, &address, count).await });
     }
 }
 

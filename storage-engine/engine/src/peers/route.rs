@@ -17,6 +17,7 @@ use crate::config::address;
 use crate::meta::group::MetaError;
 use crate::state::Engine;
 pub use crate::state::channels::Client;
+use crate::tasks::spawn_boxed;
 
 /// Marks a request that an engine has passed on, with the number of times: two engines that each take the other for the leader
 /// must not send it to and fro.
@@ -256,7 +257,7 @@ async fn nobody_leads(engine: &Arc<Engine>, hops: u32) -> Status {
         .map(|node| {
             (
                 node.name.clone(),
-                tokio::spawn(probe(Arc::clone(engine), node.control_address.clone())),
+                spawn_boxed(probe(Arc::clone(engine), node.control_address.clone())),
             )
         })
         .collect();

@@ -16,6 +16,7 @@ use tonic::{Response, Status};
 use super::convert::{self, ROLE_DAMAGED};
 use crate::disks::{AskError, ask};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// How long an engine may take to tell of its replicas.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -83,7 +84,7 @@ pub async fn groups_by_disk(engine: &Engine, only: Option<&BTreeSet<GroupId>>) -
 pub(crate) async fn ask_disks(engine: &Engine, command: &Command) -> BTreeMap<DiskId, CommandReply> {
     let inspect = |(disk, thread)| {
         let command: Command = command.clone();
-        (disk, tokio::spawn(async move { ask(&thread, command, PATIENCE).await }))
+        (disk, spawn_boxed(async move { ask(&thread, command, PATIENCE).await }))
     };
     let mut told: BTreeMap<DiskId, CommandReply> = BTreeMap::new();
     for (disk, answer) in Vec::from_iter(engine.disks.serving().into_iter().map(inspect)) {
@@ -408,7 +409,7 @@ async fn ask_each(
         let (id, address) = (node.id, node.control_address.clone());
         asked.push((
             id,
-            tokio::spawn(async move { ask_engine(&engine, id, &address, question).await }),
+            spawn_boxed(async move { ask_engine(&engine, id, &address, question).await }),
         ));
     }
     let mut survey = Survey::default();

@@ -23,6 +23,7 @@ use super::resolve::{self, Resolver};
 use crate::access::links_to;
 use crate::peers::{observe, route};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// An engine outside the meta group asks so many others at a time. If all asked all, a large cluster could not elect a leader.
 const ASKED_MAX: usize = 8;
@@ -234,7 +235,7 @@ impl PeerBook {
         let seeds: Vec<_> = engine
             .hints()
             .into_iter()
-            .map(|seed| tokio::spawn(async move { resolve::all(&seed).await }))
+            .map(|seed| spawn_boxed(async move { resolve::all(&seed).await }))
             .collect();
         for seed in seeds {
             addresses.extend(seed.await.unwrap_or_default().iter().map(ToString::to_string));
@@ -252,7 +253,7 @@ impl PeerBook {
         self.asked_at = Some(Instant::now());
         let probes: Vec<_> = addresses
             .into_iter()
-            .map(|address| tokio::spawn(route::probe(Arc::clone(engine), address)))
+            .map(|address| spawn_boxed(route::probe(Arc::clone(engine), address)))
             .collect();
         let cluster = engine.cluster().map(|cluster| cluster.to_string()).unwrap_or_default();
         for probe in probes {

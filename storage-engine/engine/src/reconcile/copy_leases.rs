@@ -19,6 +19,7 @@ use crate::clock::now_unix_s;
 use crate::peers::route;
 use crate::peers::survey::{self, Survey};
 use crate::state::Engine;
+use crate::tasks::SpawnBoxed as _;
 
 struct Lease {
     label: String,
@@ -70,7 +71,7 @@ impl Task for CopyLeases {
                 if lease.seen.elapsed() >= lease.length
                     && volume.replicas.iter().any(|replica| replica.node == engine.node())
                 {
-                    fencing.spawn(fence(Arc::clone(engine), volume.clone()));
+                    fencing.spawn_boxed(fence(Arc::clone(engine), volume.clone()));
                 }
                 self.0.insert(volume.group, lease);
             }

@@ -14,6 +14,7 @@ use tonic::{Code, Request};
 use super::own_report::OwnReport;
 use crate::peers::{data_probe, remains, report};
 use crate::state::Engine;
+use crate::tasks::SpawnBoxed as _;
 
 /// Runs until the engine drains.
 pub(super) async fn run(engine: &Arc<Engine>) {
@@ -30,7 +31,7 @@ pub(super) async fn run(engine: &Arc<Engine>) {
             .filter_map(|id| view.nodes.get(id))
         {
             let (engine, node): (Arc<Engine>, NodeRecord) = (Arc::clone(engine), node.clone());
-            asked.spawn(async move {
+            asked.spawn_boxed(async move {
                 let (control, data) = tokio::join!(
                     timeout(ROUND, answers(&engine, node.id, &node.control_address)),
                     data_probe::reaches(&node)

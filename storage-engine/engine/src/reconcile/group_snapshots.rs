@@ -33,6 +33,7 @@ use crate::clock::now_unix_s;
 use crate::meta::group::MetaError;
 use crate::peers::{convert, lookup};
 use crate::state::Engine;
+use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// How long attempts are made, each of which takes some ten milliseconds if nothing is in its way.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -176,7 +177,7 @@ async fn take(
     for ((group, address), record) in leaders.into_iter().zip(records) {
         let (engine, snapshot) = (Arc::clone(engine), record.id);
         let request = hold::request(group, token, api::HoldStep::Take, snapshot.get());
-        asked.spawn(async move {
+        asked.spawn_boxed(async move {
             let reply = hold::ask_engine(&engine, address.as_deref(), request).await;
             let reply = reply.map_err(|status| (address, group, status.message().to_owned()))?;
             Ok(Made {
@@ -213,7 +214,7 @@ async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> 
     let mut asked = JoinSet::new();
     for volume in wanted {
         let (engine, catalogue, volume) = (Arc::clone(engine), Arc::clone(&catalogue), volume.clone());
-        asked.spawn(async move { (volume.group, hold::begin(&engine, &catalogue, &volume, token).await) });
+        asked.spawn_boxed(async move { (volume.group, hold::begin(&engine, &catalogue, &volume, token).await) });
     }
     let (mut held, mut problem) = (BTreeMap::new(), None);
     while let Some(answer) = asked.join_next().await {
@@ -241,7 +242,7 @@ async fn hold_all(engine: &Arc<Engine>, wanted: &[VolumeRecord], token: u64) -> 
 fn end_all(engine: &Arc<Engine>, held: Leaders, token: u64) {
     for (group, address) in held {
         let engine = Arc::clone(engine);
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             let request = hold::request(group, token, api::HoldStep::End, 0);
             if let Err(status) = hold::ask_engine(&engine, address.as_deref(), request).await {
                 tracing::debug!(%group, reason = status.message(), "cannot resume writes; their pause will time out");

@@ -17,6 +17,7 @@ use tonic::Status;
 use crate::disks::{AskError, DiskThread, ask};
 use crate::peers::route;
 use crate::state::Engine;
+use crate::tasks::SpawnBoxed as _;
 
 /// How long a core, or another engine, may take. A hold lasts no longer, so that waiting for more is of no use.
 const PATIENCE: Duration = cairn_core::event::HOLD_TIME_MAX;
@@ -128,7 +129,7 @@ pub(crate) async fn begin(
     for address in holders(engine, catalogue, volume) {
         let engine = Arc::clone(engine);
         let request = request(volume.group, token, api::HoldStep::Begin, 0);
-        asked.spawn(async move {
+        asked.spawn_boxed(async move {
             let answer = ask_engine(&engine, address.as_deref(), request).await;
             answer.map(|_| address)
         });

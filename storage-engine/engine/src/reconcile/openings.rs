@@ -32,6 +32,7 @@ use crate::disks::{DiskState, DiskThread, ask};
 use crate::peers::{remains, route};
 use crate::state::Engine;
 use crate::state::openings::{Opening, judge};
+use crate::tasks::spawn_boxed;
 
 /// How long another engine may take to answer, and to be asked in its turn by those that answer.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
@@ -178,7 +179,7 @@ async fn ask_everybody(engine: &Arc<Engine>, disk: DiskId, opening: &Opening) ->
         .filter_map(|address| Some((engine.channels.client(&address).ok()?, request.clone(), address)))
         .map(|(mut client, request, address)| {
             let answer = async move { tokio::time::timeout(ANSWER_PATIENCE, client.open_disk(request)).await };
-            (address, tokio::spawn(answer))
+            (address, spawn_boxed(answer))
         })
         .collect();
     let mut is_to_wait = false;

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use tokio::net::{TcpStream, lookup_host};
 
+use crate::tasks::spawn_boxed;
+
 /// How long an answer is good for: peers that moved should be found within seconds, without asking at every look.
 const FRESH: Duration = Duration::from_secs(3);
 /// Names that are not urgent are resolved this far apart on average, or a large cluster would flood its name servers.
@@ -79,7 +81,7 @@ impl Resolver {
                     .answers
                     .get(&name)
                     .map(|answer| (answer.all.clone(), answer.chosen));
-                tokio::spawn(async move {
+                spawn_boxed(async move {
                     let all = all(&name).await;
                     let chosen = choose(&all, known).await;
                     (name, all, chosen)

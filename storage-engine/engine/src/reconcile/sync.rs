@@ -17,6 +17,7 @@ use super::replicas::LocalReplicas;
 use super::{clones, expand, failure_detector, init, leaderships, members, planner, sampling, snapshots, tell, watch};
 use crate::peers::{convert, report, route, rules, survey};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// How often to look although nothing was heard: what failed is tried again, and an engine outside the meta group asks for
 /// news.
@@ -372,7 +373,7 @@ fn greet_everyone(engine: &Arc<Engine>) {
         .values()
         .filter(|node| node.id != engine.node() && !reports(node))
     {
-        tokio::spawn(route::probe(Arc::clone(engine), node.control_address.clone()));
+        spawn_boxed(route::probe(Arc::clone(engine), node.control_address.clone()));
     }
 }
 

@@ -24,6 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::config::{Config, Listener};
+use crate::tasks::SpawnBoxed as _;
 use transfer::{Connection, Inbox, Route};
 
 /// How long one engine may take to open an export: an election, and the wait for the catalogue.
@@ -61,7 +62,7 @@ pub async fn run(config: &Config, stop: impl Future<Output = &'static str>) -> R
     let take = async {
         loop {
             let (connection, relay) = (inbox.next().await, Arc::clone(&relay));
-            tasks.spawn(async move {
+            tasks.spawn_boxed(async move {
                 let export: String = connection.route.export.clone();
                 match relay.carry(connection).await {
                     Ok(()) => tracing::info!(export, "the engine has a connection back"),

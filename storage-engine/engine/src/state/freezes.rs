@@ -10,6 +10,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
+use crate::tasks::spawn_boxed;
+
 /// A volume's name and the token of the attempt.
 pub(crate) type Key = (String, u64);
 type Connection = BufReader<UnixStream>;
@@ -33,7 +35,7 @@ impl Freezes {
         answer(&mut connection).await?;
         self.open().insert(key.clone(), connection);
         let freezes: Self = self.clone();
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             sleep(FREEZE_TIME_MAX).await;
             freezes.open().remove(&key);
         });

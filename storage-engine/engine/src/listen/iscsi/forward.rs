@@ -19,6 +19,7 @@ use super::Failure;
 use super::serve::{self, Place};
 use crate::control::{Forwarded, iscsi};
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -87,7 +88,7 @@ impl Tunnel {
 pub(super) async fn receive(engine: Arc<Engine>, mut sessions: mpsc::Receiver<Forwarded>) {
     while let Some(Forwarded { login, socket, verdict }) = sessions.recv().await {
         let engine: Arc<Engine> = Arc::clone(&engine);
-        tokio::spawn(async move { verdict.send(admit(&engine, &login, socket).await) });
+        spawn_boxed(async move { verdict.send(admit(&engine, &login, socket).await) });
     }
 }
 

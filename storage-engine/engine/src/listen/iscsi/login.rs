@@ -20,6 +20,7 @@ use super::serve::{self, Local, Place};
 use crate::config::Listener;
 use crate::peers::route;
 use crate::state::Engine;
+use crate::tasks::spawn_boxed;
 
 /// What becomes of a connection after its login.
 enum Admission {
@@ -54,7 +55,7 @@ pub(super) async fn run(engine: &Arc<Engine>, mut stream: TcpStream) -> Result<(
             drop(timeout(LOGIN_TIME_MAX, discover(stream, login.established(), targets)).await);
         }
         Admission::Local(local) => local.adopt(engine, crate::listen::hand_over_tcp(stream)?),
-        Admission::Forward(tunnel) => drop(tokio::spawn(tunnel.carry(Arc::clone(engine), stream))),
+        Admission::Forward(tunnel) => drop(spawn_boxed(tunnel.carry(Arc::clone(engine), stream))),
         Admission::Redirect(_) => {}
     }
     Ok(())

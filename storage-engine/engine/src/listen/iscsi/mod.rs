@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use super::RateLimit;
 use crate::control::Forwarded;
 use crate::state::Engine;
+use crate::tasks::{SpawnBoxed as _, spawn_boxed};
 
 /// Logins and discovery sessions at a time. Further connections wait in the listener's backlog.
 const LOGINS_MAX: usize = 512;
@@ -51,9 +52,9 @@ impl From<std::io::Error> for Failure {
 pub fn spawn(engine: &Arc<Engine>, tasks: &mut JoinSet<()>, listener: Option<TcpListener>) -> mpsc::Sender<Forwarded> {
     let (sender, forwarded) = mpsc::channel::<Forwarded>(1);
     if let Some(listener) = listener {
-        tasks.spawn(accept(Arc::clone(engine), listener));
-        tasks.spawn(forward::receive(Arc::clone(engine), forwarded));
-        tasks.spawn(serve::supervise(Arc::clone(engine)));
+        tasks.spawn_boxed(accept(Arc::clone(engine), listener));
+        tasks.spawn_boxed(forward::receive(Arc::clone(engine), forwarded));
+        tasks.spawn_boxed(serve::supervise(Arc::clone(engine)));
     }
     sender
 }
@@ -78,7 +79,7 @@ async fn accept(engine: Arc<Engine>, listener: TcpListener) {
             continue;
         };
         let (engine, limit): (Arc<Engine>, Arc<RateLimit>) = (Arc::clone(&engine), Arc::clone(&limit));
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             if let Err(Failure(refusal, reason)) = Box::pin(login::run(&engine, stream)).await
                 && let Some(suppressed) = limit.allow()
             {
