@@ -160,9 +160,9 @@ fn pack(dir: &Path, root: &Path, kernel: &Path, modules: &[&str]) -> Result<Imag
     add_modules(root, kernel, modules)?;
     fs::write(root.join("init"), INIT)?;
     fs::set_permissions(root.join("init"), fs::Permissions::from_mode(0o755))?;
-    let files = dir.join("guest.cpio.gz");
-    // The sidecars of an image are most of it, and of no use without Kubernetes.
-    let pack = "find . ! -name 'csi-*' | busybox cpio -o -H newc | gzip -1 >\"$0\"";
+    let files = dir.join("guest.cpio");
+    // The sidecars of an image are most of it, and of no use without Kubernetes. An emulated CPU would take long to decompress it.
+    let pack = "find . ! -name 'csi-*' | busybox cpio -o -H newc >\"$0\"";
     Tool::new("sh").args(["-c", pack]).arg(&files).dir(root).ok()?;
     let boot = fs::read_dir(kernel.join("boot"))?.flatten().map(|entry| entry.path());
     let mut images = boot.filter(|path| path.to_string_lossy().contains("vmlinuz"));

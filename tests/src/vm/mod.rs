@@ -32,12 +32,14 @@ const REBOOTS_MAX: usize = 2;
 /// How long a command may run.
 const COMMAND_LIMIT: Duration = Duration::from_secs(120);
 
+/// What is switched off is slow under emulation: `rep movsb` copies single bytes, a fifth level of page tables lengthens each TLB miss,
+/// and a program at a random address is translated again each time that it starts.
 const X86: [&str; 5] = [
     "qemu-system-x86_64",
     "-cpu",
-    "max",
+    "max,erms=off,la57=off",
     "-append",
-    "console=ttyS0 quiet panic=1",
+    "console=ttyS0 quiet panic=1 norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests",
 ];
 
 /// What a guest has beyond the usual.
