@@ -233,7 +233,6 @@ fn prove(cluster: &Cluster, options: &Options, report: &mut Report) -> Result<()
     let result = (|| {
         if !options.upkeep_only {
             progress::during("kubectl cairn, and the dashboards", |_| watch::prove(cluster))?;
-            progress::during("the alerts on snapshots and backups", |_| alerts::prove(cluster))?;
             progress::during("a volume grows while it is written", |_| {
                 recorders.grow(cluster, "recorder-0")
             })?;
@@ -291,11 +290,17 @@ fn replace_node(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -
 
 /// What happens without a warning, and a volume with one replica would not survive.
 fn mishaps(cluster: &Cluster, recorders: &Recorders, report: &mut Report) -> Result<()> {
-    for number in 0..mistakes::COUNT {
+    let make = |number: usize| {
         progress::during(&format!("a mistake: {}", mistakes::title(number)), |_| {
             mistakes::make(cluster, number, &|| recorders.await_all())
-        })?;
-    }
+        })
+    };
+    let (evicting, others): (Vec<usize>, Vec<usize>) =
+        (0..mistakes::COUNT).partition(|number| mistakes::evicts(*number));
+    progress::during("the alerts on snapshots and backups", |_| {
+        alerts::prove(cluster, || others.into_iter().try_for_each(make))
+    })?;
+    evicting.into_iter().try_for_each(make)?;
     replace_node(cluster, recorders, report)?;
     progress::during("two months of an ordinary year", |_| {
         soak::live_shortly(cluster, recorders)

@@ -20,7 +20,7 @@ use crate::{acceptance, e2e, soak};
 #[command(
     after_help = "Examples:\n  cargo xtask kube up --disks 2 --disk-size 10GiB\n  cargo xtask kube status\n  \
     cargo xtask kube fault power-off node2\n  cargo xtask kube down\n\n\
-    It needs root, Go for the first build, and 1.5 GiB of memory. It listens in namespaces of its own only."
+    It needs root, Go for the first build, and 3 GiB of memory. It listens in namespaces of its own only."
 )]
 pub(crate) struct Options {
     #[command(subcommand)]

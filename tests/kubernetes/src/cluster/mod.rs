@@ -41,6 +41,8 @@ use supervisor::Service;
 const START_LIMIT: Duration = Duration::from_secs(180);
 /// Hidden commands by which this program becomes the first process of a namespace.
 const INSIDE: [&str; 2] = ["kube", "inside"];
+/// Some twenty Go programs share the CPUs. With these settings they collect garbage less often, and no thread spins looking for work.
+const GO_RUNTIME: [(&str, &str); 2] = [("GOGC", "300"), ("GOMAXPROCS", "1")];
 /// The file that tells a whole cluster from one whose start failed.
 const STARTED: &str = "started";
 /// What the control plane is called where nodes have their names.
@@ -165,6 +167,7 @@ impl Cluster {
         let program = self.plan.dir.join("program");
         fs::copy("/proc/self/exe", &program).context("cannot copy this program")?;
         command.arg(program).args(inside(&self.plan.dir, CONTROL_PLANE));
+        command.envs(GO_RUNTIME);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // It outlives this process, and a stop that is typed for this one.
         command.process_group(0);
@@ -329,7 +332,7 @@ impl Cluster {
             let home = self.plan.dir.join("home");
             let text = format!(
                 "#!/bin/sh\n\
-                 export KUBECONFIG='{}' KUBECACHEDIR='{home}/kube' HELM_CACHE_HOME='{home}/cache' \
+                 export GOGC=1000 GOMAXPROCS=1 KUBECONFIG='{}' KUBECACHEDIR='{home}/kube' HELM_CACHE_HOME='{home}/cache' \
                  HELM_CONFIG_HOME='{home}/config' HELM_DATA_HOME='{home}/data'\n\
                  exec nsenter --net={} -- '{}' \"$@\"\n",
                 self.plan.kubeconfig("admin").display(),

@@ -159,6 +159,7 @@ fn services(plan: &Plan, node: &Node) -> Vec<Service> {
             .variable("PATH", &path),
         program("kubelet")
             .path("--config", config.join("kubelet.json"))
+            .args("--housekeeping-interval=1m")
             .path("--kubeconfig", plan.kubeconfig(&node.name()))
             .args(&format!(
                 "--hostname-override {} --node-ip {}",

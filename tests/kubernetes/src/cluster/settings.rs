@@ -51,6 +51,8 @@ sandbox = "{PAUSE}"
 config_path = "{}"
 [plugins."io.containerd.cri.v1.runtime"]
 restrict_oom_score_adj = true
+# By default it reads the cgroups of every container each second.
+stats_collect_period = "1m"
 [plugins."io.containerd.cri.v1.runtime".cni]
 bin_dirs = ["{}"]
 conf_dir = "{}"

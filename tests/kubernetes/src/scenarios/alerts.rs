@@ -108,8 +108,9 @@ pub(crate) fn await_firing(cluster: &Cluster, id: &str) -> Result<()> {
     })
 }
 
-/// While the recorders run.
-pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
+/// While the recorders run. The alerts take minutes to fire, in which `meanwhile` runs. It must not replace the pods of the operator
+/// or of the backup worker.
+pub(crate) fn prove(cluster: &Cluster, meanwhile: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     let program = apt::of_prometheus("prometheus")?;
     cluster.within(|| {
         let prometheus: Prometheus = patiently("Prometheus scrapes all pods", || start(cluster, &program))?;
@@ -131,6 +132,7 @@ pub(crate) fn prove(cluster: &Cluster) -> Result<()> {
         fire(&[])?;
         typed(cluster, "label pvc/data-recorder-1 watched=yes")?;
         apply(cluster, "faults", FAULTS)?;
+        meanwhile()?;
         fire(&[
             "BackupOverdue",
             "BackupTargetNotReady",

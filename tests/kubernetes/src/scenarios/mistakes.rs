@@ -72,10 +72,11 @@ pub(crate) const COUNT: usize = FIELDS.len() + OTHERS.len();
 /// What must hold while a mistake is made.
 type Meanwhile<'a> = &'a dyn Fn() -> Result<()>;
 type Work = fn(&Cluster, Meanwhile<'_>) -> Result<()>;
+const OPERATOR: &str = "the operator deleted";
 const TAINT: &str = "a taint that nothing tolerates";
 const MOUNT_OPTION: &str = "a mount option that does not exist";
 const OTHERS: [(&str, Work); 4] = [
-    ("the operator deleted", delete_operator),
+    (OPERATOR, delete_operator),
     (TAINT, taint_node),
     (MOUNT_OPTION, mistype_option),
     ("a claim larger than all disks", claim_too_much),
@@ -91,6 +92,11 @@ pub(crate) fn title(number: usize) -> &'static str {
 /// Whether a mistake leaves something on a node, a taint or a bare pod, that would vanish if the node were drained or replaced.
 pub(crate) fn needs_its_nodes(number: usize) -> bool {
     [TAINT, MOUNT_OPTION].contains(&title(number))
+}
+
+/// Whether a mistake may replace pods other than the engines'.
+pub(crate) fn evicts(number: usize) -> bool {
+    [OPERATOR, TAINT].contains(&title(number))
 }
 
 /// Makes a mistake, looks whether `meanwhile` holds, and takes it back.

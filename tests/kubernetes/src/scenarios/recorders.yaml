@@ -21,7 +21,7 @@ data:
     echo "holds $n $(cat /proc/sys/kernel/random/uuid)"
     while :; do
       n=$((n + 1))
-      printf '%-20d %-42s\n' $n "$(cat /proc/sys/kernel/random/uuid)" > /tmp/record
+      printf '%-20d %-42s\n' $n $RANDOM-$RANDOM-$RANDOM-$RANDOM-$RANDOM > /tmp/record
       read began _ < /proc/uptime
       dd if=/tmp/record of=$file bs=64 seek=$((n - 1)) conv=notrunc,fsync 2> /tmp/said || { echo "error: record $n: $(cat /tmp/said)"; sleep 1; exit 1; }
       read ended _ < /proc/uptime
