@@ -1,16 +1,17 @@
 //! The chart, rendered by Helm itself: what it makes by default is checked in, so that each change of it is seen in review, and values
 //! that cannot be are refused.
 //!
-//! `CAIRN_HELM` names the program; without it, the one in PATH is used, and where there is none these tests pass and say so. After a
+//! `CAIRN_HELM` names the program; without it, the one in PATH is used, and where there is none these tests are skipped. After a
 //! change that is meant, `CAIRN_UPDATE=1` regenerates the rendered file.
 
-#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stderr, reason = "a test")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a test")]
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use cairn_client::problems;
+use cairn_skip::skip;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -20,13 +21,7 @@ fn root() -> PathBuf {
 fn helm(before: &[&str], after: &[&str]) -> Option<Output> {
     let program = std::env::var_os("CAIRN_HELM").unwrap_or_else(|| OsString::from("helm"));
     let chart = root().join("charts/cairn");
-    match Command::new(&program).args(before).arg(chart).args(after).output() {
-        Ok(output) => Some(output),
-        Err(_) => {
-            eprintln!("{} is not there: the chart is not checked", program.display());
-            None
-        }
-    }
+    Command::new(program).args(before).arg(chart).args(after).output().ok()
 }
 
 fn template(values: &[&str]) -> Option<Output> {
@@ -38,7 +33,7 @@ fn template(values: &[&str]) -> Option<Output> {
 fn the_chart_makes_what_is_checked_in() {
     // The definitions have a test of their own.
     let Some(output) = template(&["--set", "crds.install=false"]) else {
-        return;
+        return skip("it needs Helm");
     };
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     // Versions of Helm differ in the empty lines that they leave at the end of a document.
@@ -75,7 +70,7 @@ fn the_chart_renders_the_same_twice_with_every_feature() {
         csi.storageCapacity=true,tracing.endpoint=http://collector:4317,imagePullSecrets={registry},backups.authorities=roots";
     let render = || template(&["--api-versions", &apis, "--set", values]);
     let Some((first, second)) = render().zip(render()) else {
-        return;
+        return skip("it needs Helm");
     };
     assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stderr));
     assert!(first.stdout == second.stdout, "two renderings differ");
@@ -109,7 +104,7 @@ fn pods_go_to_linux_nodes_only() {
 #[test]
 fn helm_finds_nothing_wrong_with_the_chart() {
     let Some(output) = helm(&["lint", "--strict"], &[]) else {
-        return;
+        return skip("it needs Helm");
     };
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
@@ -128,7 +123,7 @@ fn values_that_cannot_be_are_refused_by_name() {
         ("pools[0].name=Fast", "name"),
     ] {
         let Some(output) = template(&["--set", value]) else {
-            return;
+            return skip("it needs Helm");
         };
         let words = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && words.contains(name), "{value}: {words}");
@@ -148,7 +143,7 @@ fn alerts_fire_when_they_should_and_not_before() {
         "monitoring.runbookUrl=https://wiki.example/r",
     ]);
     let Some((rendered, promtool)) = rendered.zip(std::env::var_os("CAIRN_PROMTOOL")) else {
-        return eprintln!("without Helm and promtool the alerts are not checked");
+        return skip("it needs Helm and promtool");
     };
     let (rendered, dir) = (
         String::from_utf8(rendered.stdout).unwrap(),

@@ -126,3 +126,25 @@ fn a_job_that_hangs_is_ended_at_its_deadline() {
     // The output ends only when the last process that holds it is gone.
     assert!(ran.code == Some(1) && ran.stderr.contains("the job hangs"), "{ran:?}");
 }
+
+#[test]
+fn a_test_without_its_prerequisite_is_counted_as_skipped() {
+    const INNER: &str = "CAIRN_LACKS_PREREQUISITE";
+    if std::env::var_os(INNER).is_some() {
+        return cairn_skip::skip("it lacks something");
+    }
+    let dir: TempDir = tempfile::tempdir().unwrap();
+    let this_test: Job = Job {
+        command: vec![
+            std::env::current_exe().unwrap().into(),
+            "without_its_prerequisite".into(),
+        ],
+        variables: vec![(INNER, "1".into())],
+        tests: Some(1),
+        ..job(dir.path(), "inner", "")
+    };
+    run(dir.path(), vec![this_test], |steps| {
+        assert!(steps[0].result.is_ok() && !steps[0].is_complete());
+        assert_eq!((steps[0].counts.passed, steps[0].counts.skipped), (0, 1));
+    });
+}

@@ -168,10 +168,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         failures.join("\n")
     );
     if !is_comparable {
-        println!(
-            "not held against the budget, which is for {}; this is {}",
+        cairn_skip::skip(&format!(
+            "the budget is for {}; this is {}",
             budget.toolchain, found.toolchain
-        );
+        ));
     }
     Ok(())
 }

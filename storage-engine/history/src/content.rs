@@ -2,6 +2,10 @@
 //!
 //! The rest of the sector is derived from the stamp and the sector's address, so a mixture of two writes or a misplaced sector is detected.
 
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+
 /// Bytes of a sector: what a disk tears no further.
 pub const SECTOR: usize = 512;
 
@@ -12,14 +16,11 @@ const MARK_MASK: u64 = 0xFFFF_0000_0000_0000;
 pub fn sector(stamp: u64, place: u64) -> [u8; SECTOR] {
     assert!(stamp > 0 && stamp < 1 << 48);
     let mut bytes = [0; SECTOR];
-    for (i, word) in bytes.chunks_mut(8).enumerate() {
-        let value = if i == 0 {
-            MARK | stamp
-        } else {
-            mixed(stamp, place, i as u64)
-        };
-        word.copy_from_slice(&value.to_le_bytes());
+    let words: &mut [[u8; 8]] = bytes.as_chunks_mut().0;
+    for (i, word) in words.iter_mut().enumerate() {
+        *word = mixed(stamp, place, i as u64).to_le_bytes();
     }
+    words[0] = (MARK | stamp).to_le_bytes();
     bytes
 }
 
@@ -39,27 +40,19 @@ pub fn stamp_of(bytes: &[u8]) -> Option<u64> {
 /// that rise by one.
 pub fn find(bytes: &[u8], is_wanted: &dyn Fn(u64) -> bool) -> Option<u64> {
     const WORDS: usize = 24;
-    const STRIDE: usize = 1024;
+    /// The mark is the end of the first word.
+    const MARK_AT: usize = 6;
+    static FINDER: LazyLock<Finder<'static>> =
+        LazyLock::new(|| Finder::new(&MARK.to_le_bytes()[MARK_AT..]).into_owned());
     let word = |window: &[u8], place: usize| u64::from_le_bytes(*window[8 * place..].first_chunk().unwrap());
     let sector = |window: &[u8]| {
         let stamp = stamp_of(window)?;
         let rises = word(window, 1).wrapping_add(1) == word(window, 2);
         (rises && is_wanted(stamp)).then_some(stamp)
     };
-    // The two bytes of the mark rule out nearly all strides, in a pass that is vectorised.
-    let [.., low, high] = MARK.to_le_bytes();
-    let has_mark = |stride: &&[u8]| {
-        let pairs = stride.iter().zip(&stride[1..]);
-        pairs.fold(false, |any: bool, (first, second)| {
-            any | ((*first == low) & (*second == high))
-        })
-    };
-    let strides = (0..bytes.len())
-        .step_by(STRIDE)
-        .map(|at| &bytes[at..bytes.len().min(at + STRIDE + WORDS)]);
-    strides
-        .filter(has_mark)
-        .find_map(|stride| stride.windows(WORDS).find_map(sector))
+    FINDER
+        .find_iter(bytes.get(MARK_AT..)?)
+        .find_map(|at| sector(bytes.get(at..at + WORDS)?))
 }
 
 /// The stamp of the sector at `place`, 0 for zeros.

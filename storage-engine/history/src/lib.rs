@@ -10,6 +10,7 @@
     reason = "a check stops at the first thing that is not as it must be"
 )]
 
+pub mod bulk;
 pub mod content;
 pub mod register;
 pub mod rng;

@@ -5,7 +5,7 @@ use super::source::{Manifest, Tree};
 
 /// The crates from the bottom up. A crate may depend on crates of lower rows only.
 const LAYERS: [&[&str]; 13] = [
-    &["cairn-api", "cairn-history"],
+    &["cairn-api", "cairn-history", "cairn-skip"],
     &["cairn-format", "cairn-crypto", "cairn-telemetry", "cairn-tls"],
     &["cairn-core", "cairn-backup-core"],
     &["cairn-catalogue", "cairn-export"],
@@ -31,7 +31,7 @@ const LAYERS: [&[&str]; 13] = [
 /// The suites see the engine from outside, as a user does; to link it would be to trust what they judge. What judges may
 /// be linked.
 const STAND_ALONE: [&str; 1] = ["cairn-tests"];
-const JUDGES: [&str; 1] = ["cairn-history"];
+const JUDGES: [&str; 2] = ["cairn-history", "cairn-skip"];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     tree.manifests.iter().flat_map(one).collect()

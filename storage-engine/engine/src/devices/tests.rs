@@ -328,8 +328,7 @@ async fn what_a_loop_device_stands_on_is_in_use() {
     let file = File::options().write(true).open(machine.at("file")).unwrap();
     file.set_len(SIZE_BYTES).unwrap();
     let Some(lower) = attach(&machine.at("file")) else {
-        println!("no loop device is to be had here: nothing was tried");
-        return;
+        return cairn_skip::skip("it needs a loop device");
     };
     let upper = attach(Path::new(&lower));
     let upper = upper.inspect(|upper| {

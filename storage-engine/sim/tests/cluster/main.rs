@@ -47,8 +47,12 @@ mod repair;
 mod restore;
 mod scrub;
 mod scsi;
+mod seeds;
 mod soak;
 mod space;
 mod takeover;
 mod together;
 mod uncommitted;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

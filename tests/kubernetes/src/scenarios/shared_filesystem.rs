@@ -59,10 +59,9 @@ pub(super) fn prove(cluster: &Cluster) -> Result<()> {
             Ok(())
         })?;
     }
-    println!(
-        "this kernel has an NFS client, so the pods have mounted: {}",
-        has_nfs_client()
-    );
+    if !has_nfs_client() {
+        cairn_skip::skip("the pods' mounts need an NFS client in the kernel: `modprobe nfsv4`");
+    }
     typed(cluster, "delete pod/node1 pod/node2 pvc/uploads")?;
     patiently("the volume is deleted", || {
         ensure!(!typed(cluster, "get pv")?.contains(&volume), "not yet");

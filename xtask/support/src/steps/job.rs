@@ -14,6 +14,8 @@ pub enum Load {
     Background,
     /// It runs real processes in real time, and counts as this many ordinary tests.
     Slots(usize),
+    /// An ordinary test that may take hours, and has the machine to itself.
+    Long,
     /// No other job runs beside it, except in the background. It makes its own namespaces, and keeps the machine's network. Its CPU time
     /// is the machine's, because the kernel does not account for the processes that end with a PID namespace.
     Machine,
@@ -66,7 +68,15 @@ impl Job {
             );
             Ok(())
         };
-        (counts, verdict())
+        let skipped: u64 = cairn_skip::skipped(output).count() as u64;
+        (
+            Counts {
+                passed: counts.passed.saturating_sub(skipped),
+                skipped,
+                ..counts
+            },
+            verdict(),
+        )
     }
 }
 

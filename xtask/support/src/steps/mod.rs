@@ -24,7 +24,7 @@ pub struct Counts {
     pub passed: u64,
     /// Those that failed.
     pub failed: u64,
-    /// Those that were not run, because they have passed before with the same inputs.
+    /// Those that were not run, because they have passed before with the same inputs, or lack a prerequisite.
     pub skipped: u64,
 }
 
@@ -59,6 +59,11 @@ pub struct Step {
 }
 
 impl Step {
+    /// Whether it has passed, and none of its tests was skipped.
+    pub const fn is_complete(&self) -> bool {
+        matches!(self.result, Ok(Report::Passed)) && self.counts.skipped == 0
+    }
+
     fn print_end(&self) {
         match &self.result {
             Ok(Report::Passed) => {}
@@ -121,6 +126,11 @@ impl Steps {
         let first: usize = self.done.len();
         self.done.extend(scheduler.run(batches));
         &self.done[first..]
+    }
+
+    /// The steps so far.
+    pub fn ended(&self) -> &[Step] {
+        &self.done
     }
 
     /// Prints the summary and, as the last line, `N passed, N failed`: the tests and the steps together.

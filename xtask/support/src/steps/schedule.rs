@@ -150,7 +150,7 @@ impl Scheduler {
         let size = |load: Load| match load {
             Load::Background => 0,
             Load::Slots(slots) => slots.min(self.slots),
-            Load::Machine => self.slots,
+            Load::Long | Load::Machine => self.slots,
         };
         match load {
             Load::Background => running.iter().filter(|other| **other == load).count() < self.background_slots,
@@ -172,6 +172,9 @@ impl Scheduler {
             Load::Background => &mut command,
             Load::Slots(_) => command
                 .args(["--deadline", TEST_DEADLINE_S])
+                .args(self.isolates.then_some("--isolated")),
+            Load::Long => command
+                .args(["--deadline", MACHINE_DEADLINE_S])
                 .args(self.isolates.then_some("--isolated")),
             Load::Machine => command.args(["--deadline", MACHINE_DEADLINE_S]),
         };
@@ -224,8 +227,8 @@ impl Running<'_> {
     }
 
     fn finish(&self, has_succeeded: bool) -> (Duration, Counts, Result<()>) {
-        let (counts, verdict): (Counts, Result<()>) =
-            self.job.judge(has_succeeded, &String::from_utf8_lossy(&self.read(0)));
+        let output: String = String::from_utf8_lossy(&self.read(0)).into_owned();
+        let (counts, verdict): (Counts, Result<()>) = self.job.judge(has_succeeded, &output);
         let reported: Option<u64> = fs::read_to_string(cpu_file(&self.log))
             .ok()
             .and_then(|text| text.parse().ok());
@@ -233,10 +236,16 @@ impl Running<'_> {
             Load::Machine => cpu::of_the_machine().saturating_sub(self.machine_cpu_before),
             _ => Duration::from_millis(reported.unwrap_or(0)),
         };
-        let mark: &str = if verdict.is_ok() { "ok " } else { "FAILED" };
+        let mark: &str = match (&verdict, counts.passed, counts.skipped) {
+            (Err(_), ..) => "FAILED",
+            (Ok(()), 0, 1..) => "skipped",
+            (Ok(()), ..) => "ok ",
+        };
         println!("{mark} {} ({})", self.job.name, times(self.start.elapsed(), cpu));
         if verdict.is_err() || self.job.output != Output::Hidden {
             show(&self.read(self.shown), verdict.is_ok());
+        } else {
+            cairn_skip::skipped(&output).for_each(|test| println!("    SKIPPED {test}"));
         }
         if verdict.is_err() {
             println!("    the log is {}", self.log.display());
@@ -270,6 +279,7 @@ impl Tally {
         self.cpu += cpu;
         self.counts.passed += counts.passed;
         self.counts.failed += counts.failed;
+        self.counts.skipped += counts.skipped;
         self.failures.extend(verdict.err().map(|error| format!("{error:#}")));
         if self.ended == batch.jobs.len() {
             self.step(batch).print_end();

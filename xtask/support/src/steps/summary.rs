@@ -28,6 +28,12 @@ pub(super) fn print(steps: &[Step], elapsed: Duration) -> Result<()> {
     );
     for step in steps {
         match &step.result {
+            Ok(Report::Passed) if step.counts.skipped > 0 => {
+                println!(
+                    "note: {}: {} skipped for a missing prerequisite; see SKIPPED above",
+                    step.name, step.counts.skipped
+                );
+            }
             Ok(Report::Passed) => {}
             Ok(Report::Skipped(reason)) => println!("note: {} was skipped: {reason}", step.name),
             Err(error) => println!(

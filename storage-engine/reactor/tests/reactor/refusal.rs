@@ -1,13 +1,11 @@
 //! A process that may not use io_uring is told why, by a filter such as container runtimes install.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
-
-mod common;
 
 use cairn_api::ids::{ClusterId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_core::event::{Effect, Event};
 use cairn_reactor::{Config, Reactor, StartError};
-use common::{Bench, Fake};
+
+use crate::common::{Bench, Fake};
 
 /// Makes `io_uring_setup` fail with `EPERM` for this thread and those it starts.
 fn forbid_io_uring() {

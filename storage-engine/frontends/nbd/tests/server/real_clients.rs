@@ -1,18 +1,11 @@
 //! Clients that we did not write, against the blocking driver on real sockets.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "helpers of tests are tests"
-)]
-
-mod common;
 
 use std::path::Path;
 
 use cairn_nbd::TlsPolicy;
-use common::device::MemoryDevice;
-use common::server::{Server, is_installed, run, succeed};
+
+use crate::common::device::MemoryDevice;
+use crate::common::server::{Server, is_installed, run, succeed};
 
 const SIZE: usize = 16 << 20;
 
@@ -46,7 +39,7 @@ fn text(path: &Path) -> &str {
 #[test]
 fn nbdinfo_lists_and_describes_the_export() {
     if !is_installed("nbdinfo") {
-        return;
+        return cairn_skip::skip("it needs nbdinfo");
     }
     let server = start();
     for uri in [server.uri(), server.unix_uri()] {
@@ -83,7 +76,7 @@ fn nbdinfo_lists_and_describes_the_export() {
 #[test]
 fn nbdcopy_copies_both_ways_over_several_connections() {
     if !is_installed("nbdcopy") {
-        return;
+        return cairn_skip::skip("it needs nbdcopy");
     }
     let server = start();
     let directory = tempfile::tempdir().unwrap();
@@ -101,7 +94,7 @@ fn nbdcopy_copies_both_ways_over_several_connections() {
 #[test]
 fn nbdinfo_maps_data_and_holes() {
     if !is_installed("nbdinfo") || !is_installed("qemu-io") {
-        return;
+        return cairn_skip::skip("it needs nbdinfo and qemu-io");
     }
     let server = start();
     succeed(
@@ -135,7 +128,7 @@ fn nbdinfo_maps_data_and_holes() {
 #[test]
 fn qemu_converts_compares_and_maps() {
     if !is_installed("qemu-img") {
-        return;
+        return cairn_skip::skip("it needs qemu-img");
     }
     let server = start();
     let directory = tempfile::tempdir().unwrap();
@@ -156,7 +149,7 @@ fn qemu_converts_compares_and_maps() {
 #[test]
 fn qemu_io_writes_zeros_trims_and_reads_at_odd_offsets() {
     if !is_installed("qemu-io") {
-        return;
+        return cairn_skip::skip("it needs qemu-io");
     }
     let server = start();
     let output = succeed(
@@ -206,7 +199,7 @@ fn qemu_io_writes_zeros_trims_and_reads_at_odd_offsets() {
 #[test]
 fn fio_verifies_what_it_wrote() {
     if !is_installed("fio") {
-        return;
+        return cairn_skip::skip("it needs fio");
     }
     let server = start();
     let uri = format!("--uri={}", server.unix_uri());
@@ -333,8 +326,7 @@ print("all well")
 #[test]
 fn libnbd_from_python_covers_the_commands() {
     if !Path::new("/usr/bin/python3").exists() || !run("/usr/bin/python3", &["-c", "import nbd"]).status.success() {
-        println!("SKIPPED: python3-libnbd is not installed");
-        return;
+        return cairn_skip::skip("it needs python3-libnbd");
     }
     let server = start();
     for uri in [server.uri(), server.unix_uri()] {

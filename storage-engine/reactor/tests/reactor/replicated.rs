@@ -1,24 +1,11 @@
 //! Three real cores on three reactors: what a frontend writes is on three disks, and is read back after a restart.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(
-    clippy::cast_possible_truncation,
-    clippy::print_stdout,
-    reason = "test data and a printed figure"
-)]
-
-mod common;
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, mpsc};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use cairn_api::block::DeviceInfo;
 use cairn_api::ids::{ClusterId, GroupId, NodeId, ReplicaId};
@@ -29,13 +16,12 @@ use cairn_core::event::{Command, CommandReply, GroupSpec, Member};
 use cairn_crypto::{DataKey, VolumeCipher};
 use cairn_reactor::disk::{self, FormatOptions};
 use cairn_reactor::{Config, Dialling, Opening, Reactor, ReactorHandle};
-use common::{Bench, HEAD, TinySession, accept_links, request};
+
+use crate::common;
+use crate::common::{Bench, HEAD, TinySession, accept_links, request};
 
 const DISK_BYTES: u64 = 256 << 20;
 const VOLUME_BYTES: u64 = 32 << 20;
-
-/// One test at a time, so that the processor time that is printed is that of one.
-static ALONE: Mutex<()> = Mutex::new(());
 
 /// Three reactors that know one another.
 struct Trio {
@@ -176,11 +162,10 @@ fn reply(stream: &mut UnixStream) -> Vec<u8> {
     data
 }
 
-/// Sends `count` requests with `depth` of them in flight, and returns operations a second.
-fn run(stream: &mut UnixStream, kind: u32, depth: usize, count: u64, length: usize) -> f64 {
+/// Sends `count` requests with `depth` of them in flight.
+fn run(stream: &mut UnixStream, kind: u32, depth: usize, count: u64, length: usize) {
     let mut writer = stream.try_clone().unwrap();
     let (permits, taken) = mpsc::sync_channel(depth);
-    let started = Instant::now();
     let asking = std::thread::spawn(move || {
         for number in 0..count {
             permits.send(()).unwrap();
@@ -198,14 +183,12 @@ fn run(stream: &mut UnixStream, kind: u32, depth: usize, count: u64, length: usi
         taken.recv().unwrap();
     }
     asking.join().unwrap();
-    count as f64 / started.elapsed().as_secs_f64()
 }
 
 #[test]
 fn writes_are_on_three_disks_and_survive_a_restart_of_all() {
-    let _alone = ALONE.lock();
     let bench = Bench::new();
-    let paths = three_disks(&bench, true);
+    let paths = three_disks(&bench);
     let trio = start(&paths);
     trio.create_group();
     let mut stream = trio.connect(0);
@@ -233,31 +216,18 @@ fn writes_are_on_three_disks_and_survive_a_restart_of_all() {
     trio.stop();
 }
 
-/// Processor time of all reactor threads of this process, in microseconds.
-fn reactors_cpu_us() -> u64 {
-    let threads = std::fs::read_dir("/proc/self/task").unwrap();
-    let of_thread = |path: PathBuf| {
-        let name = std::fs::read_to_string(path.join("comm")).ok()?;
-        let times = std::fs::read_to_string(path.join("schedstat")).ok()?;
-        let nanos: u64 = times.split_whitespace().next()?.parse().ok()?;
-        (name.trim() == "cairn-disk").then_some(nanos / 1000)
-    };
-    threads.filter_map(|thread| of_thread(thread.ok()?.path())).sum()
-}
-
 fn a_cipher() -> Arc<VolumeCipher> {
     let bytes: Vec<u8> = (0..64).collect();
     let key = DataKey::from_bytes(&bytes.try_into().unwrap()).unwrap();
     Arc::new(VolumeCipher::new(&key))
 }
 
-/// `no_zero` unless speed is measured.
-fn three_disks(bench: &Bench, no_zero: bool) -> Vec<PathBuf> {
+fn three_disks(bench: &Bench) -> Vec<PathBuf> {
     let paths: Vec<PathBuf> = ["a", "b", "c"].iter().map(|name| bench.path(name)).collect();
     for path in &paths {
         let options = FormatOptions {
             size: Some(ByteSize(DISK_BYTES)),
-            no_zero,
+            no_zero: true,
             ..FormatOptions::default()
         };
         disk::format(path, options, |_, _| ()).unwrap();
@@ -270,9 +240,8 @@ fn three_disks(bench: &Bench, no_zero: bool) -> Vec<PathBuf> {
 #[test]
 fn an_encrypted_volume_reads_as_written_and_is_on_no_disk() {
     const LENGTH: usize = 1 << 20;
-    let _alone = ALONE.lock();
     let bench = Bench::new();
-    let paths = three_disks(&bench, true);
+    let paths = three_disks(&bench);
     for (is_encrypted, expected) in [(true, 0), (false, 3)] {
         let mut trio = start(&paths);
         trio.cipher = is_encrypted.then(a_cipher);
@@ -322,41 +291,15 @@ fn an_encrypted_volume_reads_as_written_and_is_on_no_disk() {
 }
 
 #[test]
-fn throughput_is_printed() {
-    let _alone = ALONE.lock();
-    let bench = Bench::new();
-    let paths = three_disks(&bench, false);
-    let trio = start(&paths);
+fn deep_queues_are_answered_and_every_buffer_comes_back() {
+    let bench: Bench = Bench::new();
+    let trio: Trio = start(&three_disks(&bench));
     trio.create_group();
-    let mut stream = trio.connect(0);
-    run(&mut stream, 1, 1, 1, 4096);
-    for (kind, depth, count, length) in [
-        (1, 1, 500, 4096),
-        (1, 32, 8000, 4096),
-        (2, 1, 2000, 4096),
-        (2, 32, 20_000, 4096),
-        (1, 8, 64, 1 << 20),
-        (2, 8, 64, 1 << 20),
-    ] {
-        let cpu_before = reactors_cpu_us();
-        let per_second = run(&mut stream, kind, depth, count, length);
-        let cpu_us = (reactors_cpu_us() - cpu_before) as f64 / count as f64;
-        println!(
-            "{} of {length} bytes, depth {depth}: {per_second:.0} a second, {:.0} us, {:.0} MB/s, {cpu_us:.1} us CPU each",
-            if kind == 1 { "writes" } else { "reads" },
-            depth as f64 / per_second * 1e6,
-            per_second * length as f64 / 1e6
-        );
-    }
-    for reactor in &trio.reactors {
-        let counters = reactor.counters();
-        println!(
-            "disk: {} bytes in {} writes, {} bounced; {} turns",
-            counters.disk_bytes_written.load(Ordering::Relaxed),
-            counters.disk_writes.load(Ordering::Relaxed),
-            counters.disk_bytes_bounced.load(Ordering::Relaxed),
-            counters.turns.load(Ordering::Relaxed)
-        );
+    let mut stream: UnixStream = trio.connect(0);
+    for (depth, count, length) in [(1, 100, 4096), (32, 8000, 4096), (8, 64, 1 << 20)] {
+        for kind in [1, 2] {
+            run(&mut stream, kind, depth, count, length);
+        }
     }
     trio.stop();
 }

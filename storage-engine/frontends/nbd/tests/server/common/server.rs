@@ -117,14 +117,8 @@ fn serve<S: Read + Write + Send + 'static>(mut stream: S, shared: &Shared, tls: 
     });
 }
 
-/// Whether the program is installed; says so if it is not.
 pub fn is_installed(program: &str) -> bool {
-    let found =
-        std::env::split_paths(&std::env::var_os("PATH").unwrap()).any(|directory| directory.join(program).is_file());
-    if !found {
-        println!("SKIPPED: {program} is not installed");
-    }
-    found
+    std::env::split_paths(&std::env::var_os("PATH").unwrap()).any(|directory| directory.join(program).is_file())
 }
 
 /// Runs a client with a time limit, and shows what it said if it did not end as expected.

@@ -1,11 +1,4 @@
 //! Runs a few seeds of the simulator, and the seeds and scenarios that once failed, as regression tests.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    missing_docs,
-    reason = "a test"
-)]
 
 use cairn_core::log::recovery::Row;
 use cairn_sim::rows::RowCounts;
@@ -73,6 +66,8 @@ fn seeds_that_failed_once_hold() {
         27_123_916,
         // A late report that a replica had joined ended its departure, and it was dropped while it still voted.
         681_231_159,
+        // Clients wrote faster than the limit on rebuilds, which was never lifted.
+        274_000_225,
     ] {
         assert_eq!(cairn_sim::control_plane::run(seed, false).err(), None, "seed {seed}");
     }
@@ -83,32 +78,32 @@ fn seeds_that_failed_once_hold() {
 fn what_failed_once_holds() {
     let scenarios = [
         // The leader's disk had lost the header of a frame that a follower lacked, and nobody else was let to lead.
-        include_str!("scenarios/lost-header.json"),
+        include_str!("../scenarios/lost-header.json"),
         // A gateway gave its attachment back to a replica of its own core that could not take it yet, over and over in one turn.
-        include_str!("scenarios/given-back-to-itself.json"),
+        include_str!("../scenarios/given-back-to-itself.json"),
         // A new leader answered all that a gateway had asked for at once, over a slow link: ten times what may be queued.
-        include_str!("scenarios/answers-before-a-slow-link.json"),
+        include_str!("../scenarios/answers-before-a-slow-link.json"),
         // An entry that nobody could commit kept a disk's log until the volumes beside it could not write any more.
-        include_str!("scenarios/uncommitted-entry-holds-log.json"),
+        include_str!("../scenarios/uncommitted-entry-holds-log.json"),
         // A replica returns to a disk without room for the new state beside its old one.
-        include_str!("scenarios/away-while-rewritten.json"),
+        include_str!("../scenarios/away-while-rewritten.json"),
         // Each volume's write waits before it is refused, and the check had one deadline for all of them.
-        include_str!("scenarios/seven-volumes-on-full-disks.json"),
+        include_str!("../scenarios/seven-volumes-on-full-disks.json"),
         // Written to catch seeded faults, which they do only if a sound core passes them.
-        include_str!("scenarios/anchor-under-way.json"),
-        include_str!("scenarios/rot-that-nobody-reads.json"),
-        include_str!("scenarios/torn-payload.json"),
-        include_str!("scenarios/client-leaves-its-writes.json"),
-        include_str!("scenarios/minority-keeps-writing.json"),
-        include_str!("scenarios/restart-within-lease.json"),
-        include_str!("scenarios/rotten-header-then-restart.json"),
-        include_str!("scenarios/reads-at-new-leader.json"),
-        include_str!("scenarios/trimmed-while-away.json"),
-        include_str!("scenarios/former-holder-writes-on.json"),
-        include_str!("scenarios/checkpoints-while-collecting.json"),
-        include_str!("scenarios/reads-at-slow-leader.json"),
-        include_str!("scenarios/link-breaks-while-paused.json"),
-        include_str!("scenarios/restart-after-state.json"),
+        include_str!("../scenarios/anchor-under-way.json"),
+        include_str!("../scenarios/rot-that-nobody-reads.json"),
+        include_str!("../scenarios/torn-payload.json"),
+        include_str!("../scenarios/client-leaves-its-writes.json"),
+        include_str!("../scenarios/minority-keeps-writing.json"),
+        include_str!("../scenarios/restart-within-lease.json"),
+        include_str!("../scenarios/rotten-header-then-restart.json"),
+        include_str!("../scenarios/reads-at-new-leader.json"),
+        include_str!("../scenarios/trimmed-while-away.json"),
+        include_str!("../scenarios/former-holder-writes-on.json"),
+        include_str!("../scenarios/checkpoints-while-collecting.json"),
+        include_str!("../scenarios/reads-at-slow-leader.json"),
+        include_str!("../scenarios/link-breaks-while-paused.json"),
+        include_str!("../scenarios/restart-after-state.json"),
     ];
     for text in scenarios {
         let scenario: Scenario = serde_json::from_str(text).unwrap();

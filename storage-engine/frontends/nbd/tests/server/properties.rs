@@ -1,21 +1,14 @@
 //! Random input: noise of every kind leaves a session within its bounds, and valid requests agree with a `Vec`.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "helpers of tests are tests"
-)]
-
-mod common;
 
 use bytes::BytesMut;
 use cairn_api::block::FrontendSession;
 use cairn_nbd::wire::{Dialect, Request, command, command_flag as flag, option_code as code};
 use cairn_nbd::{Limits, TlsPolicy};
-use common::certificates::Certificates;
-use common::chaos::{Chaos, Driver};
-use common::client::{Pair, context_data, export_data, option_bytes};
-use common::device::MemoryDevice;
+
+use crate::common::certificates::Certificates;
+use crate::common::chaos::{Chaos, Driver};
+use crate::common::client::{Pair, context_data, export_data, option_bytes};
+use crate::common::device::MemoryDevice;
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -1,17 +1,4 @@
 //! Links between cores: frames cross, what breaks is named, and a peer that stops reading harms only itself.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(
-    clippy::cast_possible_truncation,
-    clippy::print_stdout,
-    reason = "test data and a printed figure"
-)]
-
-mod common;
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -28,8 +15,10 @@ use cairn_format::peer::{
     encode,
 };
 use cairn_reactor::{Dialling, ReactorHandle};
-use common::certified::{Certified, Short};
-use common::{Bench, Fake, accept_links, until};
+
+use crate::common;
+use crate::common::certified::{Certified, Short};
+use crate::common::{Bench, Fake, accept_links, until};
 
 fn write_request(request: u64, payload: Bytes) -> PeerMessage {
     let block_crcs = payload.chunks(4096).map(cairn_format::checksum::crc32c).collect();

@@ -1,12 +1,4 @@
 //! TLS: the policies, the upgrade, the errors of its configuration, and clients that we did not write.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "helpers of tests are tests"
-)]
-
-mod common;
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -15,10 +7,11 @@ use cairn_api::block::{FrontendSession, Want};
 use cairn_nbd::wire::{Dialect, Request, command, option_code as code, reply_code as reply};
 use cairn_nbd::{CloseReason, Limits, TlsConfigError, TlsFiles, TlsPolicy, TlsServer};
 use cairn_tls::pem::PemError;
-use common::certificates::Certificates;
-use common::client::{Pair, SIZE, context_data, export_data, option_bytes};
-use common::device::MemoryDevice;
-use common::server::{Server, is_installed, run, succeed};
+
+use crate::common::certificates::Certificates;
+use crate::common::client::{Pair, SIZE, context_data, export_data, option_bytes};
+use crate::common::device::MemoryDevice;
+use crate::common::server::{Server, is_installed, run, succeed};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
@@ -341,7 +334,7 @@ fn damaged_certificates_say_which_file_and_why() {
 #[test]
 fn libnbd_uses_tls_and_is_refused_without() {
     if !is_installed("nbdinfo") || !is_installed("nbdcopy") {
-        return;
+        return cairn_skip::skip("it needs nbdinfo and nbdcopy");
     }
     let certificates = Certificates::make();
     let directory = certificates.directory.path().display();
@@ -369,7 +362,7 @@ fn libnbd_uses_tls_and_is_refused_without() {
 #[test]
 fn qemu_uses_tls() {
     if !is_installed("qemu-img") {
-        return;
+        return cairn_skip::skip("it needs qemu-img");
     }
     let certificates = Certificates::make();
     let server = Server::start(

@@ -1,19 +1,13 @@
 //! Each command in each dialect, good and bad, through a client of our own.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "helpers of tests are tests"
-)]
-
-mod common;
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::block::{BlockError, BlockOp, BlockReply, FrontendSession, ReadPiece, StatusExtent, Want};
 use cairn_nbd::wire::{Dialect, Request, allocation, command, command_flag as flag};
 use cairn_nbd::{CloseReason, Limits};
-use common::client::{Pair, SIZE};
-use common::device::MemoryDevice;
+
+use crate::common;
+use crate::common::client::{Pair, SIZE};
+use crate::common::device::MemoryDevice;
 
 const EPERM: u32 = 1;
 const EIO: u32 = 5;

@@ -1,17 +1,4 @@
 //! Disks outside the ring: formatting, opening, refusing.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(
-    clippy::cast_possible_truncation,
-    clippy::print_stdout,
-    reason = "test data and a printed figure"
-)]
-
-mod common;
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 
@@ -19,7 +6,8 @@ use cairn_api::ids::{ClusterId, NodeId};
 use cairn_api::units::ByteSize;
 use cairn_reactor::DiskError;
 use cairn_reactor::disk::{self, FormatOptions, Owner};
-use common::{Bench, DISK_SIZE};
+
+use crate::common::{Bench, DISK_SIZE};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, statfs};
 
 fn owner() -> Owner {
@@ -317,8 +305,7 @@ fn a_loop_device_names_the_device_below_it() {
     let lower = LoopDevice::over(&file);
     let upper = lower.as_ref().and_then(|lower| LoopDevice::over(Path::new(&lower.0)));
     let (Some(lower), Some(upper)) = (lower, upper) else {
-        println!("no loop device is to be had here: the test of devices was skipped");
-        return;
+        return cairn_skip::skip("it needs a loop device");
     };
     assert_eq!(device_below(Path::new(&lower.0)).unwrap(), None);
     let number = lower.0.trim_start_matches("/dev/loop");
@@ -333,8 +320,7 @@ fn a_device_is_formatted_at_its_ends_only_and_opened_exclusively() {
     let file = bench.path("backing");
     std::fs::write(&file, vec![0; DISK_SIZE as usize]).unwrap();
     let Some(device) = LoopDevice::over(&file) else {
-        println!("no loop device is to be had here: the test of devices was skipped");
-        return;
+        return cairn_skip::skip("it needs a loop device");
     };
     let path = std::path::Path::new(&device.0);
     let options = FormatOptions {

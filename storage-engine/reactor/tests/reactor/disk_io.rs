@@ -1,17 +1,4 @@
 //! The disk on the ring: what a machine writes it reads back, whatever the buffers look like.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(
-    clippy::cast_possible_truncation,
-    clippy::print_stdout,
-    reason = "test data and a printed figure"
-)]
-
-mod common;
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
@@ -20,7 +7,9 @@ use bytes::Bytes;
 use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, CommandError, CommandReply, DiskFault, Effect, Event, IoId, Report};
 use cairn_reactor::{Failure, ReactorHandle};
-use common::{Bench, DISK_SIZE, Fake};
+
+use crate::common;
+use crate::common::{Bench, DISK_SIZE, Fake};
 
 /// Writes the buffers given at the start, and then reads the given range back.
 fn write_then_read(

@@ -1,10 +1,5 @@
 //! What the suites of this crate share: disks on temporary files, a machine made of a closure, an acceptor of links and
 //! a frontend protocol that is as small as can be.
-#![allow(
-    unreachable_pub,
-    reason = "shared by several test binaries, none of which uses everything"
-)]
-#![allow(dead_code, reason = "shared by several test binaries, none of which uses everything")]
 
 pub mod certified;
 

@@ -1,17 +1,4 @@
 //! Frontend connections: payload lands aligned, replies come back, buffers return, and a slow client is held back.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(
-    clippy::cast_possible_truncation,
-    clippy::print_stdout,
-    reason = "test data and a printed figure"
-)]
-
-mod common;
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -26,7 +13,9 @@ use cairn_api::block::{BlockOp, BlockReply, ReadPiece};
 use cairn_api::ids::GroupId;
 use cairn_core::event::{Command, Decryption, DeviceId, Effect, Event, IoId};
 use cairn_reactor::{Machine, Opening, ReactorHandle};
-use common::{Bench, Fake, HEAD, TinySession, info, request, spec};
+
+use crate::common;
+use crate::common::{Bench, Fake, HEAD, TinySession, info, request, spec};
 
 /// Keeps what was written in memory, by offset, and tells of what it was asked.
 fn memory(events: mpsc::Sender<String>) -> impl Machine {
@@ -228,8 +217,7 @@ fn only_who_took_its_leave_is_waited_for() {
 #[test]
 fn while_a_read_is_decrypted_the_others_are_served() {
     if std::thread::available_parallelism().is_ok_and(|processors| processors.get() == 1) {
-        println!("with one processor there is no other thread that decrypts");
-        return;
+        return cairn_skip::skip("with one CPU there is no other thread that decrypts");
     }
     let bench = Bench::new();
     let (go_on, waits) = mpsc::channel();

@@ -1,17 +1,10 @@
 //! Each option of the handshake, good and bad, through a client of our own.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "helpers of tests are tests"
-)]
-
-mod common;
 
 use cairn_api::block::FrontendSession;
 use cairn_nbd::wire::{Dialect, OPTION_MAGIC, allocation, info, option_code as code, reply_code as reply};
 use cairn_nbd::{CloseReason, LookupRefusal};
-use common::client::{OptionReply, Pair, SIZE, context_data, export_data, option_bytes, string};
+
+use crate::common::client::{OptionReply, Pair, SIZE, context_data, export_data, option_bytes, string};
 
 /// Flags of a writable export without structured replies: all but READ_ONLY, ROTATIONAL, DF, RESIZE, PAYLOAD.
 const FLAGS_SIMPLE: u16 = 0b1101_0110_1101;
