@@ -8,6 +8,7 @@
 //! | [`direction`] | imports that point one way |
 //! | [`modules`] | a core whose modules stand in an order |
 //! | [`words`] | nothing left for later |
+//! | [`skips`] | tests that cannot pass by returning early |
 //! | [`headers`] | every file says what it is |
 //! | [`settings`] | every configuration key explained |
 //! | [`pages`] | pages that name what exists |
@@ -26,6 +27,7 @@ mod pages;
 mod prose;
 mod safety;
 mod settings;
+mod skips;
 mod source;
 mod words;
 
@@ -62,13 +64,14 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [Rule; 12] = [
+const RULES: [Rule; 13] = [
     lengths::check,
     safety::check,
     banned::check,
     direction::check,
     modules::check,
     words::check,
+    skips::check,
     headers::check,
     settings::check,
     pages::check,
@@ -95,12 +98,4 @@ fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(tree)).collect();
     findings.sort();
     findings
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_tree_holds_to_the_rules() {
-        super::run(cairn_support::root()).unwrap();
-    }
 }

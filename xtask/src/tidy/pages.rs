@@ -21,6 +21,9 @@ type Commands = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let (cairn, xtask) = (commands(tree, COMMANDS), commands(tree, XTASK));
+    let lines = tree.sources.iter().flat_map(|source| source.text.lines());
+    let known: String =
+        Vec::from_iter(lines.filter(|line| !line.starts_with("use ") && line.contains(METRIC))).join("\n");
     let mut findings = Vec::new();
     for (path, text) in tree.pages.iter().filter(|(path, _)| path.ends_with(".md")) {
         for (line, number) in text.lines().zip(1..) {
@@ -38,7 +41,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                 if let Some(missing) = missing_command(code, &cairn, &xtask) {
                     find(format!("there is no command `{missing}`"));
                 }
-                for name in metrics(code).filter(|name| !is_metric(tree, name)) {
+                for name in metrics(code).filter(|name| !is_metric(&known, name)) {
                     find(format!("there is no metric {name}"));
                 }
             }
@@ -136,7 +139,7 @@ fn is_there(tree: &Tree, page: &str, target: &str) -> bool {
         file.strip_prefix(&path)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    tree.files.iter().any(is_below)
+    tree.files.contains(&path) || tree.files.iter().any(is_below)
 }
 
 fn metrics(code: &str) -> impl Iterator<Item = &str> {
@@ -144,9 +147,10 @@ fn metrics(code: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| word.starts_with(METRIC) && word.len() > METRIC.len())
 }
 
-fn is_metric(tree: &Tree, name: &str) -> bool {
+/// `known` has the lines of the sources that may name one.
+fn is_metric(known: &str, name: &str) -> bool {
     let name = name.strip_suffix(COUNTER).unwrap_or(name);
-    tree.sources.iter().any(|source| source.text.contains(name))
+    known.contains(name)
 }
 
 #[cfg(test)]

@@ -26,7 +26,9 @@ fn one(source: &Source) -> Vec<Finding> {
         findings.push(Finding::new(&source.path, 1, "lacks #![forbid(unsafe_code)]"));
     }
     let mut places = Places(Vec::new());
-    places.visit_file(&source.ast);
+    if source.text.contains("unsafe") {
+        places.visit_file(&source.ast);
+    }
     let lines: Vec<&str> = source.text.lines().collect();
     for line in places.0 {
         if !allowed {

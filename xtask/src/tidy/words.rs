@@ -15,14 +15,11 @@ const WORDS: [(&str, &str, &str); 6] = [
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for source in &tree.sources {
-        for (index, line) in source.text.lines().enumerate() {
-            for (start, end, remedy) in WORDS {
-                let word = format!("{start}{end}");
-                if line.contains(&word) {
-                    findings.push(Finding::new(&source.path, index + 1, format!("{word}: {remedy}")));
-                }
-            }
+    for (start, end, remedy) in WORDS {
+        let word: String = format!("{start}{end}");
+        for source in tree.sources.iter().filter(|source| source.text.contains(&word)) {
+            let lines = (1..).zip(source.text.lines()).filter(|(_, line)| line.contains(&word));
+            findings.extend(lines.map(|(number, _)| Finding::new(&source.path, number, format!("{word}: {remedy}"))));
         }
     }
     findings
