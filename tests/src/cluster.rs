@@ -25,6 +25,8 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 const FOLLOW_LIMIT: Duration = Duration::from_secs(10);
 /// Longer than an election timeout, and too short for a node to count as lost.
 const ELECTION_PAUSE: Duration = Duration::from_millis(2500);
+/// The folder of a cluster's certificate authority.
+const AUTHORITY: &str = "tls/authority";
 /// A file in the directory of a cluster whose files are kept, such as that of a failed test.
 const KEPT_MARK: &str = "kept";
 /// How long other processes leave such a directory alone: longer than a run of all tests.
@@ -40,6 +42,8 @@ pub struct ClusterOptions {
     /// Whether new disk files are written with zeros, as a user's are. Whoever measures speed or bytes written needs that;
     /// otherwise they are only reserved.
     pub zero_disks: bool,
+    /// The I/O buffers of each disk, which the kernel zeroes at every start. `None` is the default of a real engine.
+    pub buffers: Option<&'static str>,
     /// Where it lives; a fresh directory below the target directory if not set.
     pub dir: Option<PathBuf>,
     /// Engines, by index, whose gateway leaves leadership where it is.
@@ -73,6 +77,7 @@ impl Default for ClusterOptions {
             engines: 3,
             disk_bytes: 512 << 20,
             zero_disks: false,
+            buffers: Some("16MiB"),
             dir: None,
             keep_leadership: Vec::new(),
             iscsi_host: None,
@@ -94,6 +99,7 @@ impl ClusterOptions {
     pub fn for_measuring() -> Self {
         Self {
             zero_disks: true,
+            buffers: None,
             ..Self::default()
         }
     }
@@ -147,25 +153,21 @@ impl Cluster {
             keep: false,
         };
         if options.is_certified {
-            cluster.certify()?;
+            cluster.make_authority(&cluster.dir.join(AUTHORITY), "test")?;
+            (0..options.engines).try_for_each(|index| cluster.certify(index))?;
         }
         Ok(cluster)
     }
 
-    /// Gives every engine a certificate of one authority.
-    fn certify(&mut self) -> Result<()> {
-        let folder = self.dir.join("tls");
-        let authority = folder.join("authority");
-        self.make_authority(&authority, "test")?;
-        for index in 0..self.engines.len() {
-            let name = &self.engines[index].config.name;
-            let to = folder.join(name);
-            self.issue(&format!("engine/{name}"), &authority, &to)?;
-            self.engines[index].config.credentials = Some(Credentials {
-                folder: to,
-                required: false,
-            });
-        }
+    /// Gives an engine a certificate of the cluster's authority.
+    fn certify(&mut self, index: usize) -> Result<()> {
+        let name: &str = &self.engines[index].config.name;
+        let folder: PathBuf = self.dir.join("tls").join(name);
+        self.issue(&format!("engine/{name}"), &self.dir.join(AUTHORITY), &folder)?;
+        self.engines[index].config.credentials = Some(Credentials {
+            folder,
+            required: false,
+        });
         Ok(())
     }
 
@@ -241,7 +243,11 @@ impl Cluster {
         if let Some(name) = name {
             name.clone_into(&mut config.name);
         }
+        config.master_keys.clone_from(&self.engines[0].config.master_keys);
         self.engines.push(Engine::new(&self.binaries, &self.dir, config));
+        if options.is_certified {
+            self.certify(index)?;
+        }
         self.format(index, options.disk_bytes)?;
         self.engines[index].start()?;
         self.engines[index].wait_healthy(START_LIMIT)?;
@@ -290,6 +296,11 @@ impl Cluster {
     /// The binaries it runs.
     pub fn binaries(&self) -> &Binaries {
         &self.binaries
+    }
+
+    /// Uses another release's programs for commands, and for engines that are added. Those that exist keep theirs.
+    pub fn use_binaries(&mut self, binaries: &Binaries) {
+        self.binaries = binaries.clone();
     }
 
     /// The `cairn` command, told the addresses of all engines.
@@ -440,7 +451,11 @@ impl Drop for Cluster {
 
 /// Runs a test on a cluster of its own. If it fails, its files stay, and the error says where and how the logs end.
 pub fn with_fresh(options: &ClusterOptions, work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let mut cluster = Cluster::start(&Binaries::for_tests()?, options)?;
+    with(Cluster::start(&Binaries::for_tests()?, options)?, work)
+}
+
+/// The same on a cluster that was started in another way.
+pub fn with(mut cluster: Cluster, work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let result = work(&mut cluster);
     if result.is_err() {
         cluster.keep_files();
@@ -521,6 +536,7 @@ fn configure(dir: &Path, index: usize, options: &ClusterOptions) -> Result<Confi
         master_keys: None,
         vault: None,
         flatten_rate: None,
+        buffers: options.buffers,
         map_memory: None,
         lost_after_s: options.lost_after_s,
         balance_after_s: options.balance_after_s,

@@ -63,6 +63,8 @@ pub struct Config {
     pub disks: Vec<PathBuf>,
     /// How fast clones become whole on each disk, if that is not to be the usual rate.
     pub flatten_rate: Option<&'static str>,
+    /// The I/O buffers of each disk, if not the default.
+    pub buffers: Option<&'static str>,
     /// How much memory the maps of each disk take, if that is not to be as much as usual.
     pub map_memory: Option<&'static str>,
     /// After how many seconds a missing disk is lost, if that is not to be as usual.
@@ -201,6 +203,9 @@ impl Config {
             }
             if let Some(rate) = self.flatten_rate {
                 writeln!(out, "flatten_rate = {rate:?}")?;
+            }
+            if let Some(buffers) = self.buffers {
+                writeln!(out, "memory = {buffers:?}")?;
             }
             if let Some(memory) = self.map_memory {
                 writeln!(out, "map_memory = {memory:?}")?;

@@ -48,6 +48,11 @@ impl Engine {
         }
     }
 
+    /// Uses another release's program from its next start on.
+    pub fn install(&mut self, binaries: &Binaries) {
+        self.binaries = binaries.clone();
+    }
+
     /// Starts the process. The log is appended to, so that it tells the whole story of a test.
     pub fn start(&mut self) -> Result<()> {
         if self.is_running()? {

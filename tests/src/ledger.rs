@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_history::bulk;
 use cairn_history::rng::mix;
 
 /// The unit that the ledger accounts for: the volume's block.
@@ -67,12 +68,8 @@ impl Ledger {
     pub fn fill(&self, block: u64, version: u64, out: &mut [u8]) {
         assert_eq!(out.len(), BLOCK_BYTES, "a block is filled whole");
         let head = [MARK, self.seed, block, version];
-        let mut state = mix(self.seed ^ block.rotate_left(32) ^ version);
-        for (index, word) in out.chunks_exact_mut(8).enumerate() {
-            let value = head.get(index).copied().unwrap_or_else(|| {
-                state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-                mix(state)
-            });
+        bulk::fill(mix(self.seed ^ block.rotate_left(32) ^ version), out);
+        for (word, value) in out.chunks_exact_mut(8).zip(head) {
             word.copy_from_slice(&value.to_le_bytes());
         }
     }
@@ -115,7 +112,7 @@ impl Ledger {
     }
 
     fn version_of(&self, block: u64, data: &[u8]) -> Result<u64, String> {
-        if data.iter().all(|byte| *byte == 0) {
+        if bulk::is_zero(data) {
             return Ok(0);
         }
         let word = |index: usize| {

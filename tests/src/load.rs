@@ -208,7 +208,7 @@ impl Worker {
         let mut payload = Vec::new();
         let mut versions = Vec::new();
         if !is_read {
-            payload.resize(BLOCK_BYTES * usize::try_from(blocks)?, 0);
+            payload = vec![0; BLOCK_BYTES * usize::try_from(blocks)?];
             for (block, out) in (first..).zip(payload.chunks_exact_mut(BLOCK_BYTES)) {
                 let version = self.outcome.ledger.next_version();
                 self.outcome.ledger.fill(block, version, out);

@@ -104,6 +104,11 @@ impl Node {
         Tool::new("nsenter").args([&format!("--mount={}/ns/mnt", self.process().display()), "--", program])
     }
 
+    /// Uses another release's driver from its next start on.
+    pub fn install(&mut self, binaries: &Binaries) {
+        self.program.clone_from(&binaries.csi);
+    }
+
     /// Starts the driver, and waits until it listens.
     pub fn start_driver(&mut self, args: &[&str]) -> Result<()> {
         self.start_driver_with(args, &[])

@@ -13,8 +13,9 @@ use crate::wait;
 /// For how long refusals may blame a stall.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The words with which they do.
-const SIGNS: [&str; 11] = [
+const SIGNS: [&str; 12] = [
     "has no leader now",
+    "has no quorum, and needs one",
     "does not answer",
     "no answer to pings",
     "no answer within 1 s",

@@ -50,6 +50,7 @@ pub(super) fn run(
         fabric: Some(Arc::clone(fabric)),
         keep_leadership: (0..ENGINES).filter(|_| plan.keeps_leadership).collect(),
         is_certified: plan.is_certified,
+        buffers: None,
         ..ClusterOptions::default()
     };
     let (mut cluster, freezer) = start(binaries, &cluster_options, &plan)?;

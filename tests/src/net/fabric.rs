@@ -195,9 +195,8 @@ mod tests {
 
     #[test]
     fn a_cut_way_is_cut_and_heals() {
-        // A machine that has no namespaces says so in the suites that need them; here there would be nothing to try.
         if !nix::unistd::geteuid().is_root() {
-            return;
+            return cairn_skip::skip("it needs root");
         }
         let fabric = Fabric::new(2).unwrap();
         thread::scope(|scope| {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Child;
 
 use anyhow::{Result, ensure};
+use cairn_history::bulk;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::s3::{self, Server};
@@ -99,10 +100,7 @@ fn damaged_objects_and_a_directory_that_is_gone() -> Result<()> {
         json(cluster, "create data --to nas --name first")?;
         let pack: PathBuf = files(&cluster.dir().join("nas/packs")).remove(0);
         let mut bytes: Vec<u8> = fs::read(&pack)?;
-        ensure!(
-            !bytes.windows(32).any(|window| window == &data[5000..5032]),
-            "the pack holds plaintext"
-        );
+        ensure!(bulk::count(&bytes, &data[5000..5032]) == 0, "the pack holds plaintext");
         fs::write(&pack, &bytes[..bytes.len() / 2])?;
         refused(
             backup(cluster, "verify nas/data"),

@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use cairn_history::rng::Rng;
+use cairn_history::bulk;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::nbd::Client;
 use cairn_tests::s3::{self, Server};
@@ -66,13 +66,11 @@ pub(crate) fn with_sites(
 
 /// Its number, then noise.
 fn block(volume: &str, number: u64) -> Vec<u8> {
-    let mut rng: Rng = Rng::new(number * 8 + volume.len() as u64);
-    [number]
-        .into_iter()
-        .chain(std::iter::repeat_with(|| rng.draw()))
-        .take(BLOCK / 8)
-        .flat_map(u64::to_le_bytes)
-        .collect()
+    [
+        number.to_le_bytes().to_vec(),
+        bulk::noise(number * 8 + volume.len() as u64, BLOCK - 8),
+    ]
+    .concat()
 }
 
 /// Scattered, and each block once in so many transactions.

@@ -356,7 +356,7 @@ fn each_step_of_falling_asleep_survives_a_kill() -> Result<()> {
         })
         .with_context(|| format!("step {step}"))?;
         if step == 0 {
-            return Ok(());
+            break Ok(());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cairn_history::rng::Rng;
+use cairn_history::bulk;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, Tool, s3, stalls};
 use serde_json::Value;
@@ -44,8 +44,7 @@ pub(crate) fn refused(command: Tool, code: i32, words: &[&str]) -> Result<()> {
 /// Makes a volume that is full of noise, and returns that.
 pub(crate) fn noisy(cluster: &Cluster, name: &str, bytes: u64) -> Result<Vec<u8>> {
     cluster.create_volume(name, bytes)?;
-    let mut rng = Rng::new(bytes);
-    let data: Vec<u8> = (0..bytes / 8).flat_map(|_| rng.draw().to_le_bytes()).collect();
+    let data: Vec<u8> = bulk::noise(bytes, bytes.try_into()?);
     let mut client = Client::connect(&cluster.engines[0].nbd_unix(), name)?;
     (0..)
         .zip(data.chunks(1 << 20))

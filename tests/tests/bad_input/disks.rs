@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cairn_history::bulk;
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::command::{Tool, system};
 use cairn_tests::nbd::Client;
@@ -273,7 +274,7 @@ fn a_disk_that_was_never_formatted_is_refused() -> Result<()> {
     fs::write(&disk, vec![0; 64 << 20])?;
     refuses(&mut cluster.engines[0], &["cairn disk format"])?;
     ensure!(
-        fs::read(&disk)?.iter().all(|byte| *byte == 0),
+        bulk::is_zero(&fs::read(&disk)?),
         "the engine wrote to a disk that is not its own"
     );
     Ok(())

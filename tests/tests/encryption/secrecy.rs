@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cairn_history::bulk::{count, is_zero};
 use cairn_tests::nbd::{Client, Command};
 use cairn_tests::net::Relay;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
@@ -23,17 +24,6 @@ fn text(volume: &str, length: usize) -> Vec<u8> {
     let mark = String::from_utf8_lossy(&mark(volume)).into_owned();
     let sentences = (0..).flat_map(|number: u32| format!("{mark}sentence {number}; ").into_bytes());
     sentences.take(length).collect()
-}
-
-fn count(bytes: &[u8], mark: &[u8]) -> usize {
-    let mut found = 0;
-    let mut rest = bytes;
-    // The first byte rules most places out, and a search for one byte is fast.
-    while let Some(at) = rest.iter().position(|byte| *byte == mark[0]) {
-        found += usize::from(rest[at..].starts_with(mark));
-        rest = &rest[at + 1..];
-    }
-    found
 }
 
 /// Every file below a directory.
@@ -88,7 +78,7 @@ fn use_volume(cluster: &Cluster, volume: &str) -> Result<()> {
         let found = client.read(0, u32::try_from(model.len())?)?;
         ensure!(found == model, "engine {} reads something else", engine.config.name);
         let tail = client.read(VOLUME_BYTES - 8192, 8192)?;
-        ensure!(tail.iter().all(|byte| *byte == 0), "a hole is not zeros");
+        ensure!(is_zero(&tail), "a hole is not zeros");
         client.disconnect()?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Key services that others wrote: Vault, and moto's emulation of AWS KMS. CONTRIBUTING.md says how to install them.
+//! Key services that others wrote: Vault, and moto's emulation of AWS KMS. `cargo xtask test --long key-services` installs and runs them.
 
 use std::fs;
 use std::path::PathBuf;

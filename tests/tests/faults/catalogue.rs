@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
 use cairn_tests::metrics::Page;
-use cairn_tests::{Cluster, ClusterOptions, wait};
+use cairn_tests::{Cluster, ClusterOptions, stalls, wait};
+use serde_json::Value;
 
 use crate::scene::{PATIENCE, VOLUME};
 
@@ -17,9 +18,9 @@ const RESTORED: &str = "the catalogue is restored from the state in its log";
 
 /// One command for each number; then the log of each of these engines is short.
 fn change(cluster: &Cluster, numbers: RangeInclusive<u32>, engines: &[usize]) -> Result<()> {
-    for iops in numbers {
-        let args: [&str; 5] = ["volume", "limit", VOLUME, "--iops", &iops.to_string()];
-        wait::until("the limit is set", PATIENCE, || {
+    for quota in numbers {
+        let args: [&str; 5] = ["tenant", "set", "shop", "--volumes", &quota.to_string()];
+        wait::until("the quota is set", PATIENCE, || {
             cluster.cairn_to(engines).args(args).ok()
         })?;
     }
@@ -50,6 +51,7 @@ fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Re
     let options: ClusterOptions = ClusterOptions::default();
     with_fresh(&options, |cluster| {
         cluster.create_volume(VOLUME, 8 << 20)?;
+        cluster.json(&["volume", "limit", VOLUME, "--iops", "1000"])?;
         change(cluster, 1001..=1270, &[0, 1, 2])?;
         cluster.engines[2].kill()?;
         change(cluster, 1271..=1540, &[0, 1])?;
@@ -74,7 +76,10 @@ fn the_log_is_cut_and_members_that_are_behind_wiped_or_new_get_the_state() -> Re
                 .ok()?
                 .json()
         })?;
-        ensure!(volume["limits"]["iops"] == 1540, "{volume}");
+        ensure!(volume["limits"]["iops"] == 1000, "{volume}");
+        let listed: Value =
+            stalls::ok(|| cluster.cairn_to(&[1, 2, new]).args(["tenant", "list", "-o", "json"]))?.json()?;
+        ensure!(listed["tenants"][0]["limits"]["volumes"] == 1540, "{listed}");
         Ok(())
     })
 }

@@ -96,13 +96,13 @@ fn idle_volumes_fail_over_and_are_rebuilt_in_a_large_cluster() -> Result<()> {
         ..scene::options()
     };
     let mut cluster: Cluster = Cluster::prepare(&Binaries::for_tests()?, &options)?;
-    let previous: Option<Binaries> = std::env::var_os("CAIRN_PREVIOUS_BIN_DIR")
+    let previous: Option<Binaries> = std::env::var_os(cairn_tests::previous::DIR_VARIABLE)
         .map(|dir| Binaries::in_dir(Path::new(&dir)))
         .transpose()?;
     let mut earlier: Vec<String> = Vec::new();
     for (index, binaries) in (1..options.engines).step_by(3).zip(previous.iter().cycle()) {
         earlier.push(cluster.engines[index].config.name.clone());
-        cluster.engines[index] = Engine::new(binaries, cluster.dir(), cluster.engines[index].config.clone());
+        cluster.engines[index].install(binaries);
     }
     cluster.found(options.disk_bytes)?;
     // Only the members of the meta group have anything to say to each other so far. A full mesh has 9 * 8 links.

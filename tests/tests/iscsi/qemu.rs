@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use cairn_history::bulk;
 use cairn_tests::{Cluster, Tool, wait};
 
 use crate::target::{export, serving, with_portals};
@@ -92,8 +93,12 @@ fn qemu_img_copies_an_image_while_its_engine_is_killed() -> Result<()> {
     with_portals("127.0.0.1", |cluster| {
         let url: String = cluster.engines[0].iscsi_url("", &export(cluster, "disk", &[])?);
         let image: PathBuf = cluster.dir().join("image");
-        let data = (0..12_u32 << 20).flat_map(|word| if word >> 18 & 3 == 1 { 0 } else { word }.to_le_bytes());
-        std::fs::write(&image, Vec::from_iter(data))?;
+        let mut data: Vec<Vec<u8>> = (0..48).map(|mib| bulk::noise(mib, 1 << 20)).collect();
+        data.iter_mut()
+            .skip(1)
+            .step_by(4)
+            .for_each(|hole| *hole = vec![0; 1 << 20]);
+        std::fs::write(&image, data.concat())?;
         let qemu_img = |flags: &str| {
             Tool::new("qemu-img")
                 .args(flags.split(' '))

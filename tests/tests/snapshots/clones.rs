@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use cairn_history::bulk;
 use cairn_tests::metrics::Page;
 use cairn_tests::nbd::Client;
 use cairn_tests::{Cluster, ClusterOptions, keys, wait};
@@ -17,8 +18,7 @@ const SLOWLY: &str = "64KiB";
 const BRISKLY: &str = "2MiB";
 
 fn piece(seed: u64) -> Vec<u8> {
-    let words = (0..PIECE as u64 / 8).map(|word| (seed << 32 | word).wrapping_mul(0x9E37_79B9_7F4A_7C15));
-    words.flat_map(u64::to_le_bytes).collect()
+    bulk::noise(seed, PIECE)
 }
 
 fn with_slow_clones(work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
@@ -56,7 +56,7 @@ fn check_pieces(cluster: &Cluster, engines: &[usize], volume: &str, seed: u64) -
                 "piece {number} of '{volume}' through engine {engine}"
             );
             ensure!(
-                rest.iter().all(|byte| *byte == 0),
+                bulk::is_zero(rest),
                 "behind piece {number} of '{volume}' through engine {engine}"
             );
         }

@@ -97,6 +97,7 @@ impl Herd {
             disk_bytes: (8192 / u64::from(engines)).max(256) << 20,
             lost_after_s: Some(LOST_AFTER_S),
             balance_after_s: Some(86_400),
+            buffers: None,
             ..ClusterOptions::default()
         };
         let (cluster, runtime): (Cluster, Runtime) = (Cluster::start(binaries, &options)?, Runtime::new()?);

@@ -23,6 +23,7 @@ pub(super) fn prepare(stage: &Stage, name: &str) -> Result<(Cluster, PathBuf)> {
     let options: ClusterOptions = ClusterOptions {
         disk_bytes: 1 << 30,
         dir: Some(stage.dir.join(name)),
+        buffers: None,
         ..ClusterOptions::default()
     };
     Ok((Cluster::start(stage.binaries()?, &options)?, root))

@@ -49,6 +49,7 @@ impl<'a> Testbed<'a> {
             is_certified: true,
             fabric: Some(Arc::clone(&network.fabric)),
             settings: SETTINGS,
+            buffers: None,
             ..ClusterOptions::default()
         };
         let first: &Binaries = setup.before.as_ref().unwrap_or(&setup.binaries);
