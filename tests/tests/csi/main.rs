@@ -13,6 +13,7 @@ mod pod;
 mod protocol;
 mod readers;
 mod refusals;
+mod releases;
 mod restarts;
 mod room;
 mod sanity;

@@ -1,36 +1,36 @@
 //! The specification's own suite, `csi-sanity`, on both modes of the driver.
 
 use anyhow::{Context, Result, ensure};
-use cairn_tests::cluster::with_fresh;
-use cairn_tests::{ClusterOptions, Controller, Node, go};
+use cairn_tests::{Binaries, Cluster, ClusterOptions, Controller, Node, cluster, go};
 
 #[test]
 fn the_specification_s_own_suite_passes_for_filesystems() -> Result<()> {
-    println!("filesystems: {}", suite("mount")?);
+    println!(
+        "filesystems: {}",
+        suite("mount", &Binaries::for_tests()?, &Binaries::for_tests()?)?
+    );
     Ok(())
 }
 
 #[test]
 fn the_specification_s_own_suite_passes_for_devices() -> Result<()> {
-    println!("devices: {}", suite("block")?);
+    println!(
+        "devices: {}",
+        suite("block", &Binaries::for_tests()?, &Binaries::for_tests()?)?
+    );
     Ok(())
 }
 
 /// Runs the suite with volumes that are used this way, and returns how it went.
-fn suite(access: &str) -> Result<String> {
+pub(crate) fn suite(access: &str, driver: &Binaries, engines: &Binaries) -> Result<String> {
     let program = go::csi_sanity()?;
     let mut told = String::new();
-    with_fresh(&ClusterOptions::default(), |cluster| {
+    cluster::with(Cluster::start(engines, &ClusterOptions::default())?, |cluster| {
         let dir = cluster.dir().to_owned();
         // A node of the orchestrator is one of the cluster's, by its name.
-        let mut node = Node::new(cluster.binaries(), &dir, "a", &cluster.engines[0])?;
+        let mut node = Node::new(driver, &dir, "a", &cluster.engines[0])?;
         node.start_driver(&["--device", "fuse", "--volumes-max", "6"])?;
-        let controller = Controller::start(
-            cluster.binaries(),
-            &cluster.engines[1],
-            &dir,
-            &[("CAIRN_VOLUMES_MAX", "6")],
-        )?;
+        let controller = Controller::start(driver, &cluster.engines[1], &dir, &[("CAIRN_VOLUMES_MAX", "6")])?;
         let at = |name: &str| node.kubelet_dir().join(name).display().to_string();
         let ran = node
             .run(&program.display().to_string())

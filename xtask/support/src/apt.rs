@@ -44,6 +44,11 @@ pub const QEMU_ISCSI: Package = Package {
     name: "qemu-block-extra",
     proof: Proof::File("/var/lib/dpkg/info/qemu-block-extra.md5sums"),
 };
+/// Runs a program with another wall clock.
+pub const FAKETIME: Package = Package {
+    name: "faketime",
+    proof: Proof::Program("faketime"),
+};
 /// Copies directories.
 pub const RSYNC: Package = Package {
     name: "rsync",
@@ -311,19 +316,20 @@ fn unpack(name: &str, package: &str) -> Result<PathBuf> {
 
 /// The script that finds what keeps people from using a page. Only tests run it.
 pub fn axe() -> Result<PathBuf> {
-    const PACKAGE: &str = "axe-core@4.14.1";
-    let dir: PathBuf = target_dir().join(PACKAGE);
-    let script: PathBuf = dir.join("node_modules/axe-core/axe.min.js");
-    if !script.is_file() {
+    Ok(npm("axe-core@4.14.1")?.join("axe-core/axe.min.js"))
+}
+
+/// Installs an npm package below the target directory, once, and returns its `node_modules`.
+pub fn npm(package: &str) -> Result<PathBuf> {
+    let dir: PathBuf = target_dir().join(package);
+    if !dir.join("package-lock.json").is_file() {
         ensure(&[NPM])?;
-        println!("installing: {PACKAGE}");
-        Tool::new("npm")
-            .args(["install", "--ignore-scripts", "--no-audit", PACKAGE, "--prefix"])
-            .arg(&dir)
-            .timeout(Duration::from_secs(600))
-            .ok()?;
+        let install: Tool = Tool::new("npm").args(["install", "--ignore-scripts", "--no-audit", package, "--prefix"]);
+        progress::during(&format!("install from npm: {package}"), |_| {
+            install.arg(&dir).timeout(Duration::from_secs(600)).ok()
+        })?;
     }
-    Ok(script)
+    Ok(dir.join("node_modules"))
 }
 
 fn missing(packages: &[Package]) -> Vec<&'static str> {

@@ -19,6 +19,14 @@ const COMPLETE: &str = "complete";
 /// The folder with the programs of these packages, each given as `NAME=VERSION`; they are installed once a machine. `None` if the caller
 /// has to build them: there is no micromamba, or it failed, which is then printed.
 pub fn programs(packages: &[&str]) -> Result<Option<PathBuf>> {
+    required(packages).or_else(|error| {
+        println!("building them from source instead, because {error:#}");
+        Ok(None)
+    })
+}
+
+/// The same for programs that cannot be built: `None` if this machine takes nothing from conda-forge, and an error if that fails.
+pub fn required(packages: &[&str]) -> Result<Option<PathBuf>> {
     let refusal: OsString = std::env::var_os(FROM_SOURCE_VARIABLE).unwrap_or_default();
     if !refusal.is_empty() {
         return Ok(None);
@@ -30,10 +38,7 @@ pub fn programs(packages: &[&str]) -> Result<Option<PathBuf>> {
             return Ok(None);
         }
         let title: String = format!("install from conda-forge: {}", packages.join(", "));
-        if let Err(error) = progress::during(&title, |_| install(&home, &prefix, packages)) {
-            println!("building them from source instead, because {error:#}");
-            return Ok(None);
-        }
+        progress::during(&title, |_| install(&home, &prefix, packages))?;
     }
     Ok(Some(prefix.join("bin")))
 }

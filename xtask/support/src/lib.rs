@@ -11,6 +11,7 @@ mod hex;
 mod paths;
 pub mod product;
 pub mod progress;
+pub mod releases;
 pub mod steps;
 pub mod table;
 
