@@ -4,6 +4,7 @@
 //! - `killed.tar.xz`, `stopped.tar.xz`: the directory of a cluster that its `cairn dev` made, after a kill and after an orderly end;
 //! - `full.tar.xz`, if there is one: the same, killed after writes until ENOSPC. Its volume `aged` was written at random, and each block
 //!   holds its offset;
+//! - `states.tar.xz`, if there is one: two clusters and their bucket, see [`states`];
 //! - `exports.txt`: the SHA-256 of each of its exports;
 //! - `surface.txt`: commands, flags, JSON fields, metrics, fields of the control API, and settings.
 #![forbid(unsafe_code)]
@@ -11,6 +12,7 @@
 mod chart;
 mod kubernetes;
 mod references;
+mod states;
 mod stored;
 mod surface;
 

@@ -217,17 +217,17 @@ fn check(release: &Path, binaries: &Binaries, dir: &Path) -> Result<()> {
 
 /// The catalogue's log grows until every engine cuts it.
 fn cut(binaries: &Binaries, dir: &Path) -> Result<()> {
-    for iops in 100_000..100_000 + COMMANDS {
+    for quota in 1..=COMMANDS {
         let args: [&str; 7] = [
             "--engine",
             CONTROL,
-            "volume",
-            "limit",
-            "data",
-            "--iops",
-            &iops.to_string(),
+            "tenant",
+            "set",
+            "shop",
+            "--volumes",
+            &quota.to_string(),
         ];
-        wait::until("the limit is set", PATIENCE, || {
+        wait::until("the quota is set", PATIENCE, || {
             Tool::new(&binaries.cli).args(args).ok()
         })?;
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cairn_tests::cluster::with_fresh;
-use cairn_tests::{Cluster, ClusterOptions, Tool, metrics};
+use cairn_tests::{Cluster, ClusterOptions, Tool, metrics, schema};
 use serde_json::Value;
 
 /// Where the sources are that describe the control API and the settings.
@@ -65,7 +65,7 @@ fn print_the_list() -> Result<()> {
 fn surface() -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    protocol(&fs::read_to_string(source.join(PROTOCOL))?, &mut lines);
+    lines.extend(schema::declarations(&fs::read_to_string(source.join(PROTOCOL))?));
     settings(&fs::read_to_string(source.join(SETTINGS))?, &mut lines);
     with_fresh(&ClusterOptions::default(), |cluster| {
         commands(cluster, &[], &mut lines)?;
@@ -120,34 +120,6 @@ fn fields(path: &str, value: &Value, lines: &mut BTreeSet<String>) {
         }
         Value::Array(items) => items.iter().for_each(|item| fields(&format!("{path}[]"), item, lines)),
         _ => {}
-    }
-}
-
-/// Calls, and fields with their types and numbers.
-fn protocol(text: &str, lines: &mut BTreeSet<String>) {
-    let code = text.lines().map(|line| line.split("//").next().unwrap_or_default());
-    // A short message stands on one line.
-    let code = code
-        .collect::<Vec<_>>()
-        .join("\n")
-        .replace('{', "{\n")
-        .replace(';', ";\n");
-    let mut message = "";
-    for line in code.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words[..] {
-            ["message" | "enum" | "service", name, ..] => message = name,
-            ["rpc", call, ..] => {
-                let call = call.split('(').next().unwrap_or_default();
-                lines.insert(format!("call {call}"));
-            }
-            [.., name, "=", number] => {
-                let kind = words[..words.len() - 3].join(" ");
-                let number = number.trim_end_matches(';');
-                lines.insert(format!("field {message}.{name} {number} {kind}"));
-            }
-            _ => {}
-        }
     }
 }
 
