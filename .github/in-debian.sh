@@ -29,6 +29,9 @@ options=(
     --ulimit memlock=-1
     --env CI=true
 )
+if micromamba=$(type -P micromamba); then
+    options+=(--volume "$micromamba:/usr/local/bin/micromamba:ro")
+fi
 # The compiler of benches/budget.json: with any other the instruction budget is only shown, and a new lint could block a release.
 exec docker run --rm "${options[@]}" "${go[@]}" rust:1.95.0-bookworm bash -euc '
     export PATH=/usr/local/go/bin:$PATH

@@ -27,6 +27,7 @@ use tools::Forwarded;
     cargo xtask demo --keep          and leave the cluster up to play with\n  \
     cargo xtask bench                fio on the raw disk and on Cairn, in turn\n  \
     cargo xtask faults --minutes 20  kill, stop, cut off and corrupt real engines for as long\n  \
+    cargo xtask check                lints, generated files, and the unit tests of changed crates\n  \
     cargo xtask test                 unit tests, real engines and clients, kills, the simulator\n  \
     cargo xtask test --all           all that must pass before a change lands\n\n\
     Debian packages that a command needs are installed by it, and named as they are.")]
@@ -37,6 +38,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Check a change quickly: format, tidy, Clippy, generated files, and the unit tests of changed crates.
+    Check,
     /// Run the tests: the first stage, or with --rest or --all everything that a change must pass.
     Test(test::Options),
     /// Install and build all that `.ci/run` will need, and run no test.
@@ -78,6 +81,7 @@ enum Command {
 
 fn main() -> ExitCode {
     cairn_support::exit_code(match Arguments::parse().command {
+        Command::Check => test::check(),
         Command::Test(options) => test::run(&options),
         Command::Prepare(options) => test::prepare(&options),
         Command::Contain(job) => job.run(),

@@ -8,7 +8,7 @@ use cairn_support::steps::Steps;
 use cairn_support::{cargo, product};
 use serde::Deserialize;
 
-use super::plan::{Check, Part, Work};
+use super::check::{Check, Part, Work};
 use super::workspace::{Target, Workspace, ask_cargo};
 use crate::sim;
 
@@ -49,25 +49,34 @@ pub(super) fn run(steps: &mut Steps, checks: &[&Check], workspace: &Workspace) -
             }
             Ok(())
         });
-    if checks.iter().any(|check| matches!(check.work, Work::Simulator(_))) {
+    if checks
+        .iter()
+        .any(|check| matches!(check.work, Work::Simulator(_) | Work::FreshSeeds(_)))
+    {
         is_built &= steps.run("build the optimised simulator", sim::build);
     }
     if checks.iter().any(|check| check.part == Part::Cost) {
         is_built &= steps.run("build the core for release", || product::build_cost().map(drop));
     }
-    (is_built && checks.iter().any(|check| !matches!(check.work, Work::Command(_)))).then_some(programs)
+    (is_built && checks.iter().any(|check| !check.is_command())).then_some(programs)
 }
 
 /// Cargo's arguments. `--tests` overrides `--test NAME`, so both together take two calls.
 fn calls(checks: &[&Check]) -> Vec<Vec<&'static str>> {
-    let mut programs: BTreeSet<&str> = checks.iter().flat_map(|check| check.programs).copied().collect();
+    // The program whose instructions are counted has a release build of its own.
+    let mut programs: BTreeSet<&str> = checks
+        .iter()
+        .filter(|check| check.part != Part::Cost)
+        .flat_map(|check| check.programs)
+        .copied()
+        .collect();
     let (mut suites, mut has_unit): (Vec<&str>, bool) = (Vec::new(), false);
     for check in checks {
         match check.work {
             Work::Unit(_) => has_unit = true,
             Work::Suite(name, _) => suites.extend(["--test", name]),
             Work::Program(name, _) => drop(programs.insert(name)),
-            Work::Command(_) | Work::Simulator(_) => {}
+            Work::Command(_) | Work::Simulator(_) | Work::FreshSeeds(_) => {}
         }
     }
     let mut calls: Vec<Vec<&str>> = Vec::new();

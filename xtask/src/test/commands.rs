@@ -30,6 +30,10 @@ pub(super) fn generated(_: &Variables) -> Result<Report> {
     })
 }
 
+pub(super) fn definitions(_: &Variables) -> Result<Report> {
+    crate::crdgen::check(root()).map(Into::into)
+}
+
 pub(super) fn clippy(_: &Variables) -> Result<Report> {
     run_cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
     // The suites, which `--all-targets` leaves out as `cargo test` does.

@@ -1,5 +1,6 @@
 //! The processes that a check consists of.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -10,9 +11,12 @@ use cairn_tests::Tool;
 use cairn_tests::binaries::DIR_VARIABLE;
 
 use super::build::{Programs, TestProgram};
-use super::needs::Variables;
-use super::plan::{Check, IGNORED, Work};
+use super::check::{Check, Stage, Work};
+use super::commit::Commit;
+use super::needs::{Variable, Variables};
+use super::plan::IGNORED;
 use crate::sim;
+use crate::tools::KUBE;
 
 /// Packages without I/O, threads or clocks. Their unit tests run in the background.
 const PURE: [&str; 8] = [
@@ -26,16 +30,27 @@ const PURE: [&str; 8] = [
     "cairn-sim",
 ];
 
-/// Fails if the check has fewer tests than the plan says, or one that is ignored without being listed there.
-pub(super) fn of(check: &Check, programs: &Programs, variables: &Variables) -> Result<Batch> {
+/// Fails if the check has fewer tests than the plan says, or one that is ignored without being listed there. Unit tests
+/// of the packages in `unchanged` are left out.
+pub(super) fn of(
+    check: &Check,
+    programs: &Programs,
+    variables: &Variables,
+    unchanged: &BTreeSet<&str>,
+) -> Result<Batch> {
     let built: PathBuf = target_dir().join("debug");
+    let own: Vec<Variable> = check
+        .environment
+        .iter()
+        .map(|(name, value)| (*name, value.into()))
+        .collect();
     let template: Job = Job {
         name: check.name.to_owned(),
         command: Vec::new(),
         dir: root().to_owned(),
-        variables: [variables, &[(DIR_VARIABLE, built.clone())]].concat(),
+        variables: [variables, &own, &[(DIR_VARIABLE, built.clone())]].concat(),
         load: check.load,
-        output: if check.load == Load::Machine {
+        output: if matches!(check.load, Load::Machine | Load::Long) {
             Output::Live
         } else {
             Output::AtEnd
@@ -50,16 +65,30 @@ pub(super) fn of(check: &Check, programs: &Programs, variables: &Variables) -> R
     };
     let (jobs, tests_min): (Vec<Job>, u64) = match check.work {
         Work::Command(_) => (Vec::new(), 0),
+        // The default folder may hold a developer's cluster.
+        Work::Program(KUBE, args) if check.stage == Stage::Long => {
+            let dir: String = format!("--dir={}", target_dir().join("cairn-kubernetes-long").display());
+            let fresh: Vec<Job> = plain(&built.join(KUBE), &["kube", "down", &dir]);
+            ([fresh, plain(&built.join(KUBE), &[args, &[&dir]].concat())].concat(), 0)
+        }
         Work::Program(name, args) => (plain(&built.join(name), args), 0),
         Work::Simulator(args) => (plain(&sim::optimised(), args), 0),
-        Work::Unit(tests_min) => (unit(programs, &template)?, tests_min),
+        Work::FreshSeeds(args) => {
+            let start: String = Commit::current()?.first_seed()?.to_string();
+            println!("the seeds start at {start}");
+            (plain(&sim::optimised(), &[args, &["--start", &start]].concat()), 0)
+        }
+        Work::Unit(tests_min) => (
+            unit(programs, &template, unchanged)?,
+            if unchanged.is_empty() { tests_min } else { 0 },
+        ),
         Work::Suite(name, tests_min) => {
             let is_it = |program: &&TestProgram| program.target.kind == "test" && program.target.name == name;
             let program: &TestProgram = programs
                 .iter()
                 .find(is_it)
                 .with_context(|| format!("cargo built no {name}"))?;
-            (suite(program, &template)?, tests_min)
+            (suite(check, program, &template)?, tests_min)
         }
     };
     let tests: u64 = jobs.iter().filter_map(|job| job.tests).sum();
@@ -73,32 +102,39 @@ pub(super) fn of(check: &Check, programs: &Programs, variables: &Variables) -> R
     })
 }
 
-fn unit(programs: &Programs, template: &Job) -> Result<Vec<Job>> {
+fn unit(programs: &Programs, template: &Job, unchanged: &BTreeSet<&str>) -> Result<Vec<Job>> {
     let mut jobs: Vec<Job> = Vec::new();
-    for program in programs.iter().filter(|program| program.target.is_tested) {
+    for program in programs
+        .iter()
+        .filter(|program| program.target.is_tested && !unchanged.contains(program.package.as_str()))
+    {
         let mut job: Job = whole(program, template)?;
         if PURE.contains(&program.package.as_str()) {
             job.load = Load::Background;
         }
-        jobs.extend((job.tests != Some(0)).then_some(job));
+        jobs.push(job);
     }
     jobs.sort_by_key(|job| std::cmp::Reverse(job.tests));
     Ok(jobs)
 }
 
-fn suite(program: &TestProgram, template: &Job) -> Result<Vec<Job>> {
+fn suite(check: &Check, program: &TestProgram, template: &Job) -> Result<Vec<Job>> {
     if template.load == Load::Background {
         return Ok(vec![whole(program, template)?]);
     }
     let one = |test: String| Job {
         name: format!("{} {test}", program.target.name),
         // What a test counted is worth seeing when it passes, too.
-        command: command(&program.path, &["--exact", &test, "--nocapture"]),
+        command: command(&program.path, &["--exact", &test, "--include-ignored", "--nocapture"]),
         dir: program.dir.clone(),
         tests: Some(1),
         ..template.clone()
     };
-    Ok(list(&program.path)?.into_iter().map(one).collect())
+    let tests: Vec<String> = match check.stage {
+        Stage::Long => list(&program.path, check.filter)?,
+        Stage::First | Stage::Rest => not_ignored(&program.path, check.filter)?,
+    };
+    Ok(tests.into_iter().map(one).collect())
 }
 
 /// All tests of a program in one process.
@@ -108,7 +144,7 @@ fn whole(program: &TestProgram, template: &Job) -> Result<Job> {
         command: command(&program.path, &[]),
         dir: program.dir.clone(),
         output: Output::Hidden,
-        tests: Some(list(&program.path)?.len() as u64),
+        tests: Some(not_ignored(&program.path, &[])?.len() as u64),
         ..template.clone()
     })
 }
@@ -120,28 +156,31 @@ fn command(program: &Path, args: &[&str]) -> Vec<OsString> {
         .collect()
 }
 
-/// The tests that the program runs.
-fn list(program: &Path) -> Result<Vec<String>> {
-    let ask = |more: &[&str]| Tool::new(program).args(["--list", "--format=terse"]).args(more).ok();
-    runnable(&ask(&[])?.stdout, &ask(&["--ignored"])?.stdout)
+fn list(program: &Path, filter: &[&str]) -> Result<Vec<String>> {
+    let listing: String = Tool::new(program)
+        .args(["--list", "--format=terse"])
+        .args(filter)
+        .ok()?
+        .stdout;
+    Ok(listing
+        .lines()
+        .filter_map(|line| line.strip_suffix(": test"))
+        .map(str::to_owned)
+        .collect())
 }
 
-fn runnable(all: &str, ignored: &str) -> Result<Vec<String>> {
-    let names = |listing: &str| -> Vec<String> {
-        listing
-            .lines()
-            .filter_map(|line| line.strip_suffix(": test"))
-            .map(str::to_owned)
-            .collect()
-    };
-    let ignored: Vec<String> = names(ignored);
-    for name in &ignored {
+fn not_ignored(program: &Path, filter: &[&str]) -> Result<Vec<String>> {
+    runnable(list(program, filter)?, &list(program, &["--ignored"])?)
+}
+
+fn runnable(all: Vec<String>, ignored: &[String]) -> Result<Vec<String>> {
+    for name in ignored {
         ensure!(
             IGNORED.contains(&name.as_str()),
             "{name} is marked #[ignore], so no stage runs it"
         );
     }
-    Ok(names(all).into_iter().filter(|name| !ignored.contains(name)).collect())
+    Ok(all.into_iter().filter(|name| !ignored.contains(name)).collect())
 }
 
 #[cfg(test)]
@@ -151,16 +190,16 @@ mod tests {
 
     #[test]
     fn a_test_cannot_be_switched_off_unnoticed() {
-        let known: String = format!("{}: test\n", IGNORED[0]);
-        assert_eq!(runnable(&format!("a::b: test\n{known}"), &known).unwrap(), ["a::b"]);
-        assert!(runnable("a::b: test\n", "a::b: test\n").is_err());
+        let all: [String; 2] = ["a::b", IGNORED[0]].map(str::to_owned);
+        assert_eq!(runnable(all.to_vec(), &all[1..]).unwrap(), ["a::b"]);
+        assert!(runnable(all.to_vec(), &all).is_err());
     }
 
     #[test]
     fn a_check_that_has_lost_tests_fails() {
         let unit: &Check = CHECKS.iter().find(|check| matches!(check.work, Work::Unit(_))).unwrap();
         assert!(
-            of(unit, &Vec::new(), &[])
+            of(unit, &Vec::new(), &[], &BTreeSet::new())
                 .unwrap_err()
                 .to_string()
                 .starts_with("it has 0 tests")

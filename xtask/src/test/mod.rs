@@ -1,32 +1,31 @@
-//! `cargo xtask test` and `cargo xtask prepare`: what must pass before a change lands.
+//! `cargo xtask check`, `cargo xtask test` and `cargo xtask prepare`: what must pass before a change lands.
 //!
-//! [`plan`] lists the checks. A run installs what the chosen ones need, runs those that cargo itself performs, builds the rest, and only
-//! then starts any test: no compiler competes with a test that runs in real time.
+//! [`plan`] lists the checks, and [`runner`] runs them.
 
 mod build;
+mod check;
 mod commands;
+mod commit;
 mod jobs;
+mod long;
 mod needs;
 mod passed;
 mod plan;
+mod runner;
+mod stress;
 mod workspace;
 
 use std::num::NonZero;
 use std::process::{Command, ExitStatus};
 
 use anyhow::{Result, ensure};
-use cairn_support::steps::{Batch, Report, Scheduler, Step, Steps};
-use cairn_support::{cargo, root, target_dir};
+use cairn_support::{cargo, root};
 use cairn_tests::binaries::{DIR_VARIABLE, outside_cargo};
 use clap::Args;
 
-use build::Programs;
-use needs::Provided;
-use passed::Inputs;
-use plan::{CHECKS, Check, Part, Stage, Work};
-use workspace::Workspace;
-
-const PASSED_BEFORE: &str = "it has passed on this machine with the same sources and compiler; --rerun runs it";
+use check::{ALL_PROGRAMS, Check, Part, Stage};
+use plan::CHECKS;
+use runner::{Runner, Skip};
 
 /// What `cargo xtask test` takes.
 #[derive(Debug, Args)]
@@ -34,18 +33,28 @@ const PASSED_BEFORE: &str = "it has passed on this machine with the same sources
     cargo xtask test                 unit tests, real engines and clients, kills, 40 simulated seeds\n  \
     cargo xtask test --rest          all else that a change must pass; needs Go\n  \
     cargo xtask test --only faults\n  \
-    cargo xtask test --only format --only tidy")]
+    cargo xtask test --long          the long forms; it takes hours, and resumes where it stopped\n  \
+    cargo xtask test --long --list   the commit at which each last passed")]
 pub(crate) struct Options {
     /// Instead of the first stage, the second: Clippy, all seeds, CSI, backups, virtual machines, Kubernetes.
     #[arg(long, conflicts_with = "all")]
     rest: bool,
-    /// Both stages.
+    /// Both stages. The steps of `cargo xtask check` come first, and the run ends if one of them fails.
     #[arg(long)]
     all: bool,
+    /// Instead of the stages, the long forms that have not passed at this commit: all, or the named ones.
+    #[arg(long, value_name = "FORM", num_args = 0.., value_parser = long::names(), conflicts_with_all = ["rest", "all", "stress", "jobs"])]
+    long: Option<Vec<String>>,
+    /// With --long: only list the forms, and the commit at which each last passed on this machine.
+    #[arg(long, requires = "long")]
+    list: bool,
+    /// Run the chosen suites of real processes three times, or so often, beside a CPU hog.
+    #[arg(long, value_name = "ROUNDS", num_args = 0..=1, default_missing_value = "3")]
+    stress: Option<NonZero<u32>>,
     /// Only these parts, in whichever stage they are; with --rest, what the second stage has of them.
     #[arg(long, value_enum)]
     only: Vec<Part>,
-    /// Also run the deterministic steps that have passed on this machine with the same inputs.
+    /// Also run the steps that have passed on this machine with the same inputs.
     #[arg(long)]
     rerun: bool,
     /// How many tests of real engines run at once. [default: two for each CPU, at most 8]
@@ -66,6 +75,10 @@ impl Options {
         let is_in_stage: bool = match check.stage {
             Stage::First => !self.rest,
             Stage::Rest => self.rest || self.all || !self.only.is_empty(),
+            Stage::Long => self
+                .long
+                .as_ref()
+                .is_some_and(|names| names.is_empty() || names.iter().any(|name| name == check.name)),
         };
         is_in_stage && (self.only.is_empty() || self.only.contains(&check.part))
     }
@@ -73,75 +86,58 @@ impl Options {
 
 /// Runs the checks asked for.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let wanted: Vec<&Check> = CHECKS.iter().filter(|check| options.wants(check)).collect();
+    let listed: &[Check] = if options.long.is_some() { long::FORMS } else { CHECKS };
+    let wanted: Vec<&Check> = listed.iter().filter(|check| options.wants(check)).collect();
     ensure!(
         !wanted.is_empty(),
-        "the second stage has none of these parts: leave --rest out"
+        "no step has one of these parts: leave out --rest or --long"
     );
-    let mut steps: Steps = Steps::default();
-    let workspace: Workspace = Workspace::read()?;
-    let mut due: Vec<(&Check, Option<Inputs>)> = Vec::new();
-    for check in wanted {
-        let inputs: Option<Inputs> = Inputs::of(check, &workspace);
-        match inputs
-            .as_ref()
-            .filter(|_| !options.rerun)
-            .and_then(Inputs::passed_before)
-        {
-            Some(tests) => steps.skip(check.name, PASSED_BEFORE, tests),
-            None => due.push((check, inputs)),
+    if options.list {
+        return long::list(&wanted);
+    }
+    let skip: Skip = if options.rerun || options.stress.is_some() {
+        Skip::Nothing
+    } else {
+        Skip::UnchangedChecks
+    };
+    let mut runner: Runner = Runner::new(skip, options.jobs)?;
+    if options.long.is_some() {
+        long::run(&mut runner, &wanted, options.rerun)?;
+    } else if let Some(rounds) = options.stress {
+        stress::run(&mut runner, &wanted, rounds)?;
+    } else if !options.all {
+        runner.run(&wanted)?;
+    } else if run_quick(&mut runner, &wanted)? {
+        for stage in [Stage::First, Stage::Rest] {
+            runner.run(&select(&wanted, |check| !check.is_quick && check.stage == stage))?;
         }
     }
-    let checks: Vec<&Check> = due.iter().map(|(check, _)| *check).collect();
-    let provided: Provided = needs::provide(&mut steps, &checks);
-    run_commands(&mut steps, &checks, &provided);
-    due.retain(|(check, _)| !matches!(check.work, Work::Command(_)));
-    if let Some(programs) = build::run(&mut steps, &checks, &workspace) {
-        run_jobs(&mut steps, options, due, (&workspace, &programs, &provided))?;
-    }
-    steps.finish()
+    runner.steps.finish()
 }
 
-fn run_commands(steps: &mut Steps, checks: &[&Check], provided: &Provided) {
-    for check in checks {
-        if let Work::Command(work) = check.work {
-            steps.run(check.name, || work(&provided.variables(check)?));
-        }
-    }
+/// `cargo xtask check`.
+pub(crate) fn check() -> Result<()> {
+    let mut runner: Runner = Runner::new(Skip::UnchangedCrates, None)?;
+    run_quick(&mut runner, &Vec::from_iter(CHECKS))?;
+    runner.steps.finish()
 }
 
-fn run_jobs(
-    steps: &mut Steps,
-    options: &Options,
-    due: Vec<(&Check, Option<Inputs>)>,
-    (workspace, programs, provided): (&Workspace, &Programs, &Provided),
-) -> Result<()> {
-    let (mut batches, mut started): (Vec<Batch>, Vec<(&Check, Option<Inputs>)>) = Default::default();
-    for (check, inputs) in due {
-        match provided
-            .variables(check)
-            .and_then(|variables| jobs::of(check, programs, &variables))
-        {
-            Ok(batch) => {
-                batches.push(batch);
-                started.push((check, inputs));
-            }
-            Err(error) => drop(steps.run(check.name, || Err::<Report, _>(error))),
+/// Runs the quick checks among these, and returns whether all have passed. No test is built while a lint fails.
+fn run_quick(runner: &mut Runner, checks: &[&Check]) -> Result<bool> {
+    for is_command in [true, false] {
+        runner.run(&select(checks, |check| {
+            check.is_quick && check.is_command() == is_command
+        }))?;
+        if runner.steps.ended().iter().any(|step| step.result.is_err()) {
+            println!("\nthe run ends here, because a step has failed");
+            return Ok(false);
         }
     }
-    println!();
-    let scheduler: Scheduler = Scheduler::new(target_dir().join("test-logs"), options.jobs);
-    let ended: &[Step] = steps.run_side_by_side(&scheduler, &batches);
-    for (step, (check, inputs)) in ended.iter().zip(started) {
-        // If a source was edited meanwhile, it is not known which of the two versions has passed.
-        if let Some(inputs) = inputs
-            && step.result.is_ok()
-            && Inputs::of(check, workspace).as_ref() == Some(&inputs)
-        {
-            inputs.record(step.counts.passed)?;
-        }
-    }
-    Ok(())
+    Ok(true)
+}
+
+fn select<'a>(checks: &[&'a Check], is_wanted: impl Fn(&Check) -> bool) -> Vec<&'a Check> {
+    checks.iter().copied().filter(|check| is_wanted(check)).collect()
 }
 
 /// Installs and builds all that both stages need, and runs no test.
@@ -152,19 +148,14 @@ pub(crate) fn prepare(options: &PrepareOptions) -> Result<()> {
         ensure!(status.success(), "not everything could be prepared");
         return Ok(());
     }
-    let mut steps: Steps = Steps::default();
+    let mut runner: Runner = Runner::new(Skip::Nothing, None)?;
     let checks: Vec<&Check> = CHECKS.iter().collect();
-    let workspace: Workspace = Workspace::read()?;
-    let provided: Provided = needs::provide(&mut steps, &checks);
-    build::run(&mut steps, &checks, &workspace);
+    runner.prepare(&checks);
     // These download or compile when they first run, and take seconds after that.
-    let warmed = |check: &&Check| matches!(check.part, Part::Generated | Part::Clippy | Part::Deny);
-    run_commands(
-        &mut steps,
-        &Vec::from_iter(checks.iter().copied().filter(warmed)),
-        &provided,
-    );
-    steps.finish()
+    runner.run(&select(&checks, |check| {
+        matches!(check.part, Part::Clippy | Part::Deny)
+    }))?;
+    runner.steps.finish()
 }
 
 /// Writes the pages of the manual that are made of what programs say of themselves.
@@ -172,7 +163,7 @@ pub(crate) fn references() -> Result<()> {
     let mut command: Command = cargo::command();
     command.args(["test", "--workspace", "--test", "released", "--", "references"]);
     command
-        .env(DIR_VARIABLE, cargo::build(plan::ALL_PROGRAMS)?)
+        .env(DIR_VARIABLE, cargo::build(ALL_PROGRAMS)?)
         .env("CAIRN_UPDATE", "1");
     cargo::run("write the references", &mut command)
 }

@@ -1,17 +1,21 @@
 //! What checks need besides Cairn's own programs. All of it is installed before any test starts, because tests run without a network.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::env;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
 use cairn_support::apt::{self, Package};
 use cairn_support::go::{self, Group, Origin};
-use cairn_support::steps::Steps;
+use cairn_support::releases::Release;
+use cairn_support::steps::{Report, Steps};
 use cairn_support::{caches, cargo, conda, progress};
+use cairn_tests::previous;
 use cairn_tests::vm::Kernel;
 
-use super::plan::Check;
+use super::check::Check;
 
 /// Environment variables that tell a check where its needs are.
 pub(super) type Variables = [Variable];
@@ -37,6 +41,10 @@ pub(super) enum Need {
     CsiSanity,
     S3,
     Kubernetes,
+    PreviousRelease,
+    FakeTime,
+    ObjectStores,
+    KeyServices,
 }
 
 const CLIENTS: [Package; 16] = [
@@ -73,6 +81,10 @@ impl Need {
             Self::CsiSanity => "csi-sanity",
             Self::S3 => "an S3 server",
             Self::Kubernetes => "Kubernetes",
+            Self::PreviousRelease => "the previous release",
+            Self::FakeTime => "libfaketime",
+            Self::ObjectStores => "MinIO, SeaweedFS and Azurite",
+            Self::KeyServices => "Vault and Moto",
         }
     }
 
@@ -86,15 +98,32 @@ impl Need {
             Self::Browser => &[apt::CHROMIUM],
             Self::Registry => &[apt::SKOPEO],
             Self::Kubernetes => &[apt::BUSYBOX, apt::CA_CERTIFICATES, apt::RUNC, apt::SOCAT],
-            Self::Prometheus | Self::Deny | Self::CsiSanity | Self::S3 => &[],
+            Self::FakeTime => &[apt::FAKETIME],
+            Self::Prometheus
+            | Self::Deny
+            | Self::CsiSanity
+            | Self::S3
+            | Self::PreviousRelease
+            | Self::ObjectStores
+            | Self::KeyServices => &[],
         }
     }
 
-    fn provide(self) -> Result<Vec<Variable>> {
+    /// `None` if it exists only on conda-forge, and this machine gets nothing from there.
+    fn provide(self) -> Result<Option<Vec<Variable>>> {
         apt::ensure(self.packages())?;
         let title: &str = self.title();
-        Ok(match self {
-            Self::Clients | Self::Valgrind => Vec::new(),
+        Ok(Some(match self {
+            Self::Clients | Self::Valgrind | Self::FakeTime => Vec::new(),
+            Self::PreviousRelease => vec![(previous::DIR_VARIABLE, Release::of(previous::COMMIT)?.programs()?)],
+            Self::ObjectStores => match conda::required(&["minio-server", "seaweedfs", "nodejs"])? {
+                Some(programs) => vec![in_path([programs, apt::npm("azurite@3")?.join(".bin")])?],
+                None => return Ok(None),
+            },
+            Self::KeyServices => match conda::required(&["vault", "moto"])? {
+                Some(programs) => vec![in_path([programs])?],
+                None => return Ok(None),
+            },
             Self::VirtualMachines => {
                 progress::during(title, |_| Kernel::Stock.fetch().and(Kernel::Newer.fetch())).map(|()| Vec::new())?
             }
@@ -118,27 +147,43 @@ impl Need {
                     go::ensure_built(&[Group::Cluster], Origin::Packages)?.join("helm"),
                 )]
             }
-        })
+        }))
     }
 }
 
-/// The needs that could be met.
+/// `PATH` with these folders in front.
+fn in_path(folders: impl IntoIterator<Item = PathBuf>) -> Result<Variable> {
+    let path: OsString = env::var_os("PATH").unwrap_or_default();
+    Ok((
+        "PATH",
+        env::join_paths(folders.into_iter().chain(env::split_paths(&path)))?.into(),
+    ))
+}
+
+/// What each need that did not fail has provided.
 #[derive(Debug, Default)]
-pub(super) struct Provided(BTreeMap<Need, Vec<Variable>>);
-
-/// Meets the needs of these checks, a step for each.
-pub(super) fn provide(steps: &mut Steps, checks: &[&Check]) -> Provided {
-    let mut provided: Provided = Provided::default();
-    for need in BTreeSet::from_iter(checks.iter().flat_map(|check| check.needs)) {
-        steps.run(&format!("install {}", need.title()), || {
-            provided.0.insert(*need, need.provide()?);
-            Ok(())
-        });
-    }
-    provided
-}
+pub(super) struct Provided(BTreeMap<Need, Option<Vec<Variable>>>);
 
 impl Provided {
+    /// Meets the remaining needs of these checks, a step for each.
+    pub(super) fn extend(&mut self, steps: &mut Steps, checks: &[&Check]) {
+        let needs = checks.iter().flat_map(|check| check.needs);
+        for need in BTreeSet::from_iter(needs.filter(|need| !self.0.contains_key(need))) {
+            steps.run(&format!("install {}", need.title()), || {
+                Ok(match self.0.entry(*need).or_insert(need.provide()?) {
+                    Some(_) => Report::Passed,
+                    None => Report::Skipped("that takes micromamba and conda-forge".to_owned()),
+                })
+            });
+        }
+    }
+
+    /// Why the check cannot run on this machine, if it cannot.
+    pub(super) fn lacking(&self, check: &Check) -> Option<String> {
+        let need: &Need = check.needs.iter().find(|need| self.0.get(need) == Some(&None))?;
+        Some(format!("it needs {}", need.title()))
+    }
+
     /// Fails if one of the check's needs could not be met.
     pub(super) fn variables(&self, check: &Check) -> Result<Vec<Variable>> {
         let mut all: Vec<Variable> = Vec::new();
@@ -146,6 +191,7 @@ impl Provided {
             all.extend_from_slice(
                 self.0
                     .get(need)
+                    .and_then(Option::as_ref)
                     .with_context(|| format!("it needs {}, whose installation failed", need.title()))?,
             );
         }

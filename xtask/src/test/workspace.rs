@@ -85,6 +85,24 @@ impl Workspace {
         Ok((&package.name, package.dir()))
     }
 
+    /// The name of the package that has this program or test program.
+    pub(super) fn package_of(&self, program: &str) -> Result<&str> {
+        let is_it = |target: &Target| target.name == program && matches!(target.kind.as_str(), "bin" | "test");
+        let package: Option<&Package> = self.packages.iter().find(|package| package.targets.iter().any(is_it));
+        Ok(&package
+            .with_context(|| format!("no package has the program {program}"))?
+            .name)
+    }
+
+    /// The name and the folder of each package that has unit tests.
+    pub(super) fn tested(&self) -> impl Iterator<Item = (&str, &Path)> {
+        let tested = self
+            .packages
+            .iter()
+            .filter(|package| package.targets.iter().any(|target| target.is_tested));
+        tested.map(|package| (package.name.as_str(), package.dir()))
+    }
+
     /// The folders of these packages and of all members that they depend on, directly or not.
     pub(super) fn folders(&self, names: &[&str]) -> Result<BTreeSet<&Path>> {
         let (mut found, mut open): (BTreeSet<&Path>, Vec<&str>) = (BTreeSet::new(), names.to_vec());

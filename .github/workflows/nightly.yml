@@ -1,0 +1,43 @@
+# Runs every long form, and the suites of real processes beside a CPU hog. The groups keep each job below GitHub's six hours.
+name: nightly
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+concurrency:
+  group: nightly
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    strategy:
+      fail-fast: false
+      matrix:
+        arguments:
+          - --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage
+          - --long kube-pools kube-scale kube-velero kube-throttled
+          - --long kube-full
+          - --long kube-e2e
+          - --long kube-year
+          - --long object-stores key-services mixed-large sleep copy-failovers freezes chaos
+          - --long memory-pressure migrations nfs-failovers
+          - --long sim sim-control-plane sim-aged sim-takeovers
+          - --long sim-reverts sim-idle sim-capped mutants
+          - --all --stress
+    steps:
+      # The previous release is built from the history.
+      - uses: actions/checkout@v4
+        with: {fetch-depth: 0, persist-credentials: false}
+      - uses: actions/setup-go@v5
+        with: {go-version: stable, cache: false}
+      # Without it, Kubernetes is built from source in the newest supported version.
+      - if: contains(matrix.arguments, 'object-stores')
+        uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none}
+      - run: sudo modprobe nfsv4
+      - run: .github/in-debian.sh --go cargo xtask test ${{ matrix.arguments }}
+      - if: failure() || cancelled()
+        uses: actions/upload-artifact@v4
+        with: {name: "logs-${{ strategy.job-index }}", path: target/test-logs}
