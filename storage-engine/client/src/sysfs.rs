@@ -176,20 +176,28 @@ pub fn below_loops(places: &Places, below: impl Fn(&Path) -> Option<String>) -> 
 }
 
 /// What speaks against a machine's own disk: its name, its kind, or the network between.
-fn made_for(name: &str, folder: &Path) -> Option<String> {
+fn made_for(name: &str, folder: &Path, depth: usize) -> Option<String> {
     if MADE.iter().any(|prefix| has_number(name, prefix)) {
         return Some("belongs to another storage system".to_owned());
     }
     if folder.join("md").exists() {
         return Some("is a RAID array".to_owned());
     }
-    let kind = text(&folder.join("dm/uuid"));
-    // Several paths to one disk are the disk.
-    if folder.join("dm").exists() && !kind.starts_with("mpath-") {
+    // A multipath device is as local as its paths.
+    if depth < STACK_MAX && text(&folder.join("dm/uuid")).starts_with("mpath-") {
+        let paths: Vec<String> = names(&folder.join("slaves"));
+        return paths
+            .iter()
+            .find_map(|path| made_for(path, &folder.with_file_name(path), depth + 1));
+    }
+    if folder.join("dm").exists() {
         return Some("is a logical volume".to_owned());
     }
     let place = folder.canonicalize().unwrap_or_default();
     let mut parts = place.components().map(|part| part.as_os_str().to_string_lossy());
+    if parts.clone().any(|part| part.starts_with("rport-")) {
+        return Some("is attached over Fibre Channel".to_owned());
+    }
     if parts.any(|part| has_number(&part, "session")) {
         return Some("is attached over iSCSI".to_owned());
     }
@@ -226,7 +234,7 @@ fn known(name: &str, folder: &Path, whole: Option<&KernelDevice>) -> KernelDevic
         sequence: whole.map_or_else(|| of("diskseq"), |whole| whole.sequence.clone()),
         // A blank partition is not free: systems with A/B updates keep one for their next version.
         made_for: whole.map_or_else(
-            || made_for(name, folder),
+            || made_for(name, folder, 0),
             |whole| Some(format!("is a partition of {}", whole.name)),
         ),
     }

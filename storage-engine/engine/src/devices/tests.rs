@@ -269,17 +269,26 @@ async fn blank_partitions_arrays_and_small_devices_are_claimed_only_by_name() {
 #[tokio::test]
 async fn a_blank_device_may_be_somebody_s_if_it_has_just_come_or_is_made_for_volumes() {
     let machine = Machine::new();
-    for name in ["sda", "rbd0", "drbd1", "zd16", "dm-0", "dm-1", "nvme1n1"] {
+    for name in ["sda", "rbd0", "drbd1", "zd16", "dm-0", "nvme1n1"] {
         machine.device(name, "8:0", LARGE_BYTES);
     }
     machine.write("sys/block/dm-0/dm/uuid", "LVM-x\n");
-    machine.write("sys/block/dm-1/dm/uuid", "mpath-36\n");
     machine.write("sys/block/nvme1n1/device/nvme1/transport", "tcp\n");
-    machine.device("sdb", "8:16", SIZE_BYTES);
-    machine.write("sys/devices/platform/host3/session1/sdb/size", "131072\n");
-    fs::remove_dir_all(machine.at("sys/block/sdb")).unwrap();
-    let place = machine.at("sys/devices/platform/host3/session1/sdb");
-    symlink(place, machine.at("sys/block/sdb")).unwrap();
+    for (name, transport) in [("sdb", "session1"), ("sdc", "rport-3:0-1")] {
+        let (link, place): (String, String) = (
+            format!("sys/block/{name}"),
+            format!("sys/devices/platform/host3/{transport}/{name}"),
+        );
+        machine.device(name, "8:16", SIZE_BYTES);
+        machine.write(&format!("{place}/size"), "131072\n");
+        fs::remove_dir_all(machine.at(&link)).unwrap();
+        symlink(machine.at(&place), machine.at(&link)).unwrap();
+    }
+    for (name, path) in [("dm-1", "sda"), ("dm-2", "sdb"), ("dm-3", "sdc"), ("dm-4", "nvme1n1")] {
+        machine.device(name, "8:0", LARGE_BYTES);
+        machine.write(&format!("sys/block/{name}/dm/uuid"), "mpath-36\n");
+        machine.write(&format!("sys/block/{name}/slaves/{path}"), "");
+    }
     let doubts = async || {
         let found = machine.look(&nobody()).await.into_iter();
         let doubts = found.map(|device| (device.name, device.doubt.unwrap_or_default()));
@@ -291,11 +300,15 @@ async fn a_blank_device_may_be_somebody_s_if_it_has_just_come_or_is_made_for_vol
     let expected = [
         ("dm-0", "logical volume"),
         ("dm-1", ""),
+        ("dm-2", "iSCSI"),
+        ("dm-3", "Fibre Channel"),
+        ("dm-4", "network (NVMe, tcp)"),
         ("drbd1", "another storage system"),
         ("nvme1n1", "network (NVMe, tcp)"),
         ("rbd0", "another storage system"),
         ("sda", ""),
         ("sdb", "iSCSI"),
+        ("sdc", "Fibre Channel"),
         ("zd16", "another storage system"),
     ];
     assert_eq!(there_from_the_start.len(), expected.len());
