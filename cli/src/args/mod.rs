@@ -7,6 +7,7 @@ mod cluster;
 mod copy;
 mod dev;
 mod disk;
+pub(crate) mod help;
 mod key;
 mod migrate;
 mod node;

@@ -71,18 +71,12 @@ fn references_are_fresh() -> Result<()> {
 /// What a command says of itself, and then all below it. What every command takes is told once.
 fn commands(program: &Path, path: &[&str], text: &mut String) -> Result<()> {
     let help = Tool::new(program).args(path).arg("--help").ok()?.stdout;
-    let (mut below, mut part) = (Vec::new(), "");
+    let mut part: &str = "";
     let mut told = String::new();
     for line in help.lines() {
         if line.ends_with(':') && !line.starts_with(' ') {
             part = line;
         }
-        let is_command = part == "Commands:" && line.starts_with("  ") && !line.starts_with("   ");
-        let name = line
-            .split_whitespace()
-            .next()
-            .filter(|name| is_command && *name != "help");
-        below.extend(name);
         if part != "Global options:" || path.is_empty() || line.starts_with("Examples:") {
             writeln!(told, "{}", line.trim_end())?;
         }
@@ -91,9 +85,7 @@ fn commands(program: &Path, path: &[&str], text: &mut String) -> Result<()> {
         .concat()
         .join(" ");
     write!(text, "\n## {name}\n\n```text\n{}\n```\n", told.trim_end())?;
-    below
-        .iter()
-        .try_for_each(|name| commands(program, &[path, &[*name]].concat(), text))
+    crate::surface::subcommands(&help).try_for_each(|name| commands(program, &[path, &[name]].concat(), text))
 }
 
 /// The metrics of engines, by their names.

@@ -88,24 +88,21 @@ fn commands(cluster: &Cluster, path: &[&str], lines: &mut BTreeSet<String>) -> R
     let help = Tool::new(&cluster.binaries().cli).args(path).arg("--help").ok()?.stdout;
     let name = [&["cairn"], path].concat().join(" ");
     lines.insert(format!("command {name}"));
-    let mut lists_commands = false;
-    for line in help.lines() {
-        let word = line.trim_start();
-        let is_heading = word.len() == line.len() && !line.is_empty();
-        lists_commands = (lists_commands && !is_heading) || line == "Commands:";
-        let first = word.split([' ', ',', '=']).next().unwrap_or_default();
-        if lists_commands {
-            // What goes on in a second line stands further right.
-            let is_command = line.starts_with("  ") && !line.starts_with("   ") && first != "help";
-            if is_command {
-                commands(cluster, &[path, &[first]].concat(), lines)?;
-            }
-        } else if word.starts_with('-') {
-            let flag = word.split([' ', ',', '=']).find(|part| part.starts_with("--"));
-            lines.extend(flag.map(|flag| format!("flag {name} {flag}")));
-        }
+    for option in help.lines().map(str::trim_start).filter(|line| line.starts_with('-')) {
+        let flag = option.split([' ', ',', '=']).find(|part| part.starts_with("--"));
+        lines.extend(flag.map(|flag| format!("flag {name} {flag}")));
     }
-    Ok(())
+    subcommands(&help).try_for_each(|below| commands(cluster, &[path, &[below]].concat(), lines))
+}
+
+/// The commands that a help text lists.
+pub(crate) fn subcommands(help: &str) -> impl Iterator<Item = &str> {
+    let sections = help.split("\n\n").filter_map(|section| section.split_once('\n'));
+    sections
+        .filter(|(heading, _)| heading.ends_with(':') && heading.to_lowercase().contains("commands"))
+        .flat_map(|(_, rows)| rows.lines())
+        .filter_map(|row| row.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !["", "help"].contains(name))
 }
 
 /// All fields of an answer, by their paths.

@@ -10,10 +10,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::{ExitCode, ExitStatus};
 
-use clap::Parser as _;
-
 use crate::args::{Cli, Command, CopyArgs, DiskCommand};
-use crate::args::{UsageArgs, VolumeCommand};
+use crate::args::{UsageArgs, VolumeCommand, help};
 use crate::error::CliError;
 use crate::kubernetes::kubectl::{Kubectl, cannot_run};
 use pod::Pod;
@@ -29,11 +27,17 @@ pub(crate) fn is_active() -> bool {
 
 /// This process's command line. Ends the process if it is wrong, or asks for help.
 pub fn parse() -> Cli {
+    let parsed = |words: Vec<OsString>| help::parse(&words).unwrap_or_else(|error| error.exit());
     if !is_active() {
-        return Cli::parse();
+        return parsed(std::env::args_os().collect());
     }
     let words = Words::sort(std::env::args_os().skip(1));
-    let mut cli = Cli::parse_from([OsString::from("kubectl cairn")].into_iter().chain(words.for_cairn));
+    let mut cli: Cli = parsed(
+        [OsString::from("kubectl cairn")]
+            .into_iter()
+            .chain(words.for_cairn)
+            .collect(),
+    );
     cli.global.kubectl_flags = words.for_kubectl;
     cli
 }
