@@ -28,6 +28,9 @@ pub(crate) struct Options {
     /// The cluster's folder. [default: cairn-kubernetes in the target directory; cairn-kubernetes-test for `test --short`]
     #[arg(long, value_name = "DIR", global = true)]
     dir: Option<PathBuf>,
+    /// Uses the folder cairn-kubernetes-scratch, and first removes a cluster that was left there.
+    #[arg(long, global = true, conflicts_with = "dir")]
+    scratch: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -110,10 +113,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     );
     // What a landing runs must not take the folder of a cluster that somebody has started with `kube up`.
     let name: &str = match &options.command {
+        _ if options.scratch => "cairn-kubernetes-scratch",
         Command::Test(acceptance::Options { short: true, .. }) | Command::TryRelease { .. } => "cairn-kubernetes-test",
         _ => "cairn-kubernetes",
     };
     let dir: PathBuf = options.dir.clone().unwrap_or_else(|| target_dir().join(name));
+    if options.scratch {
+        folder::remove(&dir)?;
+    }
     match &options.command {
         Command::Up(up) => start(dir, up),
         Command::Test(options) => acceptance::run(&dir, options),

@@ -49,10 +49,7 @@ pub(super) fn run(steps: &mut Steps, checks: &[&Check], workspace: &Workspace) -
             }
             Ok(())
         });
-    if checks
-        .iter()
-        .any(|check| matches!(check.work, Work::Simulator(_) | Work::FreshSeeds(_)))
-    {
+    if checks.iter().any(|check| matches!(check.work, Work::Simulator(_))) {
         is_built &= steps.run("build the optimised simulator", sim::build);
     }
     if checks.iter().any(|check| check.part == Part::Cost) {
@@ -76,7 +73,7 @@ fn calls(checks: &[&Check]) -> Vec<Vec<&'static str>> {
             Work::Unit(_) => has_unit = true,
             Work::Suite(name, _) => suites.extend(["--test", name]),
             Work::Program(name, _) => drop(programs.insert(name)),
-            Work::Command(_) | Work::Simulator(_) | Work::FreshSeeds(_) => {}
+            Work::Command(_) | Work::Simulator(_) => {}
         }
     }
     let mut calls: Vec<Vec<&str>> = Vec::new();

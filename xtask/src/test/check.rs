@@ -90,8 +90,6 @@ pub(super) enum Work {
     Program(&'static str, &'static [&'static str]),
     /// The optimised simulator, with its arguments.
     Simulator(&'static [&'static str]),
-    /// The optimised simulator, starting at a seed that is derived from the commit.
-    FreshSeeds(&'static [&'static str]),
 }
 
 /// One step of a run.
@@ -110,6 +108,8 @@ pub(super) struct Check {
     /// Arguments of the test harness that select some of a suite's tests.
     pub(super) filter: &'static [&'static str],
     pub(super) environment: &'static [(&'static str, &'static str)],
+    /// The flag by which its program gets a seed that is derived from the commit.
+    pub(super) seed_flag: Option<&'static str>,
     /// The parts of the manual that its verdict depends on.
     pub(super) pages: &'static [&'static str],
 }
@@ -126,6 +126,7 @@ pub(super) const fn check(stage: Stage, part: Part, name: &'static str, work: Wo
         is_quick: false,
         filter: &[],
         environment: &[],
+        seed_flag: None,
         pages: &["docs", "README.md"],
     }
 }
@@ -171,6 +172,13 @@ impl Check {
 
     pub(super) const fn environment(self, environment: &'static [(&'static str, &'static str)]) -> Self {
         Self { environment, ..self }
+    }
+
+    pub(super) const fn fresh_seed(self, flag: &'static str) -> Self {
+        Self {
+            seed_flag: Some(flag),
+            ..self
+        }
     }
 
     pub(super) const fn reads(self, pages: &'static [&'static str]) -> Self {

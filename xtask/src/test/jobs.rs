@@ -16,7 +16,6 @@ use super::commit::Commit;
 use super::needs::{Variable, Variables};
 use super::plan::IGNORED;
 use crate::sim;
-use crate::tools::KUBE;
 
 /// Packages without I/O, threads or clocks. Their unit tests run in the background.
 const PURE: [&str; 8] = [
@@ -57,27 +56,23 @@ pub(super) fn of(
         },
         tests: None,
     };
+    let seed: Option<String> = match check.seed_flag {
+        Some(flag) => Some(format!("{flag}={}", Commit::current()?.first_seed()?)),
+        None => None,
+    };
+    if let Some(seed) = &seed {
+        println!("{} runs with {seed}", check.name);
+    }
     let plain = |program: &Path, args: &[&str]| {
         vec![Job {
-            command: command(program, args),
+            command: command(program, &[args, seed.as_deref().as_slice()].concat()),
             ..template.clone()
         }]
     };
     let (jobs, tests_min): (Vec<Job>, u64) = match check.work {
         Work::Command(_) => (Vec::new(), 0),
-        // The default folder may hold a developer's cluster.
-        Work::Program(KUBE, args) if check.stage == Stage::Long => {
-            let dir: String = format!("--dir={}", target_dir().join("cairn-kubernetes-long").display());
-            let fresh: Vec<Job> = plain(&built.join(KUBE), &["kube", "down", &dir]);
-            ([fresh, plain(&built.join(KUBE), &[args, &[&dir]].concat())].concat(), 0)
-        }
         Work::Program(name, args) => (plain(&built.join(name), args), 0),
         Work::Simulator(args) => (plain(&sim::optimised(), args), 0),
-        Work::FreshSeeds(args) => {
-            let start: String = Commit::current()?.first_seed()?.to_string();
-            println!("the seeds start at {start}");
-            (plain(&sim::optimised(), &[args, &["--start", &start]].concat()), 0)
-        }
         Work::Unit(tests_min) => (
             unit(programs, &template, unchanged)?,
             if unchanged.is_empty() { tests_min } else { 0 },

@@ -123,7 +123,7 @@ impl Inputs {
 fn places<'a>(check: &Check, workspace: &'a Workspace) -> Result<BTreeSet<&'a Path>> {
     let own: Option<&str> = match check.work {
         Work::Suite(name, _) | Work::Program(name, _) => Some(name),
-        Work::Simulator(_) | Work::FreshSeeds(_) => Some(sim::PROGRAM),
+        Work::Simulator(_) => Some(sim::PROGRAM),
         Work::Command(_) | Work::Unit(_) => None,
     };
     let programs = check.programs.iter().copied().chain(own);

@@ -265,7 +265,9 @@ fn ready_cluster(dir: &Path, suites: &Path, options: &Options) -> Result<Cluster
         images.push(shared_filesystem::image()?);
         values.push(shared_filesystem::ENABLED);
     } else {
-        println!("this kernel has no NFS client (`modprobe nfsv4`): filesystems are tested as ReadWriteOnce only");
+        cairn_skip::skip(
+            "this kernel has no NFS client (`modprobe nfsv4`): filesystems are tested as ReadWriteOnce only",
+        );
     }
     let cluster = crate::cluster::up_from(
         Origin::Modules,

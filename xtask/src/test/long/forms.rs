@@ -4,7 +4,7 @@ use cairn_support::steps::Load;
 use cairn_tests::previous;
 
 use crate::test::check::Stage::Long;
-use crate::test::check::Work::{FreshSeeds, Program, Simulator, Suite};
+use crate::test::check::Work::{Program, Simulator, Suite};
 use crate::test::check::{ALL_PROGRAMS, Check, Part, WITH_DRIVER, Work, check};
 use crate::test::needs::Need::{
     Clients, Ganesha, KeyServices, Kubernetes, ObjectStores, PreviousRelease, Prometheus, S3, VirtualMachines,
@@ -32,36 +32,36 @@ const fn tests(part: Part, name: &'static str, program: &'static str, filter: &'
 /// Those that a landing covers least come first.
 #[rustfmt::skip]
 pub(in crate::test) const FORMS: &[Check] = &[
-    kube("kube-upgrade", &["kube", "year", "--months", "0", "--since", previous::COMMIT]),
-    kube("kube-undo", &["kube", "test", "--undo-only"]),
-    kube("kube-teams", &["kube", "test", "--teams-only"]),
-    kube("kube-shared", &["kube", "test", "--shared-only"]),
-    kube("kube-salvage", &["kube", "test", "--salvage-only"]),
-    kube("kube-pools", &["kube", "test", "--pools-only"]),
-    kube("kube-scale", &["kube", "test", "--scale-only"]),
-    kube("kube-velero", &["kube", "test", "--velero-only"]),
-    kube("kube-throttled", &["kube", "year", "--months", "0", "--throttle-cpu", "10", "--throttle-disk", "50"]),
-    kube("kube-e2e", &["kube", "e2e", "--anew"]),
+    kube("kube-upgrade", &["kube", "--scratch", "year", "--months", "0", "--since", previous::COMMIT]),
+    kube("kube-undo", &["kube", "--scratch", "test", "--undo-only"]),
+    kube("kube-teams", &["kube", "--scratch", "test", "--teams-only"]),
+    kube("kube-shared", &["kube", "--scratch", "test", "--shared-only"]),
+    kube("kube-salvage", &["kube", "--scratch", "test", "--salvage-only"]),
+    kube("kube-pools", &["kube", "--scratch", "test", "--pools-only"]),
+    kube("kube-scale", &["kube", "--scratch", "test", "--scale-only"]),
+    kube("kube-velero", &["kube", "--scratch", "test", "--velero-only"]),
+    kube("kube-throttled", &["kube", "--scratch", "year", "--months", "0", "--throttle-cpu", "10", "--throttle-disk", "50"]),
+    kube("kube-e2e", &["kube", "--scratch", "e2e", "--anew"]),
     tests(Part::Backups, "object-stores", "backups", &["--ignored", "stores::"]).needs(&[Clients, S3, ObjectStores]),
     tests(Part::Encryption, "key-services", "encryption", &["--ignored", "services::"]).needs(&[Clients, KeyServices]),
     tests(Part::Kernel, "memory-pressure", "kernel", &["--ignored", "relay::"]).needs(&[Clients, VirtualMachines]),
     tests(Part::Upgrade, "mixed-large", "faults", &["large::idle"]).needs(&[Clients, PreviousRelease]),
 
-    kube("kube-full", &["kube", "test"]),
-    kube("kube-year", &["kube", "year"]),
+    kube("kube-full", &["kube", "--scratch", "test"]),
+    kube("kube-year", &["kube", "--scratch", "year"]),
     tests(Part::Kernel, "migrations", "kernel", &["migration::"]).needs(&[Clients, VirtualMachines]).environment(&[("CAIRN_MIGRATIONS", "100")]),
     tests(Part::Nfs, "nfs-failovers", "nfs", &["failover::"])
         .needs(&[Clients, VirtualMachines, Ganesha]).environment(&[("CAIRN_FAILOVERS", "100"), ("CAIRN_FILESYSTEM", "ext4")]),
     tests(Part::Backups, "sleep", "backups", &["sleep::"]).needs(&[Clients, S3]).environment(&[("CAIRN_SLEEPS", "50")]),
     tests(Part::Backups, "copy-failovers", "backups", &["failovers::"]).needs(&[Clients, S3]).environment(&[("CAIRN_EVERY_STEP", "1")]),
     tests(Part::Csi, "freezes", "csi", &["freeze::frozen_snapshots"]).needs(&[Clients]).environment(&[("CAIRN_FREEZES", "200")]),
-    form(Part::Chaos, "chaos", Program("xtask", &["faults", "--minutes", "20"])).needs(&[Clients]).starts(WITH_DRIVER),
-    form(Part::Sim, "sim", FreshSeeds(&["--minutes", "60"])),
-    form(Part::Sim, "sim-control-plane", FreshSeeds(&["--control-plane", "--minutes", "60"])),
-    form(Part::Sim, "sim-aged", FreshSeeds(&["--aged", "--minutes", "60"])),
-    form(Part::Sim, "sim-reverts", FreshSeeds(&["--reverts", "--minutes", "60"])),
-    form(Part::Sim, "sim-idle", FreshSeeds(&["--idle", "--minutes", "60"])),
-    form(Part::Sim, "sim-capped", FreshSeeds(&["--capped", "--minutes", "60"])),
+    form(Part::Chaos, "chaos", Program("xtask", &["faults", "--minutes", "20"])).fresh_seed("--seed").needs(&[Clients]).starts(WITH_DRIVER),
+    form(Part::Sim, "sim", Simulator(&["--minutes", "60"])).fresh_seed("--start"),
+    form(Part::Sim, "sim-control-plane", Simulator(&["--control-plane", "--minutes", "60"])).fresh_seed("--start"),
+    form(Part::Sim, "sim-aged", Simulator(&["--aged", "--minutes", "60"])).fresh_seed("--start"),
+    form(Part::Sim, "sim-reverts", Simulator(&["--reverts", "--minutes", "60"])).fresh_seed("--start"),
+    form(Part::Sim, "sim-idle", Simulator(&["--idle", "--minutes", "60"])).fresh_seed("--start"),
+    form(Part::Sim, "sim-capped", Simulator(&["--capped", "--minutes", "60"])).fresh_seed("--start"),
     form(Part::Sim, "sim-takeovers", Suite("cluster", 1)).filter(&["takeover::"]).environment(&[("CAIRN_TAKEOVER_SEEDS", "5000")]),
     form(Part::Mutants, "mutants", Simulator(&["--mutants"])),
 ];
