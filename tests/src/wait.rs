@@ -11,7 +11,16 @@ const POLL: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
 
 /// Calls `probe` until it returns a value, or fails with `what` and the probe's last reason once `limit` has passed.
-pub fn until<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn until<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<T>) -> Result<T> {
+    poll(what, limit, POLL_MAX, probe)
+}
+
+/// The same for a wait that is measured: the pauses do not grow.
+pub fn timed<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<T>) -> Result<T> {
+    poll(what, limit, POLL, probe)
+}
+
+fn poll<T>(what: &str, limit: Duration, pause_max: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     loop {
         let probed: Instant = Instant::now();
@@ -22,6 +31,6 @@ pub fn until<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<T
         if start.elapsed() >= limit {
             bail!("{what}: not so after {limit:?}: {reason:#}");
         }
-        sleep((probed.elapsed() * 4).min(start.elapsed() / 10).clamp(POLL, POLL_MAX));
+        sleep((probed.elapsed() * 4).min(start.elapsed() / 10).clamp(POLL, pause_max));
     }
 }

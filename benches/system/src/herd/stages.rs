@@ -126,7 +126,7 @@ impl Herd {
 
     /// Waits until something holds and no replica moves.
     fn until(&self, what: &str, holds: impl Fn(&Health) -> bool) -> Result<()> {
-        wait::until(what, PATIENCE, || {
+        wait::timed(what, PATIENCE, || {
             sleep(Duration::from_millis(500));
             let health: Health = self.health()?;
             ensure!(
@@ -141,7 +141,7 @@ impl Herd {
 
     /// All volumes, once they are healthy.
     fn healthy_volumes(&self) -> Result<Vec<Volume>> {
-        wait::until("all volumes are healthy", PATIENCE / 10, || {
+        wait::timed("all volumes are healthy", PATIENCE / 10, || {
             let volumes: Vec<Volume> = self
                 .runtime
                 .block_on(self.client.clone().list_volumes(api::ListVolumesRequest::default()))?
@@ -159,7 +159,7 @@ impl Herd {
             .then(|| self.healthy_volumes())
             .transpose()?
             .map(|all| all.len());
-        wait::until("the watch is up to date", PATIENCE / 10, || {
+        wait::timed("the watch is up to date", PATIENCE / 10, || {
             sleep(Duration::from_secs(2));
             let (mut next, mut sent): (Option<api::WatchVolumesRequest>, usize) = (Some(self.watch.begin()), 0);
             while let Some(request) = next {

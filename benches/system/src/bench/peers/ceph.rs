@@ -222,7 +222,7 @@ impl Recovering for Ceph {
         if node != VICTIM {
             ceph(&self.conf, &["osd", "out", &VICTIM.to_string()])?;
         }
-        wait::until("Ceph has recovered", limit, || {
+        wait::timed("Ceph has recovered", limit, || {
             thread::sleep(POLL_PAUSE);
             // The new OSD is asked first: until it has peered, the others are clean without it.
             self.ensure_clean(node, &self.osds[VICTIM])?;

@@ -31,7 +31,7 @@ pub(super) fn idle(bed: &mut Testbed<'_>, rows: &mut Vec<Row>) -> Result<()> {
     let lost: Instant = Instant::now();
     bed.lose(bed.follower()?)?;
     // The rate leaves out detection and planning, which do not grow with the data.
-    let early_bytes: u64 = wait::until("the rebuild begins", SETUP_LIMIT, || {
+    let early_bytes: u64 = wait::timed("the rebuild begins", SETUP_LIMIT, || {
         let sent: u64 = bed.network.sent_to(SPARE)? - before;
         ensure!(sent >= MIB, "the spare has received {sent} bytes");
         Ok(sent)

@@ -170,7 +170,7 @@ impl<'a> Testbed<'a> {
     pub(super) fn lose(&mut self, node: usize) -> Result<()> {
         self.cluster.engines[node].kill()?;
         self.members = self.members.map(|member| if member == node { SPARE } else { member });
-        wait::until("the lost node is removed", SETUP_LIMIT, || {
+        wait::timed("the lost node is removed", SETUP_LIMIT, || {
             self.cairn()
                 .args(["cluster", "remove", &self.name(node)])
                 .ok()

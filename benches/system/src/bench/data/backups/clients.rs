@@ -105,7 +105,7 @@ impl Bench {
         let (began, mut worker): (Instant, Child) = (Instant::now(), self.command("restore main/data early").start()?);
         let read = || {
             let (mut new, mut old) = (
-                wait::until("the volume is there", Duration::from_secs(60), || connect("early"))?,
+                wait::timed("the volume is there", Duration::from_secs(60), || connect("early"))?,
                 connect("data")?,
             );
             let mut seconds: Vec<f64> = Vec::new();

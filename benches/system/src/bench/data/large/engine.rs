@@ -217,7 +217,7 @@ fn restart(engine: &mut Engine, round: u32) -> Result<f64> {
     let start: Instant = Instant::now();
     engine.kill()?;
     engine.start()?;
-    let found: Vec<u8> = wait::until("the aged volume serves", PATIENCE, || {
+    let found: Vec<u8> = wait::timed("the aged volume serves", PATIENCE, || {
         let mut client: Client = Client::connect(&engine.nbd_unix(), AGED)?;
         client.write(4096, &marker)?;
         client.read(0, 4096)
