@@ -6,12 +6,12 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::block::{BlockOp, BlockReply, ReadPiece};
 use cairn_api::ids::GroupId;
-use cairn_core::event::{Command, Decryption, DeviceId, Effect, Event, IoId};
+use cairn_core::event::{Decryption, DeviceId, Effect, Event, IoId};
 use cairn_reactor::{Machine, Opening, ReactorHandle};
 
 use crate::common;
@@ -444,39 +444,4 @@ fn a_stop_answers_what_is_in_flight() {
     stream.read_to_end(&mut rest).unwrap();
     assert_eq!(rest.len() % HEAD, 0, "no reply is cut in two");
     assert_eq!(reactor.counters().arena_bytes_used.load(Ordering::Relaxed), 0);
-}
-
-#[test]
-fn throughput_is_printed() {
-    let bench = Bench::new();
-    let (reactor, _) = bench.start_observed("disk", write_through(), Box::new(|_| {}));
-    for (depth, count) in [(1_u64, 2000_u64), (32, 20_000)] {
-        let mut stream = connect(&reactor);
-        let mut writer = stream.try_clone().unwrap();
-        let started = Instant::now();
-        let (permits, taken) = mpsc::sync_channel(depth as usize);
-        let writing = std::thread::spawn(move || {
-            let mut message = request(1, 0, 4096);
-            message.resize(HEAD + 4096, 9);
-            for tag in 0..count {
-                permits.send(()).unwrap();
-                message[8..16].copy_from_slice(&tag.to_le_bytes());
-                writer.write_all(&message).unwrap();
-            }
-        });
-        for _ in 0..count {
-            reply(&mut stream);
-            taken.recv().unwrap();
-        }
-        writing.join().unwrap();
-        let seconds = started.elapsed().as_secs_f64();
-        println!(
-            "durable 4 KiB writes over a unix socket, depth {depth}: {:.0} a second, {:.0} us each",
-            count as f64 / seconds,
-            seconds / count as f64 * depth as f64 * 1e6
-        );
-    }
-    reactor.command(Command::Inspect, Box::new(|_| ()));
-    reactor.stop();
-    reactor.join().unwrap();
 }
