@@ -84,12 +84,27 @@ pub(crate) fn upgrade_engines(cluster: &Cluster, tag: &str) -> Result<()> {
     })?;
     let described: String = UPGRADE.run("An upgrade is stuck", |line| run(cluster, line))?;
     ensure!(described.contains("UpToDate"), "{described}");
+    await_tag(cluster, tag, cluster.running_nodes().len())
+}
+
+/// Returns to the chart and the values before the last upgrade.
+pub(crate) fn roll_back(cluster: &Cluster) -> Result<()> {
+    cluster
+        .helm()
+        .args(["rollback", "cairn", "--namespace", NAMESPACE])
+        .timeout(PATIENCE)
+        .ok()
+        .map(drop)
+}
+
+/// Waits until exactly so many engines have an image with this tag.
+pub(crate) fn await_tag(cluster: &Cluster, tag: &str, engines: usize) -> Result<()> {
     let images: &str = "jsonpath={.items[*].spec.containers[0].image}";
     let label: &str = "app.kubernetes.io/component=engine";
-    patiently(&format!("every engine has the tag {tag}"), || {
+    patiently(&format!("{engines} engines have the tag {tag}"), || {
         let images: String = kubectl(cluster, &["get", "pods", "-n", NAMESPACE, "-o", images, "-l", label])?;
         let new = images.split_whitespace().filter(|image| image.ends_with(tag));
-        ensure!(new.count() == cluster.running_nodes().len(), "they are {images}");
+        ensure!(new.count() == engines, "they are {images}");
         Ok(())
     })
 }

@@ -14,6 +14,7 @@ mod machines;
 mod others;
 mod release;
 mod report;
+mod upgrade;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -58,7 +59,7 @@ pub(crate) struct Options {
     /// An image that was written before, instead of a new one.
     #[arg(long, value_name = "FILE")]
     image: Option<PathBuf>,
-    /// Begins with an earlier release, and upgrades it first: a revision of git, which is built once, or its folder `charts/cairn` and its image.
+    /// Begins with the previous release, and upgrades it first: a revision of git, which is built once, or its folder `charts/cairn` and its image.
     /// With `--months 0` the upgrade is all that happens.
     #[arg(long, num_args = 1..=2, value_names = ["REVISION|CHART", "IMAGE"])]
     since: Option<Vec<PathBuf>>,
@@ -91,9 +92,7 @@ pub(crate) fn run(dir: &Path, options: &Options) -> Result<()> {
                 println!("{}", stall::describe(&cluster.commands().join("kubectl")));
             }
             let upgraded = match &options.since {
-                Some(_) => progress::during("helm upgrade to today's release, all engines replaced", |_| {
-                    leave_earlier(&cluster, &recorders)
-                }),
+                Some(_) => upgrade::prove(&cluster, &recorders, EARLIER, TAGS[0]),
                 None => Ok(()),
             };
             let lived: Result<()> = upgraded
@@ -172,16 +171,6 @@ fn said(cluster: &Cluster, what: &str, chart: &Path, key: &str) -> Result<String
     let value = lines.find_map(|line| line.strip_prefix(key));
     let value = value.with_context(|| format!("{} has no {key}", chart.display()))?;
     Ok(value.trim().trim_matches('"').to_owned())
-}
-
-/// Upgrades under load, until no engine of the earlier release runs.
-fn leave_earlier(cluster: &Cluster, recorders: &Recorders) -> Result<()> {
-    installation::upgrade_engines(cluster, TAGS[0])?;
-    installation::await_ready(cluster)?;
-    crate::scenarios::keys::prove_private(cluster)?;
-    recorders.await_all()?;
-    recorders.read_again(cluster)?;
-    faults::all_is_well(cluster)
 }
 
 /// Lets the months of a report happen to a cluster, and sees that all is whole afterwards.

@@ -1,0 +1,103 @@
+//! From the previous release to today's under load: a canary that Helm rolls back, and then the whole upgrade.
+
+use anyhow::{Result, ensure};
+use cairn_support::progress;
+
+use crate::cluster::Cluster;
+use crate::scenarios::claims::claim;
+use crate::scenarios::recorders::Recorders;
+use crate::scenarios::typing::{self, await_fields, kubectl, patiently};
+use crate::scenarios::{faults, installation, keys};
+
+const READY: &str = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
+const UP_TO_DATE: &str = r#"{.status.conditions[?(@.type=="UpToDate")].reason}"#;
+/// What the old operator and driver reconcile first, and the new ones take over.
+const RESOURCES: &str = "apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshot
+metadata: {name: old}
+spec: {volumeSnapshotClassName: cairn, source: {persistentVolumeClaimName: old}}
+---
+apiVersion: cairn.storage/v1alpha1
+kind: SnapshotSchedule
+metadata: {name: old}
+spec: {schedule: '* * * * *', claims: {matchLabels: {release: old}}}
+---
+apiVersion: cairn.storage/v1alpha1
+kind: StorageQuota
+metadata: {name: old}
+spec: {volumes: 6}
+";
+
+/// `old` and `new` are the tags of the two images.
+pub(super) fn prove(cluster: &Cluster, recorders: &Recorders, old: &str, new: &str) -> Result<()> {
+    let settled = || -> Result<()> {
+        installation::await_ready(cluster)?;
+        recorders.await_all()?;
+        faults::all_is_well(cluster)
+    };
+    progress::during("a snapshot, a schedule and a quota of the old release", |_| {
+        create_resources(cluster)
+    })?;
+    progress::during("helm upgrade, paused after two engines", |_| {
+        installation::upgrade(
+            cluster,
+            &[&format!("image.tag={new}"), "cluster.spec.pauseUpgradeAfter=2"],
+        )?;
+        await_fields(cluster, "storagecluster/cairn", UP_TO_DATE, "UpgradePaused")?;
+        installation::await_tag(cluster, new, 2)?;
+        recorders.read_again(cluster)
+    })?;
+    progress::during("helm rollback", |_| {
+        installation::roll_back(cluster)?;
+        installation::await_tag(cluster, old, cluster.running_nodes().len())?;
+        settled()
+    })?;
+    progress::during("helm upgrade, all engines replaced", |_| {
+        installation::upgrade_engines(cluster, new)?;
+        settled()?;
+        keys::prove_private(cluster)
+    })?;
+    progress::during("the old resources still work", |_| verify_resources(cluster))
+}
+
+fn create_resources(cluster: &Cluster) -> Result<()> {
+    typing::apply(cluster, "old", &claim("old", ""))?;
+    typing::typed(cluster, "label pvc/old release=old")?;
+    shell(cluster, "old", "echo before > /data/word && sync")?;
+    typing::apply(cluster, "resources", RESOURCES)?;
+    await_fields(cluster, "volumesnapshot/old", "{.status.readyToUse}", "true")?;
+    await_fields(cluster, "storagequota/old", READY, "True")?;
+    shell(cluster, "old", "echo after > /data/word && sync").map(drop)
+}
+
+fn verify_resources(cluster: &Cluster) -> Result<()> {
+    let before: String = typing::get(cluster, "volumesnapshots", "{.items[*].metadata.name}")?;
+    let source: &str = "  dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: old}";
+    typing::apply(cluster, "restored", &claim("restored", source))?;
+    for (pod, expected) in [("restored", "before"), ("old", "after")] {
+        let found: String = shell(cluster, pod, "cat /data/word")?;
+        ensure!(found == expected, "PVC {pod} holds '{found}'");
+    }
+    typing::apply(cluster, "seventh", &claim("seventh", ""))?;
+    patiently("the quota refuses a seventh volume", || {
+        let events: String = typing::typed(cluster, "events --for pvc/seventh")?;
+        ensure!(events.contains("quota"), "{events}");
+        Ok(())
+    })?;
+    patiently("the schedule takes another snapshot", || {
+        let ready: String = typing::get(
+            cluster,
+            "volumesnapshots",
+            "{.items[?(@.status.readyToUse==true)].metadata.name}",
+        )?;
+        ensure!(ready.split(' ').any(|name| !before.contains(name)), "there are {ready}");
+        Ok(())
+    })?;
+    ["seventh", "restored", "resources", "old"]
+        .into_iter()
+        .try_for_each(|name| typing::delete(cluster, name))
+}
+
+fn shell(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
+    kubectl(cluster, &["exec", pod, "--", "sh", "-c", script])
+}
