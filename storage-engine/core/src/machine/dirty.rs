@@ -27,7 +27,7 @@ impl Dirty {
 
     /// Those that were noted until now are due, each once and in order.
     pub(super) fn begin_round(&mut self) {
-        debug_assert!(self.due.is_empty(), "a round is driven to its end");
+        assert!(self.due.is_empty(), "a round is driven to its end");
         std::mem::swap(&mut self.due, &mut self.noted);
         self.due.sort_unstable_by(|one, other| other.cmp(one));
         self.due.dedup();
