@@ -9,6 +9,7 @@
 //! | [`modules`] | a core whose modules stand in an order |
 //! | [`words`] | nothing left for later |
 //! | [`skips`] | tests that cannot pass by returning early |
+//! | [`assertions`] | no assertion that never runs |
 //! | [`headers`] | every file says what it is |
 //! | [`settings`] | every configuration key explained |
 //! | [`pages`] | pages that name what exists |
@@ -17,6 +18,7 @@
 //! | [`prose`] | pages whose diffs can be read |
 
 mod anchors;
+mod assertions;
 mod banned;
 mod dialect;
 mod direction;
@@ -64,7 +66,7 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [Rule; 13] = [
+const RULES: [Rule; 14] = [
     lengths::check,
     safety::check,
     banned::check,
@@ -72,6 +74,7 @@ const RULES: [Rule; 13] = [
     modules::check,
     words::check,
     skips::check,
+    assertions::check,
     headers::check,
     settings::check,
     pages::check,
