@@ -1,10 +1,13 @@
 //! Tables for people. The first column is set to the left, the others to the right.
 
+use std::io::{self, Write};
+
 use comfy_table::{CellAlignment, Table, presets};
 
 /// Prints `rows` under `head`.
 pub fn print(head: &[&str], rows: &[Vec<String>]) {
-    println!("{}", layout(head, rows));
+    // The reader may be `head`, which closes the pipe early.
+    let _ = writeln!(io::stdout(), "{}", layout(head, rows));
 }
 
 fn layout(head: &[&str], rows: &[Vec<String>]) -> String {
