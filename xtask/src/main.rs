@@ -8,7 +8,6 @@ mod faults;
 mod fuzz;
 mod sim;
 mod test;
-mod tidy;
 mod tools;
 
 use std::process::ExitCode;
@@ -93,7 +92,7 @@ fn main() -> ExitCode {
         Command::Image(_) | Command::Package(_) | Command::Release(_) => tools::forward(tools::RELEASE),
         Command::References => test::references(),
         Command::Crdgen => crdgen::run(root()),
-        Command::Tidy => tidy::run(root()),
+        Command::Tidy => tools::forward(tools::TIDY),
         Command::Proto(_) => tools::forward(tools::PROTO),
         Command::Fuzz(options) => fuzz::run(&options),
     })

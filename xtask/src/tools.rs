@@ -17,6 +17,8 @@ pub(crate) const BENCH: &str = "xtask-bench";
 pub(crate) const RELEASE: &str = "xtask-release";
 /// `xtask/proto`.
 pub(crate) const PROTO: &str = "xtask-proto";
+/// `xtask/tidy`.
+pub(crate) const TIDY: &str = "xtask-tidy";
 
 /// Arguments that the other program parses, `--help` included.
 #[derive(Debug, Args)]

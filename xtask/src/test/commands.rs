@@ -9,25 +9,18 @@ use cairn_tests::Tool;
 use cairn_tests::command::Ran;
 
 use super::needs::{DENY_VARIABLE, Variables, find};
-use crate::tools::PROTO;
+use crate::tools::{PROTO, TIDY};
 
 pub(super) fn format(_: &Variables) -> Result<Report> {
     run_cargo(&["fmt", "--all", "--", "--check"])
 }
 
 pub(super) fn tidy(_: &Variables) -> Result<Report> {
-    progress::during("the rules of style", |_| crate::tidy::run(root())).map(Into::into)
+    run_tool(TIDY, &[], "a rule of style is broken")
 }
 
 pub(super) fn generated(_: &Variables) -> Result<Report> {
-    let mut command: Command = Command::new(cargo::build(&[PROTO])?.join(PROTO));
-    progress::during("generate and compare", |_| {
-        ensure!(
-            command.args(["proto", "--check"]).status()?.success(),
-            "a generated file is out of date"
-        );
-        Ok(Report::Passed)
-    })
+    run_tool(PROTO, &["proto", "--check"], "a generated file is out of date")
 }
 
 pub(super) fn definitions(_: &Variables) -> Result<Report> {
@@ -83,4 +76,12 @@ fn run_deny(variables: &Variables, checks: &[&str]) -> Result<Ran> {
 
 fn run_cargo(args: &[&str]) -> Result<Report> {
     cargo::run(&format!("cargo {}", args.join(" ")), cargo::command().args(args)).map(Into::into)
+}
+
+fn run_tool(program: &str, args: &[&str], failure: &str) -> Result<Report> {
+    let mut command: Command = Command::new(cargo::build(&[program])?.join(program));
+    progress::during(program, |_| {
+        ensure!(command.args(args).status()?.success(), "{failure}");
+        Ok(Report::Passed)
+    })
 }

@@ -11,7 +11,7 @@ use super::check::{ALL_PROGRAMS, Check, ENGINES, Part, WITH_DRIVER, check, deter
 use super::commands;
 use super::needs::Need;
 use crate::sim;
-use crate::tools::{BENCH, KUBE, PROTO, RELEASE};
+use crate::tools::{BENCH, KUBE, PROTO, RELEASE, TIDY};
 
 /// Seeds 1 to 320 decide a landing: the first 40 in the first stage. There is no time limit, so that every machine comes to the same
 /// verdict. Fresh seeds are for `cargo xtask sim`.
@@ -38,7 +38,7 @@ pub(super) const IGNORED: [&str; 10] = [
 #[rustfmt::skip]
 pub(super) const CHECKS: &[Check] = &[
     check(First, Part::Format, "format", Command(commands::format)).quick(),
-    check(First, Part::Tidy, "tidy", Command(commands::tidy)).quick(),
+    check(First, Part::Tidy, "tidy", Command(commands::tidy)).starts(&[TIDY]).quick(),
     suite(First, Part::Faults, "kill, stop, restart", "faults", 52),
     suite(First, Part::Encryption, "encrypted volumes", "encryption", 4),
     suite(First, Part::Snapshots, "snapshots", "snapshots", 15),

@@ -16,6 +16,8 @@
 //! | [`anchors`] | links to headings that exist |
 //! | [`dialect`] | pages and help in the field's words |
 //! | [`prose`] | pages whose diffs can be read |
+#![forbid(unsafe_code)]
+#![expect(clippy::print_stdout, reason = "the findings are its output")]
 
 mod anchors;
 mod assertions;
@@ -35,6 +37,7 @@ mod words;
 
 use std::fmt;
 use std::path::Path;
+use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
@@ -83,8 +86,12 @@ const RULES: [Rule; 14] = [
     prose::check,
 ];
 
+fn main() -> ExitCode {
+    cairn_support::exit_code(run(cairn_support::root()))
+}
+
 /// Checks the whole tree below `root` and prints what breaks a rule.
-pub(crate) fn run(root: &Path) -> Result<()> {
+fn run(root: &Path) -> Result<()> {
     let tree = Tree::read(root)?;
     let findings = check(&tree);
     for finding in &findings {

@@ -23,7 +23,7 @@ const LAYERS: [&[&str]; 13] = [
     &["cairn-engine", "cairn-cli", "cairn-csi", "cairn-operator"],
     &["cairn-tests"],
     &["cairn-support"],
-    &["cairn-features", "cairn-proto", "cairn-release"],
+    &["cairn-features", "cairn-proto", "cairn-release", "cairn-tidy"],
     &["cairn-kubernetes-tests", "cairn-system-benches"],
     &["xtask"],
 ];

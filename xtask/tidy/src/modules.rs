@@ -191,7 +191,7 @@ const SYSTEM_BENCHES_ROWS: Rows = &[&["callgrind"], &["bench", "cost", "herd"], 
 
 const XTASK: &str = "xtask/src";
 const XTASK_ROWS: Rows = &[
-    &["crdgen", "demo", "faults", "fuzz", "sim", "tidy", "tools"],
+    &["crdgen", "demo", "faults", "fuzz", "sim", "tools"],
     &["test"],
     &["main"],
 ];
