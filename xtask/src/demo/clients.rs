@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cairn_support::{progress, root};
 use cairn_tests::{Cluster, Tool, image};
 
@@ -19,7 +19,6 @@ const RANDOM_BYTES: &str = "64M";
 /// The image that the volume `image` must hold from now on.
 pub(super) struct Image {
     dir: PathBuf,
-    sha256: String,
 }
 
 /// Shows the volume to each client.
@@ -37,7 +36,7 @@ pub(super) fn run(cluster: &Cluster, report: &mut Report) -> Result<Image> {
     let dir = cluster.dir().join("image");
     let made = progress::during("an ext4 image of 256 MiB with real files", |_| make(&dir))?;
     progress::during(
-        "nbdcopy: image in, image out, SHA-256 equal, e2fsck clean",
+        "nbdcopy: image in, image out, every byte equal, e2fsck clean",
         |activity| {
             let file = dir.join("image.ext4");
             activity.say("nbdcopy: image in");
@@ -55,7 +54,7 @@ pub(super) fn run(cluster: &Cluster, report: &mut Report) -> Result<Image> {
 
 /// Reads the image once more, after everything that happened meanwhile.
 pub(super) fn verify_again(cluster: &Cluster, report: &mut Report, made: &Image) -> Result<()> {
-    progress::during("nbdcopy: image out, SHA-256 still equal", |_| {
+    progress::during("nbdcopy: image out, every byte still equal", |_| {
         check(made, &cluster.engines[0].uri("image"))
     })?;
     report.blocks_verified += IMAGE_BLOCKS;
@@ -84,15 +83,12 @@ fn make(dir: &Path) -> Result<Image> {
         .args(["if=/dev/urandom", "bs=1M", "count=64", "status=none"])
         .arg(of(&random))
         .ok()?;
-    let image = image::ext4(dir, IMAGE_BYTES, &source)?;
+    image::ext4(dir, IMAGE_BYTES, &source)?;
     ensure!(
         fs::metadata(&random)?.len() == 64 << 20,
         "the random file is not {RANDOM_BYTES}"
     );
-    Ok(Image {
-        dir: dir.to_path_buf(),
-        sha256: image::sha256(&image)?,
-    })
+    Ok(Image { dir: dir.to_path_buf() })
 }
 
 fn of(path: &Path) -> String {
@@ -106,12 +102,11 @@ fn check(made: &Image, uri: &str) -> Result<()> {
         fs::remove_file(&copy)?;
     }
     Tool::new("nbdcopy").arg(uri).arg(&copy).ok()?;
-    let found = image::sha256(&copy)?;
-    ensure!(
-        found == made.sha256,
-        "the image came back with SHA-256 {found}, it went in with {}",
-        made.sha256
-    );
+    Tool::new("cmp")
+        .arg(made.dir.join("image.ext4"))
+        .arg(&copy)
+        .ok()
+        .context("the image came back changed")?;
     image::fsck(&copy)
 }
 

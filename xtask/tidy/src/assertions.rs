@@ -3,6 +3,7 @@
 use super::Finding;
 use super::source::{Manifest, Tree};
 
+const SPELLINGS: [&str; 3] = ["debug_assert!", "debug_assert_", "debug_assertions"];
 const REMEDY: &str = "Cargo.toml turns debug assertions off for this crate: use `assert!`";
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
@@ -20,7 +21,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     {
         let lines = (1..)
             .zip(source.text.lines())
-            .filter(|(_, line)| line.contains("debug_assert"));
+            .filter(|(_, line)| SPELLINGS.iter().any(|word| line.contains(word)));
         findings.extend(lines.map(|(number, _)| Finding::new(&source.path, number, REMEDY)));
     }
     findings
