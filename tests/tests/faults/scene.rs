@@ -51,12 +51,17 @@ pub(crate) fn load_through_gateway(cluster: &Cluster) -> Result<Load> {
 
 /// [`load_through_gateway`] with another plan.
 pub(crate) fn load_with(cluster: &Cluster, plan: Plan) -> Result<Load> {
+    load_on(cluster, BLOCKS, plan)
+}
+
+/// [`load_with`] on the first blocks only.
+pub(crate) fn load_on(cluster: &Cluster, blocks: u64, plan: Plan) -> Result<Load> {
     cluster.create_volume(VOLUME, BLOCKS * 4096)?;
     cluster.lead_elsewhere(VOLUME, GATEWAY)?;
     let load = Load::start(
         &cluster.engines[GATEWAY].nbd_tcp(),
         VOLUME,
-        Ledger::new(1, 0, BLOCKS),
+        Ledger::new(1, 0, blocks),
         plan,
     )?;
     progresses(&load)?;

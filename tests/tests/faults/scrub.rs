@@ -15,6 +15,8 @@ use crate::scene;
 const BLOCK: usize = 4096;
 /// Blocks that are written once, and not read until the end.
 const QUIET: usize = 96;
+/// Blocks under load. A scrub yields to clients, so with many of them each pass would give the next more to read.
+const BUSY: u64 = 256;
 /// So far from the disk's beginning they are, as they are the first that is written.
 const SEARCHED: usize = 96 << 20;
 
@@ -70,7 +72,7 @@ fn rot_that_nobody_reads_is_found_and_repaired_under_load() -> Result<()> {
         let found: Vec<Vec<u64>> = wait::until("every replica has every block", scene::PATIENCE, || {
             (0..3).map(|engine| places(disk_of(cluster, engine))).collect()
         })?;
-        let load = scene::load_through_gateway(cluster)?;
+        let load = scene::load_on(cluster, BUSY, scene::plan())?;
         let rotten = |engine: usize| (0..QUIET).filter(move |number| number % 3 == engine);
         for (engine, places) in found.iter().enumerate() {
             let file = OpenOptions::new().write(true).open(disk_of(cluster, engine))?;
