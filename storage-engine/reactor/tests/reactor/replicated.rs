@@ -280,12 +280,7 @@ fn an_encrypted_volume_reads_as_written_and_is_on_no_disk() {
         );
         drop(stream);
         trio.stop();
-        let holds = |path: &PathBuf| {
-            let bytes = std::fs::read(path).unwrap();
-            bytes
-                .chunks(4096)
-                .any(|block| block.windows(mark.len()).any(|window| window == mark))
-        };
+        let holds = |path: &PathBuf| cairn_history::bulk::count(&std::fs::read(path).unwrap(), &mark) > 0;
         assert_eq!(paths.iter().filter(|path| holds(path)).count(), expected);
     }
 }
