@@ -39,8 +39,7 @@ struct Package {
 impl Inventory {
     /// Adds the Debian packages that these files belong to.
     pub(super) fn add_debian(&mut self, system: &System, files: &[PathBuf]) -> Result<()> {
-        for file in files {
-            let name = owner(system, &system.inside(file)?)?;
+        for name in owners(system, files)? {
             let version = system
                 .dpkg_query()
                 .args(["--show", "--showformat=${Version}", &name])
@@ -184,16 +183,28 @@ impl Inventory {
     }
 }
 
-/// The Debian package that a file belongs to. Packages may know it by its path from before `/lib` moved into `/usr`.
-fn owner(system: &System, file: &Path) -> Result<String> {
-    let old = Path::new("/").join(file.strip_prefix("/usr").unwrap_or(file));
-    for path in [file, &old] {
-        let found = system.dpkg_query().arg("--search").arg(path).run()?;
-        if let Some((name, _)) = found.stdout.split_once(": ").filter(|_| found.code == Some(0)) {
-            return Ok(name.to_owned());
-        }
-    }
-    anyhow::bail!("{} belongs to no Debian package", file.display())
+/// The Debian packages that these files belong to. Each query reads the file lists of all packages, so there is only one.
+fn owners(system: &System, files: &[PathBuf]) -> Result<BTreeSet<String>> {
+    // A package may know a file by its path from before `/lib` moved into `/usr`.
+    let spellings = |file: &PathBuf| -> Result<[PathBuf; 2]> {
+        let file: PathBuf = system.inside(file)?;
+        let old: PathBuf = Path::new("/").join(file.strip_prefix("/usr").unwrap_or(&file));
+        Ok([file, old])
+    };
+    let paths: Vec<[PathBuf; 2]> = files.iter().map(spellings).collect::<Result<_>>()?;
+    let listing: String = system.dpkg_query().arg("--search").args(paths.concat()).run()?.stdout;
+    // Lines about diversions have several words in place of a package's name.
+    let lines = listing.lines().filter_map(|line| line.split_once(": "));
+    let found: BTreeMap<&Path, &str> = lines
+        .filter(|(name, _)| !name.contains(' '))
+        .map(|(name, path)| (Path::new(path), name))
+        .collect();
+    let owner = |paths: &[PathBuf; 2]| -> Result<String> {
+        let name: Option<&str> = paths.iter().find_map(|path| found.get(path.as_path()).copied());
+        name.map(str::to_owned)
+            .with_context(|| format!("{} belongs to no Debian package", paths[0].display()))
+    };
+    paths.iter().map(owner).collect()
 }
 
 /// The short names of the licences that a package's copyright file names; few old ones have no fields.
