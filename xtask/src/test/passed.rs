@@ -3,12 +3,13 @@
 //! That is: the check's definition; every file of the packages whose programs it runs, and of the members below them; the pages that
 //! it reads; the lock file and all manifests, which fix the other crates and the profiles; the compiler and the C library; and the
 //! environment variables that change a build or a test. A suite of real processes also depends on the test tools, the chart, the
-//! kernel and Debian's installed packages. Only a pass without skipped tests is recorded.
+//! kernel and Debian's installed packages. Only a pass without skipped tests is recorded, and a later failure removes it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -33,7 +34,8 @@ const OF_REAL: [&str; 6] = [
 ];
 const OF_MACHINE: [&str; 2] = ["/proc/version", "/var/lib/dpkg/status"];
 /// Files outside a package's folder that its unit tests read.
-const READ_BY_UNIT_TESTS: [(&str, &[&str]); 6] = [
+const READ_BY_UNIT_TESTS: [(&str, &[&str]); 7] = [
+    ("cairn-cli", &["tests/tests/backups/format-1.tar.xz"]),
     (
         "cairn-core",
         &[
@@ -113,6 +115,13 @@ impl Inputs {
         fs::read_to_string(&self.0).ok()?.parse().ok()
     }
 
+    pub(super) fn forget(&self) -> Result<()> {
+        match fs::remove_file(&self.0) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => Ok(removed?),
+        }
+    }
+
     pub(super) fn record(&self, tests: u64) -> Result<()> {
         fs::create_dir_all(self.0.parent().context("a file in no folder")?)?;
         Ok(fs::write(&self.0, tests.to_string())?)
@@ -136,7 +145,7 @@ fn places<'a>(check: &Check, workspace: &'a Workspace) -> Result<BTreeSet<&'a Pa
     Ok(places)
 }
 
-/// Of `setting`, and of the names and contents of the files at `places` that git tracks or would track.
+/// Of `setting`, and of the names, contents and executable bits of the files at `places` that git tracks or would track.
 fn hash(checkout: &Path, places: &BTreeSet<&Path>, setting: &str) -> Result<String> {
     let list: Tool = Tool::new("git").args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"]);
     let listed: String = list.args(places).dir(checkout).ok()?.stdout;
@@ -148,6 +157,7 @@ fn hash(checkout: &Path, places: &BTreeSet<&Path>, setting: &str) -> Result<Stri
         };
         hasher.update(Sha256::digest(name));
         hasher.update(Sha256::digest(content));
+        hasher.update((fs::metadata(checkout.join(name))?.permissions().mode() & 0o100).to_le_bytes());
     }
     Ok(hex(&hasher.finalize()))
 }
@@ -175,6 +185,8 @@ mod tests {
         assert!(seen.insert(now("another compiler")));
         fs::write(path("core/a.rs"), "2").unwrap();
         assert!(seen.insert(now("")), "changed");
+        fs::set_permissions(path("core/a.rs"), fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(seen.insert(now("")), "made executable");
         fs::rename(path("core/a.rs"), path("core/b.rs")).unwrap();
         assert!(seen.insert(now("")), "renamed, and not yet added");
         fs::remove_file(path("core/b.rs")).unwrap();
@@ -214,5 +226,9 @@ mod tests {
         assert_eq!(inputs.passed_before(), None);
         inputs.record(7).unwrap();
         assert_eq!(inputs.passed_before(), Some(7));
+        for _ in 0..2 {
+            inputs.forget().unwrap();
+            assert_eq!(inputs.passed_before(), None);
+        }
     }
 }

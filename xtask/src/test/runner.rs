@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZero;
+use std::path::Path;
 
 use anyhow::Result;
 use cairn_support::steps::{Batch, Report, Scheduler, Step, Steps};
@@ -125,19 +126,67 @@ impl Runner {
         }
         println!();
         let scheduler: Scheduler = Scheduler::new(target_dir().join("test-logs"), self.slots);
-        let ended: &[Step] = self.steps.run_side_by_side(&scheduler, &batches);
-        let passed: Vec<Option<u64>> = ended
-            .iter()
-            .map(|step| step.is_complete().then_some(step.counts.passed))
-            .collect();
-        for (tests, (check, inputs)) in passed.into_iter().zip(started) {
+        let first: usize = self.steps.ended().len();
+        self.steps.run_side_by_side(&scheduler, &batches);
+        for (step, (check, inputs)) in self.steps.ended()[first..].iter().zip(started) {
             // If a source was edited meanwhile, it is not known which of the two versions has passed.
-            if let Some(tests) = tests
-                && self.inputs(check) == inputs
-            {
-                inputs.values().flatten().try_for_each(|inputs| inputs.record(tests))?;
+            let is_unchanged: bool = self.inputs(check) == inputs;
+            for (name, inputs) in &inputs {
+                let Some(inputs) = inputs else { continue };
+                let package: Option<&Path> = programs
+                    .iter()
+                    .find(|program| program.package == *name)
+                    .map(|program| &*program.dir);
+                if !has_passed(step, package.filter(|_| matches!(check.work, Work::Unit(_)))) {
+                    inputs.forget()?;
+                } else if is_unchanged {
+                    inputs.record(step.counts.passed)?;
+                }
             }
         }
         Ok(())
+    }
+}
+
+/// Whether a step has passed without skipping a test: all of it, or the jobs of the package in this folder.
+fn has_passed(step: &Step, package: Option<&Path>) -> bool {
+    match package {
+        Some(dir) if !step.incomplete.is_empty() => step.incomplete.iter().all(|job| job.dir != dir),
+        _ => step.is_complete(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use cairn_support::steps::{Counts, Job, Load, Output};
+
+    use super::*;
+
+    #[test]
+    fn a_failure_counts_against_its_check_and_its_own_package_only() {
+        let job: Job = Job {
+            name: String::new(),
+            command: Vec::new(),
+            dir: "cli".into(),
+            variables: Vec::new(),
+            load: Load::Background,
+            output: Output::Hidden,
+            tests: None,
+        };
+        let mut step: Step = Step {
+            name: String::new(),
+            elapsed: Duration::ZERO,
+            cpu: Duration::ZERO,
+            counts: Counts::default(),
+            incomplete: vec![job],
+            result: Err(anyhow::anyhow!("a test has failed")),
+        };
+        let verdicts =
+            |step: &Step| [None, Some("cli"), Some("operator")].map(|dir| has_passed(step, dir.map(Path::new)));
+        assert_eq!(verdicts(&step), [false, false, true]);
+        step.incomplete.clear();
+        assert_eq!(verdicts(&step), [false; 3], "no job is to blame");
     }
 }

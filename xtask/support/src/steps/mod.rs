@@ -54,6 +54,8 @@ pub struct Step {
     pub cpu: Duration,
     /// Its tests.
     pub counts: Counts,
+    /// Its jobs that failed, or skipped a test.
+    pub incomplete: Vec<Job>,
     /// How it ended.
     pub result: Result<Report>,
 }
@@ -105,6 +107,7 @@ impl Steps {
             elapsed: start.elapsed(),
             cpu: cpu::of_this_process().saturating_sub(before),
             counts: Counts::default(),
+            incomplete: Vec::new(),
             result,
         };
         step.print_end();

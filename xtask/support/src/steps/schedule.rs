@@ -76,6 +76,7 @@ struct Tally {
     ended: usize,
     cpu: Duration,
     counts: Counts,
+    incomplete: Vec<Job>,
     failures: Vec<String>,
 }
 
@@ -111,7 +112,9 @@ impl Scheduler {
                 tallies[batch].begin(&batches[batch]);
                 match self.start(batch, job) {
                     Ok(started) => running.push(started),
-                    Err(error) => tallies[batch].add(&batches[batch], Duration::ZERO, Counts::default(), Err(error)),
+                    Err(error) => {
+                        tallies[batch].add(&batches[batch], job, Duration::ZERO, Counts::default(), Err(error));
+                    }
                 }
                 continue;
             }
@@ -125,7 +128,7 @@ impl Scheduler {
                 has_printed |= (one.job.output == Output::Live && one.show_new_lines()) || status.is_some();
                 if let Some(has_succeeded) = status {
                     let (cpu, counts, verdict): (Duration, Counts, Result<()>) = one.finish(has_succeeded);
-                    tallies[one.batch].add(&batches[one.batch], cpu, counts, verdict);
+                    tallies[one.batch].add(&batches[one.batch], one.job, cpu, counts, verdict);
                 }
                 status.is_none()
             });
@@ -273,13 +276,15 @@ impl Tally {
         }
     }
 
-    fn add(&mut self, batch: &Batch, cpu: Duration, counts: Counts, verdict: Result<()>) {
+    fn add(&mut self, batch: &Batch, job: &Job, cpu: Duration, counts: Counts, verdict: Result<()>) {
         self.ended += 1;
         self.elapsed = self.start.map_or(Duration::ZERO, |start| start.elapsed());
         self.cpu += cpu;
         self.counts.passed += counts.passed;
         self.counts.failed += counts.failed;
         self.counts.skipped += counts.skipped;
+        self.incomplete
+            .extend((verdict.is_err() || counts.skipped > 0).then(|| job.clone()));
         self.failures.extend(verdict.err().map(|error| format!("{error:#}")));
         if self.ended == batch.jobs.len() {
             self.step(batch).print_end();
@@ -292,6 +297,7 @@ impl Tally {
             elapsed: self.elapsed,
             cpu: self.cpu,
             counts: self.counts,
+            incomplete: self.incomplete.clone(),
             result: match (self.ended, self.failures.is_empty()) {
                 (0, _) => Err(anyhow!("it has nothing to run")),
                 (_, true) => Ok(Report::Passed),

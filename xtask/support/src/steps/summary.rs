@@ -108,6 +108,7 @@ mod tests {
 
     fn step(cpu_s: u64, (passed, failed): (u64, u64), result: Result<Report>) -> Step {
         Step {
+            incomplete: Vec::new(),
             name: cpu_s.to_string(),
             elapsed: Duration::ZERO,
             cpu: Duration::from_secs(cpu_s),
