@@ -16,15 +16,15 @@ jobs:
       fail-fast: false
       matrix:
         arguments:
-          - --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage
-          - --long kube-pools kube-scale kube-velero kube-throttled
-          - --long kube-full
-          - --long kube-e2e
-          - --long kube-year
-          - --long object-stores key-services mixed-large sleep copy-failovers freezes chaos
-          - --long memory-pressure migrations nfs-failovers
-          - --long sim sim-control-plane sim-aged sim-takeovers
-          - --long sim-reverts sim-idle sim-capped mutants
+          - --strict --long kube-upgrade kube-undo kube-teams kube-shared kube-salvage
+          - --strict --long kube-pools kube-scale kube-velero kube-throttled
+          - --strict --long kube-full
+          - --strict --long kube-e2e
+          - --strict --long kube-year
+          - --strict --long object-stores key-services mixed-large sleep copy-failovers freezes chaos
+          - --strict --long memory-pressure migrations nfs-failovers
+          - --strict --long sim sim-control-plane sim-aged sim-takeovers
+          - --strict --long sim-reverts sim-idle sim-capped mutants
           - --all --stress
     steps:
       # The previous release is built from the history.

@@ -108,7 +108,7 @@ pub(super) struct Check {
     /// Arguments of the test harness that select some of a suite's tests.
     pub(super) filter: &'static [&'static str],
     pub(super) environment: &'static [(&'static str, &'static str)],
-    /// The flag by which its program gets a seed that is derived from the commit.
+    /// The flag by which its program gets a seed that is derived from the commit and the date.
     pub(super) seed_flag: Option<&'static str>,
     /// The parts of the manual that its verdict depends on.
     pub(super) pages: &'static [&'static str],

@@ -1,11 +1,15 @@
 //! The commit that is checked out.
 
 use std::fmt;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result};
 use cairn_support::root;
 use cairn_tests::Tool;
 use serde::{Deserialize, Serialize};
+
+/// More than a long form runs.
+const SEEDS_PER_DAY: u64 = 1_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Commit {
@@ -23,12 +27,11 @@ impl Commit {
         })
     }
 
-    /// Each commit gets other seeds, and a second run the same.
+    /// Each commit gets other seeds, and each day too, so that nightly runs of an unchanged branch find something new.
     pub(super) fn first_seed(&self) -> Result<u64> {
-        Ok(u64::from_str_radix(
-            self.id.get(..8).context("the commit's id is too short")?,
-            16,
-        )?)
+        let day: u64 = UNIX_EPOCH.elapsed()?.as_secs() / 86_400;
+        let digits: &str = self.id.get(..8).context("the commit's id is too short")?;
+        Ok(u64::from_str_radix(digits, 16)? + day * SEEDS_PER_DAY)
     }
 }
 

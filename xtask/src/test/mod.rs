@@ -48,6 +48,9 @@ pub(crate) struct Options {
     /// With --long: only list the forms, and the commit at which each last passed on this machine.
     #[arg(long, requires = "long")]
     list: bool,
+    /// With --long: fail if a form skips anything for a missing prerequisite.
+    #[arg(long, requires = "long")]
+    strict: bool,
     /// Run the chosen suites of real processes three times, or so often, beside a CPU hog.
     #[arg(long, value_name = "ROUNDS", num_args = 0..=1, default_missing_value = "3")]
     stress: Option<NonZero<u32>>,
@@ -92,6 +95,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         !wanted.is_empty(),
         "no step has one of these parts: leave out --rest or --long"
     );
+    for name in options.long.iter().flatten() {
+        ensure!(
+            wanted.iter().any(|form| form.name == name),
+            "--only excludes the form {name}: leave out one of the two"
+        );
+    }
     if options.list {
         return long::list(&wanted);
     }
@@ -102,7 +111,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     };
     let mut runner: Runner = Runner::new(skip, options.jobs)?;
     if options.long.is_some() {
-        long::run(&mut runner, &wanted, options.rerun)?;
+        long::run(&mut runner, &wanted, options)?;
     } else if let Some(rounds) = options.stress {
         stress::run(&mut runner, &wanted, rounds)?;
     } else if !options.all {
@@ -201,6 +210,12 @@ mod tests {
             );
         }
         assert_eq!(chosen(&["--all"]).len(), CHECKS.len());
+    }
+
+    #[test]
+    fn a_named_form_is_not_dropped_silently() {
+        let line: Line = Line::parse_from("test --long sim sleep --only sim --list".split(' '));
+        assert!(run(&line.options).unwrap_err().to_string().contains("sleep"));
     }
 
     #[test]

@@ -79,7 +79,7 @@ mod tests {
         let workflow: String = fs::read_to_string(root().join(".github/workflows/nightly.yml")).unwrap();
         let groups = workflow
             .lines()
-            .filter_map(|line| line.trim().strip_prefix("- --long "));
+            .filter_map(|line| line.trim().strip_prefix("- --strict --long "));
         let mut nightly: Vec<&str> = groups.flat_map(str::split_whitespace).collect();
         let mut names: Vec<&str> = FORMS.iter().map(|form| form.name).collect();
         nightly.sort_unstable();

@@ -20,6 +20,8 @@ pub(super) enum Verdict {
     Failed,
     /// A prerequisite was missing.
     Skipped,
+    /// It still runs, or was interrupted.
+    Started,
 }
 
 /// The last run of a form.
@@ -41,7 +43,7 @@ impl History {
     pub(super) fn record(&self, form: &str, commit: Commit, verdict: Verdict) -> Result<()> {
         let passed: Option<Commit> = match verdict {
             Verdict::Passed => Some(commit.clone()),
-            Verdict::Failed | Verdict::Skipped => self.read(form).and_then(|before| before.passed),
+            Verdict::Failed | Verdict::Skipped | Verdict::Started => self.read(form).and_then(|before| before.passed),
         };
         let record: Record = Record {
             commit,
@@ -74,6 +76,7 @@ impl fmt::Display for Record {
         match self.verdict {
             Verdict::Passed => write!(out, "passed")?,
             Verdict::Failed => write!(out, "FAILED at {}", self.commit)?,
+            Verdict::Started => write!(out, "started at {} and not finished", self.commit)?,
             Verdict::Skipped => write!(out, "lacked a prerequisite at {}", self.commit)?,
         }
         write!(
@@ -107,7 +110,7 @@ mod tests {
             .record(forms[0].name, commit("a", false), Verdict::Failed)
             .unwrap();
         history
-            .record(forms[1].name, commit("a", false), Verdict::Passed)
+            .record(forms[1].name, commit("a", false), Verdict::Started)
             .unwrap();
         let order: Vec<&str> = history.in_turn(&forms).iter().map(|form| form.name).collect();
         assert_eq!(order, [2, 3, 0, 1].map(|index| forms[index].name));
@@ -122,7 +125,7 @@ mod tests {
         assert!(!history.has_passed("form", &clean) && !history.has_passed("form", &dirty));
         history.record("form", clean.clone(), Verdict::Passed).unwrap();
         assert!(history.has_passed("form", &clean) && !history.has_passed("form", &commit("b", false)));
-        for verdict in [Verdict::Failed, Verdict::Skipped] {
+        for verdict in [Verdict::Failed, Verdict::Skipped, Verdict::Started] {
             history.record("form", clean.clone(), verdict).unwrap();
             assert!(!history.has_passed("form", &clean));
             assert_eq!(history.read("form").unwrap().passed.as_ref(), Some(&clean));
