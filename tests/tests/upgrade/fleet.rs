@@ -28,6 +28,7 @@ fn options() -> ClusterOptions {
     ClusterOptions {
         is_certified: true,
         buffers: None,
+        iscsi_host: Some("127.0.0.1"),
         settings: "usage_interval_s = 3600\n",
         keep_leadership: vec![2, 3, 4],
         ..ClusterOptions::default()

@@ -7,4 +7,5 @@ mod fleet;
 mod inventory;
 mod rolling;
 mod schemas;
+mod services;
 mod writers;

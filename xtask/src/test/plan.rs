@@ -71,7 +71,8 @@ pub(super) const CHECKS: &[Check] = &[
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Initiators]).reads(&["docs/operations"]),
     suite(Rest, Part::Nfs, "shared filesystems", "nfs", 3)
         .load(Slots(2)).needs(&[Need::Clients, Need::VirtualMachines, Need::Ganesha]).starts(WITH_DRIVER).reads(&[]),
-    suite(Rest, Part::Upgrade, "upgrade from the previous release", "upgrade", 4).needs(&[Need::Clients, Need::PreviousRelease]).reads(&[]),
+    suite(Rest, Part::Upgrade, "upgrade from the previous release", "upgrade", 5)
+        .needs(&[Need::Clients, Need::Initiators, Need::PreviousRelease]).reads(&[]),
     suite(Rest, Part::Watch, "dashboard and alerts", "watch", 5)
         .needs(&[Need::Clients, Need::Browser, Need::Prometheus]).starts(ALL_PROGRAMS),
     suite(Rest, Part::Backups, "backups", "backups", 10).needs(&[Need::Clients, Need::S3]).starts(WITH_DRIVER).reads(&[]),

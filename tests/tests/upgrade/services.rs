@@ -1,0 +1,98 @@
+//! What outlives the engines that began it: a relayed connection, a named attachment, an iSCSI export and a sleeping volume.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_history::bulk;
+use cairn_tests::ledger::Ledger;
+use cairn_tests::load::{Load, Outcome, Plan};
+use cairn_tests::nbd::Client;
+use cairn_tests::{Cluster, Engine, Tool, verify, wait};
+use serde_json::Value;
+
+use crate::fleet::Release::{New, Old};
+use crate::fleet::{self, TIMEOUT, cairn, json, with_cluster};
+
+const SECRET: &str = "a-secret-of-the-test";
+const DATA_BYTES: u32 = 256 << 10;
+const PLAN: Plan = Plan {
+    depth: 4,
+    blocks_max: 16,
+    read_percent: 30,
+    pause: Duration::from_millis(15),
+};
+
+#[test]
+fn a_relayed_client_an_iscsi_export_and_a_sleeping_volume_survive_an_upgrade() -> Result<()> {
+    with_cluster(Old, |cluster| {
+        for volume in ["db", "lun", "sleeper"] {
+            cluster.create_volume(volume, 4 << 20)?;
+        }
+        fs::write(
+            cluster.dir().join("chap.toml"),
+            format!("user = 'host'\nsecret = '{SECRET}'\n"),
+        )?;
+        cairn(cluster, "volume export lun --iscsi --multipath --chap-file chap.toml")?;
+        let target: Value = cluster.volume("lun")?["iscsi_target"].take();
+        put_to_sleep(cluster)?;
+
+        upgrade_under_a_relayed_client(cluster)?;
+
+        cluster.use_binaries(&New.binaries()?);
+        log_in(&cluster.engines[1], target.as_str().context("no target")?)?;
+        cairn(cluster, "volume wake sleeper")?;
+        let mut client: Client = Client::connect(&cluster.engines[1].nbd_tcp(), "sleeper")?;
+        ensure!(
+            client.read(0, DATA_BYTES)? == bulk::noise(1, DATA_BYTES as usize),
+            "it woke with other data"
+        );
+        client.disconnect()
+    })
+}
+
+fn put_to_sleep(cluster: &Cluster) -> Result<()> {
+    let mut client: Client = Client::connect(&cluster.engines[0].nbd_tcp(), "sleeper")?;
+    client.write(0, &bulk::noise(1, DATA_BYTES as usize))?;
+    client.disconnect()?;
+    fleet::await_detached(cluster, "sleeper")?;
+    cairn(
+        cluster,
+        "backup target add vault dir vault --recovery-key-file vault.key",
+    )?;
+    cairn(cluster, "volume sleep sleeper --to vault").map(drop)
+}
+
+/// The client's engine is upgraded, rolled back and upgraded again. Each relay is of the release that stops.
+fn upgrade_under_a_relayed_client(cluster: &mut Cluster) -> Result<()> {
+    let attached: Value = json(cluster, "volume attach db --client host")?;
+    let export: &str = attached["export"].as_str().context("no export")?;
+    let load: Load = Load::start(&cluster.engines[0].nbd_unix(), export, Ledger::new(1, 0, 1024), PLAN)?;
+    for release in [New, Old, New] {
+        let mut relay: Engine = cluster.engines[0].start_relay()?;
+        fleet::install(cluster, 0, release, || load.goes_on(20, TIMEOUT))?;
+        wait::until("the engine has its connection back", TIMEOUT, || {
+            ensure!(relay.log().contains("has a connection back"), "{}", relay.log());
+            Ok(())
+        })?;
+        ensure!(relay.terminate(TIMEOUT)?.0.success(), "{}", relay.log());
+    }
+    for engine in [1, 2] {
+        fleet::install(cluster, engine, New, || load.goes_on(20, TIMEOUT))?;
+    }
+    let mut outcome: Outcome = load.stop()?;
+    ensure!(outcome.failure.is_none(), "the client saw {:?}", outcome.failure);
+    verify::expect_clean(&outcome.mismatches)?;
+    verify::expect_clean(&verify::region(&cluster.engines[1].nbd_tcp(), "db", &mut outcome.ledger)?.mismatches)
+}
+
+/// The target must accept its secret, and refuse a login without one.
+fn log_in(engine: &Engine, target: &str) -> Result<()> {
+    let (port, host): (u16, &str) = engine.config.iscsi.context("no portal")?;
+    let inquire = |login: &str| Tool::new("iscsi-inq").arg(format!("iscsi://{login}{host}:{port}/{target}/0"));
+    wait::until("the target accepts its secret", TIMEOUT, || {
+        inquire(&format!("host%{SECRET}@")).ok()
+    })?;
+    ensure!(inquire("").run()?.code != Some(0), "the target no longer asks for CHAP");
+    Ok(())
+}
