@@ -18,7 +18,8 @@ use crate::tools::{BENCH, KUBE, PROTO, RELEASE, TIDY};
 const FIRST_SEEDS: &[&str] = &["--seeds", "40"];
 const OTHER_SEEDS: &[&str] = &["--start", "41", "--seeds", "280", "--also", SEEDS_KEPT];
 /// Later ones that failed once.
-const SEEDS_KEPT: &str = "456,853,50215,3004089,7000054,8000967,9000463,11000427,47100196,47100390,272000108,273000669";
+const SEEDS_KEPT: &str =
+    "456,853,50215,3004089,7000054,8000967,9000463,11000427,47100196,47100390,272000108,273000669,274001588";
 
 /// Tests that are marked `#[ignore]` because a landing cannot run them. Each says there what does.
 pub(super) const IGNORED: [&str; 10] = [

@@ -293,7 +293,7 @@ impl Cluster {
             let short = if round < FIT_AFTER {
                 Vec::new()
             } else {
-                self.short_of_room(&running, spec.group)
+                self.behind_for_room(&running, spec.group)
             };
             let fitting: Vec<usize> = running.iter().copied().filter(|n| !short.contains(n)).collect();
             let running = if 2 * fitting.len() > members.len() {
@@ -333,6 +333,24 @@ impl Cluster {
     /// others give that up for it.
     pub fn short_of_room(&mut self, running: &[usize], group: GroupId) -> Vec<usize> {
         let states: Vec<_> = running.iter().map(|node| (*node, self.status(*node, group))).collect();
+        self.short_among(states)
+    }
+
+    /// Those of them that lack an entry. One that has all entries needs no room, even if its disk is overdrawn.
+    fn behind_for_room(&mut self, running: &[usize], group: GroupId) -> Vec<usize> {
+        let states: Vec<(usize, GroupStatus)> = running.iter().map(|node| (*node, self.status(*node, group))).collect();
+        let is_behind = |own: &GroupStatus| states.iter().any(|(_, other)| other.applied > own.applied);
+        let behind: Vec<usize> = states
+            .iter()
+            .filter(|(_, own)| is_behind(own))
+            .map(|(node, _)| *node)
+            .collect();
+        let mut short: Vec<usize> = self.short_among(states);
+        short.retain(|node| behind.contains(node));
+        short
+    }
+
+    fn short_among(&mut self, states: Vec<(usize, GroupStatus)>) -> Vec<usize> {
         let leading = states.iter().filter(|(_, state)| state.role == Role::Leader);
         let led: Option<u64> = leading.map(|(_, state)| state.space.stored()).max();
         // If the leader is not among them, a member that has refused its state would need that of the most advanced one.
