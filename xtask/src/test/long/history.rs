@@ -110,10 +110,14 @@ mod tests {
             .record(forms[0].name, commit("a", false), Verdict::Failed)
             .unwrap();
         history
-            .record(forms[1].name, commit("a", false), Verdict::Started)
+            .record(forms[1].name, commit("a", false), Verdict::Passed)
             .unwrap();
         let order: Vec<&str> = history.in_turn(&forms).iter().map(|form| form.name).collect();
         assert_eq!(order, [2, 3, 0, 1].map(|index| forms[index].name));
+        history
+            .record(forms[2].name, commit("a", false), Verdict::Started)
+            .unwrap();
+        assert_eq!(history.in_turn(&forms)[3].name, forms[2].name, "it was interrupted");
     }
 
     #[test]
