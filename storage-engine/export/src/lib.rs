@@ -20,6 +20,7 @@
 
 mod checkpoint;
 mod frames;
+mod geometry;
 mod history;
 mod image;
 mod layer;
@@ -28,6 +29,7 @@ mod replica;
 mod segments;
 mod source;
 
+pub use geometry::derive_superblock;
 pub use history::{History, Snapshot};
 pub use image::{Image, Piece};
 pub use layer::Loss;

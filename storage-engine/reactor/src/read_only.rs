@@ -22,11 +22,11 @@ const LOCK_PERIOD: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct ReadOnlyDisk {
     file: File,
-    superblock: Superblock,
+    size_bytes: u64,
 }
 
 impl ReadOnlyDisk {
-    /// Opens a formatted disk that no engine has open.
+    /// Opens a file or device that no engine has open.
     pub fn open(path: &Path) -> Result<Self, DiskError> {
         let begun: Instant = Instant::now();
         let file: File = loop {
@@ -35,13 +35,18 @@ impl ReadOnlyDisk {
                 opened => break opened?,
             }
         };
-        let superblock: Superblock = find_superblock(path, &file, size_of(path, &file)?)?;
-        Ok(Self { file, superblock })
+        let size_bytes: u64 = size_of(path, &file)?;
+        Ok(Self { file, size_bytes })
     }
 
-    /// What the disk says of itself.
-    pub const fn superblock(&self) -> &Superblock {
-        &self.superblock
+    /// Reads what the disk at this path says of itself.
+    pub fn superblock(&self, path: &Path) -> Result<Superblock, DiskError> {
+        find_superblock(path, &self.file, self.size_bytes)
+    }
+
+    /// The size of the file or device.
+    pub const fn size_bytes(&self) -> u64 {
+        self.size_bytes
     }
 
     /// Reads whole blocks.

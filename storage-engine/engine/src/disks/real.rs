@@ -137,7 +137,7 @@ impl DiskBackend for Reactors {
         let disk: Disk = disk.map_err(refuse)?;
         let geometry = disk.superblock().geometry;
         let space = Arc::new(SpaceWatch::new(label.disk, config.thresholds));
-        let core = Core::new(CoreConfig {
+        let mut core = Core::new(CoreConfig {
             cluster: label.cluster,
             node: label.node,
             disk: label.disk,
@@ -159,6 +159,9 @@ impl DiskBackend for Reactors {
                 ..Limits::default()
             },
         });
+        if number == 0 {
+            core.scrub_superblock(*disk.superblock());
+        }
         let watch = Arc::clone(&space);
         let config = Config {
             disk,

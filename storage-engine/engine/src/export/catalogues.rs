@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairn_api::ids::{ClusterId, GroupId, LogIndex, ReplicaId};
+use cairn_api::ids::{ClusterId, DiskId, GroupId, LogIndex, ReplicaId};
 use cairn_catalogue::cut::{Reader, Step};
 use cairn_catalogue::{Catalogue, VolumeRecord, carry_out, codec, decide, generation};
 use cairn_client::{Failure, Kind};
@@ -24,7 +24,9 @@ const DATABASE: &str = "catalogue";
 
 /// The copies of one cluster's catalogue.
 pub(super) struct Catalogues {
-    cluster: ClusterId,
+    pub(super) cluster: ClusterId,
+    /// A disk that has lost its superblocks. It is of the first cluster whose catalogue has it.
+    unplaced: Option<DiskId>,
     pub(super) all: Vec<Catalogue>,
     /// Why copies that were found cannot be read.
     pub(super) problems: Vec<String>,
@@ -39,6 +41,7 @@ impl Catalogues {
     ) -> Result<Self, Failure> {
         let mut found: Self = Self {
             cluster: disk.superblock().cluster,
+            unplaced: disk.is_derived.then_some(disk.superblock().disk),
             all: Vec::new(),
             problems: Vec::new(),
         };
@@ -78,6 +81,11 @@ impl Catalogues {
 
     /// Says whether any of the copies is of this cluster.
     fn add(&mut self, copies: impl IntoIterator<Item = Catalogue>) -> bool {
+        let copies: Vec<Catalogue> = copies.into_iter().collect();
+        let has_disk = |copy: &&Catalogue| self.unplaced.is_some_and(|disk| copy.node_of(disk).is_some());
+        if let Some(own) = copies.iter().find(has_disk).and_then(|copy| copy.cluster.as_ref()) {
+            (self.cluster, self.unplaced) = (own.id, None);
+        }
         let (before, cluster): (usize, ClusterId) = (self.all.len(), self.cluster);
         let is_own = |copy: &Catalogue| copy.cluster.as_ref().is_some_and(|own| own.id == cluster);
         self.all.extend(copies.into_iter().filter(is_own));

@@ -6,29 +6,45 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::{Failure, Kind};
-use cairn_export::{Device, Region};
-use cairn_format::superblock::Superblock;
+use cairn_export::{Device, Region, derive_superblock};
+use cairn_format::superblock::{ChooseError, Superblock};
 use cairn_reactor::{DiskError, ReadOnlyDisk};
 
 const RELEASE_PATIENCE: Duration = Duration::from_secs(300);
 
 pub(super) struct OpenDisk {
     pub(super) path: PathBuf,
-    disk: ReadOnlyDisk,
+    device: Blocks,
+    superblock: Superblock,
+    /// Both copies are lost, so the superblock is derived from the segments, and names no cluster.
+    pub(super) is_derived: bool,
 }
 
-impl Device for OpenDisk {
+struct Blocks(ReadOnlyDisk);
+
+impl Device for Blocks {
     fn read(&self, offset: u64, length: usize) -> Option<Bytes> {
-        self.disk.read(offset, length).ok()
+        self.0.read(offset, length).ok()
     }
 }
 
 impl OpenDisk {
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let disk: ReadOnlyDisk = ReadOnlyDisk::open(path).map_err(|error| refusal(&error))?;
+        let device: Blocks = Blocks(ReadOnlyDisk::open(path).map_err(|error| refusal(&error))?);
+        let (superblock, is_derived): (Superblock, bool) = match device.0.superblock(path) {
+            Ok(superblock) => (superblock, false),
+            Err(error) => {
+                let derived: Option<Superblock> = is_erased(&error)
+                    .then(|| derive_superblock(&device, device.0.size_bytes()))
+                    .flatten();
+                (derived.ok_or_else(|| refusal(&error))?, true)
+            }
+        };
         Ok(Self {
             path: path.to_owned(),
-            disk,
+            device,
+            superblock,
+            is_derived,
         })
     }
 
@@ -44,16 +60,34 @@ impl OpenDisk {
     }
 
     pub(super) const fn superblock(&self) -> &Superblock {
-        self.disk.superblock()
+        &self.superblock
     }
 
     pub(super) fn regions(&self) -> Result<Vec<Region<'_>>, Failure> {
         let own: &Superblock = self.superblock();
-        let read = |number: u8| Region::read(self, own.disk.region(number), own.region_start(number), own.geometry);
+        let read = |number: u8| {
+            Region::read(
+                &self.device,
+                own.disk.region(number),
+                own.region_start(number),
+                own.geometry,
+            )
+        };
         (0..own.regions).map(read).collect::<Result<_, _>>().map_err(|newer| {
             let what: String = format!("a newer release has written disk {}: {newer}", self.path.display());
             Failure::failed(what, "export it with that release")
         })
+    }
+}
+
+/// Whether no superblock is left, rather than one that says something else.
+fn is_erased(error: &DiskError) -> bool {
+    match error {
+        DiskError::NotFormatted { .. } | DiskError::Io { .. } => true,
+        DiskError::CorruptSuperblock { source, .. } => {
+            matches!(&**source, ChooseError::Neither { first, second } if !first.is_newer() && !second.is_newer())
+        }
+        _ => false,
     }
 }
 

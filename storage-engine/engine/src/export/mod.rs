@@ -80,8 +80,11 @@ fn export(request: &Request) -> Result<(), Failure> {
     }
     let mut report: Report = Report::new(request.is_json, request.file.as_deref().is_some_and(target::is_stdout));
     let regions: Vec<Region<'_>> = disk.regions()?;
-    let surroundings: Surroundings = Surroundings::find(request, disk.superblock())?;
+    let surroundings: Surroundings = Surroundings::find(request, &disk)?;
     let catalogues: Catalogues = Catalogues::gather(request, &disk, &regions, &surroundings)?;
+    if disk.is_derived {
+        report.warn("both superblocks of the disk are lost: its layout is derived from its segments");
+    }
     catalogues.problems.iter().for_each(|problem| report.warn(problem));
     if regions.iter().any(|region| region.is_checkpoint_damaged) {
         report.warn("an anchor or the last checkpoint of the disk is corrupt: what is left of them and the log are read instead");
@@ -99,13 +102,8 @@ fn export(request: &Request) -> Result<(), Failure> {
         Some(bytes) if !doubts.is_empty() => bytes.max(image.size_blocks() * BLOCK_BYTES),
         _ => image.size_blocks() * BLOCK_BYTES,
     };
-    let cipher: Option<Arc<VolumeCipher>> = cipher::open(
-        request,
-        &surroundings,
-        &catalogues,
-        disk.superblock().cluster,
-        choice.group,
-    )?;
+    let cipher: Option<Arc<VolumeCipher>> =
+        cipher::open(request, &surroundings, &catalogues, catalogues.cluster, choice.group)?;
     report.say(&format!(
         "Exporting {}, {}, from {}.",
         choice.title,

@@ -5,10 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
+use cairn_api::ids::ClusterId;
 use cairn_client::{Failure, Kind};
-use cairn_format::superblock::Superblock;
 
 use super::Request;
+use super::disk::OpenDisk;
 use crate::config::FileConfig;
 use crate::keys::EncryptionConfig;
 use crate::{disks, identity};
@@ -30,11 +31,12 @@ pub(super) struct Surroundings {
 }
 
 impl Surroundings {
-    pub(super) fn find(request: &Request, superblock: &Superblock) -> Result<Self, Failure> {
+    pub(super) fn find(request: &Request, opened: &OpenDisk) -> Result<Self, Failure> {
         let disk: PathBuf = request.path.canonicalize().unwrap_or_else(|_| request.path.clone());
         let home: &Path = disk.parent().unwrap_or(Path::new("/"));
         let is_of_cluster = |data_dir: &Path| {
-            identity::load(data_dir).is_ok_and(|own| own.is_some_and(|own| own.cluster == Some(superblock.cluster)))
+            let own: Option<ClusterId> = identity::load(data_dir).ok().flatten().and_then(|own| own.cluster);
+            own.is_some_and(|own| opened.is_derived || own == opened.superblock().cluster)
         };
         let mut found: Self = Self::default();
         if let Some(path) = &request.config {

@@ -1,0 +1,103 @@
+//! Derives the layout of a disk that has lost both superblocks, as it does when a partitioning tool erases its ends.
+//!
+//! Formatting chooses among few layouts. Each segment that was ever used has a header with its disk, its region and its own number. So the
+//! right layout is the one that finds the most headers where it expects them.
+
+use cairn_api::ids::{DiskId, REGIONS_MAX};
+use cairn_format::segment::SegmentHeader;
+use cairn_format::superblock::{
+    SEGMENT_SIZE_MAX, SEGMENT_SIZE_MIN, SEGMENTS_START_DEFAULT, Superblock, segment_size_for,
+};
+
+use crate::source::{BLOCK, Device};
+
+/// Of each region. A disk takes its segments in ascending order.
+const SEGMENTS_SAMPLED: u32 = 16;
+
+/// The superblock that a device of this size would have, without its cluster and node; `None` if it shows no sign of being a disk.
+pub fn derive_superblock(device: &dyn Device, device_size: u64) -> Option<Superblock> {
+    let header_at = |offset: u64| SegmentHeader::decode(&device.read(offset, BLOCK)?).ok();
+    let disk: DiskId = header_at(SEGMENTS_START_DEFAULT)
+        .filter(|first| first.segment == 0)?
+        .disk;
+    let headers_found = |layout: &Superblock| {
+        let places = (0..layout.regions).flat_map(|region| (0..SEGMENTS_SAMPLED).map(move |segment| (region, segment)));
+        let is_there = |&(region, segment): &(u8, u32)| {
+            header_at(layout.region_start(region) + layout.geometry.segment_offset(segment))
+                .is_some_and(|found| (found.disk, found.segment) == (disk.region(region), segment))
+        };
+        places.filter(is_there).count()
+    };
+    let layouts = (1..=REGIONS_MAX).flat_map(|regions| {
+        let sizes = (SEGMENT_SIZE_MIN.ilog2()..=SEGMENT_SIZE_MAX.ilog2()).map(|power| 1 << power);
+        let usual: u64 = segment_size_for(device_size / u64::from(regions));
+        let layout = move |size: u64| {
+            Superblock::unclaimed(disk, device_size, size, 0)
+                .ok()?
+                .divided(regions)
+                .ok()
+        };
+        std::iter::once(usual).chain(sizes).filter_map(layout)
+    });
+    // Of equals the first wins: the fewest regions, and the usual segments.
+    layouts.min_by_key(|layout| std::cmp::Reverse(headers_found(layout)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+    use cairn_format::segment::HeadKind;
+
+    use super::*;
+
+    const SIZE: u64 = 8 << 30;
+    const DISK: DiskId = DiskId::from_bytes([0x47; 16]);
+
+    struct Sparse(BTreeMap<u64, Bytes>);
+
+    impl Device for Sparse {
+        fn read(&self, offset: u64, length: usize) -> Option<Bytes> {
+            Some(self.0.get(&offset).cloned().unwrap_or_else(|| vec![0; length].into()))
+        }
+    }
+
+    fn with_used_segments(layout: &Superblock, used: u32) -> Sparse {
+        let places = (0..layout.regions).flat_map(|region| (0..used).map(move |segment| (region, segment)));
+        let header = |(region, segment): (u8, u32)| {
+            let header: SegmentHeader = SegmentHeader {
+                disk: DISK.region(region),
+                segment,
+                head: HeadKind::Hot,
+                epoch: 1,
+                incarnation: 1,
+                first_sequence: 1,
+                chain_before: 0,
+                durable_upto: 0,
+            };
+            (
+                layout.region_start(region) + layout.geometry.segment_offset(segment),
+                header.encode(),
+            )
+        };
+        Sparse(places.map(header).collect())
+    }
+
+    #[test]
+    fn regions_and_segments_are_found_from_their_headers() {
+        for (regions, segment_mib, used) in [(1, 64, 1), (1, 4, 2), (3, 32, 1), (8, 16, 5), (2, 128, 16)] {
+            let whole: Superblock = Superblock::unclaimed(DISK, SIZE, segment_mib << 20, 0).unwrap();
+            let layout: Superblock = whole.divided(regions).unwrap();
+            assert_eq!(
+                derive_superblock(&with_used_segments(&layout, used), SIZE),
+                Some(layout)
+            );
+        }
+    }
+
+    #[test]
+    fn a_blank_device_is_no_disk() {
+        assert_eq!(derive_superblock(&Sparse(BTreeMap::new()), SIZE), None);
+    }
+}
